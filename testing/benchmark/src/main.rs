@@ -182,6 +182,15 @@ enum Command {
     Idle(idle::Plan),
     /// Reads a backup, and drops it.
     Backup,
+    /// Grants leases of an hour.
+    LeaseGrant {
+        /// Leases in all.
+        #[arg(long, default_value_t = 10_000)]
+        total: u64,
+        /// Leases per second at most; 0: as many as possible.
+        #[arg(long, default_value_t = 0)]
+        rate: u64,
+    },
     /// Renews one lease per caller.
     LeaseKeepalive {
         /// Renewals in all.
@@ -294,6 +303,7 @@ async fn run(options: Options) -> Result<(), Failure> {
         Command::Abuse(plan) => abuse::run(&clients, &target.endpoints[0], target.server_pid, plan).await,
         Command::Backup => backup::run(&clients).await,
         Command::Idle(plan) => idle::run(&target.endpoints[0], target.server_pid, plan).await,
+        Command::LeaseGrant { total, rate } => workload::lease_grant(&load, &clients, total, rate).await,
         Command::LeaseKeepalive { total, rate } => {
             workload::lease_keepalive(&load, &clients, total, rate).await
         }

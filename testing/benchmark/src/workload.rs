@@ -1,4 +1,4 @@
-//! The workloads: puts, ranges, watches and lease renewals.
+//! The workloads: puts, ranges, watches and leases.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -274,6 +274,22 @@ pub async fn watch(load: &Load, clients: &Clients, plan: Watch) -> Result<(), Fa
         failed: (0, None),
     }
     .print("event", &load.servers);
+    Ok(())
+}
+
+/// Grants leases that do not expire during the load.
+pub async fn lease_grant(load: &Load, clients: &Clients, total: u64, rate: u64) -> Result<(), Failure> {
+    let measured = load
+        .run(clients, total, rate, |caller| {
+            let leases = LeaseClient::new(clients.channel(caller));
+            move |_| {
+                let mut leases = leases.clone();
+                let request = LeaseGrantRequest { ttl: 3600, id: 0 };
+                async move { leases.lease_grant(request).await.map(drop) }
+            }
+        })
+        .await;
+    measured.print("grant", &load.servers);
     Ok(())
 }
 
