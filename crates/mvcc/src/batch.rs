@@ -1,7 +1,7 @@
 //! A batch of changes in its final on-disk bytes.
 //!
-//! Applying entries appends records to one buffer, and copies each value once. Sealing adds the commit record
-//! and hands over the buffer: the store writes it as it is, and readers share slices of it.
+//! Applying entries appends records to one buffer. Sealing adds the commit record and hands over the bytes: the store
+//! writes them as they are, and readers share slices of them.
 
 use bytes::{Bytes, BytesMut};
 use proto::storepb::Commit;
@@ -9,6 +9,10 @@ use types::Revision;
 
 use crate::record::{self, HEADER_LEN};
 use crate::{KvFields, Table, TableChange};
+
+/// A batch up to this size is sealed as a copy, and its buffer is used again. A new buffer would be copied several times
+/// while it grows, and keep up to twice the memory.
+const COPIED_BYTES_MAX: usize = 256 << 10;
 
 /// One change of one key: a put or a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,7 +140,11 @@ impl Batch {
     /// Ends the batch with a commit record and returns it. The next batch starts empty.
     pub fn seal(&mut self, commit: Commit) -> SealedBatch {
         record::encode_commit(&mut self.arena, &commit);
-        let bytes = self.arena.split().freeze();
+        let bytes = match self.arena.len() {
+            ..=COPIED_BYTES_MAX => Bytes::copy_from_slice(&self.arena),
+            _ => std::mem::take(&mut self.arena).freeze(),
+        };
+        self.arena.clear();
         let changes = self.changes.drain(..).map(|at| Change {
             rev: at.rev,
             tombstone: at.tombstone,

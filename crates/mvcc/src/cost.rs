@@ -7,6 +7,9 @@ use crate::{Cursor, ReadError, Wait};
 /// millisecond.
 const INLINE_SLICES_MAX: usize = 16;
 
+/// Keys whose values stand for all others in a quick estimate, at most.
+const SAMPLE_KEYS: usize = 64;
+
 /// The slices of the index that a read may still visit.
 pub(crate) struct Slices(Option<usize>);
 
@@ -29,6 +32,21 @@ impl Slices {
 }
 
 impl Reader<'_> {
+    /// Estimates the memory of a range whose keys are all found, from the sizes of a few values. It adds an eighth,
+    /// because a range that exceeds its estimate is read twice.
+    pub fn sampled_bytes(&self, options: &RangeOptions, gathered: &Gathered) -> Result<u64, RangeError> {
+        let found = gathered.found.len();
+        let sample = gathered.found.iter().step_by(found / SAMPLE_KEYS + 1);
+        let revs: Vec<_> = sample.map(|found| found.meta.mod_rev).collect();
+        let bytes = self
+            .mvcc
+            .values
+            .memory_bytes(&revs)
+            .map_err(|err| self.explain(err))?;
+        let values = bytes * values_read(options, found as u64) / revs.len().max(1) as u64;
+        Ok(gathered.overhead() + values + values / 8)
+    }
+
     /// Bytes of memory that [`range`](Self::range) would take, from the index and the sizes of values alone.
     ///
     /// This is exact for up to [`SLICE_KEYS`] keys. Beyond that, the first ones are taken for an average, so that a
@@ -56,12 +74,17 @@ impl Reader<'_> {
         }
         let sample = gathered.found.len().max(1) as u64;
         let found = gathered.found.len() as u64 * (passed + rest) as u64 / passed.max(1) as u64;
-        let returned = match u64::try_from(options.limit) {
-            Ok(limit @ 1..) if options.target != SortTarget::Value => found.min(limit),
-            _ => found,
-        };
+        let returned = values_read(options, found);
         let overhead = gathered.overhead();
         let values = self.result_bytes(&gathered)? - overhead;
         Ok(overhead * found.min(gathered.limit as u64) / sample + values * returned / sample)
+    }
+}
+
+/// The number of values that a range reads if it finds this many keys.
+fn values_read(options: &RangeOptions, found: u64) -> u64 {
+    match u64::try_from(options.limit) {
+        Ok(limit @ 1..) if options.target != SortTarget::Value => found.min(limit),
+        _ => found,
     }
 }

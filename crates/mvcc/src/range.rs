@@ -20,6 +20,9 @@ pub(crate) const SLICE_KEYS: usize = 1024;
 /// Keys whose values are read before their size is checked.
 const PIECE_KEYS: usize = 64;
 
+/// Bytes of values after which a thread that reads a large range lets others run.
+const YIELD_BYTES: u64 = 64 << 10;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortOrder {
     /// The default order of the target: key order, or ascending for all other targets.
@@ -152,7 +155,7 @@ pub enum RangeError {
     #[error("the revision is compacted")]
     Compacted,
     /// The result would take about this many bytes, which is above the limit. It is not kept in memory. The number is
-    /// exact with [`Wait::Yes`], and otherwise that of [`Mvcc::memory_bytes`].
+    /// exact with [`Wait::Yes`], and otherwise an estimate.
     #[error("the response would take {0} bytes, which is above the limit")]
     TooLarge(u64),
     #[error(transparent)]
@@ -189,7 +192,7 @@ pub(crate) struct Gathered {
 }
 
 pub(crate) struct Found {
-    meta: KeyMeta,
+    pub meta: KeyMeta,
     key: Range<usize>,
 }
 
@@ -222,7 +225,10 @@ impl Reader<'_> {
             let mut gathered = Gathered::new(options);
             result.count = self.gather(options, &mut cursor, &mut slices, &mut gathered)?;
             if wait == Wait::No && gathered.overhead() > options.max_bytes {
-                let estimate = self.memory_bytes(options)?;
+                let estimate = match gathered.is_complete(&cursor) && !gathered.wants_keys {
+                    true => self.sampled_bytes(options, &gathered)?,
+                    false => self.memory_bytes(options)?,
+                };
                 return Err(RangeError::TooLarge(estimate.max(gathered.overhead())));
             }
             result.kvs = match options.target {
@@ -267,6 +273,7 @@ impl Reader<'_> {
             return self.fetch(gathered, wait);
         }
         let mut bytes = gathered.overhead();
+        let mut yield_at = bytes + YIELD_BYTES;
         let mut kvs = Vec::with_capacity(gathered.found.len());
         for piece in gathered.found.chunks(PIECE_KEYS) {
             let before = kvs.len();
@@ -275,7 +282,8 @@ impl Reader<'_> {
             if bytes > max_bytes {
                 within(bytes.max(self.result_bytes(gathered)?))?;
             }
-            if wait == Wait::Yes {
+            if wait == Wait::Yes && bytes >= yield_at {
+                yield_at = bytes + YIELD_BYTES;
                 // A thread that waits for a core need not wait for the whole range.
                 std::thread::yield_now();
             }
@@ -412,7 +420,7 @@ impl Reader<'_> {
     }
 
     /// After a compaction, a revision may be dropped between the lookup in the index and the read.
-    fn explain(&self, err: ReadError) -> RangeError {
+    pub fn explain(&self, err: ReadError) -> RangeError {
         match err {
             ReadError::Gone(_) if self.at < self.mvcc.settled_compacted() => RangeError::Compacted,
             err => RangeError::Read(err),

@@ -20,6 +20,8 @@ use types::Revision;
 #[derive(Default)]
 pub(crate) struct Tail {
     batches: VecDeque<Recent>,
+    /// Older changes are no longer in memory.
+    dropped_before: Revision,
     /// How many batches, from the front, are synced.
     synced: usize,
     /// Memory of the synced batches in bytes.
@@ -89,6 +91,7 @@ impl Tail {
             let Some(oldest) = self.batches.pop_front() else {
                 break;
             };
+            self.dropped_before = oldest.last;
             self.synced -= 1;
             self.synced_memory -= memory(&oldest.batch);
         }
@@ -97,10 +100,17 @@ impl Tail {
 
     /// Returns the change at `rev`, if it is in memory.
     pub fn find(&self, rev: Revision) -> Option<&Change> {
-        let at = self.batches.partition_point(|recent| recent.last < rev);
+        if rev < self.dropped_before {
+            return None;
+        }
+        // Comparing single numbers needs no branches, which a search would mispredict.
+        let number = |rev: Revision| i128::from(rev.main) << 32 | i128::from(rev.sub);
+        let at = self
+            .batches
+            .partition_point(|recent| number(recent.last) < number(rev));
         let changes = &self.batches.get(at)?.batch.changes;
-        let i = changes.binary_search_by_key(&rev, |change| change.rev).ok()?;
-        Some(&changes[i])
+        let i = changes.partition_point(|change| number(change.rev) < number(rev));
+        changes.get(i).filter(|change| change.rev == rev)
     }
 
     /// The first revision in memory. All later ones are in memory, too.

@@ -142,6 +142,7 @@ impl Leaf {
         Err(at)
     }
 
+    #[inline]
     pub fn key(&self, at: usize) -> KeyParts<'_> {
         let (head_len, _, _, tail) = split(self.row(at));
         KeyParts {
@@ -160,6 +161,7 @@ impl Leaf {
         out
     }
 
+    #[inline]
     pub fn slot(&self, at: usize) -> Slot {
         let (_, form, slot, _) = split(self.row(at));
         Slot::unpack(form, slot)
@@ -197,8 +199,10 @@ impl Leaf {
         } else if len < before {
             self.bytes.drain(row + 1 + len..tail);
         }
-        for after in &mut self.starts[at + 1..self.len] {
-            *after = *after + len as u16 - before as u16;
+        if len != before {
+            for after in &mut self.starts[at + 1..self.len] {
+                *after = *after + len as u16 - before as u16;
+            }
         }
         self.bytes[row] = self.bytes[row] & ((1 << FORM_SHIFT) - 1) | form << FORM_SHIFT;
         self.bytes[row + 1..row + 1 + len].copy_from_slice(&bytes[..len]);
@@ -281,6 +285,7 @@ impl Leaf {
         }
     }
 
+    #[inline]
     fn row(&self, at: usize) -> &[u8] {
         &self.bytes[self.prefix_len..][self.start(at)..self.start(at + 1)]
     }

@@ -118,10 +118,13 @@ impl Slot {
     }
 
     /// Returns the slot that was packed in this form.
+    #[inline]
     pub fn unpack(form: u8, bytes: &[u8]) -> Slot {
         let (main, mut rest) = bytes.split_at(Slot::packed_len(form & LONG_MAIN));
-        let mut long = [0; 8];
-        long[..main.len()].copy_from_slice(main);
+        let main = match *main {
+            [a, b, c, d, e] => i64::from_le_bytes([a, b, c, d, e, 0, 0, 0]),
+            _ => main.iter().rfold(0, |main, byte| main << 8 | i64::from(*byte)),
+        };
         let mut values = USUAL;
         if form > LONG_MAIN {
             for (at, value) in values.iter_mut().enumerate() {
@@ -134,11 +137,7 @@ impl Slot {
         }
         let [sub, version, age, older] = values;
         Slot {
-            newest: Entry {
-                main: i64::from_le_bytes(long),
-                sub,
-                version,
-            },
+            newest: Entry { main, sub, version },
             age,
             older: OlderRevisionsId(older),
         }
@@ -167,6 +166,7 @@ impl Slot {
     }
 
     /// The key's state after all its changes.
+    #[inline]
     pub fn live(&self, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
         if self.newest.is_tombstone() {
             return None;
@@ -184,6 +184,7 @@ impl Slot {
     }
 
     /// The key's state at main revision `at`.
+    #[inline]
     pub fn live_at(&self, at: i64, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
         if self.newest.main <= at {
             return self.live(pool);

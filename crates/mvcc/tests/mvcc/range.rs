@@ -360,6 +360,14 @@ fn range_cost_is_known_before_values_are_read() {
         let read = store.mvcc.range(&options, Wait::No);
         match limit {
             10 => assert_eq!(read.unwrap().kvs.len(), 10),
+            // All keys are found at once. The estimate from a sample suffices for the next attempt.
+            1023 => {
+                let enough = exact(&options)..estimate * 9 / 8;
+                assert!(
+                    matches!(read, Err(RangeError::TooLarge(bytes)) if enough.contains(&bytes)),
+                    "{read:?}"
+                );
+            }
             _ => assert_eq!(read, Err(RangeError::TooLarge(estimate))),
         }
     }

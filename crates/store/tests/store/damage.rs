@@ -152,10 +152,8 @@ fn store_that_fails_to_open_is_unchanged() {
 fn damaged_record_is_never_returned_to_readers() {
     let disk = SimDisk::new();
     let fixture = used_store(&disk);
-    // Reopen the store, so that it reads from the disk and not from memory.
     let model = fixture.model.clone();
     drop(fixture);
-    let fixture = open(&disk, small_options()).unwrap();
     let commit = model.commits.last().unwrap().clone();
     let (mut refused, mut random) = (0, Random(1));
     for (path, bytes) in disk
@@ -164,6 +162,8 @@ fn damaged_record_is_never_returned_to_readers() {
         .filter(|(path, _)| path.extension().is_some_and(|e| e == "seg"))
     {
         for offset in (32..bytes.len()).step_by(7) {
+            // Reopen the store, so that it reads from the disk and not from its cache.
+            let fixture = open(&disk, small_options()).unwrap();
             let bit = random.below(8) as u8;
             disk.flip_bit(&path, offset, bit);
             for change in model.retained(&commit) {
