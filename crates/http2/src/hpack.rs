@@ -255,13 +255,13 @@ pub struct HeaderBlock<'a> {
 impl HeaderBlock<'_> {
     /// Adds `:status`, which must be the first field.
     pub fn status(&mut self, status: u16) {
-        let text = status.to_string();
+        let text = [100, 10, 1].map(|unit| b'0' + (status / unit % 10) as u8);
         let known = STATIC
             .iter()
-            .position(|field| field.name == ":status" && field.value == text);
+            .position(|field| field.name == ":status" && field.value == text[..]);
         match known {
             Some(index) => write_integer(self.out, 0x80, 7, index + 1),
-            None => self.field(b":status", text.as_bytes()),
+            None => self.field(b":status", &text),
         }
     }
 

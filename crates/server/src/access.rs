@@ -126,8 +126,10 @@ impl Node {
     /// # Errors
     /// `InvalidAuthToken`.
     pub async fn identify(&self, head: &Head) -> Result<Identity, ErrorKind> {
+        if !self.status.auth_enabled() {
+            return Ok(Identity::default());
+        }
         let identity = match token(head) {
-            _ if !self.status.auth_enabled() => return Ok(Identity::default()),
             None => self.identify_certificate(head),
             token => self.identify_token(token).await?,
         };

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use http::HeaderMap;
 use proto::otlp::any_value::Value;
 use proto::otlp::span::{Event, SpanKind};
@@ -202,7 +203,7 @@ impl Drop for ActiveSpan {
 }
 
 /// The span of a handler's operation. Does nothing if the call is not traced.
-pub struct HandlerSpan(Option<ActiveSpan>);
+pub struct HandlerSpan(Option<Box<ActiveSpan>>);
 
 impl HandlerSpan {
     pub fn event(&mut self, name: &str) {
@@ -212,11 +213,11 @@ impl HandlerSpan {
     }
 
     /// Adds etcd's events for sending a proposal and receiving its result.
-    pub async fn record_proposal<T>(&mut self, proposal: impl Future<Output = T>) -> T {
+    ///
+    /// This is not an `async fn`, because that would contain the proposal twice.
+    pub fn record_proposal<T>(&mut self, proposal: impl Future<Output = T>) -> impl Future<Output = T> {
         self.event("Send raft proposal");
-        let outcome = proposal.await;
-        self.event("Receive raft result");
-        outcome
+        proposal.inspect(|_| self.event("Receive raft result"))
     }
 }
 
@@ -232,7 +233,7 @@ pub fn begin_span<const N: usize>(
         for (name, value) in attributes() {
             span.attribute(name, value);
         }
-        span
+        Box::new(span)
     }))
 }
 

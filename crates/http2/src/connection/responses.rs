@@ -30,16 +30,14 @@ pub enum Trailers {
 #[derive(Debug)]
 pub(super) enum Pending {
     Data(Bytes),
-    Trailers(Trailers),
-    /// The end of a response without trailers.
-    End,
+    End(Option<Trailers>),
 }
 
 impl Pending {
     pub fn data_len(&self) -> usize {
         match self {
             Pending::Data(data) => data.len(),
-            Pending::Trailers(_) | Pending::End => 0,
+            Pending::End(_) => 0,
         }
     }
 }
@@ -113,32 +111,50 @@ impl Connection {
     /// Sends a part of a response. `write` appends this number of bytes to a buffer, which is that of the socket if
     /// the windows allow it.
     pub fn send_message(&mut self, id: StreamId, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        self.send_with_shared(id, length, write, &Bytes::new());
+    }
+
+    /// Like [`send_message`](Self::send_message), followed by bytes that other responses have too. If they are many, they
+    /// are not copied.
+    pub fn send_with_shared(
+        &mut self,
+        id: StreamId,
+        length: usize,
+        write: impl FnOnce(&mut Vec<u8>),
+        shared: &Bytes,
+    ) {
         let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_sending) else {
             return;
         };
-        let window = self.send_window.min(stream.send_window);
-        if !stream.pending.is_empty() || length > self.client_payload_max || length as i64 > window {
+        let (total, window) = (length + shared.len(), self.send_window.min(stream.send_window));
+        if !stream.pending.is_empty() || total > self.client_payload_max || total as i64 > window {
             let mut data = Vec::with_capacity(length);
             write(&mut data);
-            return self.send_data(id, data.into());
+            self.send_data(id, data.into());
+            return self.send_data(id, shared.clone());
         }
-        stream.send_window -= length as i64;
-        self.send_window -= length as i64;
+        stream.send_window -= total as i64;
+        self.send_window -= total as i64;
         self.budget.responded();
         self.output.append(|out| {
-            out.extend_from_slice(&Head::bytes(length, kind::DATA, 0, id));
+            out.reserve(HEAD_BYTES + length);
+            out.extend_from_slice(&Head::bytes(total, kind::DATA, 0, id));
             let begin = out.len();
             write(out);
             debug_assert_eq!(out.len() - begin, length);
         });
+        self.output.push(shared);
     }
 
     /// Ends a response with trailers, or without.
     pub fn finish(&mut self, id: StreamId, trailers: Option<Trailers>) {
-        if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_sending) {
-            let end = trailers.map_or(Pending::End, Pending::Trailers);
-            stream.pending.push_back(end);
-            self.send_pending(id);
+        match self.streams.get_mut(&id).filter(|stream| stream.is_sending) {
+            Some(stream) if stream.pending.is_empty() => self.write_end(id, trailers),
+            Some(stream) => {
+                stream.pending.push_back(Pending::End(trailers));
+                self.send_pending(id);
+            }
+            None => {}
         }
     }
 
@@ -153,25 +169,8 @@ impl Connection {
                 return;
             };
             let Pending::Data(data) = next else {
-                match stream.pending.pop_front() {
-                    Some(Pending::Trailers(trailers)) => {
-                        self.write_headers(id, true, |block| match trailers {
-                            Trailers::Fixed(fields) => {
-                                fields.iter().for_each(|(name, value)| block.fixed(name, value))
-                            }
-                            Trailers::Fields(fields) => {
-                                fields
-                                    .iter()
-                                    .for_each(|field| block.field(&field.name, &field.value));
-                            }
-                        })
-                    }
-                    _ => {
-                        self.output.append(|out| {
-                            out.extend_from_slice(&Head::bytes(0, kind::DATA, flag::END_STREAM, id))
-                        });
-                        self.ended(id);
-                    }
+                if let Some(Pending::End(trailers)) = stream.pending.pop_front() {
+                    self.write_end(id, trailers);
                 }
                 return;
             };
@@ -211,6 +210,20 @@ impl Connection {
             self.last_unblocked = id;
             self.send_pending(id);
         }
+    }
+
+    fn write_end(&mut self, id: StreamId, trailers: Option<Trailers>) {
+        let Some(trailers) = trailers else {
+            let head = Head::bytes(0, kind::DATA, flag::END_STREAM, id);
+            self.output.append(|out| out.extend_from_slice(&head));
+            return self.ended(id);
+        };
+        self.write_headers(id, true, |block| match trailers {
+            Trailers::Fixed(fields) => fields.iter().for_each(|(name, value)| block.fixed(name, value)),
+            Trailers::Fields(fields) => fields
+                .iter()
+                .for_each(|field| block.field(&field.name, &field.value)),
+        });
     }
 
     fn ended(&mut self, id: StreamId) {

@@ -337,6 +337,26 @@ fn short_responses_do_not_wait_for_large_ones() {
 }
 
 #[test]
+fn shared_bytes_follow_their_message_and_many_are_not_copied() {
+    for (length, first_window) in [(0, 9), (100, 50), (5000, 1 << 20), (5000, 2), (40_000, 1 << 20)] {
+        let mut connection = connected(&[window(first_window), frame(1, END_HEADERS, 1, REQUEST)]);
+        let shared: Bytes = (0..length).map(|at| at as u8).collect();
+        connection.send_with_shared(1, 4, |out| out.extend(b"head"), &shared);
+        assert!(connection.output().len() <= 2 * 9 + first_window as usize);
+        receive(&mut connection, &[window(1 << 20)]).unwrap();
+        let mut slices = [IoSlice::new(&[]); 8];
+        let count = connection.output().slices(&mut slices);
+        let is_shared = slices[..count]
+            .iter()
+            .any(|slice| slice.as_ptr() == shared.as_ptr());
+        assert_eq!(is_shared, length >= 5000, "{length}");
+        let data = sent(&mut connection).into_iter().filter(|(kind, ..)| *kind == 0);
+        let data: Vec<u8> = data.flat_map(|(.., payload)| payload).collect();
+        assert!(data == [&b"head"[..], &shared].concat(), "{length}");
+    }
+}
+
+#[test]
 fn discarded_requests_are_reset_after_the_response() {
     let data = || frame(0, 0, 1, b"data");
     let mut connection = connected(&[frame(1, END_HEADERS, 1, REQUEST)]);

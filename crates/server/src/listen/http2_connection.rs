@@ -35,7 +35,7 @@ use calls::Calls;
 const READ_BYTES: usize = 64 << 10;
 
 /// Slices of the output in one write.
-const SLICES: usize = 32;
+const SLICES: usize = 128;
 
 /// How often a connection polls its calls and reads before it writes and lets other connections of the thread continue.
 /// Without this limit, responses could wait for as long as new requests arrive.
@@ -44,6 +44,10 @@ const ROUNDS_MAX: usize = 4;
 /// After so many pieces of a large response, the thread lets others run that wait for a core. Fewer would cost throughput:
 /// each time, the kernel counts the rest of the time slice as used.
 const PIECES_PER_YIELD: u32 = 4;
+
+/// A connection keeps the memory for its calls this long after the last request. A busy one often has no call for a
+/// moment.
+const SHRINK_DELAY: Duration = Duration::from_millis(100);
 
 /// Longer than any connection exists.
 const FAR_FUTURE: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -196,7 +200,6 @@ where
             }
             // If the output was full, there is now room for more requests and responses.
             if written.is_pending() || !is_full {
-                self.calls.shrink_if_idle();
                 self.calls.wake_later(context.waker());
                 return Poll::Pending;
             }
@@ -267,9 +270,10 @@ where
         result
     }
 
-    /// Ends calls whose deadline has passed, and sends pings. Returns whether the timer has expired.
+    /// Ends calls whose deadline has passed, frees memory, and sends pings. Returns whether the timer has expired.
     fn poll_timer(&mut self, context: &mut Context<'_>) -> Result<bool, Closed> {
-        let deadline = self.calls.next_deadline();
+        let shrink_at = || self.calls.can_shrink().then(|| self.last_read + SHRINK_DELAY);
+        let deadline = self.calls.next_deadline().or_else(shrink_at);
         if let Some(deadline) = deadline.filter(|deadline| *deadline < self.timer.deadline()) {
             self.timer.as_mut().reset(deadline);
         }
@@ -278,6 +282,7 @@ where
         }
         let now = Instant::now();
         self.calls.end_expired(now);
+        self.calls.shrink_if_idle();
         let next = match self.keepalive.interval {
             Some(interval) => self.keep_alive(now, interval)?,
             None => now + FAR_FUTURE,

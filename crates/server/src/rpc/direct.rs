@@ -14,14 +14,15 @@ use futures_util::future::{Either, Ready, ready};
 use grpc::encoded::etcdserverpb::kv_server::Kv as _;
 use grpc::encoded::etcdserverpb::watch_server::Watch;
 use grpc::etcdserverpb::lease_server::Lease;
+use http2::{Connection, StreamId};
 use prost::Message as _;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, WatchRequest};
-use proto::raw;
 use tokio_stream::Stream;
 use tonic::codec::{Codec, Streaming};
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
+use super::encode::{PREFIX_BYTES, StreamedResponse, UnaryResponse, prefix};
 use super::{Kv, Leases, Services, Watches};
 use crate::access::Head;
 use crate::listen::{ClientLoad, GrpcRequestBody};
@@ -96,45 +97,38 @@ pub enum DirectCall {
 
 /// The responses of a streaming call.
 pub trait MessageStream: Send {
-    /// Waits for the next message. Returns its length, including the prefix.
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<usize, Status>>>;
-
-    /// Appends the message for which `poll_next` has returned the length.
-    fn write(&mut self, out: &mut Vec<u8>);
+    /// Waits for the next message, and sends it. Returns its length without the prefix.
+    fn poll_send(
+        &mut self,
+        context: &mut Context<'_>,
+        connection: &mut Connection,
+        stream: StreamId,
+    ) -> Poll<Option<Result<usize, Status>>>;
 }
 
-struct Encoded<M, S> {
-    responses: S,
-    next: Option<M>,
-}
-
-impl<M, S> MessageStream for Encoded<M, S>
+impl<M, S> MessageStream for S
 where
-    M: prost::Message,
+    M: StreamedResponse,
     S: Stream<Item = Result<M, Status>> + Send + Unpin,
 {
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<usize, Status>>> {
-        Pin::new(&mut self.responses).poll_next(context).map(|response| {
-            response.map(|response| Ok(PREFIX_BYTES + self.next.insert(response?).encoded_len()))
+    fn poll_send(
+        &mut self,
+        context: &mut Context<'_>,
+        connection: &mut Connection,
+        stream: StreamId,
+    ) -> Poll<Option<Result<usize, Status>>> {
+        Pin::new(self).poll_next(context).map_ok(|response| {
+            let (own, shared) = response.parts();
+            let own_length = own.encoded_len();
+            let length = own_length + shared.len();
+            let write = |out: &mut Vec<u8>| {
+                out.extend_from_slice(&prefix(length));
+                own.encode_raw(out);
+            };
+            connection.send_with_shared(stream, PREFIX_BYTES + own_length, write, shared);
+            length
         })
     }
-
-    fn write(&mut self, out: &mut Vec<u8>) {
-        if let Some(message) = self.next.take() {
-            encode(&message, out);
-        }
-    }
-}
-
-/// Length of the flag and the size in front of a message.
-const PREFIX_BYTES: usize = 5;
-
-fn encode(message: &impl prost::Message, out: &mut Vec<u8>) {
-    let length = message.encoded_len();
-    out.reserve(length + PREFIX_BYTES);
-    out.push(0);
-    out.extend_from_slice(&(length as u32).to_be_bytes());
-    message.encode_raw(out);
 }
 
 fn decode<M: prost::Message + Default>(head: Head, message: Bytes) -> Result<Request<M>, Status> {
@@ -143,25 +137,24 @@ fn decode<M: prost::Message + Default>(head: Head, message: Bytes) -> Result<Req
     Ok(Request::from_parts(metadata, extensions, message))
 }
 
-/// Encodes a response. If it is large, another thread does that, with `encode_large`.
+/// Encodes a response. If it is large, another thread does that.
 ///
 /// This is not an `async fn`, because the future of a small call would contain that of a large one.
-fn respond<M: prost::Message + 'static>(
+fn respond<M: UnaryResponse + 'static>(
     node: &Node,
     mut response: Response<M>,
-    encode_large: fn(M) -> (Vec<u8>, Vec<Bytes>),
 ) -> Either<Ready<Result<Message, Status>>, BoxFuture<Message>> {
     let reservation: Option<Reservation> = response.extensions_mut().remove();
     let Some(large) = reservation.clone().filter(Reservation::is_large) else {
         return Either::Left(ready(Ok(Message {
-            bytes: encode_whole(response.get_ref()),
+            bytes: response.into_inner().encode_whole(),
             rest: Vec::new(),
             reservation,
         })));
     };
     let (node, response) = (node.clone(), response.into_inner());
     Either::Right(Box::pin(async move {
-        let encode = move || encode_large(response);
+        let encode = move || response.encode_in_parts();
         let encoded = node.large_reads.run(large.requester(), large.bytes(), encode);
         let (bytes, rest) = encoded.await?;
         Ok(Message {
@@ -170,51 +163,6 @@ fn respond<M: prost::Message + 'static>(
             reservation,
         })
     }))
-}
-
-fn encode_whole(message: &impl prost::Message) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    encode(message, &mut bytes);
-    bytes
-}
-
-/// Encodes a large message in one part.
-fn encode_one(message: impl prost::Message) -> (Vec<u8>, Vec<Bytes>) {
-    (encode_whole(&message), Vec::new())
-}
-
-/// Size of the parts of a large range.
-const PART_BYTES: usize = 64 << 10;
-
-/// Encodes a large range in parts. Memory of this size is used again, while the system would have to clear that for the
-/// whole each time. Encoded messages of one type can be joined, so each part is a message too.
-fn encode_range(range: raw::RangeResponse) -> (Vec<u8>, Vec<Bytes>) {
-    let mut prefix = vec![0];
-    prefix.extend_from_slice(&(range.encoded_len() as u32).to_be_bytes());
-    let raw::RangeResponse {
-        header,
-        kvs,
-        more,
-        count,
-    } = range;
-    let (mut parts, mut part_bytes) = (Vec::new(), 0);
-    let mut part = raw::RangeResponse {
-        header,
-        ..Default::default()
-    };
-    for kv in kvs {
-        part_bytes += kv.len();
-        part.kvs.push(kv);
-        if part_bytes >= PART_BYTES {
-            parts.push(std::mem::take(&mut part).encode_to_vec().into());
-            part_bytes = 0;
-            // A thread that waits for a core need not wait for the whole range.
-            std::thread::yield_now();
-        }
-    }
-    (part.more, part.count) = (more, count);
-    parts.push(part.encode_to_vec().into());
-    (prefix, parts)
 }
 
 /// Services whose hot methods can be called directly.
@@ -266,44 +214,28 @@ impl DirectService for Services {
             node: self.node.clone(),
             client: client.cloned(),
         };
-        let leases = Leases(self.node.clone());
         DirectCall::Unary(match method {
-            DirectMethod::Range => Box::pin(async move {
-                respond(&kv.node, kv.range(decode(head, message)?).await?, encode_range).await
-            }),
+            DirectMethod::Range => {
+                Box::pin(async move { respond(&kv.node, kv.range(decode(head, message)?).await?).await })
+            }
             DirectMethod::Put => {
-                Box::pin(
-                    async move { respond(&kv.node, kv.put(decode(head, message)?).await?, encode_one).await },
-                )
+                Box::pin(async move { respond(&kv.node, kv.put(decode(head, message)?).await?).await })
             }
             DirectMethod::Txn => {
+                Box::pin(async move { respond(&kv.node, kv.txn(decode(head, message)?).await?).await })
+            }
+            DirectMethod::DeleteRange => {
                 Box::pin(
-                    async move { respond(&kv.node, kv.txn(decode(head, message)?).await?, encode_one).await },
+                    async move { respond(&kv.node, kv.delete_range(decode(head, message)?).await?).await },
                 )
             }
-            DirectMethod::DeleteRange => Box::pin(async move {
-                respond(
-                    &kv.node,
-                    kv.delete_range(decode(head, message)?).await?,
-                    encode_one,
-                )
-                .await
-            }),
             DirectMethod::LeaseGrant => Box::pin(async move {
-                respond(
-                    &leases.0,
-                    leases.lease_grant(decode(head, message)?).await?,
-                    encode_one,
-                )
-                .await
+                let leases = Leases(kv.node);
+                respond(&leases.0, leases.lease_grant(decode(head, message)?).await?).await
             }),
             DirectMethod::LeaseRevoke => Box::pin(async move {
-                respond(
-                    &leases.0,
-                    leases.lease_revoke(decode(head, message)?).await?,
-                    encode_one,
-                )
-                .await
+                let leases = Leases(kv.node);
+                respond(&leases.0, leases.lease_revoke(decode(head, message)?).await?).await
             }),
             DirectMethod::Watch | DirectMethod::LeaseKeepAlive => Box::pin(std::future::ready(Err(
                 Status::internal("a stream has many messages"),
@@ -333,37 +265,6 @@ impl DirectService for Services {
     }
 }
 
-fn stream<M, S>(response: Response<S>) -> Box<dyn MessageStream>
-where
-    M: prost::Message + 'static,
-    S: Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
-{
-    Box::new(Encoded {
-        responses: response.into_inner(),
-        next: None,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn large_ranges_are_encoded_in_parts_that_join_to_the_message() {
-        for kvs in [0, 1, 3, 1000] {
-            let range = raw::RangeResponse {
-                header: Some(proto::etcdserverpb::ResponseHeader {
-                    revision: 9,
-                    ..Default::default()
-                }),
-                kvs: (0..kvs).map(|n| Bytes::from(vec![b'v'; 100 * n])).collect(),
-                more: true,
-                count: 7,
-            };
-            let (mut joined, parts) = encode_range(range.clone());
-            assert!(parts.iter().all(|part| part.len() < PART_BYTES + 100 * kvs + 100));
-            parts.iter().for_each(|part| joined.extend_from_slice(part));
-            assert!(joined == encode_whole(&range), "{kvs}");
-        }
-    }
+fn stream(response: Response<impl MessageStream + 'static>) -> Box<dyn MessageStream> {
+    Box::new(response.into_inner())
 }

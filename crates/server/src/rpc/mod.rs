@@ -5,6 +5,7 @@ mod auth;
 mod cluster;
 pub mod direct;
 mod election;
+mod encode;
 mod health;
 mod job_progress;
 mod kv;

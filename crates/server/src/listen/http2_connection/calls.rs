@@ -294,7 +294,13 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         let Some(message) = find_message(body, is_end, bytes_max) else {
             return;
         };
-        let message = message.map(Bytes::copy_from_slice);
+        let message = message.map(<[u8]>::len).map(|length| {
+            let range = PREFIX_BYTES..PREFIX_BYTES + length;
+            match received.is_empty() {
+                true => Bytes::copy_from_slice(&data[range]),
+                false => Bytes::from(std::mem::take(received)).slice(range),
+            }
+        });
         slot.client_timeout = None;
         let State::Receiving(method, head, _) = std::mem::replace(&mut slot.state, State::Free) else {
             return;
@@ -434,8 +440,10 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         }
         self.http2.send_head(stream, false, write_grpc_head);
         if length < TIMED_MESSAGE_BYTES_MIN && self.http2.can_send(stream, length) {
-            self.http2
-                .send_message(stream, length, |out| out.extend_from_slice(&message.bytes));
+            self.http2.send_message(stream, length, |out| {
+                out.extend_from_slice(&message.bytes);
+                message.rest.iter().for_each(|part| out.extend_from_slice(part));
+            });
         } else {
             let client_timeout = self.client_timeouts.start(length);
             let mut parts = message.rest;
@@ -480,14 +488,12 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         let State::Messages(messages) = &mut slot.state else {
             return false;
         };
-        match messages.poll_next(context) {
+        match messages.poll_send(context, &mut self.http2, slot.stream) {
             Poll::Pending => return false,
             Poll::Ready(Some(Ok(length))) => {
                 if let Some(metrics) = &slot.metrics {
-                    metrics.sent(length - PREFIX_BYTES);
+                    metrics.sent(length);
                 }
-                self.http2
-                    .send_message(slot.stream, length, |out| messages.write(out));
                 return true;
             }
             Poll::Ready(Some(Err(error))) => self.end_with_error(call, &error),
@@ -621,9 +627,13 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         self.free.push(call);
     }
 
-    /// Releases the memory for the calls of a connection that has none at the moment.
+    /// Whether there is no call at the moment, but memory for many.
+    pub fn can_shrink(&self) -> bool {
+        self.free.len() == self.slots.len() && self.slots.len() > IDLE_SLOTS_MAX
+    }
+
     pub fn shrink_if_idle(&mut self) {
-        if self.free.len() == self.slots.len() && self.slots.len() > IDLE_SLOTS_MAX {
+        if self.can_shrink() {
             (self.slots, self.free, self.paused) = (Vec::new(), Vec::new(), VecDeque::new());
         }
     }

@@ -243,26 +243,34 @@ fn framed(message: &[u8]) -> Vec<u8> {
 
 struct Replies(GrpcRequestBody);
 
-impl MessageStream for Replies {
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<usize, tonic::Status>>> {
-        let part = Pin::new(&mut self.0).poll_frame(context);
-        part.map(|part| part.map(|_| Ok(framed(b"reply").len())))
-    }
+fn send_message(connection: &mut http2::Connection, stream: http2::StreamId, message: &[u8]) -> usize {
+    let framed = framed(message);
+    connection.send_message(stream, framed.len(), |out| out.extend(framed));
+    message.len()
+}
 
-    fn write(&mut self, out: &mut Vec<u8>) {
-        out.extend(framed(b"reply"));
+impl MessageStream for Replies {
+    fn poll_send(
+        &mut self,
+        context: &mut Context<'_>,
+        connection: &mut http2::Connection,
+        stream: http2::StreamId,
+    ) -> Poll<Option<Result<usize, tonic::Status>>> {
+        let part = Pin::new(&mut self.0).poll_frame(context);
+        part.map(|part| part.map(|_| Ok(send_message(connection, stream, b"reply"))))
     }
 }
 
 struct Endless;
 
 impl MessageStream for Endless {
-    fn poll_next(&mut self, _: &mut Context<'_>) -> Poll<Option<Result<usize, tonic::Status>>> {
-        Poll::Ready(Some(Ok(framed(FRAME).len())))
-    }
-
-    fn write(&mut self, out: &mut Vec<u8>) {
-        out.extend(framed(FRAME));
+    fn poll_send(
+        &mut self,
+        _: &mut Context<'_>,
+        connection: &mut http2::Connection,
+        stream: http2::StreamId,
+    ) -> Poll<Option<Result<usize, tonic::Status>>> {
+        Poll::Ready(Some(Ok(send_message(connection, stream, FRAME))))
     }
 }
 
