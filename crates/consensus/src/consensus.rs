@@ -153,6 +153,16 @@ pub struct Progress {
     pub is_probed: bool,
 }
 
+/// The messages that a leader delays, so that one of them carries more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Batching {
+    Off,
+    /// Requests from followers wait.
+    Requests,
+    /// New commit indexes wait too. Heartbeats carry them all the same.
+    RequestsAndCommits,
+}
+
 /// A message that is kept back until the append with the number `after` is durable; 0 if it waits for none.
 struct Held {
     after: u64,
@@ -189,8 +199,7 @@ pub struct Consensus {
     succession: Option<Succession>,
     /// The leader's request to campaign at once (`MsgTimeoutNow`), kept until the disk has caught up.
     timeout_now: Option<eraftpb::Message>,
-    /// Whether requests from followers and new commit indexes wait, so that one message carries more of them.
-    batches: bool,
+    batching: Batching,
     /// Requests that followers have forwarded to this leader, not yet in the log, and their bytes.
     forwarded: Vec<eraftpb::Entry>,
     forwarded_bytes: u64,
@@ -261,7 +270,7 @@ impl Consensus {
             waiting_changes: VecDeque::new(),
             succession: None,
             timeout_now: None,
-            batches: false,
+            batching: Batching::Off,
             forwarded: Vec::new(),
             forwarded_bytes: 0,
             announced: 0,
@@ -397,11 +406,9 @@ impl Consensus {
         self.propose_entries(batch)
     }
 
-    /// Lets requests from followers and new commit indexes wait until this is called with `false`, so that one
-    /// message carries more of them. The driver sets it for a short time, while a write is in progress that
-    /// they would have to wait for anyway. Heartbeats carry the commit index all the same.
-    pub fn set_batching(&mut self, batches: bool) {
-        self.batches = batches;
+    /// Delays messages until this is called with [`Batching::Off`]. The driver does so after a few milliseconds at most.
+    pub fn set_batching(&mut self, batching: Batching) {
+        self.batching = batching;
     }
 
     /// Proposes a configuration change. The leader keeps it back while the previous change is not yet
@@ -433,6 +440,8 @@ impl Consensus {
 
     /// Transfers the leadership to a voter, once that has the whole log. Gives up after an election timeout.
     pub fn transfer_leader(&mut self, to: MemberId) {
+        // They would be refused from now on.
+        self.append_forwarded();
         self.node.transfer_leader(to.0);
         self.finish_input();
     }
@@ -806,7 +815,7 @@ impl Consensus {
         self.forwarded_bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         self.forwarded.extend(entries);
         if self.forwarded_bytes >= self.config.max_size_per_msg {
-            self.send_batch();
+            self.append_forwarded();
         }
         Ok(())
     }
@@ -816,18 +825,28 @@ impl Consensus {
         mem::take(&mut self.forwarded)
     }
 
-    /// Whether requests of followers or a new commit index are to be sent now.
-    fn has_batch(&self) -> bool {
-        !self.batches
-            && self.is_leader()
-            && (!self.forwarded.is_empty() || self.announced < self.node.raft.raft_log.committed)
-    }
-
-    fn send_batch(&mut self) {
+    fn append_forwarded(&mut self) {
         let entries = self.take_forwarded();
         // Refused while the leadership is being transferred. The clients get no response, as if the message
         // had been lost.
         let _ = self.propose_entries(entries);
+    }
+
+    /// Whether requests of followers or a new commit index are to be sent now.
+    fn has_batch(&self) -> bool {
+        let has_commit = self.announced < self.node.raft.raft_log.committed;
+        self.is_leader()
+            && match self.batching {
+                Batching::Off => has_commit || !self.forwarded.is_empty(),
+                Batching::Requests => has_commit,
+                Batching::RequestsAndCommits => false,
+            }
+    }
+
+    fn send_batch(&mut self) {
+        if self.batching == Batching::Off {
+            self.append_forwarded();
+        }
         let committed = self.node.raft.raft_log.committed;
         if self.announced < committed {
             self.announced = committed;

@@ -110,6 +110,6 @@ mod rng;
 mod validate;
 
 pub use conf::{ConfChange, ConfChangeError, apply as apply_conf_change, change_of};
-pub use consensus::{Config, Consensus, Progress, ProposeError, RestoreError, Restored, Status};
+pub use consensus::{Batching, Config, Consensus, Progress, ProposeError, RestoreError, Restored, Status};
 pub use effects::{Append, Effects, Leadership, ReadState, Role};
 pub use validate::StepError;

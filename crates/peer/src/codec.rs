@@ -109,6 +109,8 @@ impl Encoder {
     }
 
     fn encode_entries(&mut self, message: &Message, out: &mut BytesMut) {
+        let entries: usize = message.entries.iter().map(|entry| 8 + entry.encoded_len()).sum();
+        out.reserve(1 + 8 + entries + 8);
         out.put_u8(ENTRIES);
         out.put_u64(message.entries.len() as u64);
         for entry in &message.entries {

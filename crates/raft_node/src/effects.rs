@@ -55,6 +55,9 @@ pub enum Input {
     /// Puts proposals into the log. Refused ones are returned in [`Effects::refused`]. The others are not
     /// confirmed: their result is known when they are applied.
     Propose(Vec<Proposal>),
+    /// After `true`, proposals wait until `false`, also those that followers forward. Then they share one append, or one
+    /// message to the leader. Commits and reads do not wait.
+    Gather(bool),
     /// Requests the read index for a linearizable read. The result is returned in [`Effects::reads`].
     ReadIndex { id: ReadId },
     /// The append with this number is durable.

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 
 use bytes::Bytes;
-use consensus::{Consensus, Leadership, RestoreError, Restored, Role};
+use consensus::{Batching, Consensus, Leadership, RestoreError, Restored, Role};
 use proto::raftpb::{ConfChangeType, ConfChangeV2, ConfState, Entry, Message, MessageType};
 use types::{ErrorKind, Index, MemberId, Term};
 
@@ -87,6 +87,8 @@ pub struct RaftNode {
     /// so that all go in one batch, or until there is a leader.
     proposals: VecDeque<QueuedProposal>,
     proposal_bytes: usize,
+    /// See [`Input::Gather`].
+    is_gathering: bool,
     reads: Reads,
     transfers: Vec<Transfer>,
     /// Numbers of the appends that are not yet durable, with the time when they were handed out.
@@ -117,6 +119,7 @@ impl RaftNode {
             now_ms: 0,
             proposals: VecDeque::new(),
             proposal_bytes: 0,
+            is_gathering: false,
             reads: Reads::default(),
             transfers: Vec::new(),
             appending: VecDeque::new(),
@@ -144,6 +147,7 @@ impl RaftNode {
                 }
             }
             Input::Propose(proposals) => proposals.into_iter().for_each(|it| self.queue_proposal(it)),
+            Input::Gather(is_gathering) => self.is_gathering = is_gathering,
             Input::ReadIndex { id } => self.add_read(id),
             Input::Persisted(number) => {
                 let durable = self.appending.partition_point(|(append, _)| *append <= number);
@@ -172,13 +176,13 @@ impl RaftNode {
             // No other member can be elected, so there is no reason to wait for the election timeout.
             self.raft.campaign();
         }
-        self.raft.set_batching(self.batches());
+        self.raft.set_batching(self.batching());
     }
 
     /// Whether [`take_effects`](Self::take_effects) has anything to return.
     pub fn has_effects(&self) -> bool {
         self.raft.has_effects()
-            || !self.proposals.is_empty() && self.raft.can_propose().is_ok() && !self.batches()
+            || self.has_due_proposals()
             || self.reads.can_send_request() && self.raft.status().leadership.leader.is_some()
             || self.awaits_promotion()
             || self.status().lone_leader != self.published.lone_leader
@@ -218,7 +222,7 @@ impl RaftNode {
         effects.status = self.published;
         if let Some(append) = &raft.append {
             self.appending.push_back((append.number, self.now_ms));
-            self.raft.set_batching(true);
+            self.raft.set_batching(Batching::RequestsAndCommits);
             if let (Some(disks), Some(last), Role::Leader) = (
                 &mut self.disk_comparison,
                 append.entries.last(),
@@ -259,11 +263,17 @@ impl RaftNode {
         &self.raft
     }
 
-    /// Whether proposals wait for the append that is being synced.
-    fn batches(&self) -> bool {
-        self.appending
-            .front()
-            .is_some_and(|(_, since)| self.now_ms - since < BATCH_WAIT_MS)
+    fn batching(&self) -> Batching {
+        match self.appending.front() {
+            Some((_, since)) if self.now_ms - since < BATCH_WAIT_MS => Batching::RequestsAndCommits,
+            // Clients of followers send their next requests only after the commit.
+            _ if self.is_gathering => Batching::Requests,
+            _ => Batching::Off,
+        }
+    }
+
+    fn has_due_proposals(&self) -> bool {
+        !self.proposals.is_empty() && self.raft.can_propose().is_ok() && self.batching() == Batching::Off
     }
 
     fn deadline_ms(&self) -> u64 {
@@ -333,7 +343,7 @@ impl RaftNode {
         if leadership.leader.is_some() {
             self.leader_proposals.leader_known(leadership.term, self.now_ms);
         }
-        if self.proposals.is_empty() || self.raft.can_propose().is_err() || self.batches() {
+        if !self.has_due_proposals() {
             return;
         }
         self.proposal_bytes = 0;

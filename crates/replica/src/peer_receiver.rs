@@ -99,7 +99,7 @@ impl Incoming for PeerReceiver {
         if is_promise(&message) && !self.promised_by.read().contains(&from) {
             self.promised_by.write().insert(from);
         }
-        self.submit(Command::Message(message))
+        self.submit(Command::Message(Box::new(message)))
     }
 
     fn snapshot_path(&self, message: &Message) -> PathBuf {
@@ -128,7 +128,7 @@ impl Incoming for PeerReceiver {
 
     fn snapshot_received(&self, message: Message, _: PathBuf) -> Result<(), Refused> {
         // The apply loop finds the database by the index of the snapshot.
-        self.submit(Command::Message(message))
+        self.submit(Command::Message(Box::new(message)))
     }
 
     fn receive_changes(&self, request: Bytes) -> Result<ChangesReceived, ChangesError> {
@@ -161,7 +161,7 @@ impl Incoming for PeerReceiver {
                 "received all missing changes"
             );
             // The apply loop finds the changes by the index of the snapshot.
-            self.submit(Command::Message(message))
+            self.submit(Command::Message(Box::new(message)))
                 .map_err(|error| failed(&error))?;
             *self.receiving_since.lock() = None;
         }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use raft_node::LostProposals;
 use state_machine::Outcome;
 use tokio::sync::{Notify, oneshot};
 use types::ErrorKind;
@@ -73,10 +72,11 @@ impl PendingRequests {
     pub async fn deliver_results(self: Arc<Self>, runtime: usize) {
         RUNTIME_INDEX.set(runtime);
         let runtime = &self.runtimes[runtime];
+        let mut results = Vec::new();
         loop {
             runtime.added.notified().await;
-            let results = std::mem::take(&mut *runtime.results.lock());
-            for (sender, result) in results {
+            std::mem::swap(&mut results, &mut *runtime.results.lock());
+            for (sender, result) in results.drain(..) {
                 // The receiver may be gone. The entry is applied all the same.
                 let _ = sender.send(result);
             }
@@ -107,12 +107,26 @@ impl PendingRequests {
         self.requests.lock().len()
     }
 
-    /// Returns this error for proposals that were lost together with an earlier leader. Returns their number.
-    pub fn fail_lost(&self, lost: &LostProposals, error: ErrorKind) -> u64 {
-        let is_lost = |(id, pending): (&RequestId, &Pending)| {
-            lost.contains(*id, pending.began_ms).then_some((*id, Err(error)))
-        };
-        let failed: Vec<_> = self.requests.lock().iter().filter_map(is_lost).collect();
+    /// When the caller that has waited longest began to wait.
+    pub fn oldest_ms(&self) -> Option<u64> {
+        self.requests
+            .lock()
+            .values()
+            .map(|pending| pending.began_ms)
+            .min()
+    }
+
+    /// Fails the proposals for which `error` returns one. It gets the time when each began. Returns their number.
+    pub fn fail(&self, error: impl Fn(RequestId, u64) -> Option<ErrorKind>) -> u64 {
+        // A copy, because `error` may take other locks.
+        let all: Vec<_> = self
+            .requests
+            .lock()
+            .iter()
+            .map(|(id, pending)| (*id, pending.began_ms))
+            .collect();
+        let failure = |(id, began_ms)| Some((id, Err(error(id, began_ms)?)));
+        let failed: Vec<_> = all.into_iter().filter_map(failure).collect();
         let count = failed.len() as u64;
         self.complete(failed);
         count
@@ -136,5 +150,23 @@ impl PendingRequests {
                 runtime.added.notify_one();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn pending_proposals_fail_by_age_and_only_once() {
+        let pending = PendingRequests::new(1);
+        concurrency::spawn(pending.clone().deliver_results(0));
+        let (old, mut new) = (pending.register(1, 100), pending.register(2, 200));
+        assert_eq!(pending.oldest_ms(), Some(100));
+        let expire = || pending.fail(|_, began_ms| (began_ms < 150).then_some(ErrorKind::Timeout));
+        assert_eq!((expire(), expire()), (1, 0));
+        assert_eq!(old.await.unwrap().unwrap_err(), ErrorKind::Timeout);
+        assert!(new.try_recv().is_err());
+        assert_eq!(pending.oldest_ms(), Some(200));
     }
 }

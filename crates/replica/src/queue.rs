@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// A bounded queue whose consumer takes all items at once.
 pub struct Queue<T> {
@@ -119,6 +119,15 @@ impl<T> Queue<T> {
                 break;
             }
         }
+        self.take_all(state, out)
+    }
+
+    /// Like [`drain`](Self::drain), but does not wait.
+    pub fn drain_now(&self, out: &mut Vec<T>) -> bool {
+        self.take_all(self.state.lock(), out)
+    }
+
+    fn take_all(&self, mut state: MutexGuard<'_, State<T>>, out: &mut Vec<T>) -> bool {
         let was_full = state.items.len() >= self.capacity;
         let open = !(state.closed && state.items.is_empty());
         out.extend(state.items.drain(..));
@@ -127,11 +136,6 @@ impl<T> Queue<T> {
             self.room_made.notify_all();
         }
         open
-    }
-
-    /// Like [`drain`](Self::drain), but does not wait.
-    pub fn drain_now(&self, out: &mut Vec<T>) -> bool {
-        self.drain(out, Some(Instant::now()))
     }
 
     /// Moves all items to `out` if `accepts` returns `true` for them. Returns whether it did.

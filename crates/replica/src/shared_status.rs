@@ -27,6 +27,7 @@ pub struct SharedStatus {
     /// Milliseconds plus one. 0 until there is a leader.
     leader_since: AtomicU64,
     replicated: RwLock<Arc<Replicated>>,
+    has_alarms: AtomicBool,
     auth: RwLock<Arc<Auth>>,
     auth_enabled: AtomicBool,
     applied_changed: Notify,
@@ -193,7 +194,9 @@ impl SharedStatus {
     }
 
     pub fn set_replicated(&self, replicated: Replicated) {
+        let has_alarms = !replicated.alarms.is_empty();
         *self.replicated.write() = Arc::new(replicated);
+        self.has_alarms.store(has_alarms, Ordering::Release);
         self.replicated_changed.notify_waiters();
     }
 
@@ -211,6 +214,11 @@ impl SharedStatus {
     /// Whether authentication is on. Cheaper than [`auth`](Self::auth), because every request needs it.
     pub fn auth_enabled(&self) -> bool {
         self.auth_enabled.load(Ordering::Acquire)
+    }
+
+    /// Cheaper than [`replicated`](Self::replicated), because every write needs it.
+    pub fn has_alarms(&self) -> bool {
+        self.has_alarms.load(Ordering::Acquire)
     }
 
     pub fn replicated(&self) -> Arc<Replicated> {

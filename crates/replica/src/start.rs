@@ -1,6 +1,6 @@
 //! Starts a member: opens the data directory, creates the loops and connects them. Also stops it.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -259,7 +259,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         bytes_since_snapshot: 0,
         started,
         slow_apply: config.slow_apply,
-        durations: HashMap::new(),
+        durations: BTreeMap::new(),
         metrics: metrics.clone(),
         prefix_counts: prefix_counts.clone(),
         failure: failure.clone(),

@@ -197,6 +197,7 @@ async fn run_member(
         runtimes.spawn_on(number, node.pending.clone().deliver_results(number));
         runtimes.spawn_on(number, node.watches.clone().wake_streams(number));
     }
+    runtimes.spawn(replica.clone().expire_proposals());
 
     let founder = running
         .unconfirmed

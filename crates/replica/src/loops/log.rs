@@ -33,12 +33,6 @@ pub const WRITES_MAX: usize = 4096;
 /// after the next election.
 const COMMIT_DELAY: Duration = Duration::from_millis(10);
 
-/// If the leader's append has at least this many entries, clients write faster than the disk syncs. Then the log
-/// waits for [`GATHERING_PAUSE`] after the sync, so that more requests share the next one. That saves CPU time, and
-/// made requests no slower with 100 and 200 clients on two cores.
-const GATHERING_ENTRIES_MIN: usize = 8;
-const GATHERING_PAUSE: Duration = Duration::from_micros(100);
-
 /// A slower sync is logged. The same limit as in etcd.
 const SLOW_FSYNC: Duration = Duration::from_secs(1);
 
@@ -81,15 +75,25 @@ fn warn_of_slow_disk(took: Duration) {
     }
 }
 
+fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    a.into_iter().chain(b).min()
+}
+
 impl LogLoop {
     /// Runs until the queue is closed.
     pub fn run(mut self) {
         let mut writes = Vec::new();
         let mut is_segment_requested = true;
         let mut write_deadline = None;
-        while self.queue.drain(&mut writes, write_deadline) {
+        while self.queue.drain(
+            &mut writes,
+            earliest(write_deadline, self.raft.release_gathered()),
+        ) {
+            if writes.is_empty() && write_deadline.is_none() {
+                continue;
+            }
             let (mut persisted, mut snapshot) = (None, None);
-            let mut entries = 0;
+            let mut has_entries = false;
             let mut messages = Vec::new();
             for write in writes.drain(..) {
                 match write {
@@ -107,7 +111,7 @@ impl LogLoop {
                             failpoint::hit("raftBeforeWALSaveSnaphot");
                             self.record_snapshot(&metadata);
                         }
-                        entries += append.entries.len();
+                        has_entries |= !append.entries.is_empty();
                         self.wal.append(&append.entries, append.hard_state.as_ref());
                         persisted = Some(append.number);
                         messages.extend(append.send_after);
@@ -128,11 +132,8 @@ impl LogLoop {
                 write_deadline = None;
             }
             self.peers.send(messages);
-            if entries >= GATHERING_ENTRIES_MIN && self.status.raft().leads {
-                std::thread::sleep(GATHERING_PAUSE);
-            }
             if let Some(number) = persisted {
-                self.raft.persisted(number);
+                self.raft.persisted(number, has_entries);
                 self.apply.apply_here();
             }
             match self.preparer.is_ready() {

@@ -1,6 +1,10 @@
 //! Proposals: the checks before them, and waiting for their results.
+//!
+//! A future is as large as the largest one that it awaits, and is copied for each request. So rare steps are in a box.
 
-use std::time::Instant;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use auth::Identity;
 use bytes::Bytes;
@@ -19,6 +23,9 @@ use crate::loops::raft::Command;
 use crate::pending::{PendingRequests, ProposalResult, RequestId};
 use crate::request_time::TimeSpent;
 
+/// A proposal may time out this much too late, so that one pass over the pending ones finds many.
+const EXPIRY_DELAY: Duration = Duration::from_millis(10);
+
 impl Replica {
     /// Proposes a request without a user, and waits until this member has applied it.
     pub fn propose(&self, request: InternalRaftRequest) -> impl Future<Output = ProposalResult> + Send {
@@ -31,22 +38,7 @@ impl Replica {
         identity: Identity,
         request: InternalRaftRequest,
     ) -> impl Future<Output = ProposalResult> + Send {
-        let start = self.status.loop_times.start_request();
-        let proposal = self.encode(identity, request);
-        async move {
-            self.check_alarms(&proposal.data).await?;
-            let (kind, size) = (proposal.kind, proposal.data.len());
-            let result = self.propose_encoded(proposal, None).await;
-            if start.elapsed() >= self.config.slow_request {
-                let returned_at = result.as_ref().ok().map(|done| done.returned_at);
-                let spent = self
-                    .status
-                    .loop_times
-                    .time_spent(&start, returned_at, Instant::now());
-                log_slow_request(kind, size, &spent, result.as_ref().err());
-            }
-            result
-        }
+        self.propose_encoded(self.encode(identity, request), None)
     }
 
     /// Proposes a request that is valid only while this member is the leader of this term.
@@ -63,7 +55,7 @@ impl Replica {
     pub async fn change_members(&self, change: &MemberChange) -> ProposalResult {
         let id = self.ids.next();
         let change = consensus::ConfChange::V1(change.to_conf_change(id));
-        self.submit_and_wait(id, Payload::ConfChange(change), true, None)
+        self.submit_proposal(id, Payload::ConfChange(change), true, None)?
             .await
     }
 
@@ -92,10 +84,10 @@ impl Replica {
                 "quota-size-bytes" = quota,
                 "exceeded quota, raising alarm NOSPACE"
             );
-            self.propose(InternalRaftRequest {
+            Box::pin(self.propose(InternalRaftRequest {
                 alarm: Some(alarm),
                 ..Default::default()
-            })
+            }))
             .await?;
         }
         Err(ErrorKind::NoSpace)
@@ -105,7 +97,7 @@ impl Replica {
     /// of permission: see [`state_machine::admits`]. A refusal counts only if this member is up to date.
     async fn check_alarms(&self, data: &Bytes) -> Result<(), ErrorKind> {
         let admits = || state_machine::admits(data, &self.alarms(), &self.status.auth(), &self.lessor);
-        if self.status.replicated().alarms.is_empty() || admits().is_ok() {
+        if admits().is_ok() {
             return Ok(());
         }
         self.read_barrier().await?;
@@ -131,6 +123,11 @@ impl Replica {
     }
 
     async fn propose_encoded(&self, proposal: Proposal, only_in: Option<Term>) -> ProposalResult {
+        let start = self.status.loop_times.start_request();
+        let is_leaders_own = only_in.is_some();
+        if !is_leaders_own && self.status.has_alarms() {
+            Box::pin(self.check_alarms(&proposal.data)).await?;
+        }
         let backlog_max = match proposal.urgent {
             false => raft_node::BACKLOG_MAX,
             true => raft_node::URGENT_BACKLOG_MAX,
@@ -144,49 +141,68 @@ impl Replica {
             urgent,
             data,
         } = proposal;
-        let began = Instant::now();
-        let result = match data.len() > self.config.max_request_bytes {
+        let size = data.len();
+        let submitted = match size > self.config.max_request_bytes {
             true => Err(ErrorKind::RequestTooLarge),
-            false => {
-                self.submit_and_wait(id, Payload::Request(data), urgent, only_in)
-                    .await
-            }
+            false => self.submit_proposal(id, Payload::Request(data), urgent, only_in),
         };
-        self.metrics
-            .measure_request(kind, began.elapsed(), result.is_ok());
+        let result = match submitted {
+            Ok(pending) => pending.await,
+            Err(error) => Err(error),
+        };
+        let took = start.elapsed();
+        self.metrics.measure_request(kind, took, result.is_ok());
+        if !is_leaders_own && took >= self.config.slow_request {
+            let returned_at = result.as_ref().ok().map(|done| done.returned_at);
+            let spent = self
+                .status
+                .loop_times
+                .time_spent(&start, returned_at, Instant::now());
+            log_slow_request(kind, size, &spent, result.as_ref().err());
+        }
         result
     }
 
-    async fn submit_and_wait(
+    fn submit_proposal(
         &self,
         id: RequestId,
         payload: Payload,
         urgent: bool,
         only_in: Option<Term>,
-    ) -> ProposalResult {
+    ) -> Result<PendingProposal<'_>, ErrorKind> {
         if self.status.raft().contradicted {
             // The other members would apply the entry, but this member would never learn the result.
             return Err(ErrorKind::LogsContradict);
         }
-        let started_ms = self.now_ms();
+        let began_ms = self.now_ms();
         let proposal = PendingProposal {
             pending: &self.pending,
             id,
-            result: self.pending.register(id, started_ms),
+            result: self.pending.register(id, began_ms),
             is_completed: false,
         };
         self.submit(Command::Propose {
             id,
-            began_ms: started_ms,
+            began_ms,
             payload,
             urgent,
             only_in,
         })?;
-        let result = tokio::time::timeout(self.request_timeout(), proposal.wait()).await;
-        result.unwrap_or_else(|_| {
-            self.metrics.server_proposals_failed_total.inc();
-            Err(self.timeout_error(started_ms))
-        })
+        Ok(proposal)
+    }
+
+    /// Fails the proposals that get no result in time, and never returns. One timer for all costs less than one for each.
+    pub async fn expire_proposals(self) {
+        let timeout_ms = self.request_timeout().as_millis() as u64;
+        loop {
+            let now_ms = self.now_ms();
+            let failed = self
+                .pending
+                .fail(|_, began_ms| (began_ms + timeout_ms < now_ms).then(|| self.timeout_error(began_ms)));
+            self.metrics.server_proposals_failed_total.add(failed);
+            let next_ms = self.pending.oldest_ms().unwrap_or(now_ms) + timeout_ms;
+            tokio::time::sleep(Duration::from_millis(next_ms.saturating_sub(now_ms)) + EXPIRY_DELAY).await;
+        }
     }
 
     /// The error for a request that got no result in time.
@@ -242,11 +258,13 @@ struct PendingProposal<'a> {
     is_completed: bool,
 }
 
-impl PendingProposal<'_> {
-    async fn wait(mut self) -> ProposalResult {
-        let result = (&mut self.result).await;
+impl Future for PendingProposal<'_> {
+    type Output = ProposalResult;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<ProposalResult> {
+        let result = ready!(Pin::new(&mut self.result).poll(context));
         self.is_completed = true;
-        result.unwrap_or(Err(ErrorKind::Stopped))
+        Poll::Ready(result.unwrap_or(Err(ErrorKind::Stopped)))
     }
 }
 

@@ -86,13 +86,18 @@ impl Cluster {
         if self.mutant != Some(Mutant::EarlyAcknowledgement) {
             promises.into_iter().for_each(|message| self.send(message));
             if let Some(number) = persisted {
+                if self.rng.one_in(8) {
+                    self.step(process, Input::Gather(true));
+                    let wait_us = self.rng.below(3000);
+                    self.task(wait_us, id, process.number, Task::Input(Input::Gather(false)));
+                }
                 self.step(process, Input::Persisted(number));
             }
         }
         if let Some(snapshot) = recorded {
             let released = process.wal.release_to(snapshot.index);
             released.map_err(failed("releasing the log"))?;
-            while process.wal.removed().free_step() {}
+            while process.wal.removed().free_step(|| {}) {}
             let purged = process.snaps.purge(&snapshot, self.plan.snapshots_kept);
             purged.map_err(failed("removing snapshots"))?;
         }

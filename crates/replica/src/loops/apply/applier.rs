@@ -1,6 +1,6 @@
 //! Applies committed entries and snapshots.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -75,7 +75,7 @@ pub struct Applier {
     /// A slower apply is logged.
     pub slow_apply: Duration,
     /// Histograms of apply times by request and success. Each is created when it is first used.
-    pub durations: HashMap<(&'static str, bool), Arc<Histogram>>,
+    pub durations: BTreeMap<(&'static str, bool), Arc<Histogram>>,
     pub metrics: Arc<Metrics>,
     pub prefix_counts: Arc<PrefixCounts>,
     pub failure: Failure,
@@ -84,9 +84,9 @@ pub struct Applier {
 impl Applier {
     pub(super) fn apply_committed(
         &mut self,
-        committed: impl Iterator<Item = Committed>,
+        committed: impl ExactSizeIterator<Item = Committed>,
     ) -> Result<(), (&'static str, String)> {
-        let mut entries = Vec::new();
+        let mut entries = Vec::with_capacity(committed.len());
         for next in committed {
             match next {
                 Committed::Entry(entry) => entries.push(entry),
@@ -162,11 +162,20 @@ impl Applier {
 
     /// Applies the first entries as one batch. Returns how many.
     fn apply_batch(&mut self, entries: &[Entry]) -> Result<usize, String> {
-        let (mut results, mut effects, mut digests) = (Vec::new(), Vec::new(), Vec::new());
+        let entries = &entries[..entries.len().min(BATCH_ENTRIES_MAX)];
+        let (mut results, mut digests) = (
+            Vec::with_capacity(entries.len()),
+            Vec::with_capacity(entries.len()),
+        );
+        let mut effects = Vec::new();
         let version = self.machine.cluster().version();
         let mut count = 0;
-        for entry in entries.iter().take(BATCH_ENTRIES_MAX) {
-            let applied = self.apply(entry)?;
+        let mut now = Instant::now();
+        for entry in entries {
+            let began = now;
+            let applied = self.apply(entry, began)?;
+            now = Instant::now();
+            self.record_duration(entry, &applied, now - began);
             digests.push((entry.index, applied.digest));
             if applied.request_id != 0 {
                 results.push((applied.request_id, applied.outcome, applied.revision));
@@ -239,17 +248,15 @@ impl Applier {
         Ok(count)
     }
 
-    fn apply(&mut self, entry: &Entry) -> Result<Applied, String> {
+    fn apply(&mut self, entry: &Entry, now: Instant) -> Result<Applied, String> {
         failpoint::hit(match entry.r#type() {
             EntryType::EntryNormal => "beforeApplyOneEntryNormal",
             _ => "beforeApplyOneConfChange",
         });
-        let began = Instant::now();
-        let now_ms = (began - self.started).as_millis() as u64;
+        let now_ms = (now - self.started).as_millis() as u64;
         let changes = self.head.pending_changes();
         let applied = self.machine.apply(&mut self.head, &self.lessor, entry, now_ms);
         let mut applied = applied.map_err(|error| error.to_string())?;
-        self.record_duration(entry, &applied, began.elapsed());
         self.count_operations(&applied, self.head.pending_changes() - changes);
         if let Effect::ConfChange(change) = &applied.effect {
             let changed = consensus::apply_conf_change(&self.conf_state, change);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use consensus::Progress;
-use proto::raftpb::{ConfChangeV2, Message, SnapshotMetadata};
+use proto::raftpb::{ConfChangeV2, Message, MessageType, SnapshotMetadata};
 use raft_node::Payload;
 use tokio::sync::oneshot;
 use types::{ErrorKind, Index, MemberId, Term};
@@ -23,6 +23,8 @@ pub enum Command {
         /// See [`raft_node::Proposal::only_in`].
         only_in: Option<Term>,
     },
+    /// The deadline for gathering proposals has passed. It only causes a round.
+    GatheringEnded,
     /// Transfer the leadership to another member.
     Transfer {
         to: MemberId,
@@ -59,8 +61,8 @@ pub enum Command {
     /// A raft snapshot is saved, and no older entry may be sent any more: see
     /// [`raft_node::Input::SnapshotReplacesLog`].
     SnapshotReplacesLog(SnapshotMetadata),
-    /// A message from another member.
-    Message(Message),
+    /// A message from another member. It is in a box because it is several times as large as a proposal.
+    Message(Box<Message>),
     /// A message to this member was lost.
     Unreachable(MemberId),
     /// The process of this member has ended: its host refuses connections.
@@ -69,4 +71,15 @@ pub enum Command {
     SnapshotSent { to: MemberId, arrived: bool },
     /// This member is shutting down.
     Stop,
+}
+
+impl Command {
+    /// The number of proposals in it, of this member or of a follower.
+    pub(super) fn proposals(&self) -> usize {
+        match self {
+            Command::Propose { .. } => 1,
+            Command::Message(message) if message.r#type() == MessageType::MsgProp => message.entries.len(),
+            _ => 0,
+        }
+    }
 }

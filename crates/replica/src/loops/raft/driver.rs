@@ -20,6 +20,7 @@ use types::{ErrorKind, Index, MemberId, Term};
 
 use super::Command;
 use super::contradictions::Contradictions;
+use super::group_commit::GroupCommit;
 use crate::loops::apply::Committed;
 use crate::loops::log::LogWrite;
 use crate::loops::watch::{Request, WatchHandle};
@@ -132,18 +133,21 @@ impl Driver {
         })
     }
 
-    /// Whether this member leads, and an append is being synced.
-    pub fn is_leader_syncing(&self) -> bool {
-        self.status.role == Role::Leader && self.last_append > self.last_persisted
+    /// Whether an append is being synced.
+    pub fn is_syncing(&self) -> bool {
+        self.last_append > self.last_persisted
     }
 
     /// Passes all queued commands to the raft node, and carries out the effects. Returns whether there is
     /// something to apply.
-    pub fn run_round(&mut self, queue: &Queue<Command>) -> bool {
-        let now_ms = self.started.elapsed().as_millis() as u64;
+    pub fn run_round(&mut self, queue: &Queue<Command>, group_commit: &Mutex<GroupCommit>) -> bool {
         let mut commands = std::mem::take(&mut self.commands);
         queue.drain_now(&mut commands);
-        let mut proposals = Vec::new();
+        let now = Instant::now();
+        let now_ms = (now - self.started).as_millis() as u64;
+        let is_gathering = group_commit.lock().advance(now);
+        self.node.step(now_ms, Input::Gather(is_gathering));
+        let mut proposals = Vec::with_capacity(commands.len());
         let may_change_membership = commands.iter().any(|command| match command {
             Command::Applied { conf_changes, .. } => !conf_changes.is_empty(),
             Command::Installed { .. } => true,
@@ -183,11 +187,18 @@ impl Driver {
         if !proposals.is_empty() {
             self.node.step(now_ms, Input::Propose(proposals));
         }
-        if self.takes_part && Instant::now() >= self.next_tick {
+        if self.takes_part && now >= self.next_tick {
             self.tick(now_ms);
         }
         while self.node.has_effects() {
             let effects = self.node.take_effects();
+            if effects
+                .append
+                .as_ref()
+                .is_some_and(|append| !append.entries.is_empty())
+            {
+                group_commit.lock().appended();
+            }
             self.carry_out(now_ms, effects);
         }
         std::mem::take(&mut self.has_entries_to_apply)
@@ -196,6 +207,7 @@ impl Driver {
     fn step_command(&mut self, now_ms: u64, command: Command) {
         let input = match command {
             Command::TakePart
+            | Command::GatheringEnded
             | Command::Propose { .. }
             | Command::Progress { .. }
             | Command::Status { .. } => return,
@@ -217,7 +229,7 @@ impl Driver {
             Command::Installed { index, removed } => Input::Installed { index, removed },
             Command::SnapshotDone(snapshot) => Input::SnapshotDone(snapshot),
             Command::SnapshotReplacesLog(snapshot) => Input::SnapshotReplacesLog(snapshot),
-            Command::Message(message) => Input::Message(message),
+            Command::Message(message) => Input::Message(*message),
             Command::Unreachable(id) => Input::Unreachable(id),
             Command::ProcessEnded(id) => Input::ProcessEnded(id),
             Command::SnapshotSent { to, arrived } => Input::SnapshotSent { to, arrived },
@@ -314,10 +326,10 @@ impl Driver {
     /// Returns an error for requests that were lost together with an earlier leader. Clients understand it as an
     /// unknown outcome.
     fn fail_lost(&self, lost: &LostProposals) {
-        let count = self
-            .outputs
-            .pending
-            .fail_lost(lost, ErrorKind::TimeoutDueToLeaderFail);
+        let count = self.outputs.pending.fail(|id, began_ms| {
+            lost.contains(id, began_ms)
+                .then_some(ErrorKind::TimeoutDueToLeaderFail)
+        });
         if count > 0 {
             self.outputs.metrics.server_proposals_failed_total.add(count);
             tracing::warn!(count, "requests were lost when the leader changed");

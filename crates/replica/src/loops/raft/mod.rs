@@ -9,14 +9,15 @@
 //! moment, that thread adds another round. For a single put, the connection's thread proposes it, and the log
 //! thread runs the round that commits it after the sync.
 //!
-//! While an append of the leader is being synced, proposals stay in the queue. The round after the sync takes
-//! all of them as one append, which is a group commit. Under load, the log loop delays this round a little. The
+//! While an append is being synced, proposals stay in the queue. The round after the sync takes all of them as one
+//! append, which is a group commit. Under load, they wait a little longer: see module `group_commit`. The
 //! clock thread runs a round at each tick, and when another thread requests one ([`RaftLoop::send_via_clock`]).
 
 mod clock;
 mod command;
 mod contradictions;
 mod driver;
+mod group_commit;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ use types::MemberId;
 
 use self::clock::{ClockSignal, next_wake_up};
 use self::driver::Driver;
+use self::group_commit::GroupCommit;
 use super::apply::Committed;
 use crate::queue::{Queue, Refused};
 
@@ -44,10 +46,11 @@ const COMMANDS_MAX: usize = 16_384;
 pub struct RaftLoop {
     queue: Queue<Command>,
     driver: Mutex<Driver>,
-    /// Whether proposals stay in the queue, because this member leads and an append is being synced. A round
+    /// Whether proposals stay in the queue, because an append is being synced. A round
     /// stores this before it checks the queue for the last time, and [`submit`](Self::submit) reads it after
     /// adding a command. So if `submit` reads an outdated `true`, the round still finds the command.
-    is_leader_syncing: AtomicBool,
+    is_syncing: AtomicBool,
+    group_commit: Mutex<GroupCommit>,
     committed: Arc<Queue<Committed>>,
     clock: ClockSignal,
     tick: Duration,
@@ -69,7 +72,8 @@ impl RaftLoop {
         Ok(Arc::new(RaftLoop {
             queue: Queue::new(COMMANDS_MAX),
             driver: Mutex::new(driver),
-            is_leader_syncing: AtomicBool::new(false),
+            is_syncing: AtomicBool::new(false),
+            group_commit: Mutex::default(),
             committed,
             clock: ClockSignal::default(),
             tick: config.tick,
@@ -79,8 +83,16 @@ impl RaftLoop {
     /// Adds a command from a handler or another member, and runs a round. Refuses it if the queue is full.
     pub fn submit(&self, command: Command) -> Result<(), Refused> {
         let waits_for_sync = matches!(command, Command::Propose { .. });
-        self.queue.try_push(command)?;
-        if !(waits_for_sync && self.is_leader_syncing.load(Ordering::SeqCst)) {
+        let waits_for_others = match command.proposals() {
+            0 => self.queue.try_push(command).map(|()| false)?,
+            proposals => {
+                // Under one lock, so that the round that takes the last command of a group also ends the gathering.
+                let mut group_commit = self.group_commit.lock();
+                self.queue.try_push(command)?;
+                group_commit.add(proposals)
+            }
+        };
+        if !(waits_for_others || waits_for_sync && self.is_syncing.load(Ordering::SeqCst)) {
             self.run_rounds_and_wake_apply();
         }
         Ok(())
@@ -108,9 +120,23 @@ impl RaftLoop {
     /// Reports that all appends up to `number` are durable, and runs a round. The caller, which is the log
     /// loop, then has to call [`ApplyLoop::apply_here`](super::apply::ApplyLoop::apply_here) for the entries
     /// that were committed by that.
-    pub fn persisted(&self, number: u64) {
+    pub fn persisted(&self, number: u64, has_entries: bool) {
+        if has_entries {
+            self.group_commit.lock().synced(Instant::now());
+        }
         self.queue.push_unbounded_no_wake(Command::Persisted(number));
         self.run_rounds();
+    }
+
+    /// Runs a round if proposals have waited long enough for others. Returns when to call this again. The log loop
+    /// calls it whenever it is about to wait.
+    pub fn release_gathered(&self) -> Option<Instant> {
+        let deadline = self.group_commit.lock().deadline()?;
+        if Instant::now() < deadline {
+            return Some(deadline);
+        }
+        self.send(Command::GatheringEnded);
+        None
     }
 
     /// The clock thread: runs a round at each tick until the loop is closed.
@@ -143,9 +169,8 @@ impl RaftLoop {
             let Some(mut driver) = self.driver.try_lock() else {
                 return has_entries_to_apply;
             };
-            has_entries_to_apply |= driver.run_round(&self.queue);
-            self.is_leader_syncing
-                .store(driver.is_leader_syncing(), Ordering::SeqCst);
+            has_entries_to_apply |= driver.run_round(&self.queue, &self.group_commit);
+            self.is_syncing.store(driver.is_syncing(), Ordering::SeqCst);
             drop(driver);
             if self.queue.is_empty() {
                 return has_entries_to_apply;
