@@ -47,8 +47,9 @@ impl RemovedFiles {
         Ok(())
     }
 
-    /// Frees some space of a file that has no readers. Returns whether there was one.
-    pub fn free_step(&self) -> bool {
+    /// Frees some space of a file that has no readers. Returns whether there was one. Calls `pause` after each slice,
+    /// so that the disk has time for others.
+    pub fn free_step(&self, pause: impl FnMut()) -> bool {
         let mut files = self.0.lock();
         let has_readers = |file: &RemovedFile| {
             let handle = file.read_handle.as_ref();
@@ -60,7 +61,7 @@ impl RemovedFiles {
         let unused = files.swap_remove(unused);
         drop(files);
         // After an error, the file is closed, which frees the rest at once.
-        if let Ok(true) = shorten(&*unused.file) {
+        if let Ok(true) = shorten(&*unused.file, pause) {
             self.0.lock().push(unused);
         }
         true
@@ -68,7 +69,7 @@ impl RemovedFiles {
 }
 
 /// Frees one step. Returns whether the rest is too large to be freed at once, which closing the file does.
-fn shorten(file: &dyn File) -> io::Result<bool> {
+fn shorten(file: &dyn File, mut pause: impl FnMut()) -> io::Result<bool> {
     // A backup may consist of hard links to the files.
     if file.has_name()? {
         return Ok(false);
@@ -79,6 +80,7 @@ fn shorten(file: &dyn File) -> io::Result<bool> {
         len -= SLICE_BYTES;
         file.set_len(len)?;
         file.sync_data()?;
+        pause();
     }
     Ok(len > SLICE_BYTES)
 }
@@ -112,10 +114,12 @@ mod tests {
         let (_dir, files) = removed(None, false);
         let file = Arc::clone(&files.0.lock()[0].file);
         for left in [LEN - STEP_BYTES, 1] {
-            assert!(files.free_step());
+            let mut pauses = 0;
+            assert!(files.free_step(|| pauses += 1));
+            assert_eq!(pauses, STEP_BYTES / SLICE_BYTES);
             assert_eq!(file.len().unwrap(), left);
         }
-        assert!(!files.free_step());
+        assert!(!files.free_step(|| {}));
     }
 
     #[test]
@@ -123,15 +127,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let reader = RealDisk.create(&dir.path().join("other")).unwrap();
         let (_dir, files) = removed(Some(Arc::clone(&reader)), false);
-        assert!(!files.free_step());
+        assert!(!files.free_step(|| {}));
         drop(reader);
-        assert!(files.free_step());
+        assert!(files.free_step(|| {}));
     }
 
     #[test]
     fn removed_files_stay_whole_in_hard_links() {
         let (dir, files) = removed(None, true);
-        while files.free_step() {}
+        while files.free_step(|| {}) {}
         assert_eq!(fs::metadata(dir.path().join("backup")).unwrap().len(), LEN);
     }
 }

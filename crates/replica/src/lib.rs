@@ -10,6 +10,7 @@
 //!   that is.
 //! * [`tasks`] are background tasks that propose requests: they publish the client URLs, revoke expired
 //!   leases, compact, and warn before the store is full.
+//! * [`pacer`] makes backups and other long jobs pause while clients write.
 //! * [`prefix_counts`] counts keys, reads and writes by prefix, for operators.
 //! * [`id_check`] decides whether a member may take part in raft under the member ID in its data directory.
 
@@ -24,6 +25,7 @@ pub mod job_progress;
 pub mod loops;
 mod network_metrics;
 pub mod outgoing_transfers;
+pub mod pacer;
 pub mod peer_receiver;
 pub mod peers;
 pub mod pending;

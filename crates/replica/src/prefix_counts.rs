@@ -11,6 +11,7 @@ use mvcc::{Cursor, Mvcc, ReadError};
 use parking_lot::{Mutex, MutexGuard};
 use prefix_usage::{Activity, Census, PrefixUsage, Prefixes, Size, Usage, directory};
 
+use crate::pacer::Pacer;
 use crate::replica::Replica;
 
 /// Shortest time between two censuses.
@@ -98,13 +99,14 @@ impl PrefixCounts {
     }
 
     /// Counts all keys.
-    fn take_census(&self, mvcc: &Mvcc, now_ms: u64) -> Result<(), ReadError> {
+    fn take_census(&self, mvcc: &Mvcc, pacer: &Pacer, now_ms: u64) -> Result<(), ReadError> {
         let (mut census, mut cursor) = (Census::default(), Cursor::default());
         while !cursor.is_done() {
             for group in mvcc.group_sizes(&mut cursor, directory)? {
                 let (keys, bytes) = (group.keys, group.bytes);
                 census.add(&group.group, Size { keys, bytes });
             }
+            pacer.pause();
         }
         self.usage.lock().add_census(now_ms, census);
         Ok(())
@@ -127,8 +129,12 @@ pub async fn count_prefixes(replica: Replica) {
         let mut pause = CENSUS_PAUSE_MIN;
         if counted != Some(revision) || counted_at.elapsed() >= CENSUS_PAUSE_MAX {
             counted_at = Instant::now();
-            let running = replica.clone();
-            let census = move || running.prefix_counts.take_census(&running.mvcc, running.now_ms());
+            let (running, pacer) = (replica.clone(), Pacer::new(&replica.status));
+            let census = move || {
+                running
+                    .prefix_counts
+                    .take_census(&running.mvcc, &pacer, running.now_ms())
+            };
             match concurrency::run_blocking(census).await {
                 Ok(Ok(())) => counted = Some(revision),
                 // It can be repeated, unless the files are damaged. Then the next reader of the value reports it.

@@ -96,6 +96,12 @@ impl Store {
         self.rewrite(budget, RewritePolicy::HalfDead)
     }
 
+    /// Frees the space of the files that were replaced, and calls `pause` after each small part. Otherwise the next
+    /// steps of rewriting free it, without pauses.
+    pub fn free_removed(&self, mut pause: impl FnMut()) {
+        while self.removed.free_step(&mut pause) {}
+    }
+
     /// Rewrites every segment that has more than a few dead bytes, in steps between which other work can run.
     /// Records that die or are appended meanwhile are left for later.
     ///
@@ -126,7 +132,7 @@ impl Store {
     }
 
     fn rewrite(&self, budget: u64, policy: RewritePolicy) -> Result<Rewriting, RewriteError> {
-        let has_freed = self.removed.free_step();
+        let has_freed = self.removed.free_step(|| {});
         let mut writer = self.writer()?;
         let result = writer.rewrite(self, budget, policy);
         writer.poisoned = matches!(result, Err(RewriteError::Sync(SyncError::Disk(_))));

@@ -472,7 +472,7 @@ impl RecordLocation {
 }
 
 /// Bytes read at a time when all records of a segment are read.
-const SCAN_WINDOW: u64 = 1 << 20;
+const SCAN_WINDOW: u64 = 256 << 10;
 
 /// Reads the records of a file one after the other. Used by recovery, which does not know yet where they are.
 pub(crate) struct Scanner {

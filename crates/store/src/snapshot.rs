@@ -20,7 +20,10 @@ use crate::writer::apply_table_change;
 use crate::{Store, Tables};
 
 /// Bytes of records that [`Changes`] reads at a time.
-const READ_BYTES: u64 = 1 << 20;
+const READ_BYTES: u64 = 64 << 10;
+
+/// Number of changes whose sizes are returned between two pauses.
+const SIZES_PER_PAUSE: usize = 4096;
 
 /// The store as of one commit.
 pub struct Snapshot {
@@ -29,6 +32,7 @@ pub struct Snapshot {
     segments: Vec<Frozen>,
     tail: Vec<Arc<SealedBatch>>,
     dead_in_tail: BTreeSet<Revision>,
+    pause: Box<dyn Fn() + Send + Sync>,
     /// Counted by [`Store::open_snapshots`].
     _counted: Arc<()>,
 }
@@ -67,6 +71,7 @@ impl Store {
                 segments: state.sealed.iter().chain([&open]).map(freeze).collect(),
                 tail: state.tail.unsynced().cloned().collect(),
                 dead_in_tail: state.tail.dead().clone(),
+                pause: Box::new(|| {}),
                 _counted: Arc::clone(&self.snapshots),
             }
         };
@@ -79,6 +84,14 @@ impl Store {
 }
 
 impl Snapshot {
+    /// Has `pause` called after each short step while changes or their sizes are read. No lock is held then.
+    pub fn with_pauses(self, pause: impl Fn() + Send + Sync + 'static) -> Self {
+        Snapshot {
+            pause: Box::new(pause),
+            ..self
+        }
+    }
+
     /// The commit it was taken at.
     pub fn commit(&self) -> &Commit {
         &self.commit
@@ -92,7 +105,12 @@ impl Snapshot {
     pub fn sizes(&self) -> impl Iterator<Item = ChangeSize> {
         let synced = self.segments.iter().flat_map(|Frozen { segment, dead }| {
             let revisions = &segment.revisions;
-            let live = (0..revisions.len()).filter(|i| !dead.contains(*i));
+            let all = (0..revisions.len()).inspect(|i| {
+                if i.is_multiple_of(SIZES_PER_PAUSE) {
+                    (self.pause)();
+                }
+            });
+            let live = all.filter(|i| !dead.contains(*i));
             live.map(|i| ChangeSize {
                 rev: revisions.revision(i),
                 tombstone: revisions.tombstone(i),
@@ -188,6 +206,7 @@ impl Changes<'_> {
             self.segment += 1;
             return Ok(());
         };
+        (self.snapshot.pause)();
         let mut locations: Vec<RecordLocation> = vec![];
         let mut bytes = 0;
         while self.change < segment.revisions.len() && bytes < READ_BYTES {

@@ -20,6 +20,7 @@ use super::Failure;
 use super::log::{LogWrite, save_snapshot};
 use super::raft::{Command, RaftLoop};
 use crate::compactions::Compactions;
+use crate::pacer::Pacer;
 use crate::queue::Queue;
 use crate::shared_status::SharedStatus;
 use metrics::Metrics;
@@ -49,8 +50,8 @@ const COMPRESSION_PAUSE_FACTOR: u32 = 100;
 const ALWAYS_HASHED_BYTES_MAX: u64 = 64 << 20;
 /// Pause between two steps that verify segments. It limits background reads to some 50 MB/s.
 const VERIFY_PAUSE: Duration = Duration::from_millis(5);
-/// Pause between two writes to the next segment of the raft log.
-const PREPARE_PAUSE: Duration = Duration::from_millis(2);
+/// Pause between two writes to the next segment of the raft log, and between two parts of a file that are freed.
+const DISK_PAUSE: Duration = Duration::from_millis(2);
 /// Interval at which to look for segments to rewrite if there were none.
 const REWRITE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -109,19 +110,16 @@ impl MaintenanceLoop {
                         drops_all_entries,
                     } => self.save_raft_snapshot(index, drops_all_entries),
                     MaintenanceTask::PrepareLog => {
-                        let pause = || {
-                            if !self.queue.is_closed() {
-                                std::thread::sleep(PREPARE_PAUSE);
-                            }
-                        };
-                        if let Err(error) = self.preparer.prepare(pause) {
+                        if let Err(error) = self.preparer.prepare(|| self.pause_for_disk()) {
                             tracing::warn!(
                                 error = %error,
                                 "failed to prepare the next log file; it will be created when needed"
                             );
                         }
                     }
-                    MaintenanceTask::FreeLogFiles => while self.removed_log_files.free_step() {},
+                    MaintenanceTask::FreeLogFiles => {
+                        while self.removed_log_files.free_step(|| self.pause_freeing()) {}
+                    }
                 }
             }
             pause = match self.write_step() {
@@ -139,6 +137,9 @@ impl MaintenanceLoop {
     /// Rewrites segments and writes an index checkpoint. Returns the pause before the next step, or `None` if there
     /// is no more to write.
     fn write_step(&mut self) -> Result<Option<Duration>, RewriteError> {
+        if !self.is_near_quota() {
+            self.store.free_removed(|| self.pause_freeing());
+        }
         let started = Instant::now();
         let rewriting = self.store.rewrite_step(STEP_BYTES)?;
         let took = started.elapsed();
@@ -168,16 +169,36 @@ impl MaintenanceLoop {
         })
     }
 
+    fn is_near_quota(&self) -> bool {
+        self.quota_bytes
+            .is_some_and(|quota| self.store.size() > quota / 4 * 3)
+    }
+
     fn rewrite_pause(&self) -> Duration {
-        match self.quota_bytes {
-            Some(quota) if self.store.size() > quota / 4 * 3 => REWRITE_PAUSE_NEAR_QUOTA,
-            _ => REWRITE_PAUSE,
+        match self.is_near_quota() {
+            true => REWRITE_PAUSE_NEAR_QUOTA,
+            false => REWRITE_PAUSE,
+        }
+    }
+
+    /// Leaves the disk to the raft log for a moment, unless the member is stopping.
+    fn pause_for_disk(&self) {
+        if !self.queue.is_closed() {
+            std::thread::sleep(DISK_PAUSE);
+        }
+    }
+
+    /// There is no pause while tasks wait. Under a heavy load, files would be removed faster than they are freed.
+    fn pause_freeing(&self) {
+        if self.queue.is_empty() {
+            self.pause_for_disk();
         }
     }
 
     fn compact(&mut self, revision: i64) {
         self.hash_compaction(revision);
         let started = Instant::now();
+        let pacer = Pacer::new(&self.status);
         let mut cursor = Cursor::default();
         let (mut dropped, mut passed) = (0, 0);
         // Keys that are added meanwhile are visited too.
@@ -204,8 +225,7 @@ impl MaintenanceLoop {
             }
             failpoint::hit("compactBeforeCommitBatch");
             failpoint::hit("compactAfterCommitBatch");
-            // Readers and the apply loop wait for the same lock.
-            std::thread::yield_now();
+            pacer.pause();
         }
         failpoint::hit("compactBeforeSetFinishedCompact");
         // Each step removes history up to the newest compaction, which may be newer than this one.

@@ -24,6 +24,7 @@ use crate::job_progress::JobProgress;
 use crate::loops::raft::{Command, RaftLoop};
 use crate::loops::watch::WatchHandle;
 use crate::outgoing_transfers::OutgoingTransfers;
+use crate::pacer::Pacer;
 use crate::peers::Peers;
 use crate::pending::PendingRequests;
 use crate::prefix_counts::PrefixCounts;
@@ -93,6 +94,12 @@ impl Replica {
     /// The timeout of a request. Two elections fit into it.
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.config.election_timeout
+    }
+
+    /// A snapshot of the store for a long job. Reading it pauses while clients write.
+    pub fn paced_snapshot(&self) -> Result<store::Snapshot, store::SyncError> {
+        let pacer = Pacer::new(&self.status);
+        Ok(self.store.snapshot()?.with_pauses(move || pacer.pause()))
     }
 
     /// Milliseconds since the process started, which is the time that leases use.

@@ -148,8 +148,7 @@ impl maintenance_server::Maintenance for Maintenance {
             let node = node.clone();
             move || {
                 let finished = node.compactions.finished();
-                node.store
-                    .snapshot()
+                node.paced_snapshot()
                     .map_err(|error| error.to_string())
                     .and_then(|snapshot| {
                         snapshot_db::hash(&snapshot, finished).map_err(|error| error.to_string())
@@ -203,14 +202,11 @@ impl maintenance_server::Maintenance for Maintenance {
                     blob,
                     version: version.clone(),
                 };
-                // A thread that waits for a core need not wait for the whole backup.
-                std::thread::yield_now();
                 pieces.blocking_send(Ok(piece)).is_ok()
             };
             let finished = node.compactions.finished();
             let sent = node
-                .store
-                .snapshot()
+                .paced_snapshot()
                 .map_err(|error| error.to_string())
                 .and_then(|snapshot| {
                     snapshot_db::backup(snapshot, finished, send).map_err(|error| error.to_string())

@@ -1,0 +1,91 @@
+//! Makes long background work leave its core to writes.
+//!
+//! The kernel often lets a busy thread finish its time slice of several milliseconds before it runs one that was just
+//! woken, and a write wakes several threads in turn. Yielding does not change that reliably. A low priority would starve
+//! the work on a busy machine, perhaps while it holds a lock. So the work sleeps often and briefly while clients write.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use types::Index;
+
+use crate::shared_status::SharedStatus;
+
+/// Time of work between two pauses. A thread that needs the core waits about this long.
+const WORK: Duration = Duration::from_micros(200);
+const PAUSE: Duration = Duration::from_micros(300);
+/// The work runs at full speed when there has been no write for this long.
+const QUIET_AFTER: Duration = Duration::from_millis(50);
+
+/// Paces one job.
+pub struct Pacer {
+    status: Arc<SharedStatus>,
+    pace: Mutex<Pace>,
+}
+
+impl Pacer {
+    pub fn new(status: &Arc<SharedStatus>) -> Self {
+        Pacer {
+            pace: Mutex::new(Pace::new(Instant::now(), status.applied())),
+            status: status.clone(),
+        }
+    }
+
+    /// Sleeps if that is due. The job calls this after each short step, while it holds no lock.
+    pub fn pause(&self) {
+        let mut pace = self.pace.lock();
+        match pace.is_pause_due(Instant::now(), self.status.applied()) {
+            true => {
+                std::thread::sleep(PAUSE);
+                pace.working_since = Instant::now();
+            }
+            false if pace.last_write.is_none() => std::thread::yield_now(),
+            false => {}
+        }
+    }
+}
+
+struct Pace {
+    working_since: Instant,
+    applied: Index,
+    /// When `applied` was seen to change. `None` while the member is quiet.
+    last_write: Option<Instant>,
+}
+
+impl Pace {
+    fn new(now: Instant, applied: Index) -> Self {
+        Pace {
+            working_since: now,
+            applied,
+            last_write: None,
+        }
+    }
+
+    fn is_pause_due(&mut self, now: Instant, applied: Index) -> bool {
+        if std::mem::replace(&mut self.applied, applied) != applied {
+            self.last_write = Some(now);
+        }
+        self.last_write
+            .take_if(|last_write| now - *last_write >= QUIET_AFTER);
+        self.last_write.is_some() && now - self.working_since >= WORK
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pacer_pauses_only_while_clients_write() {
+        let start = Instant::now();
+        let mut pace = Pace::new(start, 7);
+        assert!(!pace.is_pause_due(start + WORK, 7), "there was no write");
+        let written = start + 2 * WORK;
+        assert!(pace.is_pause_due(written, 8));
+        pace.working_since = written;
+        assert!(!pace.is_pause_due(written + WORK / 2, 8), "it has just paused");
+        assert!(pace.is_pause_due(written + WORK, 8));
+        assert!(!pace.is_pause_due(written + QUIET_AFTER, 8));
+    }
+}
