@@ -105,9 +105,43 @@ pub fn reference() -> PathBuf {
     std::env::var_os("KEELSON_REFERENCE").map_or_else(fetched, PathBuf::from)
 }
 
+/// Writes an executable shell script.
+///
+/// A child process writes it. If this process had the file open, a child that another test starts at that moment would
+/// inherit it for a while, and running the script would fail with "Text file busy".
+pub fn write_script(path: &Path, commands: &str) -> Result<(), String> {
+    let output = Command::new("sh")
+        .args(["-c", r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod 755 "$0""#])
+        .arg(path)
+        .arg(commands)
+        .output()
+        .map_err(|error| format!("sh: {error}"))?;
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn new_script_runs_while_other_threads_start_processes() {
+        let write_and_run = |thread: usize| {
+            let path = std::env::temp_dir().join(format!("keelson-script-{}-{thread}", std::process::id()));
+            for _ in 0..50 {
+                write_script(&path, r#"printf '%s\n' "$1""#).unwrap();
+                assert_eq!(Command::new(&path).arg("a b").output().unwrap().stdout, b"a b\n");
+                fs::remove_file(&path).unwrap();
+            }
+        };
+        std::thread::scope(|scope| {
+            for thread in 0..8 {
+                scope.spawn(move || write_and_run(thread));
+            }
+        });
+    }
 
     #[test]
     fn binaries_are_found_by_the_messages_of_cargo() {

@@ -1,13 +1,15 @@
 //! Free ports for servers, and the hosts that they run on.
 
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 use rustix::fs::{FlockOperation, flock};
+use tokio::net::TcpSocket;
 
 /// The name of a cluster's only member.
 pub const MEMBER_NAME: &str = "m1";
@@ -80,7 +82,7 @@ impl Ports {
         loop {
             let port = blocks.last_mut().and_then(|block| block.ports.next());
             match port {
-                Some(port) if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() => return port,
+                Some(port) if try_bind(port).is_ok() => return port,
                 Some(_) => {}
                 None => blocks.push(Block::take()),
             }
@@ -112,6 +114,14 @@ impl Ports {
             text.replace(&self.at(port).to_string(), &format!("{name}{suffix}"))
         })
     }
+}
+
+/// The socket does not listen. A process that another test is starting may have a copy of it for a while, and the server
+/// could then not bind the port.
+fn try_bind(port: u16) -> io::Result<()> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, port).into())
 }
 
 /// The first port for tests. All are below the range that the kernel uses for outgoing connections (32768 and

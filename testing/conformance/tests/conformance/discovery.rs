@@ -8,11 +8,10 @@
 //! namespace in which `/etc/resolv.conf` names this server. This needs root.
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::os::unix::fs::PermissionsExt;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use conformance::grpc_client::channel;
 use conformance::trial::{self, Trial, TrialError};
@@ -21,6 +20,7 @@ use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tempfile::TempDir;
+use testkit::binaries::write_script;
 use testkit::dns::{DnsServer, host, service};
 use testkit::eventually;
 use testkit::ports::Ports;
@@ -37,7 +37,6 @@ pub fn trials() -> Vec<Trial> {
         )
         .with_etcd(),
         Trial::new("clients_and_proxies_find_members_by_srv_records", |tools| {
-            let _guard = DNS.lock().unwrap_or_else(PoisonError::into_inner);
             check_srv_support().map_err(TrialError::Unsupported)?;
             Ok::<_, TrialError>(trial::runtime()?.block_on(clients::check_clients(tools))?)
         })
@@ -53,13 +52,9 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
-/// Only one test at a time can use port 53.
-static DNS: Mutex<()> = Mutex::new(());
-
 /// Three members, which are Keelson's where `ours` is true.
 fn srv(name: &str, ours: [bool; 3]) -> Trial {
     let work = move |tools: &Tools| {
-        let _guard = DNS.lock().unwrap_or_else(PoisonError::into_inner);
         check_srv_support().map_err(TrialError::Unsupported)?;
         let binaries = ours.map(|ours| if ours { &*tools.ours } else { &*tools.reference });
         Ok::<_, TrialError>(trial::runtime()?.block_on(check_srv_records(binaries))?)
@@ -229,17 +224,16 @@ pub(crate) fn with_resolv_conf(directory: &Path, name: &str, binary: &Path) -> R
 fn script(directory: &Path, name: &str, begin: &str, binary: &Path) -> Result<PathBuf, String> {
     let binary = binary.canonicalize().map_err(|error| error.to_string())?;
     let path = directory.join(name);
-    let text = format!("#!/bin/sh\n{begin} {} \"$@\"\n", binary.display());
-    fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
-    let mode = fs::Permissions::from_mode(0o700);
-    fs::set_permissions(&path, mode).map_err(|error| error.to_string())?;
+    write_script(&path, &format!("{begin} {} \"$@\"", binary.display()))?;
     Ok(path)
 }
 
-/// The address of the DNS server. It depends on the process, so that tests can run at the same time.
+/// A new address for a DNS server. None is used twice: a process that another test is starting may still have a copy of
+/// the previous socket.
 pub(crate) fn dns_address() -> SocketAddr {
+    static NEXT: AtomicU8 = AtomicU8::new(13);
     let [_, _, high, low] = std::process::id().to_be_bytes();
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 13, high, low)), 53)
+    ([127, NEXT.fetch_add(1, Ordering::Relaxed), high, low], 53).into()
 }
 
 async fn check_cluster(members: [&mut Server; 3]) -> Result<(), String> {

@@ -1,9 +1,8 @@
 //! A leader with a slow disk hands its leadership over, also to a member of etcd.
 
 use std::cell::Cell;
-use std::fs::{self, File, Permissions};
+use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use conformance::cluster::Cluster;
@@ -11,6 +10,7 @@ use conformance::cluster::network::Network;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::*;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
+use testkit::binaries::write_script;
 use testkit::eventually;
 use testkit::tools::Tools;
 
@@ -82,9 +82,7 @@ async fn put(cluster: &Cluster, number: i64) -> Result<(), String> {
 fn with_adjustable_disk(ours: &Path, delays: &Path) -> Result<PathBuf, String> {
     mknodat(CWD, delays, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).map_err(|error| error.to_string())?;
     let (ours, pipe) = (ours.display(), delays.display());
-    let script = format!("#!/bin/sh\nexec '{ours}' demo-member \"$@\" <'{pipe}'\n");
     let path = delays.with_file_name("etcd");
-    fs::write(&path, script).map_err(|error| error.to_string())?;
-    fs::set_permissions(&path, Permissions::from_mode(0o755)).map_err(|error| error.to_string())?;
+    write_script(&path, &format!("exec '{ours}' demo-member \"$@\" <'{pipe}'"))?;
     Ok(path)
 }

@@ -1,7 +1,6 @@
 //! The console shows what `etcdctl doctor` finds, for faults that are planted here.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -10,6 +9,7 @@ use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
 use conformance::trial::{self, TrialError};
+use testkit::binaries::write_script;
 use testkit::certificates::{Template, self_signed};
 use testkit::server::Server;
 use testkit::tools::Tools;
@@ -62,14 +62,13 @@ pub fn certificate_and_disk(tools: &Tools) -> Result<(), TrialError> {
 fn with_small_disk(binary: &Path, disk: &Path) -> Result<PathBuf, TrialError> {
     fs::create_dir(disk).map_err(|error| error.to_string())?;
     let script = format!(
-        "#!/bin/sh\nexec unshare --user --map-root-user --mount sh -c \
-         'mount -t tmpfs -o size=512m none \"{}\" && exec \"$0\" \"$@\"' \"${{BINARY:-{}}}\" \"$@\"\n",
+        "exec unshare --user --map-root-user --mount sh -c \
+         'mount -t tmpfs -o size=512m none \"{}\" && exec \"$0\" \"$@\"' \"${{BINARY:-{}}}\" \"$@\"",
         disk.display(),
         binary.display(),
     );
     let path = disk.with_file_name("etcd-with-small-disk");
-    fs::write(&path, script).map_err(|error| error.to_string())?;
-    fs::set_permissions(&path, Permissions::from_mode(0o755)).map_err(|error| error.to_string())?;
+    write_script(&path, &script)?;
     match Command::new(&path).env("BINARY", "true").status() {
         Ok(status) if status.success() => Ok(path),
         _ => Err(TrialError::Unsupported(

@@ -22,6 +22,9 @@ use crate::discovery::{DOMAIN, dns_address, with_resolv_conf};
 /// The time that a program may take to become ready, or to end.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The default timeouts of `etcdctl` are too short if other tests keep the disk busy.
+const PUT: [&str; 5] = ["--dial-timeout=25s", "--command-timeout=25s", "put", "a", "1"];
+
 struct Case {
     /// Flags for all programs.
     flags: &'static [&'static str],
@@ -192,7 +195,7 @@ impl TestCluster {
             // The default of `etcdctl` is the opposite of the proxies'.
             .arg(format!("--insecure-discovery={}", case.outcome == Outcome::Plain))
             .args(case.flags.iter().filter(|flag| **flag != INSECURE))
-            .args(["put", "a", "1"]);
+            .args(PUT);
         let output = timeout(TIMEOUT, command.kill_on_drop(true).output()).await;
         let output = output
             .map_err(|_| "etcdctl does not end")?
@@ -268,7 +271,7 @@ impl TestCluster {
             // The real proxy connects to this address before it is ready.
             command.arg(format!("--advertise-client-url={listen}"));
         }
-        let failure = |text: String| format!("{} {:?}: {text}", kind.name(), case.flags);
+        let failure = |text: String| format!("{} {} {:?}: {text}", etcd.display(), kind.name(), case.flags);
         let child = match (start(command, kind.ready()).await?, case.outcome) {
             (Started::Serves(child), Outcome::Secure | Outcome::Plain | Outcome::Fallback) => child,
             (Started::Ended(1, text), Outcome::Nothing) if text.contains("dns lookup errors: ") => {
@@ -287,9 +290,7 @@ impl TestCluster {
         if scheme == "https" {
             command.arg(self.authorities("--cacert"));
         }
-        command
-            .arg(format!("--endpoints={scheme}://{listen}"))
-            .args(["put", "a", "1"]);
+        command.arg(format!("--endpoints={scheme}://{listen}")).args(PUT);
         let output = command.kill_on_drop(true).output().await;
         let output = output.map_err(|error| error.to_string())?;
         drop(child);

@@ -10,6 +10,7 @@ use conformance::grpc_client::{channel, with_timeout};
 use conformance::trial::{TrialError, runtime};
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{CompactionRequest, PutRequest};
+use testkit::binaries::write_script;
 use testkit::certificates::{self, Authority, Template};
 use testkit::eventually;
 use testkit::ports::{MEMBER_NAME, Ports};
@@ -61,9 +62,7 @@ pub fn check(tools: &Tools) -> Result<(), TrialError> {
 /// certificate for clients, and creates one for members.
 async fn start(tools: &Tools, secret: &Secret, port: u16) -> Result<Server, String> {
     let binary = secret.root.join("etcd");
-    let script = format!("#!/bin/sh\numask 0\nexec {} \"$@\"\n", tools.ours.display());
-    fs::write(&binary, script).map_err(text)?;
-    fs::set_permissions(&binary, fs::Permissions::from_mode(0o700)).map_err(text)?;
+    write_script(&binary, &format!("umask 0\nexec {} \"$@\"", tools.ours.display()))?;
     let ports = Ports::free();
     let (plain, tls, peer) = (ports.at(ports.client), ports.at(port), ports.at(ports.peer));
     let flags = [
