@@ -14,6 +14,10 @@ const SLOTS: usize = 1 << 14;
 /// Changes in a set. With one, some 60 keys of a list of 1000 would replace each other in every read.
 const WAYS: usize = 4;
 
+/// Distance between the sets of one transaction's changes: the number of sets divided by the golden ratio. That spreads
+/// them evenly, and leaves the sets between them to the next transactions.
+const SUB_STRIDE: usize = 2531;
+
 /// Larger changes are not kept, so that all together take at most 16 MiB. Reading them costs little more than
 /// copying them.
 const KV_BYTES_MAX: usize = 1 << 10;
@@ -47,9 +51,9 @@ impl ReadCache {
         }
     }
 
-    /// The changes of one transaction are in adjacent sets.
     fn set(&self, rev: Revision) -> &Mutex<Set> {
-        &self.0[(rev.main as usize).wrapping_add(rev.sub as usize) % (SLOTS / WAYS)]
+        let offset = (rev.sub as usize).wrapping_mul(SUB_STRIDE);
+        &self.0[(rev.main as usize).wrapping_add(offset) % (SLOTS / WAYS)]
     }
 }
 
@@ -58,12 +62,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn read_cache_keeps_all_changes_of_consecutive_transactions() {
+        for size in [1, 2, 10, 128, 4096] {
+            let cache = ReadCache::default();
+            let revs = (0..4096).map(|n| Revision::new((2 + n / size).into(), n % size));
+            for rev in revs.clone() {
+                cache.insert(rev, &Bytes::from_static(b"kv"));
+            }
+            assert_eq!(revs.filter_map(|rev| cache.get(rev)).count(), 4096, "{size}");
+        }
+    }
+
+    #[test]
     fn read_cache_returns_only_the_change_of_this_revision() {
         let cache = ReadCache::default();
         let first = Revision::new(5, 0);
         cache.insert(first, &Bytes::from_static(b"first"));
         assert_eq!(cache.get(first), Some(Bytes::from_static(b"first")));
-        assert_eq!(cache.get(Revision::new(4, 1)), None);
+        assert_eq!(cache.get(Revision::new(5, SLOTS as u32)), None);
 
         for others in 1..=WAYS {
             let same_set = Revision::new(5 + (others * SLOTS) as i64, 0);
