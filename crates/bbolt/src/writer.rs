@@ -16,6 +16,9 @@
 //!
 //! Buckets must be in byte order of their names, and keys in byte order within their bucket. Exactly the
 //! planned elements must be written; `finish` checks that the pages match the plan.
+//!
+//! Each level of a bucket's tree has one open page. When that is full, it is written and becomes an element of the level
+//! above. So neither memory nor the time of a call grows with the size of the file.
 
 use crate::layout::{
     BUCKET_FLAG, BUCKET_VALUE, ELEMENT, PAGE_HEADER, PAGE_SIZE, PageKind, meta_page, page_header,
@@ -41,27 +44,34 @@ impl Plan {
     /// Adds a bucket. `sizes` are the key size and the value size of each element, in key order.
     pub fn bucket(&mut self, name: &str, sizes: impl IntoIterator<Item = (usize, usize)>) {
         debug_assert!(self.roots.last().is_none_or(|(last, _)| last.as_str() < name));
-        let (mut level, mut root) = self.level(Fill::leaf(), sizes);
-        while level.len() > 1 {
-            let keys = level.into_iter().map(|key| (key as usize, 0));
-            (level, root) = self.level(Fill::branch(), keys);
+        let mut levels = vec![Fill::default()];
+        for (key, value) in sizes {
+            self.add(&mut levels, 0, key, value);
         }
-        self.roots.push((name.to_owned(), root));
+        let mut level = 0;
+        while level + 1 < levels.len() {
+            self.close(&mut levels, level);
+            level += 1;
+        }
+        self.roots
+            .push((name.to_owned(), FIRST_DATA_PAGE + self.data_pages));
+        self.data_pages += levels[level].pages();
     }
 
-    /// Plans the pages of one level, at least one. Returns the sizes of their first keys, and the number of
-    /// the last page, which may be followed by overflow pages.
-    fn level(&mut self, mut fill: Fill, sizes: impl IntoIterator<Item = (usize, usize)>) -> (Vec<u32>, u64) {
-        let mut first_keys = Vec::new();
-        for (key, value) in sizes {
-            self.data_pages += fill.add(key, value).unwrap_or(0);
-            if fill.count == 1 {
-                first_keys.push(u32::try_from(key).expect("keys are far shorter than 4 GiB"));
-            }
+    fn add(&mut self, levels: &mut Vec<Fill>, level: usize, key: usize, value: usize) {
+        if level == levels.len() {
+            levels.push(Fill::default());
+        } else if levels[level].is_full(level, key, value) {
+            self.close(levels, level);
         }
-        let last = FIRST_DATA_PAGE + self.data_pages;
-        self.data_pages += fill.close();
-        (first_keys, last)
+        levels[level].add(key, value);
+    }
+
+    /// Counts the open page of a level, and adds it to the level above.
+    fn close(&mut self, levels: &mut Vec<Fill>, level: usize) {
+        let page = std::mem::take(&mut levels[level]);
+        self.data_pages += page.pages();
+        self.add(levels, level + 1, page.first_key, 0);
     }
 
     fn root_leaf(&self) -> u64 {
@@ -83,49 +93,34 @@ impl Plan {
     }
 }
 
-/// How full the current page is. The plan and the writer both use this, so that they start new pages at the
-/// same elements.
+/// How full an open page is. The plan and the writer both use this, so that they start new pages at the same elements.
+#[derive(Default)]
 struct Fill {
-    /// A page gets at least this many elements, even if they need overflow pages.
-    least: usize,
     count: usize,
     bytes: usize,
+    /// Size of the first key.
+    first_key: usize,
 }
 
 impl Fill {
-    fn leaf() -> Self {
-        Fill::with_at_least(1)
+    /// Whether the page ends before this element. Leaves are level 0. A leaf gets at least one element, even if that needs
+    /// overflow pages. A branch gets two: if each had one child, there would never be a single root.
+    fn is_full(&self, level: usize, key: usize, value: usize) -> bool {
+        let least = if level == 0 { 1 } else { 2 };
+        self.count >= least && PAGE_HEADER + self.bytes + ELEMENT + key + value > PAGE_SIZE
     }
 
-    /// At least two children: if each branch had one child, there would never be a single root.
-    fn branch() -> Self {
-        Fill::with_at_least(2)
-    }
-
-    fn with_at_least(least: usize) -> Self {
-        Fill {
-            least,
-            count: 0,
-            bytes: 0,
+    fn add(&mut self, key: usize, value: usize) {
+        if self.count == 0 {
+            self.first_key = key;
         }
-    }
-
-    /// Adds an element. If it does not fit, the page before it ends, and the result is the number of pages
-    /// that this one takes.
-    fn add(&mut self, key: usize, value: usize) -> Option<u64> {
-        let size = ELEMENT + key + value;
-        let full = self.count >= self.least && PAGE_HEADER + self.bytes + size > PAGE_SIZE;
-        let done = full.then(|| self.close());
         self.count += 1;
-        self.bytes += size;
-        done
+        self.bytes += ELEMENT + key + value;
     }
 
-    /// Ends the page. Returns how many pages it takes, including overflow.
-    fn close(&mut self) -> u64 {
-        let pages = (PAGE_HEADER + self.bytes).div_ceil(PAGE_SIZE) as u64;
-        *self = Fill::with_at_least(self.least);
-        pages
+    /// How many pages it takes, including overflow.
+    fn pages(&self) -> u64 {
+        (PAGE_HEADER + self.bytes).div_ceil(PAGE_SIZE) as u64
     }
 }
 
@@ -134,18 +129,25 @@ pub struct Writer {
     plan: Plan,
     next_page: u64,
     bucket: Option<usize>,
-    /// The leaf that is being filled.
-    fill: Fill,
-    page: PageBuilder,
-    /// First key and page number of every leaf in the current bucket.
-    leaves: Vec<(Vec<u8>, u64)>,
+    /// The open page of each level of the current bucket, the leaf first.
+    levels: Vec<Page>,
 }
 
 #[derive(Default)]
-struct PageBuilder {
+struct Page {
+    fill: Fill,
     /// Flags, key size and value size (leaf) or child page (branch) of each element.
     elements: Vec<(u32, u32, u64)>,
     data: Vec<u8>,
+}
+
+impl Page {
+    fn push(&mut self, flags: u32, key: &[u8], value: &[u8], size_or_child: u64) {
+        self.fill.add(key.len(), value.len());
+        self.elements.push((flags, key.len() as u32, size_or_child));
+        self.data.extend_from_slice(key);
+        self.data.extend_from_slice(value);
+    }
 }
 
 impl Writer {
@@ -154,9 +156,7 @@ impl Writer {
             plan,
             next_page: FIRST_DATA_PAGE,
             bucket: None,
-            fill: Fill::leaf(),
-            page: PageBuilder::default(),
-            leaves: Vec::new(),
+            levels: vec![Page::default()],
         }
     }
 
@@ -189,15 +189,10 @@ impl Writer {
 
     /// Adds an element to the current bucket.
     pub fn put(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
-        if self.fill.add(key.len(), value.len()).is_some() {
-            self.flush(PageKind::Leaf, out);
+        if self.levels[0].fill.is_full(0, key.len(), value.len()) {
+            self.close(0, out);
         }
-        if self.page.elements.is_empty() {
-            self.leaves.push((key.to_vec(), self.next_page));
-        }
-        self.page.elements.push((0, key.len() as u32, value.len() as u64));
-        self.page.data.extend_from_slice(key);
-        self.page.data.extend_from_slice(value);
+        self.levels[0].push(0, key, value, value.len() as u64);
     }
 
     /// Writes what is left: the last bucket's pages and the root bucket.
@@ -212,56 +207,52 @@ impl Writer {
             "the number of written pages matches the plan"
         );
         for (name, root) in std::mem::take(&mut self.plan.roots) {
-            self.page
-                .elements
-                .push((BUCKET_FLAG, name.len() as u32, BUCKET_VALUE as u64));
-            self.page.data.extend_from_slice(name.as_bytes());
-            self.page.data.extend_from_slice(&root.to_le_bytes());
-            self.page.data.extend_from_slice(&0u64.to_le_bytes());
+            // The root page, and a sequence of 0.
+            let value: [u8; BUCKET_VALUE] = u128::from(root).to_le_bytes();
+            self.levels[0].push(BUCKET_FLAG, name.as_bytes(), &value, BUCKET_VALUE as u64);
         }
-        self.flush(PageKind::Leaf, out);
+        self.flush(0, out);
     }
 
-    /// Writes the last leaf of the bucket and the branches above its leaves, level by level.
+    /// Writes the open pages of the bucket. The last one is its root.
     fn end_bucket(&mut self, out: &mut Vec<u8>) {
         let Some(number) = self.bucket else { return };
-        self.fill.close();
-        if self.leaves.is_empty() {
-            self.leaves.push((Vec::new(), self.next_page));
-        }
-        self.flush(PageKind::Leaf, out);
-        let mut level = std::mem::take(&mut self.leaves);
-        while level.len() > 1 {
-            level = self.branch_level(level, out);
+        let mut level = 0;
+        while level + 1 < self.levels.len() {
+            self.close(level, out);
+            level += 1;
         }
         assert_eq!(
-            level[0].1, self.plan.roots[number].1,
+            self.next_page, self.plan.roots[number].1,
             "the bucket's root page matches the plan"
         );
+        self.flush(level, out);
+        self.levels.truncate(1);
     }
 
-    fn branch_level(&mut self, children: Vec<(Vec<u8>, u64)>, out: &mut Vec<u8>) -> Vec<(Vec<u8>, u64)> {
-        let mut above = Vec::new();
-        let mut fill = Fill::branch();
-        for (key, child) in children {
-            if fill.add(key.len(), 0).is_some() {
-                self.flush(PageKind::Branch, out);
-            }
-            self.page.elements.push((0, key.len() as u32, child));
-            self.page.data.extend_from_slice(&key);
-            if self.page.elements.len() == 1 {
-                above.push((key, self.next_page));
-            }
+    /// Writes the open page of a level, and adds it to the level above.
+    fn close(&mut self, level: usize, out: &mut Vec<u8>) {
+        let Page { fill, data, .. } = &self.levels[level];
+        let (first_key, child) = (data[..fill.first_key].to_vec(), self.next_page);
+        self.flush(level, out);
+        let above = level + 1;
+        if above == self.levels.len() {
+            self.levels.push(Page::default());
+        } else if self.levels[above].fill.is_full(above, first_key.len(), 0) {
+            self.close(above, out);
         }
-        self.flush(PageKind::Branch, out);
-        above
+        self.levels[above].push(0, &first_key, &[], child);
     }
 
-    /// Writes the current page, including overflow.
-    fn flush(&mut self, kind: PageKind, out: &mut Vec<u8>) {
-        let PageBuilder { elements, data } = std::mem::take(&mut self.page);
-        let size = PAGE_HEADER + elements.len() * ELEMENT + data.len();
-        let pages = size.div_ceil(PAGE_SIZE) as u64;
+    /// Writes the open page of a level, including overflow, and empties it.
+    fn flush(&mut self, level: usize, out: &mut Vec<u8>) {
+        let kind = if level == 0 {
+            PageKind::Leaf
+        } else {
+            PageKind::Branch
+        };
+        let Page { fill, elements, data } = &mut self.levels[level];
+        let pages = std::mem::take(fill).pages();
         let start = out.len();
         page_header(
             out,
@@ -271,26 +262,50 @@ impl Writer {
             (pages - 1) as u32,
         );
         let mut position = elements.len() * ELEMENT;
-        for (flags, key_len, rest) in &elements {
+        for (flags, key_len, rest) in elements.drain(..) {
             match kind {
                 PageKind::Branch => {
                     out.extend_from_slice(&(position as u32).to_le_bytes());
                     out.extend_from_slice(&key_len.to_le_bytes());
                     out.extend_from_slice(&rest.to_le_bytes());
-                    position += *key_len as usize;
+                    position += key_len as usize;
                 }
                 _ => {
                     out.extend_from_slice(&flags.to_le_bytes());
                     out.extend_from_slice(&(position as u32).to_le_bytes());
                     out.extend_from_slice(&key_len.to_le_bytes());
-                    out.extend_from_slice(&(*rest as u32).to_le_bytes());
-                    position += *key_len as usize + *rest as usize;
+                    out.extend_from_slice(&(rest as u32).to_le_bytes());
+                    position += key_len as usize + rest as usize;
                 }
             }
             position -= ELEMENT;
         }
-        out.extend_from_slice(&data);
+        out.append(data);
         out.resize(start + pages as usize * PAGE_SIZE, 0);
         self.next_page += pages;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bbolt_writer_emits_branches_while_it_writes_leaves() {
+        const KEYS: u32 = 100_000;
+        let mut plan = Plan::new();
+        plan.bucket("key", (0..KEYS).map(|_| (4, 2000)));
+        let (mut writer, mut out) = (Writer::new(plan), Vec::new());
+        let mut left = writer.file_len() as usize;
+        writer.begin(&mut out);
+        writer.bucket("key", &mut out);
+        for key in 0..KEYS {
+            left -= std::mem::take(&mut out).len();
+            writer.put(&key.to_be_bytes(), &[7; 2000], &mut out);
+        }
+        assert_eq!((writer.levels.len(), out.len()), (4, 0));
+        writer.finish(&mut out);
+        // One open page of each level, and the root bucket.
+        assert_eq!((out.len(), left), (5 * PAGE_SIZE, 5 * PAGE_SIZE));
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mvcc::{ReadError, Table};
+use mvcc::{Change, ReadError, Table};
 use sha2::{Digest, Sha256};
 use store::Snapshot;
 use types::Revision;
@@ -99,12 +99,13 @@ fn key_len(tombstone: bool) -> usize {
     17 + usize::from(tombstone)
 }
 
-fn bolt_key(rev: Revision, tombstone: bool) -> Vec<u8> {
-    let mut key = rev.to_bolt_key().to_vec();
-    if tombstone {
+/// Replaces the content of `key`.
+fn write_bolt_key(change: &Change, key: &mut Vec<u8>) {
+    key.clear();
+    key.extend_from_slice(&change.rev.to_bolt_key());
+    if change.tombstone {
         key.push(b't');
     }
-    key
 }
 
 /// A bbolt file that can be written. Its length is already known.
@@ -141,7 +142,7 @@ impl Export {
     /// Writes the file in chunks. If `send` returns `false`, because the receiver is gone, this stops and
     /// returns `false`.
     pub fn write(mut self, mut send: impl FnMut(Bytes) -> bool) -> Result<bool, ReadError> {
-        let mut pending = Vec::new();
+        let (mut pending, mut key) = (Vec::new(), Vec::new());
         self.writer.begin(&mut pending);
         for (name, rows) in &self.buckets.tables {
             self.writer.bucket(name, &mut pending);
@@ -153,7 +154,7 @@ impl Export {
             }
             for change in self.snapshot.changes() {
                 let change = change?;
-                let key = bolt_key(change.rev, change.tombstone);
+                write_bolt_key(&change, &mut key);
                 self.writer.put(&key, &change.kv, &mut pending);
                 if !flush(&mut pending, PIECE_BYTES, &mut send) {
                     return Ok(false);
@@ -205,7 +206,7 @@ pub fn backup(
 pub fn hash(snapshot: &Snapshot, finished: i64) -> Result<u32, ReadError> {
     const OF_ONE_MEMBER: [&[u8]; 3] = [CONSISTENT_INDEX.as_bytes(), TERM.as_bytes(), b"storageVersion"];
     let buckets = Buckets::new(snapshot, finished);
-    let mut crc = 0;
+    let (mut crc, mut key) = (0, Vec::new());
     for (name, rows) in &buckets.tables {
         crc = crc32c::crc32c_append(crc, name.as_bytes());
         for (key, value) in rows {
@@ -217,7 +218,8 @@ pub fn hash(snapshot: &Snapshot, finished: i64) -> Result<u32, ReadError> {
         if *name == KEY_BUCKET {
             for change in snapshot.changes() {
                 let change = change?;
-                crc = crc32c::crc32c_append(crc, &bolt_key(change.rev, change.tombstone));
+                write_bolt_key(&change, &mut key);
+                crc = crc32c::crc32c_append(crc, &key);
                 crc = crc32c::crc32c_append(crc, &change.kv);
             }
         }
