@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_micros(300);
 /// The work runs at full speed when there has been no write for this long.
 const QUIET_AFTER: Duration = Duration::from_millis(50);
 
-/// Paces one job.
+/// Paces the work of one thread.
 pub struct Pacer {
     status: Arc<SharedStatus>,
     pace: Mutex<Pace>,
@@ -32,7 +32,7 @@ impl Pacer {
         }
     }
 
-    /// Sleeps if that is due. The job calls this after each short step, while it holds no lock.
+    /// Sleeps if that is due. The job calls this after each short step, while it holds no lock that requests need.
     pub fn pause(&self) {
         let mut pace = self.pace.lock();
         match pace.is_pause_due(Instant::now(), self.status.applied()) {

@@ -31,6 +31,7 @@ use crate::loops::watch as watch_loop;
 use crate::loops::{Failure, spawn};
 use crate::network_metrics::NetworkMetrics;
 use crate::outgoing_transfers::OutgoingTransfers;
+use crate::pacer::Pacer;
 use crate::peer_receiver::PeerReceiver;
 use crate::peers::Peers;
 use crate::pending::PendingRequests;
@@ -289,6 +290,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         preparer,
         removed_log_files,
         status: status.clone(),
+        pacer: Pacer::new(&status),
         log: log.clone(),
         raft: raft.clone(),
         compactions: compactions.clone(),

@@ -1,7 +1,7 @@
 //! Writes index checkpoints, in steps between which the store is used as always.
 //!
 //! First the keys are written, as of the revision at which the job began. The index is locked only for a few
-//! thousand keys at a time, so compactions may drop changes between two steps. That does no harm: a start
+//! hundred keys at a time, so compactions may drop changes between two steps. That does no harm: a start
 //! compacts the index as far as the last durable commit says. Then come the positions of the changes in each
 //! sealed segment that has no later ones, and which of them are dead. In the end, the manifest names the new
 //! file instead of the old one.
@@ -23,8 +23,8 @@ use crate::files::{checkpoint_name, frame};
 use crate::index_checkpoint::{IndexEnd, IndexPart, KeysPart};
 use crate::writer::{Edit, Writer, remove_leftover};
 
-/// Number of keys that are written while the index is locked once: well below a millisecond.
-const KEYS_PER_LOCK: usize = 2000;
+/// Number of keys that are written while the index is locked once, between two pauses: some 100 µs.
+const KEYS_PER_LOCK: usize = 500;
 
 /// Size at which a part with keys is written.
 const PART_BYTES: usize = 128 << 10;
@@ -81,27 +81,33 @@ pub(crate) struct IndexJob {
 
 impl Store {
     /// Continues to write an index checkpoint, if one is due, and writes about `budget` bytes. Returns
-    /// whether there is more to write.
+    /// whether there is more to write. Calls `pause` often, while the index is not locked.
     ///
     /// `mvcc` must belong to this store. All changes that compaction steps have dropped from its index must
     /// have been passed to [`mark_dead`](Self::mark_dead) before.
-    pub fn checkpoint_step(&self, mvcc: &Mvcc, budget: u64) -> Result<bool, RewriteError> {
+    pub fn checkpoint_step(&self, mvcc: &Mvcc, budget: u64, pause: &dyn Fn()) -> Result<bool, RewriteError> {
         let mut writer = self.writer()?;
-        let result = writer.checkpoint(self, mvcc, budget);
+        let result = writer.checkpoint(self, mvcc, budget, pause);
         writer.poisoned = matches!(result, Err(RewriteError::Sync(SyncError::Disk(_))));
         result
     }
 }
 
 impl Writer {
-    fn checkpoint(&mut self, store: &Store, mvcc: &Mvcc, budget: u64) -> Result<bool, RewriteError> {
+    fn checkpoint(
+        &mut self,
+        store: &Store,
+        mvcc: &Mvcc,
+        budget: u64,
+        pause: &dyn Fn(),
+    ) -> Result<bool, RewriteError> {
         let job = match self.index_job.take() {
             Some(job) => job,
             None if self.unread_bytes(store) < self.index_checkpoint_interval(store) => return Ok(false),
             None => self.begin_checkpoint(store, mvcc)?,
         };
         let name = job.name.clone();
-        let result = self.continue_checkpoint(store, mvcc, budget, job);
+        let result = self.continue_checkpoint(store, mvcc, budget, pause, job);
         match &result {
             // The new manifest may be in effect despite the error, and name the file.
             Err(RewriteError::Sync(SyncError::Disk(_))) | Ok(_) => {}
@@ -159,16 +165,18 @@ impl Writer {
         store: &Store,
         mvcc: &Mvcc,
         budget: u64,
+        pause: &dyn Fn(),
         mut job: IndexJob,
     ) -> Result<bool, RewriteError> {
         let end = job.len + budget.max(1);
         while job.len < end {
             if !job.cursor.is_done() {
-                job.write_keys(mvcc)?;
+                job.write_keys(mvcc, pause)?;
             } else if !job.write_segment(store)? {
                 self.finish_checkpoint(store, job)?;
                 return Ok(false);
             }
+            pause();
         }
         job.sync()?;
         self.index_job = Some(job);
@@ -211,14 +219,13 @@ impl IndexJob {
         self.name.clone()
     }
 
-    fn write_keys(&mut self, mvcc: &Mvcc) -> Result<(), DiskError> {
+    fn write_keys(&mut self, mvcc: &Mvcc, pause: &dyn Fn()) -> Result<(), DiskError> {
         let mut part = KeysPart::default();
         while part.len() < PART_BYTES && !self.cursor.is_done() {
             mvcc.export_keys(self.revision, &mut self.cursor, KEYS_PER_LOCK, |key, changes| {
                 part.push(key, changes)
             });
-            // A thread that waits for a core or the index need not wait for the whole part.
-            std::thread::yield_now();
+            pause();
         }
         self.keys += part.count;
         self.write(part.into_part())

@@ -29,9 +29,8 @@ use types::go;
 /// Capacity of the queue. It is not enforced, because there is at most one task for each compaction, raft
 /// snapshot and log segment.
 pub const MAINTENANCE_TASKS_MAX: usize = 1024;
-/// Number of keys that one step of a compaction visits. The index is locked meanwhile, for well below a
-/// millisecond.
-const COMPACT_KEYS: usize = 1000;
+/// Number of keys that one step of a compaction visits. The index is locked meanwhile, for some 100 µs.
+const COMPACT_KEYS: usize = 250;
 /// Number of bytes that one step writes and syncs, or reads. The raft log waits that long for the disk: 2 ms at
 /// 125 MB/s.
 const STEP_BYTES: u64 = 256 << 10;
@@ -81,6 +80,7 @@ pub struct MaintenanceLoop {
     pub preparer: Preparer,
     pub removed_log_files: Arc<RemovedFiles>,
     pub status: Arc<SharedStatus>,
+    pub pacer: Pacer,
     pub log: Arc<Queue<LogWrite>>,
     pub raft: Arc<RaftLoop>,
     pub compactions: Arc<Compactions>,
@@ -143,7 +143,9 @@ impl MaintenanceLoop {
         let started = Instant::now();
         let rewriting = self.store.rewrite_step(STEP_BYTES)?;
         let took = started.elapsed();
-        let is_checkpointing = self.store.checkpoint_step(&self.mvcc, STEP_BYTES)?;
+        let is_checkpointing = self
+            .store
+            .checkpoint_step(&self.mvcc, STEP_BYTES, &|| self.pacer.pause())?;
         let revision = self.mvcc.current();
         let has_writes = std::mem::replace(&mut self.last_revision, revision) != revision;
         let pause = self.rewrite_pause();
@@ -198,7 +200,6 @@ impl MaintenanceLoop {
     fn compact(&mut self, revision: i64) {
         self.hash_compaction(revision);
         let started = Instant::now();
-        let pacer = Pacer::new(&self.status);
         let mut cursor = Cursor::default();
         let (mut dropped, mut passed) = (0, 0);
         // Keys that are added meanwhile are visited too.
@@ -225,7 +226,7 @@ impl MaintenanceLoop {
             }
             failpoint::hit("compactBeforeCommitBatch");
             failpoint::hit("compactAfterCommitBatch");
-            pacer.pause();
+            self.pacer.pause();
         }
         failpoint::hit("compactBeforeSetFinishedCompact");
         // Each step removes history up to the newest compaction, which may be newer than this one.

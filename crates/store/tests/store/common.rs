@@ -340,7 +340,7 @@ impl Fixture {
 
     /// Continues to write an index checkpoint, if one is due. Returns whether there is more to write.
     pub fn checkpoint(&self, budget: u64) -> bool {
-        let step = self.store.checkpoint_step(&self.mvcc, budget);
+        let step = self.store.checkpoint_step(&self.mvcc, budget, &|| {});
         step.expect("a disk that works")
     }
 

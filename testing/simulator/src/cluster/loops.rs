@@ -245,7 +245,10 @@ impl Cluster {
                 let budget = self.rng.within(100, 4000);
                 let rewritten = process.data.store.rewrite_step(budget).map(drop);
                 unless_full(rewritten.map_err(failed("rewriting")))?;
-                let written = process.data.store.checkpoint_step(&process.data.mvcc, budget);
+                let written = process
+                    .data
+                    .store
+                    .checkpoint_step(&process.data.mvcc, budget, &|| {});
                 unless_full(written.map(drop).map_err(failed("writing an index checkpoint")))?;
                 let verified = process.data.store.verify_step(budget);
                 verified.map_err(failed("verifying the store"))?;
@@ -314,7 +317,9 @@ pub(super) fn turn_hub(process: &mut Process) -> Result<(), ProcessError> {
     }
     while let Some(news) = process.feed.pop_front() {
         match news {
-            News::Published(revision, changes) => process.hub.publish(revision, &events(changes), previous),
+            News::Published(revision, changes) => {
+                process.hub.publish(revision, &events(changes), previous);
+            }
             News::Compacted(revision) => process.hub.compacted(revision),
         }
     }
