@@ -29,9 +29,9 @@ use crate::{
 /// batch.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
 
-/// Bytes of zeros written between two syncs while the next segment is prepared. Small, so that the log's own
-/// syncs do not wait for long.
+/// Bytes of zeros that are written for one sync. Small, so that appends do not wait for long.
 const ZEROS_BYTES: usize = 256 << 10;
+static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -79,6 +79,8 @@ pub struct Wal {
     next: Option<Name>,
     /// Offset in the segment at which the buffer will be written.
     end: u64,
+    /// Up to this offset, each block of the segment has been written at least once.
+    filled: u64,
     encoder: Encoder,
     /// The newest hard state appended.
     hard_state: raftpb::HardState,
@@ -248,6 +250,9 @@ impl Wal {
         let mut wal = Wal::new(disk, dir, options, replay.metadata.clone());
         wal.segments = segments;
         wal.end = at;
+        // Nearly all segments but the first are prepared. A wrong guess only costs time.
+        let is_first = names.last().is_some_and(|name| name.sequence == 0);
+        wal.filled = if is_first { at } else { options.segment_bytes };
         wal.encoder.crc = crc;
         wal.hard_state = replay.hard_state;
         wal.last = replayer.last;
@@ -265,6 +270,7 @@ impl Wal {
             segments: VecDeque::new(),
             next: None,
             end: 0,
+            filled: 0,
             encoder: Encoder::default(),
             hard_state: raftpb::HardState::default(),
             last: 0,
@@ -394,13 +400,16 @@ impl Wal {
         let bytes = buffer[0].len() as u64;
         let durable = self.must_sync || self.next.is_some();
         if let Some(name) = self.next.take() {
-            let file = self.preparer.finish(&self.dir.join(name.file_name()), &buffer)?;
+            let (file, filled) = self.preparer.finish(&self.dir.join(name.file_name()), &buffer)?;
+            self.filled = filled;
             self.segments.push_back(Segment {
                 name,
                 file: Some(file),
             });
         } else {
-            let file = self.active();
+            let zeros = self.zeros_after(self.end + bytes);
+            self.filled = self.filled.max(self.end + bytes + zeros.len() as u64);
+            let (file, buffer) = (self.active(), [buffer[0], IoSlice::new(zeros)]);
             if durable && !self.unsynced {
                 file.write_synced_at(&buffer, self.end)?;
             } else {
@@ -423,6 +432,16 @@ impl Wal {
             }
         }
         Ok(Synced { bytes, durable })
+    }
+
+    /// The zeros to write after records that end at this offset. The first write to a reserved block changes the file's
+    /// metadata, so its sync takes twice as long. In a segment that was not prepared, one sync does that for many blocks.
+    fn zeros_after(&self, end: u64) -> &'static [u8] {
+        let reserved = self.options.segment_bytes.saturating_sub(end);
+        match end > self.filled {
+            true => &ZEROS[..reserved.min(ZEROS_BYTES as u64) as usize],
+            false => &[],
+        }
     }
 
     /// Ends the last segment. The next append starts a new one.
@@ -574,9 +593,10 @@ impl Preparer {
     }
 
     /// Writes `content` to the prepared file, or to a new one, and makes it the segment at `path`. The file
-    /// gets this name only when its content is durable.
-    fn finish(&self, path: &Path, content: &[IoSlice<'_>]) -> io::Result<Arc<dyn File>> {
+    /// gets this name only when its content is durable. Also returns how many bytes were filled with zeros.
+    fn finish(&self, path: &Path, content: &[IoSlice<'_>]) -> io::Result<(Arc<dyn File>, u64)> {
         let ready = self.0.ready.lock().take();
+        let filled = if ready.is_some() { self.0.segment_bytes } else { 0 };
         let Prepared { path: tmp, file } = ready.map_or_else(|| self.make(|_| Ok(())), Ok)?;
         if !file.try_lock()? {
             return Err(io::ErrorKind::ResourceBusy.into());
@@ -585,13 +605,12 @@ impl Preparer {
         file.sync_data()?;
         self.0.disk.rename(&tmp, path)?;
         self.0.disk.sync_dir(&self.0.dir)?;
-        Ok(file)
+        Ok((file, filled))
     }
 }
 
 /// Fills a file with zeros. Syncs each write, and then calls `pause`.
 fn fill_with_zeros(file: &dyn File, len: u64, mut pause: impl FnMut()) -> io::Result<()> {
-    static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
     for offset in (0..len).step_by(ZEROS_BYTES) {
         let some = ZEROS_BYTES.min((len - offset) as usize);
         file.write_at(&[IoSlice::new(&ZEROS[..some])], offset)?;

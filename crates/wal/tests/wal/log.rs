@@ -568,3 +568,31 @@ fn wal_opens_after_received_snapshot_replaced_entries() {
     let (_, replay) = Wal::open(Arc::new(disk), dir(), &snapshot, LARGE).unwrap();
     assert_eq!(replay.entries, [entry(5, 10, 10)]);
 }
+
+#[test]
+fn wal_fills_an_unprepared_segment_with_zeros_ahead_of_its_appends() {
+    const ZEROS: u64 = 256 << 10;
+    let options = Options {
+        segment_bytes: 600_000,
+        files_max: 5,
+    };
+    let disk = disk();
+    let mut wal = create(&disk, options);
+    wal.preparer().prepare(|| {}).unwrap();
+    let entries: Vec<_> = (1..=115).map(|index| entry(1, index, 10_000)).collect();
+    let mut zeros_end = Vec::new();
+    for entry in entries.chunks(1) {
+        wal.append(entry, None);
+        let (synced, ops) = disk.traced(|| wal.sync().unwrap());
+        zeros_end.extend(ops.iter().filter_map(|op| match op {
+            Op::Write { offset, len, .. } if *len > synced.bytes => Some(offset + len),
+            _ => None,
+        }));
+    }
+    // Never beyond the reserved space, and not at all in the prepared second segment.
+    let in_units: Vec<_> = zeros_end.iter().map(|end| end / ZEROS).collect();
+    assert_eq!((in_units, zeros_end.last()), (vec![1, 2, 2], Some(&600_000)));
+    assert_eq!(segments(&disk).len(), 2);
+    drop(wal);
+    assert!(open(&disk, options).unwrap().1.entries == entries);
+}
