@@ -220,7 +220,7 @@ impl WriteTxn<'_> {
         let at = options.at(self.revision(), self.head.compacted)?;
         Ok(RangeResult {
             revision: self.revision(),
-            ..self.reader(at).range(options, Wait::Yes)?
+            ..self.reader(at).range(options, Wait::Yes, &mut |_| false)?
         })
     }
 

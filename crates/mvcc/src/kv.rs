@@ -18,7 +18,7 @@
 
 use std::ops::Deref;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 /// The fields of a `KeyValue`, borrowed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,6 +52,8 @@ mod wire {
     pub const BYTES: u64 = 2;
     pub const FIXED32: u64 = 5;
 }
+
+const VARINT_LEN_MAX: usize = 10;
 
 impl<'a> KvFields<'a> {
     /// A tombstone, which has only a key.
@@ -170,25 +172,31 @@ impl<'a> Deref for KvRef<'a> {
 
 fn put_bytes(out: &mut BytesMut, number: u64, bytes: &[u8]) {
     if !bytes.is_empty() {
-        out.put_u8((number << 3 | wire::BYTES) as u8);
-        put_varint(out, bytes.len() as u64);
-        out.put_slice(bytes);
+        put_tagged(out, number << 3 | wire::BYTES, bytes.len() as u64);
+        out.extend_from_slice(bytes);
     }
 }
 
 fn put_int(out: &mut BytesMut, number: u64, n: i64) {
     if n != 0 {
-        out.put_u8((number << 3 | wire::VARINT) as u8);
-        put_varint(out, n as u64);
+        put_tagged(out, number << 3 | wire::VARINT, n as u64);
     }
 }
 
-fn put_varint(out: &mut BytesMut, mut n: u64) {
-    while n >= 0x80 {
-        out.put_u8(n as u8 | 0x80);
+/// Appends a tag of one byte and a varint. Appending each byte by itself would take several times as long.
+#[inline]
+fn put_tagged(out: &mut BytesMut, tag: u64, mut n: u64) {
+    let mut bytes = [tag as u8; 1 + VARINT_LEN_MAX];
+    let len = 1 + varint_len(n);
+    for byte in &mut bytes[1..] {
+        *byte = n as u8;
         n >>= 7;
+        if n == 0 {
+            break;
+        }
+        *byte |= 0x80;
     }
-    out.put_u8(n as u8);
+    out.extend_from_slice(&bytes[..len]);
 }
 
 fn varint_len(n: u64) -> usize {
@@ -206,7 +214,13 @@ fn take_bytes<'a>(raw: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
     take(raw, usize::try_from(len).map_err(|_| Malformed)?)
 }
 
+#[inline(always)]
 fn take_varint(raw: &mut &[u8]) -> Result<u64, Malformed> {
+    // Tags and most lengths have one byte.
+    if let [byte @ ..0x80, rest @ ..] = *raw {
+        *raw = rest;
+        return Ok((*byte).into());
+    }
     let mut n = 0;
     for shift in (0..64).step_by(7) {
         let byte = take(raw, 1)?[0];

@@ -123,9 +123,19 @@ impl Mvcc {
 
     /// Reads a range at the newest revision, or at the one in the options.
     pub fn range(self: &Arc<Self>, options: &RangeOptions, wait: Wait) -> Result<RangeResult, RangeError> {
+        self.range_reserving(options, wait, &mut |_| false)
+    }
+
+    /// Like [`range`](Self::range). If all keys are found and the result is estimated to exceed its limit, `reserve` gets
+    /// the estimate. If it returns `true`, that is the new limit, which saves finding the keys again.
+    pub fn range_reserving(
+        self: &Arc<Self>,
+        options: &RangeOptions,
+        wait: Wait,
+        reserve: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<RangeResult, RangeError> {
         loop {
-            let view = self.view();
-            match view.range(options, wait) {
+            match self.view().range_reserving(options, wait, reserve) {
                 // A compaction has passed the view while it was read. The request did not name a revision, so
                 // a newer one can be used. Only another compaction leads to another attempt.
                 Err(RangeError::Compacted) if options.revision <= 0 => {}
@@ -211,10 +221,19 @@ impl View {
 
     /// Reads a range with all of etcd's rules.
     pub fn range(&self, options: &RangeOptions, wait: Wait) -> Result<RangeResult, RangeError> {
+        self.range_reserving(options, wait, &mut |_| false)
+    }
+
+    fn range_reserving(
+        &self,
+        options: &RangeOptions,
+        wait: Wait,
+        reserve: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<RangeResult, RangeError> {
         let at = options.at(self.rev, self.mvcc.compacted())?;
         Ok(RangeResult {
             revision: self.rev,
-            ..self.reader(at).range(options, wait)?
+            ..self.reader(at).range(options, wait, reserve)?
         })
     }
 

@@ -216,8 +216,14 @@ impl Reader<'_> {
         Ok(count)
     }
 
-    /// The whole result except for its revision.
-    pub fn range(&self, options: &RangeOptions, wait: Wait) -> Result<RangeResult, RangeError> {
+    /// The whole result except for its revision. For `reserve`, see [`Mvcc::range_reserving`].
+    pub fn range(
+        &self,
+        options: &RangeOptions,
+        wait: Wait,
+        reserve: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<RangeResult, RangeError> {
+        let mut max_bytes = options.max_bytes;
         let mut cursor = Cursor::default();
         let mut slices = Slices::new(wait);
         let mut result = RangeResult::default();
@@ -229,11 +235,14 @@ impl Reader<'_> {
                     true => self.sampled_bytes(options, &gathered)?,
                     false => self.memory_bytes(options)?,
                 };
-                return Err(RangeError::TooLarge(estimate.max(gathered.overhead())));
+                max_bytes = estimate.max(gathered.overhead());
+                if !(gathered.is_complete(&cursor) && reserve(max_bytes)) {
+                    return Err(RangeError::TooLarge(max_bytes));
+                }
             }
             result.kvs = match options.target {
                 SortTarget::Value => {
-                    let mut kvs = self.fetch_within(options.max_bytes, &gathered, wait)?;
+                    let mut kvs = self.fetch_within(max_bytes, &gathered, wait)?;
                     sort_by_value(&mut kvs, options.order)?;
                     result.more = cut(&mut kvs, options.limit);
                     if options.keys_only {
@@ -244,7 +253,7 @@ impl Reader<'_> {
                 target => {
                     gathered.sort(target, options.order);
                     result.more = cut(&mut gathered.found, options.limit);
-                    self.fetch_within(options.max_bytes, &gathered, wait)?
+                    self.fetch_within(max_bytes, &gathered, wait)?
                 }
             };
         }
@@ -358,11 +367,11 @@ impl Reader<'_> {
         cursor: &mut Cursor,
         gathered: &mut Gathered,
     ) -> Result<i64, RangeError> {
-        let mut live = 0;
+        let (mut live, has_filters) = (0, options.has_filters());
         self.look(|index| {
             index.walk(&options.range, self.at, cursor, SLICE_KEYS, |key, meta| {
                 live += 1;
-                if options.passes(&meta) {
+                if !has_filters || options.passes(&meta) {
                     gathered.push(key, meta);
                 }
                 if gathered.is_full() {
@@ -447,6 +456,7 @@ impl Gathered {
         self.is_full() || cursor.is_done()
     }
 
+    #[inline]
     fn push(&mut self, key: KeyParts<'_>, meta: KeyMeta) {
         let start = self.keys.len();
         if self.wants_keys {

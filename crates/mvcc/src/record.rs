@@ -238,12 +238,12 @@ fn encode(
 ) {
     let start = out.len();
     out.reserve(HEADER_LEN + body_len);
-    out.put_u32_le(0);
-    out.put_u32_le(length(body_len));
-    out.put_u8(kind as u8);
-    out.put_slice(&[flags, 0, 0]);
-    out.put_u32_le(rev.sub);
-    out.put_i64_le(rev.main);
+    let mut header = [0; HEADER_LEN];
+    header[4..8].copy_from_slice(&length(body_len).to_le_bytes());
+    (header[8], header[9]) = (kind as u8, flags);
+    header[12..16].copy_from_slice(&rev.sub.to_le_bytes());
+    header[16..].copy_from_slice(&rev.main.to_le_bytes());
+    out.extend_from_slice(&header);
     write(out);
     debug_assert_eq!(out.len(), start + HEADER_LEN + body_len);
     let crc = crc32c::crc32c(&out[start + 4..]);

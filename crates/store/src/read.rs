@@ -24,7 +24,7 @@ impl Values for Store {
         // Before the lookup, so that nothing of a store that is replaced meanwhile gets into the new one's cache.
         let cache = Arc::clone(&self.state.read().read_cache);
         let base = out.len();
-        out.resize(base + revs.len(), Bytes::new());
+        out.resize_with(base + revs.len(), Bytes::new);
         // A reader fixes its revision before it calls this. So each change it needs is in the segments from
         // now on, unless a compaction above that revision has dropped it.
         let mut wanted = Vec::new();

@@ -400,9 +400,19 @@ pub(crate) fn read_records(
             false => 0,
         };
         let mut room = BytesMut::zeroed(decompressed_len);
+        // A response keeps its records until a client has read it. They must not keep much else in memory.
+        let used: u64 = locations[run.clone()]
+            .iter()
+            .map(|it| it.bytes.end - it.bytes.start)
+            .sum();
+        let is_sparse = !is_compressed && end - base > used + used / 2;
         for i in run.clone() {
             let RecordLocation { bytes, .. } = &locations[i];
-            let record = buf.slice((bytes.start - base) as usize..(bytes.end - base) as usize);
+            let within = (bytes.start - base) as usize..(bytes.end - base) as usize;
+            let record = match is_sparse {
+                true => Bytes::copy_from_slice(&buf[within]),
+                false => buf.slice(within),
+            };
             let record = locations[i].decode(record, &mut room);
             take(
                 i,

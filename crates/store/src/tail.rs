@@ -38,6 +38,17 @@ struct Recent {
     last: Revision,
 }
 
+impl Recent {
+    /// The position of a change if all transactions of the batch are as large as the last one. That is common, and a
+    /// search would wait for memory at each of its steps.
+    fn guess(&self, rev: Revision) -> usize {
+        let changes_of_txn = self.last.sub as usize + 1;
+        let txns_from_end = (self.last.main - rev.main) as usize + 1;
+        let from_end = txns_from_end.saturating_mul(changes_of_txn);
+        self.batch.changes.len().saturating_sub(from_end) + rev.sub as usize
+    }
+}
+
 impl Tail {
     pub fn push(&mut self, batch: SealedBatch) {
         let before = self
@@ -108,7 +119,11 @@ impl Tail {
         let at = self
             .batches
             .partition_point(|recent| number(recent.last) < number(rev));
-        let changes = &self.batches.get(at)?.batch.changes;
+        let recent = self.batches.get(at)?;
+        let changes = &recent.batch.changes;
+        if let Some(change) = changes.get(recent.guess(rev)).filter(|change| change.rev == rev) {
+            return Some(change);
+        }
         let i = changes.partition_point(|change| number(change.rev) < number(rev));
         changes.get(i).filter(|change| change.rev == rev)
     }

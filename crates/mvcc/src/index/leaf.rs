@@ -66,27 +66,27 @@ pub(super) struct Leaf {
     starts: [u16; KEYS_MAX],
 }
 
-/// The parts of a key in the index.
+/// The parts of a key in the index. They are looked up only when they are used: most walks need no keys.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyParts<'a> {
-    prefix: &'a [u8],
-    head: [u8; HEAD],
-    head_len: usize,
-    tail: &'a [u8],
+    leaf: &'a Leaf,
+    at: usize,
 }
 
 impl KeyParts<'_> {
     /// Length in bytes.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(&self) -> usize {
-        self.prefix.len() + self.head_len + self.tail.len()
+        let (head_len, _, _, tail) = split(self.leaf.row(self.at));
+        self.leaf.prefix_len + head_len + tail.len()
     }
 
     /// Appends the key.
     pub fn write_to(&self, out: &mut impl BufMut) {
-        out.put_slice(self.prefix);
-        out.put_slice(&self.head[..self.head_len]);
-        out.put_slice(self.tail);
+        let (head_len, _, _, tail) = split(self.leaf.row(self.at));
+        out.put_slice(self.leaf.prefix());
+        out.put_slice(&self.leaf.heads[self.at].to_be_bytes()[..head_len]);
+        out.put_slice(tail);
     }
 }
 
@@ -144,13 +144,7 @@ impl Leaf {
 
     #[inline]
     pub fn key(&self, at: usize) -> KeyParts<'_> {
-        let (head_len, _, _, tail) = split(self.row(at));
-        KeyParts {
-            prefix: self.prefix(),
-            head: self.heads[at].to_be_bytes(),
-            head_len,
-            tail,
-        }
+        KeyParts { leaf: self, at }
     }
 
     /// Returns the key as one piece.
@@ -161,10 +155,10 @@ impl Leaf {
         out
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn slot(&self, at: usize) -> Slot {
-        let (_, form, slot, _) = split(self.row(at));
-        Slot::unpack(form, slot)
+        let row = &self.bytes[self.prefix_len + usize::from(self.starts[at])..];
+        Slot::unpack(row[0] >> FORM_SHIFT, &row[1..])
     }
 
     pub fn slots(&self, which: Range<usize>) -> impl Iterator<Item = Slot> {

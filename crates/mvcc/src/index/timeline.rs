@@ -60,6 +60,16 @@ const SATURATED: u32 = u32::MAX;
 /// which of the other fields are there.
 const LONG_MAIN: u8 = 1;
 
+/// Bytes of a packed slot by its form. Not all processors of the default target can count bits.
+const PACKED_LENS: [u8; 32] = {
+    let (mut lens, mut form) = ([0; 32], 0u8);
+    while form < 32 {
+        lens[form as usize] = 5 + 3 * (form & LONG_MAIN) + 4 * (form & !LONG_MAIN).count_ones() as u8;
+        form += 1;
+    }
+    lens
+};
+
 /// Sub revision, version, age and older revisions of a key that was put once. A packed slot leaves them out.
 const USUAL: [u32; 4] = [0, 1, 0, OlderRevisionsId::NONE.0];
 
@@ -92,8 +102,9 @@ impl Slot {
     pub const LEN_MAX: usize = 24;
 
     /// Bytes of a slot that was packed in this form.
+    #[inline]
     pub fn packed_len(form: u8) -> usize {
-        usize::from(5 + 3 * (form & LONG_MAIN)) + 4 * (form & !LONG_MAIN).count_ones() as usize
+        PACKED_LENS[usize::from(form) % PACKED_LENS.len()].into()
     }
 
     /// Returns the form, which has five bits, and the packed slot. The rest of the array has no meaning.
@@ -117,14 +128,15 @@ impl Slot {
         (form, bytes)
     }
 
-    /// Returns the slot that was packed in this form.
-    #[inline]
+    /// Returns the slot that was packed in this form at the beginning of `bytes`.
+    #[inline(always)]
     pub fn unpack(form: u8, bytes: &[u8]) -> Slot {
-        let (main, mut rest) = bytes.split_at(Slot::packed_len(form & LONG_MAIN));
-        let main = match *main {
-            [a, b, c, d, e] => i64::from_le_bytes([a, b, c, d, e, 0, 0, 0]),
-            _ => main.iter().rfold(0, |main, byte| main << 8 | i64::from(*byte)),
+        let (main, mut rest) = match (form & LONG_MAIN, bytes) {
+            (0, &[a, b, c, d, e, ref rest @ ..]) => ([a, b, c, d, e, 0, 0, 0], rest),
+            (_, &[a, b, c, d, e, f, g, h, ref rest @ ..]) => ([a, b, c, d, e, f, g, h], rest),
+            _ => unreachable!("a slot begins with its main revision"),
         };
+        let main = i64::from_le_bytes(main);
         let mut values = USUAL;
         if form > LONG_MAIN {
             for (at, value) in values.iter_mut().enumerate() {
@@ -184,14 +196,19 @@ impl Slot {
     }
 
     /// The key's state at main revision `at`.
-    #[inline]
+    #[inline(always)]
     pub fn live_at(&self, at: i64, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
-        if self.newest.main <= at {
-            return self.live(pool);
+        match self.newest.main <= at {
+            true => self.live(pool),
+            false => self.older_at(at, pool),
         }
+    }
+
+    /// The key's state at a main revision before its newest change.
+    fn older_at(self, at: i64, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
         let older = self.older(pool)?;
         let after = older.entries.partition_point(|entry| entry.main <= at);
-        older.meta(self, after.checked_sub(1)?)
+        older.meta(&self, after.checked_sub(1)?)
     }
 
     /// The newest change up to main revision `at`.

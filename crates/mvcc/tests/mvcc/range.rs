@@ -370,6 +370,12 @@ fn range_cost_is_known_before_values_are_read() {
             }
             _ => assert_eq!(read, Err(RangeError::TooLarge(estimate))),
         }
+        // With all keys found, the read continues if the caller reserves more memory.
+        let continued = store.mvcc.range_reserving(&options, Wait::No, &mut |_| true);
+        match limit {
+            1023 => assert_eq!(continued, store.mvcc.range(&range(limit, u64::MAX), Wait::Yes)),
+            _ => assert_eq!(continued, store.mvcc.range(&options, Wait::No)),
+        }
     }
     // Without a limit for memory, the time to find the keys is limited.
     let would_block = Err(RangeError::Read(ReadError::WouldBlock));
