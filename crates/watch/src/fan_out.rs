@@ -20,8 +20,15 @@ use crate::{Event, Frame, Limits};
 /// not exist then or that revision is compacted.
 pub type Lookup<'a> = &'a mut dyn FnMut(&Bytes, i64) -> Option<Bytes>;
 
-/// Delivers `events` to the watchers in `index`. A watcher whose outbox is full is removed from the index and
-/// returned. Its `next_revision` is the first one that it did not get.
+pub(crate) struct FannedOut {
+    /// Number of responses that were queued.
+    pub responses: usize,
+    /// Watchers whose outbox is full. They were removed from the index, and their `next_revision` is the first one that
+    /// they did not get.
+    pub refused: Vec<usize>,
+}
+
+/// Delivers `events` to the watchers in `index`.
 pub(crate) fn fan_out(
     index: &mut Index,
     watchers: &mut Slab<Watcher>,
@@ -29,8 +36,8 @@ pub(crate) fn fan_out(
     header: ResponseHeader,
     limits: &Limits,
     prev: Lookup<'_>,
-) -> Vec<usize> {
-    let mut refused = Vec::new();
+) -> FannedOut {
+    let (mut queued, mut refused) = (0, Vec::new());
     for range in responses(events, limits.response_bytes) {
         let mut bodies = Bodies::new(&events[range], prev);
         let first_refused = refused.len();
@@ -44,6 +51,7 @@ pub(crate) fn fan_out(
                 let first_revision = body.first_revision;
                 if watcher.send(header, body, limits) {
                     watcher.is_quiet = false;
+                    queued += 1;
                 } else {
                     watcher.next_revision = first_revision;
                     refused.push(key);
@@ -55,7 +63,10 @@ pub(crate) fn fan_out(
             remove_from_index(index, watchers, key);
         }
     }
-    refused
+    FannedOut {
+        responses: queued,
+        refused,
+    }
 }
 
 /// Removes a watcher from the index that it is in.

@@ -8,7 +8,7 @@ use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use slab::Slab;
 use types::ErrorKind;
 
-use crate::fan_out::{Lookup, fan_out, remove_from_index};
+use crate::fan_out::{FannedOut, Lookup, fan_out, remove_from_index};
 use crate::index::{Index, Place};
 use crate::outbox::Opener;
 use crate::range::WatchRange;
@@ -159,7 +159,7 @@ impl Hub {
         Metrics {
             streams: self.streams.len(),
             watchers: self.watchers.len(),
-            slow_watchers: self.streams.values().map(|stream| stream.behind.len()).sum(),
+            slow_watchers: self.watchers.len() - self.index.len(),
             pending_events: self.opener.signals().pending_events(),
             sent_events: self.opener.signals().sent_events(),
         }
@@ -307,17 +307,17 @@ impl Hub {
 /// Input from the member: changes, compactions, the time.
 impl Hub {
     /// Delivers the changes up to `revision`: those of one revision, or of several in order, each of them
-    /// complete. Changes that the hub has already seen are ignored.
+    /// complete. Changes that the hub has already seen are ignored. Returns the number of responses.
     ///
     /// Changes have to be published before the response to the write is sent. Then a client that requests
     /// progress after its write gets a revision that includes it.
-    pub fn publish(&mut self, revision: i64, events: &[Event], prev_kv: Lookup<'_>) {
+    pub fn publish(&mut self, revision: i64, events: &[Event], prev_kv: Lookup<'_>) -> usize {
         if revision <= self.revision() {
-            return;
+            return 0;
         }
         let seen = events.partition_point(|event| event.revision <= self.header.revision);
         self.header.revision = revision;
-        let refused = fan_out(
+        let FannedOut { responses, refused } = fan_out(
             &mut self.index,
             &mut self.watchers,
             &events[seen..],
@@ -326,6 +326,7 @@ impl Hub {
             prev_kv,
         );
         self.handle_refused(refused);
+        responses
     }
 
     /// Skips to `revision`, because the events up to it were lost, or because a snapshot at it has replaced
@@ -430,7 +431,7 @@ impl Hub {
             let watcher = &mut self.watchers[key];
             watcher.place = index.insert(&watcher.range, key);
         }
-        let refused = fan_out(
+        let FannedOut { refused, .. } = fan_out(
             &mut index,
             &mut self.watchers,
             &history.events[..end],

@@ -20,6 +20,7 @@ pub(crate) struct Index {
     exact: HashMap<Arc<[u8]>, usize>,
     spans: IntervalTree,
     groups: Slab<Group>,
+    len: usize,
 }
 
 /// The watchers of one range. Most ranges have a single one.
@@ -49,6 +50,7 @@ impl Index {
         });
         let members = &mut self.groups[group];
         members.push(member);
+        self.len += 1;
         Place {
             group,
             slot: members.len() - 1,
@@ -59,6 +61,7 @@ impl Index {
     pub fn remove(&mut self, range: &WatchRange, place: Place) -> Option<usize> {
         let members = &mut self.groups[place.group];
         members.swap_remove(place.slot);
+        self.len -= 1;
         let moved = members.get(place.slot).copied();
         if members.is_empty() {
             self.groups.remove(place.group);
@@ -90,6 +93,6 @@ impl Index {
 
     /// The number of watchers.
     pub fn len(&self) -> usize {
-        self.groups.iter().map(|(_, group)| group.len()).sum()
+        self.len
     }
 }

@@ -7,7 +7,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use crate::lock;
@@ -22,9 +22,26 @@ struct Pending {
     wakers: Vec<Waker>,
     /// The task that runs [`RuntimeWaker::run`], while it is waiting.
     task: Option<Waker>,
+    /// See [`RuntimeWaker::hold`].
+    is_held: bool,
 }
 
+/// With this many wakers, the runtime has enough to do while the hub continues.
+const HELD_MAX: usize = 1024;
+
 impl RuntimeWaker {
+    /// Keeps the runtime asleep until [`release`](Self::release). A connection then finds the events of all its streams
+    /// at once, and sends them in one write.
+    pub fn hold(&self) {
+        lock(&self.0).is_held = true;
+    }
+
+    pub fn release(&self) {
+        let mut pending = lock(&self.0);
+        pending.is_held = false;
+        wake_task_if_due(pending);
+    }
+
     /// Calls the wakers, and never returns. It has to be spawned on the runtime whose streams use this
     /// `RuntimeWaker`.
     pub async fn run(self) -> Infallible {
@@ -48,11 +65,16 @@ impl RuntimeWaker {
     pub(crate) fn wake(&self, waker: Waker) {
         let mut pending = lock(&self.0);
         pending.wakers.push(waker);
-        let task = pending.task.take();
-        drop(pending);
-        if let Some(task) = task {
-            task.wake();
-        }
+        wake_task_if_due(pending);
+    }
+}
+
+fn wake_task_if_due(mut pending: MutexGuard<'_, Pending>) {
+    let is_due = pending.wakers.len() >= if pending.is_held { HELD_MAX } else { 1 };
+    let task = pending.task.take_if(|_| is_due);
+    drop(pending);
+    if let Some(task) = task {
+        task.wake();
     }
 }
 
@@ -89,6 +111,27 @@ mod tests {
             assert!(waker_task.as_mut().poll(&mut cx).is_pending());
         }
         assert_eq!(tasks.0.load(Ordering::Relaxed), 300);
+    }
+
+    #[test]
+    fn runtime_waker_is_held_until_its_release_or_its_limit() {
+        let (runtime, tasks) = (Arc::new(Count::default()), Arc::new(Count::default()));
+        let runtime_waker = RuntimeWaker::default();
+        let waker = Waker::from(runtime.clone());
+        let mut waker_task = pin!(runtime_waker.clone().run());
+        for (wakers, while_held, in_all) in [(0, 0, 0), (1, 0, 1), (HELD_MAX - 1, 0, 1), (HELD_MAX, 1, 1)] {
+            assert!(
+                waker_task
+                    .as_mut()
+                    .poll(&mut Context::from_waker(&waker))
+                    .is_pending()
+            );
+            runtime_waker.hold();
+            (0..wakers).for_each(|_| runtime_waker.wake(tasks.clone().into()));
+            assert_eq!(runtime.0.load(Ordering::Relaxed), while_held);
+            runtime_waker.release();
+            assert_eq!(runtime.0.swap(0, Ordering::Relaxed), in_all);
+        }
     }
 
     #[test]

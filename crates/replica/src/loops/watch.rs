@@ -26,6 +26,14 @@ use metrics::Metrics;
 /// keeps in memory anyway. With more of them, it is faster to read history in large pieces.
 const QUEUE_MAX: usize = 1024;
 
+/// The loop pauses after a round with at least this many revisions and responses.
+const BUSY_REVISIONS: i64 = 8;
+const BUSY_RESPONSES: usize = 32;
+/// After a round with more bytes of changes, it does not pause: the outboxes could not take much more at once.
+const PAUSE_BYTES_MAX: usize = 64 << 10;
+const PAUSE_PER_RESPONSE: Duration = Duration::from_micros(60);
+const PAUSE_MAX: Duration = Duration::from_millis(6);
+
 pub enum Request {
     /// A stream was opened.
     Open(Outbox),
@@ -191,11 +199,14 @@ impl WatchHandle {
 
 pub struct WatchLoop {
     hub: Hub,
+    stream_wakers: Arc<[RuntimeWaker]>,
     mvcc: Arc<Mvcc>,
     shared: Arc<Shared>,
     metrics: Arc<Metrics>,
     failure: Failure,
     started: Instant,
+    /// Time until the next round.
+    pause: Duration,
 }
 
 /// Creates the loop and the handle for it. `runtimes` is the number of connection runtimes.
@@ -223,11 +234,13 @@ pub fn new(
     (
         WatchLoop {
             hub,
+            stream_wakers: handle.stream_wakers.clone(),
             mvcc,
             shared,
             metrics,
             failure,
             started: Instant::now(),
+            pause: Duration::ZERO,
         },
         handle,
     )
@@ -253,6 +266,7 @@ impl WatchLoop {
             if skipped > 0 {
                 self.hub.overflow(skipped);
             }
+            join_published(&mut requests);
             for request in requests.drain(..) {
                 if let Err(error) = self.handle(request) {
                     return self
@@ -265,6 +279,7 @@ impl WatchLoop {
                 return self.failure.report("cannot read the history for watchers", error);
             }
             *self.shared.counts.lock() = self.hub.metrics();
+            std::thread::sleep(std::mem::take(&mut self.pause));
         }
     }
 
@@ -297,11 +312,16 @@ impl WatchLoop {
             Request::Progress(stream) => self.hub.progress(stream),
             Request::End(stream, error) => self.hub.end_stream(stream, Some(error)),
             Request::Published(revision, changes) => {
+                let bytes = changes.iter().map(|change| change.kv.len()).sum();
                 let events = events(changes)?;
                 let mvcc = &self.mvcc;
-                self.hub.publish(revision, &events, &mut |key, revision| {
+                let revisions = revision - self.hub.revision();
+                self.stream_wakers.iter().for_each(RuntimeWaker::hold);
+                let responses = self.hub.publish(revision, &events, &mut |key, revision| {
                     previous(mvcc, key, revision)
                 });
+                self.stream_wakers.iter().for_each(RuntimeWaker::release);
+                self.pause = pause_after(revisions, bytes, responses);
             }
             Request::Compacted(revision) => self.hub.compacted(revision),
             Request::Term(term) => self.hub.set_term(term),
@@ -362,6 +382,27 @@ impl WatchLoop {
     }
 }
 
+/// Joins batches that follow each other, so that a watcher gets one response for them.
+fn join_published(requests: &mut Vec<Request>) {
+    requests.dedup_by(|later, earlier| match (earlier, later) {
+        (Request::Published(revision, changes), Request::Published(later, more)) => {
+            *revision = *later;
+            changes.append(more);
+            true
+        }
+        _ => false,
+    });
+}
+
+/// How long to collect further changes after this many revisions have led to this many responses. A response costs the
+/// server and its client far more than one more event in it. Single writes and few watchers never cause a pause.
+fn pause_after(revisions: i64, bytes: usize, responses: usize) -> Duration {
+    match revisions >= BUSY_REVISIONS && responses >= BUSY_RESPONSES && bytes <= PAUSE_BYTES_MAX {
+        true => PAUSE_PER_RESPONSE.saturating_mul(responses as u32).min(PAUSE_MAX),
+        false => Duration::ZERO,
+    }
+}
+
 fn events(changes: Vec<mvcc::Change>) -> Result<Vec<Event>, prost::DecodeError> {
     changes
         .into_iter()
@@ -377,6 +418,50 @@ fn previous(mvcc: &Mvcc, key: &[u8], revision: i64) -> Option<Bytes> {
         Err(error) => {
             tracing::error!(error = %error, "cannot read the previous value of a watched key");
             None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watch_batches_are_joined_but_not_across_other_requests() {
+        let published = |main| {
+            let change = mvcc::Change {
+                rev: Revision::new(main, 0),
+                tombstone: false,
+                kv: Bytes::new(),
+                offset: 0,
+            };
+            Request::Published(main, vec![change])
+        };
+        let mut requests = vec![
+            published(2),
+            published(3),
+            published(4),
+            Request::Compacted(4),
+            published(5),
+        ];
+        join_published(&mut requests);
+        let describe = |request: &Request| match request {
+            Request::Published(revision, changes) => {
+                (*revision, changes.iter().map(|it| it.rev.main).collect())
+            }
+            _ => (0, vec![]),
+        };
+        let joined: Vec<_> = requests.iter().map(describe).collect();
+        assert_eq!(joined, [(4, vec![2, 3, 4]), (0, vec![]), (5, vec![5])]);
+    }
+
+    #[test]
+    fn watch_loop_pauses_only_for_many_writes_and_many_watchers() {
+        for (revisions, responses, pause_us) in
+            [(7, 10_000, 0), (1000, 31, 0), (8, 32, 1920), (8, 10_000, 6000)]
+        {
+            assert_eq!(pause_after(revisions, 1000, responses).as_micros(), pause_us);
+            assert_eq!(pause_after(revisions, 100_000, responses), Duration::ZERO);
         }
     }
 }
