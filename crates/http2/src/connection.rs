@@ -3,18 +3,19 @@
 mod responses;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Buf;
 
 use crate::frame::{ConnectionError, ErrorCode, HEAD_BYTES, Head, PAYLOAD_MAX, flag, kind, without_padding};
-use crate::hpack::{Decoder, Encoder};
+use crate::hpack::Encoder;
 use crate::limits::{Budget, FrameLimits};
 use crate::output::Output;
-use crate::request::{Collector, RequestHead};
+use crate::request::{HeadersDecoder, RequestHead};
 use crate::{PREFACE, StreamId};
 use responses::Pending;
-pub use responses::Trailers;
+pub use responses::{Parts, Trailers};
 
 /// The limits of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +67,7 @@ pub enum Event<'a> {
     /// A request begins. The driver gives the stream a tag with [`Connection::set_tag`].
     Request {
         stream: StreamId,
-        head: RequestHead,
+        head: Arc<RequestHead>,
         is_end: bool,
     },
     /// A part of a request, maybe an empty one at its end. The driver calls [`Connection::release`] when it has
@@ -81,7 +82,6 @@ pub enum Event<'a> {
     Reset { tag: usize },
 }
 
-#[derive(Debug)]
 struct Stream {
     /// The driver's number for the stream. `None` if the driver needs no more events of it.
     tag: Option<usize>,
@@ -125,7 +125,7 @@ pub struct Connection {
     settings: Settings,
     has_preface: bool,
     has_settings: bool,
-    decoder: Decoder,
+    decoder: HeadersDecoder,
     encoder: Encoder,
     budget: Budget,
     output: Output,
@@ -164,7 +164,7 @@ impl Connection {
             settings,
             has_preface: false,
             has_settings: false,
-            decoder: Decoder::default(),
+            decoder: HeadersDecoder::default(),
             encoder: Encoder::default(),
             budget: Budget::new(settings.frame_limits),
             output,
@@ -322,18 +322,18 @@ impl Connection {
         is_end: bool,
     ) -> Result<Option<Event<'a>>, ConnectionError> {
         let bytes_max = self.settings.header_bytes_max;
-        let mut fields = Collector::new(bytes_max);
-        self.decoder
-            .decode(block, |field| fields.add(field))
+        let fields = self
+            .decoder
+            .decode(block, bytes_max)
             .map_err(|_| ConnectionError::new(ErrorCode::Compression, "malformed header block"))?;
-        if fields.size() > ABUSIVE_HEADERS_FACTOR * bytes_max {
+        if fields.size > ABUSIVE_HEADERS_FACTOR * bytes_max {
             return Err(ConnectionError::new(
                 ErrorCode::EnhanceYourCalm,
                 "header_list_way_too_large",
             ));
         }
         if let Some(stream) = self.streams.get(&id) {
-            return match (stream.is_receiving, is_end && fields.are_trailers()) {
+            return match (stream.is_receiving, is_end && fields.are_trailers) {
                 (false, _) => self.reject(id, ErrorCode::StreamClosed),
                 (true, false) => self.reject(id, ErrorCode::Protocol),
                 (true, true) => self.received(id, &[], true),
@@ -356,7 +356,7 @@ impl Connection {
             // The client knows that this stream is not served, and may send the request to another server.
             return Ok(None);
         }
-        let Some(head) = fields.request() else {
+        let Some(head) = fields.request else {
             return self.reject(id, ErrorCode::Protocol);
         };
         if self.streams.len() >= self.settings.streams_max as usize {

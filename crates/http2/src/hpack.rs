@@ -103,6 +103,9 @@ static STATIC: [Field; 61] = fields![
     b"www-authenticate",
 ];
 
+/// The index of `:status: 200` in the static table.
+const STATUS_OK: usize = 8;
+
 /// The block can't be decoded. The dynamic table is then unknown, so the connection must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
@@ -118,15 +121,16 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Decodes a whole block. `each` is called for every field in it.
-    pub fn decode(&mut self, mut block: &[u8], mut each: impl FnMut(Field)) -> Result<(), Malformed> {
-        let mut is_first = true;
+    /// Decodes a whole block. `each` is called for every field in it. Returns whether the table may have changed.
+    pub fn decode(&mut self, mut block: &[u8], mut each: impl FnMut(Field)) -> Result<bool, Malformed> {
+        let (mut is_first, mut has_changed) = (true, false);
         while let Some(byte) = block.first() {
             match byte {
                 0x80.. => each(self.field(integer(&mut block, 7)?)?),
                 0x40.. => {
                     let field = self.literal(&mut block, 6)?;
                     self.insert(field.clone());
+                    has_changed = true;
                     each(field);
                 }
                 // Sizes may only change before the first field.
@@ -137,6 +141,7 @@ impl Decoder {
                     }
                     self.max = Some(max);
                     self.evict(0);
+                    has_changed = true;
                     continue;
                 }
                 0x20.. => return Err(Malformed),
@@ -144,7 +149,7 @@ impl Decoder {
             }
             is_first = false;
         }
-        Ok(())
+        Ok(has_changed)
     }
 
     fn field(&self, index: usize) -> Result<Field, Malformed> {
@@ -255,13 +260,12 @@ pub struct HeaderBlock<'a> {
 impl HeaderBlock<'_> {
     /// Adds `:status`, which must be the first field.
     pub fn status(&mut self, status: u16) {
-        let text = [100, 10, 1].map(|unit| b'0' + (status / unit % 10) as u8);
-        let known = STATIC
-            .iter()
-            .position(|field| field.name == ":status" && field.value == text[..]);
-        match known {
-            Some(index) => write_integer(self.out, 0x80, 7, index + 1),
-            None => self.field(b":status", &text),
+        match status {
+            200 => write_integer(self.out, 0x80, 7, STATUS_OK),
+            _ => self.field(
+                b":status",
+                &[100, 10, 1].map(|unit| b'0' + (status / unit % 10) as u8),
+            ),
         }
     }
 

@@ -32,7 +32,7 @@ mod limits;
 mod output;
 mod request;
 
-pub use connection::{Connection, Event, Settings, Trailers};
+pub use connection::{Connection, Event, Parts, Settings, Trailers};
 pub use frame::{ConnectionError, ErrorCode};
 pub use hpack::{Field, HeaderBlock};
 pub use limits::FrameLimits;

@@ -1,8 +1,10 @@
 //! The head of a request, with the checks of RFC 9113, 8.1.1 to 8.3.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
-use crate::hpack::Field;
+use crate::hpack::{Decoder, Field, Malformed};
 
 /// The head of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,9 +30,55 @@ const OF_CONNECTIONS: [&[u8]; 5] = [
     b"upgrade",
 ];
 
+/// A longer header block is not kept for the next request. Blocks that repeat an earlier one mostly consist of indexes.
+const KEPT_BLOCK_BYTES_MAX: usize = 64;
+
+/// The content of a header block.
+#[derive(Clone)]
+pub struct Headers {
+    /// Size of all fields, including those beyond the limit.
+    pub size: usize,
+    /// Whether these may be the trailers of a request.
+    pub are_trailers: bool,
+    /// `None` if it would be malformed.
+    pub request: Option<Arc<RequestHead>>,
+}
+
+/// Decodes and checks the header blocks of a connection. Calls of one method often have the same block, so the last
+/// result is used again.
+#[derive(Default)]
+pub struct HeadersDecoder {
+    hpack: Decoder,
+    last_block: Vec<u8>,
+    /// `None` if the last block has changed the dynamic table, because the same bytes would now mean other fields.
+    last: Option<Headers>,
+}
+
+impl HeadersDecoder {
+    /// `size_max` is the limit for the fields, and must be the same in each call.
+    pub fn decode(&mut self, block: &[u8], size_max: usize) -> Result<Headers, Malformed> {
+        if let Some(last) = self.last.as_ref().filter(|_| self.last_block == block) {
+            return Ok(last.clone());
+        }
+        self.last = None;
+        let mut fields = Collector::new(size_max);
+        let has_changed_table = self.hpack.decode(block, |field| fields.add(field))?;
+        let headers = Headers {
+            size: fields.size,
+            are_trailers: fields.are_trailers(),
+            request: fields.request().map(Arc::new),
+        };
+        if !has_changed_table && block.len() <= KEPT_BLOCK_BYTES_MAX {
+            block.clone_into(&mut self.last_block);
+            self.last = Some(headers.clone());
+        }
+        Ok(headers)
+    }
+}
+
 /// Collects the fields of a header block.
 #[derive(Default)]
-pub struct Collector {
+struct Collector {
     head: RequestHead,
     size: usize,
     size_max: usize,
@@ -38,19 +86,14 @@ pub struct Collector {
 }
 
 impl Collector {
-    pub fn new(size_max: usize) -> Self {
+    fn new(size_max: usize) -> Self {
         Collector {
             size_max,
             ..Collector::default()
         }
     }
 
-    /// Size of all fields, including those beyond the limit.
-    pub fn size(&self) -> usize {
-        self.size
-    }
-
-    pub fn add(&mut self, field: Field) {
+    fn add(&mut self, field: Field) {
         self.size += field.size();
         if self.size > self.size_max {
             self.head.is_too_large = true;
@@ -77,7 +120,7 @@ impl Collector {
     }
 
     /// The head of a request. `None` if it is malformed.
-    pub fn request(self) -> Option<RequestHead> {
+    fn request(self) -> Option<RequestHead> {
         let mut head = self.head;
         head.content_length = content_length(&head.fields)?;
         let is_connect = head.method == "CONNECT";
@@ -86,8 +129,7 @@ impl Collector {
         (!self.is_malformed && (is_complete || head.is_too_large)).then_some(head)
     }
 
-    /// Whether these may be the trailers of a request.
-    pub fn are_trailers(&self) -> bool {
+    fn are_trailers(&self) -> bool {
         let head = &self.head;
         let pseudo = [&head.method, &head.scheme, &head.authority, &head.path];
         !self.is_malformed && pseudo.iter().all(|value| value.is_empty())
@@ -127,6 +169,25 @@ mod tests {
             });
         }
         collector.request()
+    }
+
+    #[test]
+    fn repeated_header_block_follows_the_dynamic_table() {
+        let mut decoder = HeadersDecoder::default();
+        let mut decode = |block: &[u8]| decoder.decode(block, 400).map(|headers| headers.request.unwrap());
+        // POST over http. The path is added to the table, or is its newest or second field.
+        let (newest, second) = (b"\x83\x86\xbe", b"\x83\x86\xbf");
+        assert_eq!(decode(b"\x83\x86\x44\x02/a").unwrap().path, "/a");
+        let first = decode(newest).unwrap();
+        assert!(first.path == "/a" && Arc::ptr_eq(&first, &decode(newest).unwrap()));
+        for _ in 0..2 {
+            assert_eq!(decode(b"\x83\x86\x44\x02/b").unwrap().path, "/b");
+        }
+        assert_eq!(decode(newest).unwrap().path, "/b");
+        assert_eq!(decode(second).unwrap().path, "/b");
+        // This block empties the table.
+        assert_eq!(decode(b"\x20\x83\x86\x84").unwrap().path, "/");
+        assert_eq!(decode(second), Err(Malformed));
     }
 
     #[test]

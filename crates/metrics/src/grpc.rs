@@ -1,6 +1,5 @@
 //! Metrics of gRPC calls by method. Crate `server` updates them.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use types::{CODE_NAMES, Code};
@@ -135,7 +134,8 @@ impl Method {
 /// method without a reference count, which all cores would have to share.
 pub struct Grpc {
     methods: &'static [Method],
-    by_path: HashMap<String, &'static Method>,
+    /// The path of each method. The hot ones come first, so a search is faster than hashing.
+    paths: Vec<String>,
 }
 
 impl Grpc {
@@ -160,14 +160,13 @@ impl Grpc {
         methods.push(method("", "", UNARY, false));
         let methods: &'static [Method] = methods.leak();
         let path = |method: &Method| format!("/{}/{}", method.service, method.name);
-        let by_path = methods.iter().map(|method| (path(method), method)).collect();
-        Grpc { methods, by_path }
+        let paths = methods.iter().map(path).collect();
+        Grpc { methods, paths }
     }
 
     pub fn find(&self, path: &str) -> &'static Method {
-        self.by_path
-            .get(path)
-            .unwrap_or(&&self.methods[self.methods.len() - 1])
+        let known = self.paths.iter().position(|known| known == path);
+        &self.methods[known.unwrap_or(self.methods.len() - 1)]
     }
 
     /// The calls of each method that was called, in a fixed order.

@@ -6,10 +6,12 @@
 
 use std::cell::Cell;
 use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use state_machine::Outcome;
 use tokio::sync::{Notify, oneshot};
 use types::ErrorKind;
@@ -31,8 +33,26 @@ pub type RequestId = u64;
 
 /// Proposals whose result is awaited.
 pub struct PendingRequests {
-    requests: Mutex<HashMap<RequestId, Pending>>,
+    requests: Mutex<HashMap<RequestId, Pending, BuildHasherDefault<IdHasher>>>,
     runtimes: Vec<RuntimeResults>,
+}
+
+/// This member counts its IDs up, so clients can't make them collide.
+#[derive(Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u64((*byte).into()));
+    }
+
+    fn write_u64(&mut self, id: u64) {
+        self.0 = (self.0 ^ id).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 struct Pending {
@@ -46,8 +66,13 @@ struct Pending {
 /// Results for the tasks of one runtime.
 #[derive(Default)]
 struct RuntimeResults {
+    /// Number of pending proposals that were registered on this runtime.
+    pending: AtomicUsize,
     results: Mutex<Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>>,
+    /// Wakes the task that passes results on.
     added: Notify,
+    /// Wakes the runtime's thread in [`PendingRequests::wait_for_results`].
+    added_for_thread: Condvar,
 }
 
 thread_local! {
@@ -83,13 +108,24 @@ impl PendingRequests {
         }
     }
 
+    /// Blocks the thread of a runtime until there is a result for it, or until the timeout.
+    pub fn wait_for_results(&self, timeout: Duration) {
+        let runtime = &self.runtimes[runtime_index()];
+        let mut results = runtime.results.lock();
+        if results.is_empty() {
+            runtime.added_for_thread.wait_for(&mut results, timeout);
+        }
+    }
+
     /// Registers a proposal before it is made. The result is returned on the runtime of the caller.
     pub fn register(&self, id: RequestId, began_ms: u64) -> oneshot::Receiver<ProposalResult> {
         let (sender, receiver) = oneshot::channel();
+        let runtime = runtime_index();
+        self.runtimes[runtime].pending.fetch_add(1, Relaxed);
         self.requests.lock().insert(
             id,
             Pending {
-                runtime: runtime_index(),
+                runtime,
                 began_ms,
                 sender,
             },
@@ -99,7 +135,14 @@ impl PendingRequests {
 
     /// Removes a proposal whose result is no longer awaited.
     pub fn remove(&self, id: RequestId) {
-        self.requests.lock().remove(&id);
+        if let Some(Pending { runtime, .. }) = self.requests.lock().remove(&id) {
+            self.runtimes[runtime].pending.fetch_sub(1, Relaxed);
+        }
+    }
+
+    /// The number of pending proposals whose result is awaited on the caller's runtime.
+    pub fn count_of_this_runtime(&self) -> usize {
+        self.runtimes[runtime_index()].pending.load(Relaxed)
     }
 
     /// The number of pending proposals.
@@ -141,6 +184,7 @@ impl PendingRequests {
                 let Some(Pending { runtime, sender, .. }) = requests.remove(&id) else {
                     continue;
                 };
+                self.runtimes[runtime].pending.fetch_sub(1, Relaxed);
                 self.runtimes[runtime].results.lock().push((sender, result));
                 runtimes_to_wake |= 1 << (runtime % 64);
             }
@@ -148,6 +192,7 @@ impl PendingRequests {
         for (index, runtime) in self.runtimes.iter().enumerate() {
             if runtimes_to_wake & 1 << (index % 64) != 0 {
                 runtime.added.notify_one();
+                runtime.added_for_thread.notify_one();
             }
         }
     }
@@ -168,5 +213,21 @@ mod tests {
         assert_eq!(old.await.unwrap().unwrap_err(), ErrorKind::Timeout);
         assert!(new.try_recv().is_err());
         assert_eq!(pending.oldest_ms(), Some(200));
+        assert_eq!(pending.count_of_this_runtime(), 1);
+        for id in [1, 2, 2] {
+            pending.remove(id);
+        }
+        assert_eq!(pending.count_of_this_runtime(), 0);
+    }
+
+    #[test]
+    fn pending_result_ends_the_wait_of_its_thread() {
+        let pending = PendingRequests::new(1);
+        let _result = pending.register(1, 0);
+        std::thread::scope(|scope| {
+            scope.spawn(|| pending.complete([(1, Err(ErrorKind::Timeout))]));
+            pending.wait_for_results(Duration::MAX);
+            assert_eq!(pending.runtimes[0].results.lock().len(), 1);
+        });
     }
 }

@@ -131,7 +131,8 @@ impl Node {
         }
         let identity = match token(head) {
             None => self.identify_certificate(head),
-            token => self.identify_token(token).await?,
+            // In a box, because each handler's future would contain this one, which has a timer.
+            token => Box::pin(self.identify_token(token)).await?,
         };
         if let Some(client) = head.extensions().get::<Arc<ClientLoad>>()
             && !identity.user.is_empty()

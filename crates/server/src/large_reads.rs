@@ -14,7 +14,7 @@ use crate::rpc::status;
 
 /// Responses up to this size are read on the connection's thread if they are in memory, and encoded there. That takes a
 /// fraction of a millisecond, in which the other connections of the thread wait.
-pub const INLINE_BYTES_MAX: u64 = 256 << 10;
+pub const INLINE_BYTES_MAX: u64 = 512 << 10;
 
 /// Large responses are read on one thread for this many cores, and sent on as many.
 const CORES_DIVISOR: usize = 2;

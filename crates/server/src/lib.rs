@@ -45,7 +45,8 @@ pub mod rpc;
 mod rpc_metrics;
 mod run;
 pub mod traces;
-pub mod write_limit;
+pub mod write_coalescing;
+mod write_limit;
 
 pub use run::{RunError, check, run};
 

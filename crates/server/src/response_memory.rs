@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use http2::Parts;
+use tonic::Response;
 use types::ErrorKind;
 
 use crate::access::Head;
@@ -147,6 +149,22 @@ impl Reservation {
     }
 }
 
+/// A response with the memory that it has reserved until it is sent.
+pub struct Reserved<T> {
+    pub response: T,
+    pub reservation: Option<Reservation>,
+}
+
+impl<T> From<Reserved<T>> for Response<T> {
+    fn from(reserved: Reserved<T>) -> Self {
+        let mut response = Response::new(reserved.response);
+        if let Some(reservation) = reserved.reservation {
+            response.extensions_mut().insert(reservation);
+        }
+        response
+    }
+}
+
 fn units(bytes: u64) -> u64 {
     bytes.saturating_mul(COPIES).div_ceil(UNIT_BYTES)
 }
@@ -178,6 +196,23 @@ pub fn release_when_sent(
             _client_timeout: client_timeout,
         }),
     }
+}
+
+/// The same parts, which have `length` bytes together. The reservation and the client's timeout end with the last one.
+pub fn release_when_parts_are_sent(
+    parts: Parts,
+    mut length: usize,
+    mut reservation: Option<Reservation>,
+    client_timeout: ClientTimeout,
+) -> Parts {
+    let mut client_timeout = Some(client_timeout);
+    Box::new(parts.map(move |part| {
+        length -= part.len();
+        match length {
+            0 => release_when_sent(part, reservation.take(), client_timeout.take()),
+            _ => part,
+        }
+    }))
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ use crate::node::Node;
 use crate::rpc::Services;
 use crate::rpc_metrics::Telemetry;
 use crate::traces::Tracer;
+use crate::write_coalescing;
 use data_dir::Storage;
 use metrics::Metrics;
 use replica::id_check::{LocalData, Refusal};
@@ -195,6 +196,7 @@ async fn run_member(
     let node = &Node::new(replica.clone(), tokens, large_reads);
     for number in 0..runtimes.count() {
         runtimes.spawn_on(number, node.pending.clone().deliver_results(number));
+        runtimes.spawn_on(number, write_coalescing::enable(node.pending.clone()));
         runtimes.spawn_on(number, node.watches.clone().wake_streams(number));
     }
     runtimes.spawn(replica.clone().expire_proposals());

@@ -11,6 +11,7 @@ use std::time::Duration;
 use types::ErrorKind;
 
 use crate::fair_pool::{FairPool, Permit, Requester};
+use crate::write_coalescing;
 
 /// Writes in progress that may add data. Raft refuses proposals when as many committed ones are not applied.
 const WRITES_MAX: u64 = 5000;
@@ -53,6 +54,7 @@ impl WriteLimit {
         is_urgent: bool,
         requester: impl FnOnce() -> Requester,
     ) -> Result<Write<'_>, ErrorKind> {
+        write_coalescing::count_write();
         let limit = if is_urgent { &self.urgent } else { &self.ordinary };
         if limit.uncounted.fetch_add(1, Relaxed) < limit.uncounted_max {
             return Ok(Write::Uncounted(&limit.uncounted));

@@ -14,8 +14,7 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{
-    AlarmRequest, AlarmType, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    AlarmRequest, AlarmType, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use types::ErrorKind;
 
@@ -142,12 +141,6 @@ fn op_cost(op: &RequestOp) -> u64 {
         Some(Op::RequestTxn(request)) => txn_cost(request),
         _ => 0,
     }
-}
-
-/// Whether a request may add data, which is refused while the store is full.
-pub fn adds_data(request: &InternalRaftRequest) -> bool {
-    let txn = request.txn.as_ref();
-    request.put.is_some() || request.lease_grant.is_some() || txn.is_some_and(|txn| txn_cost(txn) > 0)
 }
 
 /// The operations of both branches.

@@ -44,6 +44,7 @@ mod leases;
 mod machine;
 pub mod membership;
 pub mod promotion;
+mod proposal;
 pub mod quota;
 pub mod read;
 pub mod replacement;
@@ -58,7 +59,8 @@ pub mod wrapped;
 pub use alarms::Alarms;
 pub use machine::{Applied, Config, Effect, Machine, Operations, Outcome, admits};
 pub use membership::{Member, MemberChange, Membership};
-pub use request::{KINDS, kind};
+pub use proposal::Proposable;
+pub use request::KINDS;
 pub use txn::{attach, range_options};
 pub use version::{BadTarget, ClusterVersion, Downgrade, NEWEST, OLDEST, Version};
 

@@ -32,7 +32,7 @@ macro_rules! kinds {
         pub const KINDS: &[&str] = &[$($name,)* UNKNOWN_KIND];
 
         /// The kind of a request: one of [`KINDS`].
-        pub fn kind(request: &InternalRaftRequest) -> &'static str {
+        pub(crate) fn kind(request: &InternalRaftRequest) -> &'static str {
             $(if request.$field.is_some() {
                 return $name;
             })*

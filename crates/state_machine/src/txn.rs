@@ -241,7 +241,11 @@ struct Execution<'a> {
 
 impl Execution<'_> {
     fn plan(&mut self, plan: &Plan<'_>) -> Result<Vec<Option<Response>>, Fatal> {
-        plan.steps.iter().map(|step| self.step(step)).collect()
+        let mut responses = Vec::with_capacity(plan.steps.len());
+        for step in &plan.steps {
+            responses.push(self.step(step)?);
+        }
+        Ok(responses)
     }
 
     fn step(&mut self, step: &Step<'_>) -> Result<Option<Response>, Fatal> {

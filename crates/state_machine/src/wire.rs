@@ -19,8 +19,8 @@ use prost::{Message, encode_length_delimiter};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{RequestOp, TxnRequest};
 
-// Field number in a log entry.
-const TXN: u32 = 6;
+use crate::proposal::TXN;
+
 // Field numbers in a `TxnRequest`.
 const COMPARE: u32 = 1;
 const SUCCESS: u32 = 2;
@@ -45,14 +45,21 @@ pub(crate) fn read_txn(data: &Bytes) -> Result<TxnRequest, String> {
 /// Nesting depth of the transaction in a log entry; 0 for any other request.
 pub(crate) fn txn_depth(entry: &[u8]) -> usize {
     let is_op = |number| number == SUCCESS || number == FAILURE;
-    let mut level: Vec<&[u8]> = values(entry, |number| number == TXN).collect();
-    let mut depth = 0;
+    let add_nested = |txn, level: &mut Vec<_>| {
+        for op in values(txn, is_op) {
+            values(op, |number| number == REQUEST_TXN).for_each(|nested| level.push(nested));
+        }
+    };
+    let (mut depth, mut level) = (0, Vec::new());
+    for txn in values(entry, |number| number == TXN) {
+        depth = 1;
+        add_nested(txn, &mut level);
+    }
     while !level.is_empty() {
         depth += 1;
-        let ops = level.iter().flat_map(|txn| values(txn, is_op));
-        level = ops
-            .flat_map(|op| values(op, |number| number == REQUEST_TXN))
-            .collect();
+        for txn in std::mem::take(&mut level) {
+            add_nested(txn, &mut level);
+        }
     }
     depth
 }
@@ -160,6 +167,7 @@ struct Fields<'a>(&'a [u8]);
 impl<'a> Iterator for Fields<'a> {
     type Item = Option<Field<'a>>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         match self.0.is_empty() {
             true => None,
@@ -169,21 +177,20 @@ impl<'a> Iterator for Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
+    #[inline]
     fn split_first(&mut self) -> Option<Field<'a>> {
-        let whole = self.0.split_off(..field_len(self.0)?)?;
         let mut at = 0;
-        let tag = varint(whole, &mut at)?;
+        let tag = varint(self.0, &mut at)?;
         let tag_len = at;
-        let value = match tag & 7 == SIZED {
-            true => {
-                varint(whole, &mut at)?;
-                Some(&whole[at..])
-            }
-            false => None,
+        let is_sized = tag & 7 == SIZED;
+        let len = match is_sized {
+            true => usize::try_from(varint(self.0, &mut at)?).ok()?.checked_add(at)?,
+            false => field_len(self.0)?,
         };
+        let whole = self.0.split_off(..len)?;
         Some(Field {
             number: u32::try_from(tag >> 3).unwrap_or(0),
-            value,
+            value: is_sized.then(|| &whole[at..]),
             whole,
             tag_len,
         })

@@ -1,5 +1,7 @@
 //! Sends responses, as far as the flow-control windows and the output allow it.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 
 use super::Connection;
@@ -13,7 +15,7 @@ const FRAMES_PER_STREAM: usize = 4;
 
 /// Data of responses waits in its stream while the output has this many bytes. So a short response that is ready later
 /// waits for no more than these, and not for all of a large response.
-const OUTPUT_DATA_MAX: usize = 64 << 10;
+const OUTPUT_DATA_MAX: usize = 256 << 10;
 
 /// Data up to this size never waits for the output.
 const SHORT_DATA_MAX: usize = 4 << 10;
@@ -26,10 +28,14 @@ pub enum Trailers {
     Fields(Vec<Field>),
 }
 
+/// The parts of a large response.
+pub type Parts = Box<dyn Iterator<Item = Bytes> + Send>;
+
 /// A part of a response that waits for a flow-control window or for the output.
-#[derive(Debug)]
 pub(super) enum Pending {
     Data(Bytes),
+    /// Data that is produced when it can be sent, and the number of its bytes that are still to come.
+    Parts(Parts, usize),
     End(Option<Trailers>),
 }
 
@@ -37,8 +43,23 @@ impl Pending {
     pub fn data_len(&self) -> usize {
         match self {
             Pending::Data(data) => data.len(),
+            Pending::Parts(_, length) => *length,
             Pending::End(_) => 0,
         }
+    }
+}
+
+/// If the first of the pending items consists of parts, puts the next one in front of it.
+fn take_part(pending: &mut VecDeque<Pending>) {
+    if let Some(Pending::Parts(parts, length)) = pending.front_mut() {
+        let part = parts
+            .find(|part| !part.is_empty())
+            .expect("the parts have the announced length");
+        *length -= part.len();
+        if *length == 0 {
+            pending.pop_front();
+        }
+        pending.push_front(Pending::Data(part));
     }
 }
 
@@ -108,6 +129,20 @@ impl Connection {
         }
     }
 
+    /// Sends parts of a response that have `length` bytes together. Each is taken only when it can be sent. So it is still
+    /// in the processor's cache when it is copied to the socket, and a client that does not read has only one in memory.
+    pub fn send_parts(&mut self, id: StreamId, parts: Parts, length: usize) {
+        if let Some(stream) = self
+            .streams
+            .get_mut(&id)
+            .filter(|stream| stream.is_sending && length > 0)
+        {
+            self.pending_bytes += length;
+            stream.pending.push_back(Pending::Parts(parts, length));
+            self.send_pending(id);
+        }
+    }
+
     /// Sends a part of a response. `write` appends this number of bytes to a buffer, which is that of the socket if
     /// the windows allow it.
     pub fn send_message(&mut self, id: StreamId, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
@@ -168,21 +203,25 @@ impl Connection {
                 }
                 return;
             };
-            let Pending::Data(data) = next else {
+            if let Pending::End(_) = next {
                 if let Some(Pending::End(trailers)) = stream.pending.pop_front() {
                     self.write_end(id, trailers);
                 }
                 return;
-            };
+            }
             if stream.send_window <= 0 {
                 // Continues when the client widens the stream's window.
                 return;
             }
-            let is_full = self.output.len() >= OUTPUT_DATA_MAX && data.len() > SHORT_DATA_MAX;
+            let is_full = self.output.len() >= OUTPUT_DATA_MAX && next.data_len() > SHORT_DATA_MAX;
             if self.send_window <= 0 || is_full || frames == FRAMES_PER_STREAM && !self.blocked.is_empty() {
                 self.blocked.insert(id);
                 return;
             }
+            let Pending::Data(data) = next else {
+                take_part(&mut stream.pending);
+                continue;
+            };
             let window = self.send_window.min(stream.send_window) as usize;
             let piece = data.split_to(data.len().min(window).min(self.client_payload_max));
             if data.is_empty() {

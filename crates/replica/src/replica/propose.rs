@@ -8,12 +8,11 @@ use std::time::{Duration, Instant};
 
 use auth::Identity;
 use bytes::Bytes;
-use prost::Message;
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader, alarm_request::AlarmAction,
 };
 use raft_node::Payload;
-use state_machine::{MemberChange, check};
+use state_machine::{MemberChange, Proposable};
 use tokio::sync::oneshot;
 use types::go;
 use types::{ErrorKind, Term};
@@ -33,11 +32,11 @@ impl Replica {
     }
 
     /// Proposes a request of a user, and waits until this member has applied it.
-    pub fn propose_as(
+    pub fn propose_as<R: Proposable>(
         &self,
         identity: Identity,
-        request: InternalRaftRequest,
-    ) -> impl Future<Output = ProposalResult> + Send {
+        request: R,
+    ) -> impl Future<Output = ProposalResult> + Send + use<'_, R> {
         self.propose_encoded(self.encode(identity, request), None)
     }
 
@@ -106,19 +105,17 @@ impl Replica {
 
     /// Encodes a request for the log. Only the encoded form is held while waiting: `InternalRaftRequest` has
     /// a field for every kind of request, and each nested future would contain it twice.
-    fn encode(&self, identity: Identity, mut request: InternalRaftRequest) -> Proposal {
-        let (id, kind) = (self.ids.next(), state_machine::kind(&request));
-        let urgent = !check::adds_data(&request);
-        request.header = Some(RequestHeader {
-            id,
-            username: identity.user,
-            auth_revision: identity.revision,
-        });
+    fn encode(&self, identity: Identity, request: impl Proposable) -> Proposal {
+        let id = self.ids.next();
         Proposal {
             id,
-            kind,
-            urgent,
-            data: request.encode_to_vec().into(),
+            kind: request.kind(),
+            urgent: !request.adds_data(),
+            data: request.into_entry_data(RequestHeader {
+                id,
+                username: identity.user,
+                auth_revision: identity.revision,
+            }),
         }
     }
 

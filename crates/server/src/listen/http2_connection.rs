@@ -41,10 +41,6 @@ const SLICES: usize = 128;
 /// Without this limit, responses could wait for as long as new requests arrive.
 const ROUNDS_MAX: usize = 4;
 
-/// After so many pieces of a large response, the thread lets others run that wait for a core. Fewer would cost throughput:
-/// each time, the kernel counts the rest of the time slice as used.
-const PIECES_PER_YIELD: u32 = 4;
-
 /// A connection keeps the memory for its calls this long after the last request. A busy one often has no call for a
 /// moment.
 const SHRINK_DELAY: Duration = Duration::from_millis(100);
@@ -91,8 +87,6 @@ pub struct Http2Connection<S, G: GrpcService, M> {
     /// Exists while the socket accepts no more data, because the client does not read.
     write_timeout: Option<ClientTimeout>,
     has_large_output: bool,
-    /// Number of pieces of large responses that were sent.
-    pieces: u32,
 }
 
 impl<S, G, M> Http2Connection<S, G, M>
@@ -125,7 +119,6 @@ where
             client_timeouts,
             write_timeout: None,
             has_large_output: false,
-            pieces: 0,
         }
     }
 
@@ -188,8 +181,8 @@ where
             let written = self.poll_write(context)?;
             if written.is_ready() && self.calls.http2.refill_output() {
                 // A large response is sent in pieces. Between them, the thread serves its other connections.
-                self.pieces += 1;
-                if self.has_large_output && self.pieces.is_multiple_of(PIECES_PER_YIELD) {
+                if self.has_large_output {
+                    // Threads that wait for a core need not wait for the whole response either.
                     std::thread::yield_now();
                 }
                 let _ = pin!(yield_now()).poll(context);

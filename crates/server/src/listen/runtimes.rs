@@ -12,6 +12,8 @@ use std::thread::JoinHandle;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
+use crate::write_coalescing;
+
 /// Threads of a runtime for calls that may block, such as disk access. Further calls are queued.
 const BLOCKING_THREADS_MAX: usize = 16;
 
@@ -145,6 +147,7 @@ impl ConnectionRuntime {
     fn start(number: usize) -> io::Result<Self> {
         let runtime = Builder::new_current_thread()
             .enable_all()
+            .on_thread_park(write_coalescing::pause_if_due)
             .max_blocking_threads(BLOCKING_THREADS_MAX)
             .thread_name(format!("connections-{number}-blocking"))
             .build()?;

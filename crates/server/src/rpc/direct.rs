@@ -11,10 +11,9 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::future::{Either, Ready, ready};
-use grpc::encoded::etcdserverpb::kv_server::Kv as _;
 use grpc::encoded::etcdserverpb::watch_server::Watch;
 use grpc::etcdserverpb::lease_server::Lease;
-use http2::{Connection, StreamId};
+use http2::{Connection, Parts, StreamId};
 use prost::Message as _;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, WatchRequest};
 use tokio_stream::Stream;
@@ -27,7 +26,7 @@ use super::{Kv, Leases, Services, Watches};
 use crate::access::Head;
 use crate::listen::{ClientLoad, GrpcRequestBody};
 use crate::node::Node;
-use crate::response_memory::Reservation;
+use crate::response_memory::{Reservation, Reserved};
 
 /// The hot methods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,11 +79,15 @@ impl DirectMethod {
 
 /// A response with its prefix.
 pub struct Message {
-    pub bytes: Vec<u8>,
-    /// The rest of a large response, in parts.
-    pub rest: Vec<Bytes>,
+    pub body: MessageBody,
     /// Held until the message is sent.
     pub reservation: Option<Reservation>,
+}
+
+pub enum MessageBody {
+    Whole(Vec<u8>),
+    /// With their length.
+    Parts(Parts, usize),
 }
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send>>;
@@ -131,38 +134,55 @@ where
     }
 }
 
-fn decode<M: prost::Message + Default>(head: Head, message: Bytes) -> Result<Request<M>, Status> {
-    let message = M::decode(message).map_err(|error| Status::internal(error.to_string()))?;
-    let (metadata, extensions, ()) = head.into_parts();
-    Ok(Request::from_parts(metadata, extensions, message))
+fn decode<M: prost::Message + Default>(message: Bytes) -> Result<M, Status> {
+    M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Encodes a response. If it is large, another thread does that.
+/// Calls a handler that has tonic's types, and a small response.
+async fn call_tonic<M: prost::Message + Default, R: UnaryResponse, F>(
+    head: Head,
+    message: Bytes,
+    handler: impl FnOnce(Request<M>) -> F,
+) -> Result<Message, Status>
+where
+    F: Future<Output = Result<Response<R>, Status>>,
+{
+    let message = decode(message)?;
+    let response = handler(head.map(|()| message)).await?;
+    Ok(Message {
+        body: MessageBody::Whole(response.into_inner().encode_whole()),
+        reservation: None,
+    })
+}
+
+/// Encodes a response. A large range is encoded while it is sent, and any other large response on another thread.
 ///
 /// This is not an `async fn`, because the future of a small call would contain that of a large one.
 fn respond<M: UnaryResponse + 'static>(
     node: &Node,
-    mut response: Response<M>,
+    Reserved {
+        response,
+        reservation,
+    }: Reserved<M>,
 ) -> Either<Ready<Result<Message, Status>>, BoxFuture<Message>> {
-    let reservation: Option<Reservation> = response.extensions_mut().remove();
-    let Some(large) = reservation.clone().filter(Reservation::is_large) else {
-        return Either::Left(ready(Ok(Message {
-            bytes: response.into_inner().encode_whole(),
-            rest: Vec::new(),
-            reservation,
-        })));
+    let body = match reservation.clone() {
+        None => MessageBody::Whole(response.encode_whole()),
+        Some(reserved) => match response.into_parts() {
+            Ok((parts, length)) => MessageBody::Parts(parts, length),
+            Err(response) if !reserved.is_large() => MessageBody::Whole(response.encode_whole()),
+            Err(response) => {
+                let (node, encode) = (node.clone(), move || MessageBody::Whole(response.encode_whole()));
+                return Either::Right(Box::pin(async move {
+                    let body = node
+                        .large_reads
+                        .run(reserved.requester(), reserved.bytes(), encode)
+                        .await?;
+                    Ok(Message { body, reservation })
+                }));
+            }
+        },
     };
-    let (node, response) = (node.clone(), response.into_inner());
-    Either::Right(Box::pin(async move {
-        let encode = move || response.encode_in_parts();
-        let encoded = node.large_reads.run(large.requester(), large.bytes(), encode);
-        let (bytes, rest) = encoded.await?;
-        Ok(Message {
-            bytes,
-            rest,
-            reservation,
-        })
-    }))
+    Either::Left(ready(Ok(Message { body, reservation })))
 }
 
 /// Services whose hot methods can be called directly.
@@ -215,27 +235,29 @@ impl DirectService for Services {
             client: client.cloned(),
         };
         DirectCall::Unary(match method {
-            DirectMethod::Range => {
-                Box::pin(async move { respond(&kv.node, kv.range(decode(head, message)?).await?).await })
-            }
-            DirectMethod::Put => {
-                Box::pin(async move { respond(&kv.node, kv.put(decode(head, message)?).await?).await })
-            }
-            DirectMethod::Txn => {
-                Box::pin(async move { respond(&kv.node, kv.txn(decode(head, message)?).await?).await })
-            }
-            DirectMethod::DeleteRange => {
-                Box::pin(
-                    async move { respond(&kv.node, kv.delete_range(decode(head, message)?).await?).await },
-                )
-            }
+            DirectMethod::Range => Box::pin(async move {
+                let response = kv.serve_range(&head, decode(message)?).await?;
+                respond(&kv.node, response).await
+            }),
+            DirectMethod::Put => Box::pin(async move {
+                let response = kv.serve_put(&head, decode(message)?).await?;
+                respond(&kv.node, response).await
+            }),
+            DirectMethod::Txn => Box::pin(async move {
+                let response = kv.serve_txn(&head, decode(message)?).await?;
+                respond(&kv.node, response).await
+            }),
+            DirectMethod::DeleteRange => Box::pin(async move {
+                let response = kv.serve_delete_range(&head, decode(message)?).await?;
+                respond(&kv.node, response).await
+            }),
             DirectMethod::LeaseGrant => Box::pin(async move {
                 let leases = Leases(kv.node);
-                respond(&leases.0, leases.lease_grant(decode(head, message)?).await?).await
+                call_tonic(head, message, |request| leases.lease_grant(request)).await
             }),
             DirectMethod::LeaseRevoke => Box::pin(async move {
                 let leases = Leases(kv.node);
-                respond(&leases.0, leases.lease_revoke(decode(head, message)?).await?).await
+                call_tonic(head, message, |request| leases.lease_revoke(request)).await
             }),
             DirectMethod::Watch | DirectMethod::LeaseKeepAlive => Box::pin(std::future::ready(Err(
                 Status::internal("a stream has many messages"),

@@ -1,20 +1,21 @@
 //! Encodes the responses of [direct](super::direct) calls.
 
 use bytes::Bytes;
+use http2::Parts;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use prost::encoding::{WireType, encoded_len_varint};
 use proto::etcdserverpb::{LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRevokeResponse};
 use proto::raw;
 
 /// Length of the flag and the size in front of a message.
 pub const PREFIX_BYTES: usize = 5;
 
-/// Size of the parts of a large range. Memory of this size is used again, while the system would have to clear that for
-/// the whole each time.
+/// Size of the parts of a large range: that of the four frames that a stream sends in its turn. A smaller range is encoded
+/// at once.
 const PART_BYTES: usize = 64 << 10;
 
-/// The number of field `kvs` in a `RangeResponse`.
-const KVS: u32 = 2;
+/// The number and the wire type of field `kvs` in a `RangeResponse`.
+const KVS_TAG: u8 = 2 << 3 | WireType::LengthDelimited as u8;
 
 pub fn prefix(length: usize) -> [u8; PREFIX_BYTES] {
     let [a, b, c, d] = (length as u32).to_be_bytes();
@@ -37,9 +38,9 @@ pub trait UnaryResponse: Message + Sized {
         bytes
     }
 
-    /// For large messages. Returns the first part and the others.
-    fn encode_in_parts(self) -> (Vec<u8>, Vec<Bytes>) {
-        (self.encode_whole(), Vec::new())
+    /// Prepares to encode a large message while it is sent, and returns the length of all parts. Most types can't do that.
+    fn into_parts(self) -> Result<(Parts, usize), Self> {
+        Err(self)
     }
 }
 
@@ -59,22 +60,41 @@ impl UnaryResponse for raw::RangeResponse {
         bytes
     }
 
-    fn encode_in_parts(mut self) -> (Vec<u8>, Vec<Bytes>) {
-        let mut first = prefix(self.encoded_len()).to_vec();
-        take_header(&mut self).encode_raw(&mut first);
-        let mut kvs = std::mem::take(&mut self.kvs).into_iter();
-        let mut parts = Vec::new();
-        while kvs.len() > 0 {
-            let (count, length) = next_part(kvs.as_slice());
-            let mut part = Vec::with_capacity(length);
-            encode_kvs(kvs.by_ref().take(count), &mut part);
-            parts.push(part.into());
-            // A thread that waits for a core need not wait for the whole range.
-            std::thread::yield_now();
+    fn into_parts(mut self) -> Result<(Parts, usize), Self> {
+        let length = self.encoded_len();
+        if length <= PART_BYTES {
+            return Err(self);
         }
-        // The client's timeout ends with the last part, so that must not be empty.
-        parts.extend((self.encoded_len() > 0).then(|| self.encode_to_vec().into()));
-        (first, parts)
+        let mut head = prefix(length).to_vec();
+        take_header(&mut self).encode_raw(&mut head);
+        let parts = RangeParts {
+            kvs: std::mem::take(&mut self.kvs).into_iter(),
+            head,
+            end: self.encode_to_vec(),
+        };
+        Ok((Box::new(parts), PREFIX_BYTES + length))
+    }
+}
+
+/// Encodes a range part by part.
+struct RangeParts {
+    head: Vec<u8>,
+    kvs: std::vec::IntoIter<Bytes>,
+    end: Vec<u8>,
+}
+
+impl Iterator for RangeParts {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        let (count, length) = next_part(self.kvs.as_slice(), PART_BYTES - self.head.len());
+        let mut part = Vec::with_capacity(self.head.len() + length + self.end.len());
+        part.append(&mut self.head);
+        encode_kvs(self.kvs.by_ref().take(count), &mut part);
+        if self.kvs.len() == 0 {
+            part.append(&mut self.end);
+        }
+        (!part.is_empty()).then(|| part.into())
     }
 }
 
@@ -85,21 +105,29 @@ fn take_header(range: &mut raw::RangeResponse) -> raw::RangeResponse {
     }
 }
 
-/// The number of key-values that fill a part, and their encoded length.
-fn next_part(kvs: &[Bytes]) -> (usize, usize) {
-    let (mut count, mut length) = (0, 0);
-    while let Some(kv) = kvs.get(count).filter(|_| length < PART_BYTES) {
-        count += 1;
-        length += key_len(KVS) + encoded_len_varint(kv.len() as u64) + kv.len();
+/// The number of key-values that fit into a part, but at least one, and their encoded length.
+fn next_part(kvs: &[Bytes], room: usize) -> (usize, usize) {
+    let mut length = 0;
+    for (count, kv) in kvs.iter().enumerate() {
+        let with_next = length + 1 + encoded_len_varint(kv.len() as u64) + kv.len();
+        if with_next > room && count > 0 {
+            return (count, length);
+        }
+        length = with_next;
     }
-    (count, length)
+    (kvs.len(), length)
 }
 
-/// Prost would clone each one, which takes as long as copying it.
+/// Prost would clone each one, and write its length through `BufMut`. Each of these takes as long as copying it.
 fn encode_kvs(kvs: impl Iterator<Item = Bytes>, out: &mut Vec<u8>) {
     for kv in kvs {
-        encode_key(KVS, WireType::LengthDelimited, out);
-        encode_varint(kv.len() as u64, out);
+        out.push(KVS_TAG);
+        let mut length = kv.len();
+        while length >= 0x80 {
+            out.push(length as u8 | 0x80);
+            length >>= 7;
+        }
+        out.push(length as u8);
         out.extend_from_slice(&kv);
     }
 }
@@ -129,7 +157,7 @@ mod tests {
 
     #[test]
     fn ranges_are_encoded_as_by_prost_whole_and_in_parts() {
-        for kvs in [0, 1, 3, 1000] {
+        for kvs in [0, 1, 3, 40, 1000] {
             let range = raw::RangeResponse {
                 header: Some(proto::etcdserverpb::ResponseHeader {
                     revision: 9,
@@ -139,12 +167,21 @@ mod tests {
                 more: true,
                 count: 7,
             };
-            let (mut joined, parts) = range.clone().encode_in_parts();
-            assert!(parts.iter().all(|part| part.len() < PART_BYTES + 100 * kvs + 100));
-            parts.iter().for_each(|part| joined.extend_from_slice(part));
             let expected = [&prefix(range.encoded_len())[..], &range.encode_to_vec()].concat();
+            assert!(range.clone().encode_whole() == expected, "{kvs}");
+            let Ok((parts, length)) = range.into_parts() else {
+                assert!(kvs <= 3, "only small ranges have no parts");
+                continue;
+            };
+            let parts: Vec<_> = parts.collect();
+            assert!(
+                parts
+                    .iter()
+                    .all(|part| part.len() < PART_BYTES.max(100 * kvs) + 100)
+            );
+            let joined = parts.concat();
+            assert_eq!(joined.len(), length);
             assert!(joined == expected, "{kvs}");
-            assert!(range.encode_whole() == expected, "{kvs}");
         }
     }
 }

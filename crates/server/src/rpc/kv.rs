@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use auth::Identity;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use grpc::encoded::etcdserverpb::kv_server;
 use mvcc::{Cursor, RangeError, RangeOptions, RangeResult, ReadError, SortTarget, View, Wait, sort_piece};
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -29,8 +30,8 @@ use crate::fair_pool::{Kind, Requester};
 use crate::large_reads::INLINE_BYTES_MAX;
 use crate::listen::ClientLoad;
 use crate::node::Node;
-use crate::response_memory::{LIST_BYTES_INITIAL, Reservation, UNCOUNTED_BYTES_MAX, counted_bytes};
-use crate::traces;
+use crate::response_memory::{LIST_BYTES_INITIAL, Reservation, Reserved, UNCOUNTED_BYTES_MAX, counted_bytes};
+use crate::{traces, write_coalescing};
 use metrics::{RANGE, READ_TXN};
 use replica::pending::Done;
 
@@ -72,7 +73,7 @@ impl Kv {
         head: &Head,
         request: RangeRequest,
         received: Instant,
-    ) -> Result<Response<raw::RangeResponse>, Status> {
+    ) -> Result<Reserved<raw::RangeResponse>, Status> {
         let node = &self.node;
         if !request.serializable {
             node.read_barrier().await.map_err(status)?;
@@ -88,8 +89,9 @@ impl Kv {
         let (found, reservation) = loop {
             // If the range does not fit, reserve its actual size and read it again.
             let requester = || self.requester(head, &identity, Kind::Range);
-            let reservation = reserve(node, head, requester, options.max_bytes).await?;
-            match read_store(node, &options, reservation.as_ref()).await? {
+            let mut reservation = reserve(node, head, requester, options.max_bytes).await?;
+            let reserve_more = |bytes| reserve(node, head, requester, bytes).now_or_never()?.ok();
+            match read_store(node, &mut options, &mut reservation, reserve_more).await? {
                 Err(RangeError::TooLarge(bytes)) => options.max_bytes = bytes,
                 found => break (found, reservation),
             }
@@ -105,7 +107,10 @@ impl Kv {
             more: found.more,
             count: found.count,
         };
-        Ok(with_reservation(response, reservation))
+        Ok(Reserved {
+            response,
+            reservation,
+        })
     }
 
     /// Runs a transaction that only reads, without the log.
@@ -156,21 +161,173 @@ impl Kv {
     }
 }
 
+/// The handlers of the hot methods, which [direct](super::direct) calls use without tonic's types and boxes.
+impl Kv {
+    pub async fn serve_range(
+        &self,
+        head: &Head,
+        request: RangeRequest,
+    ) -> Result<Reserved<raw::RangeResponse>, Status> {
+        let node = &self.node;
+        admit_read(node, head, request.serializable)?;
+        check::range(&request).map_err(status)?;
+        let _span = traces::begin_span(head, "range", || range_attributes(&request));
+        write_coalescing::count_read();
+        node.prefix_counts.count_read(&request.key, &request.range_end);
+        let (key, began) = (request.key.clone(), Instant::now());
+        let response = self.read_range(head, request, began).await;
+        let took = began.elapsed();
+        node.metrics.measure_request(RANGE, took, response.is_ok());
+        self.record_if_slow(head, "Range", &key, took);
+        response
+    }
+
+    pub async fn serve_put(
+        &self,
+        head: &Head,
+        request: PutRequest,
+    ) -> Result<Reserved<raw::PutResponse>, Status> {
+        let node = &self.node;
+        node.admit(head)?;
+        node.check_quota(check::put_cost(&request)).await?;
+        check::put(&request).map_err(status)?;
+        let mut span = traces::begin_span(head, "put", || [("key", traces::text(&request.key))]);
+        let identity = self.identify(head).await?;
+        let requester = || self.requester(head, &identity, Kind::Put);
+        let reservation = match request.prev_kv {
+            true => {
+                let previous = RangeOptions::new(KeyRange::One(request.key.clone()));
+                reserve(node, head, requester, node.mvcc.memory_bytes(&previous)).await?
+            }
+            false => None,
+        };
+        let _write = node.writes.begin(false, requester).await.map_err(status)?;
+        let (key, began) = (request.key.clone(), Instant::now());
+        let done = span.record_proposal(node.propose_as(identity, request)).await;
+        self.record_if_slow(head, "Put", &key, began.elapsed());
+        match done {
+            Ok(Done {
+                outcome: Outcome::Put(mut response),
+                ..
+            }) => {
+                complete_header(&mut response.header, node);
+                Ok(Reserved {
+                    response,
+                    reservation,
+                })
+            }
+            Ok(other) => Err(unexpected_outcome(other)),
+            Err(error) => Err(status(error)),
+        }
+    }
+
+    pub async fn serve_delete_range(
+        &self,
+        head: &Head,
+        request: DeleteRangeRequest,
+    ) -> Result<Reserved<raw::DeleteRangeResponse>, Status> {
+        let node = &self.node;
+        node.admit(head)?;
+        check::delete_range(&request).map_err(status)?;
+        let mut span = traces::begin_span(head, "delete_range", || {
+            [
+                ("range_begin", traces::text(&request.key)),
+                ("range_end", traces::text(&request.range_end)),
+            ]
+        });
+        let identity = self.identify(head).await?;
+        let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
+        if node.status.auth_enabled() && node.status.auth().is_disputed(&identity, &range) {
+            return Err(status(ErrorKind::PermissionDenied));
+        }
+        let requester = || self.requester(head, &identity, Kind::DeleteRange);
+        let reservation = reserve_for_deletion(node, head, requester, &identity, &request).await?;
+        let _write = node.writes.begin(true, requester).await.map_err(status)?;
+        let (key, began) = (request.key.clone(), Instant::now());
+        let deletion = InternalRaftRequest {
+            delete_range: Some(request),
+            ..Default::default()
+        };
+        let done = span.record_proposal(node.propose_as(identity, deletion)).await;
+        self.record_if_slow(head, "DeleteRange", &key, began.elapsed());
+        match done {
+            Ok(Done {
+                outcome: Outcome::DeleteRange(mut response),
+                ..
+            }) => {
+                complete_header(&mut response.header, node);
+                Ok(Reserved {
+                    response,
+                    reservation,
+                })
+            }
+            Ok(other) => Err(unexpected_outcome(other)),
+            Err(error) => Err(status(error)),
+        }
+    }
+
+    pub async fn serve_txn(
+        &self,
+        head: &Head,
+        request: TxnRequest,
+    ) -> Result<Reserved<raw::TxnResponse>, Status> {
+        let node = &self.node;
+        node.admit(head)?;
+        node.check_quota(check::txn_cost(&request)).await?;
+        check::txn(&request, node.config.max_txn_ops).map_err(status)?;
+        let mut span = traces::begin_span(head, "txn", || txn_attributes(&request));
+        let (key, began) = (first_key(&request), Instant::now());
+        let (mut response, reservation) = if check::is_read_only(&request) {
+            write_coalescing::count_read();
+            count_reads(node, &request);
+            let response = Box::pin(self.read_txn(head, request)).await;
+            let took = began.elapsed();
+            node.metrics.measure_request(READ_TXN, took, response.is_ok());
+            self.record_if_slow(head, "Txn", &key, took);
+            response?
+        } else {
+            let identity = self.identify(head).await?;
+            if node.status.auth_enabled() && node.caller(&node.status.auth(), &identity).is_disputed(&request)
+            {
+                return Err(status(ErrorKind::PermissionDenied));
+            }
+            let requester = || self.requester(head, &identity, Kind::Txn);
+            let reservation = reserve_for_txn(node, head, requester, &identity, &request).await?;
+            let frees_space = check::txn_cost(&request) == 0;
+            let _write = node.writes.begin(frees_space, requester).await.map_err(status)?;
+            let is_wrapped = wrapped::is_needed(&request, &identity);
+            let txn = match is_wrapped {
+                true => wrapped::wrap(request),
+                false => request,
+            };
+            let done = span.record_proposal(node.propose_as(identity, txn)).await;
+            self.record_if_slow(head, "Txn", &key, began.elapsed());
+            match done {
+                Ok(Done {
+                    outcome: Outcome::Txn(response),
+                    ..
+                }) if is_wrapped => (wrapped::unwrap(response), reservation),
+                Ok(Done {
+                    outcome: Outcome::Txn(response),
+                    ..
+                }) => (response, reservation),
+                Ok(other) => return Err(unexpected_outcome(other)),
+                Err(error) => return Err(status(error)),
+            }
+        };
+        complete_header(&mut response.header, node);
+        Ok(Reserved {
+            response,
+            reservation,
+        })
+    }
+}
+
 #[tonic::async_trait]
 impl kv_server::Kv for Kv {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<raw::RangeResponse>, Status> {
-        let node = &self.node;
         let (head, request) = access::split(request);
-        admit_read(node, &head, request.serializable)?;
-        check::range(&request).map_err(status)?;
-        let _span = traces::begin_span(&head, "range", || range_attributes(&request));
-        node.prefix_counts.count_read(&request.key, &request.range_end);
-        let (key, began) = (request.key.clone(), Instant::now());
-        let response = self.read_range(&head, request, began).await;
-        let took = began.elapsed();
-        node.metrics.measure_request(RANGE, took, response.is_ok());
-        self.record_if_slow(&head, "Range", &key, took);
-        response
+        self.serve_range(&head, request).await.map(Response::from)
     }
 
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<raw::RangeStreamResponse, Status>> + Send>>;
@@ -203,139 +360,29 @@ impl kv_server::Kv for Kv {
             }
         });
         let stream: Self::RangeStreamStream = Box::pin(stream);
-        Ok(with_reservation(stream, reservation))
+        Ok(Reserved {
+            response: stream,
+            reservation,
+        }
+        .into())
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<raw::PutResponse>, Status> {
-        let node = &self.node;
         let (head, request) = access::split(request);
-        node.admit(&head)?;
-        node.check_quota(check::put_cost(&request)).await?;
-        check::put(&request).map_err(status)?;
-        let mut span = traces::begin_span(&head, "put", || [("key", traces::text(&request.key))]);
-        let identity = self.identify(&head).await?;
-        let requester = || self.requester(&head, &identity, Kind::Put);
-        let reservation = match request.prev_kv {
-            true => {
-                let previous = RangeOptions::new(KeyRange::One(request.key.clone()));
-                reserve(node, &head, requester, node.mvcc.memory_bytes(&previous)).await?
-            }
-            false => None,
-        };
-        let _write = node.writes.begin(false, requester).await.map_err(status)?;
-        let (key, began) = (request.key.clone(), Instant::now());
-        let put = InternalRaftRequest {
-            put: Some(request),
-            ..Default::default()
-        };
-        let done = span.record_proposal(node.propose_as(identity, put)).await;
-        self.record_if_slow(&head, "Put", &key, began.elapsed());
-        match done {
-            Ok(Done {
-                outcome: Outcome::Put(mut response),
-                ..
-            }) => {
-                complete_header(&mut response.header, node);
-                Ok(with_reservation(response, reservation))
-            }
-            Ok(other) => Err(unexpected_outcome(other)),
-            Err(error) => Err(status(error)),
-        }
+        self.serve_put(&head, request).await.map(Response::from)
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<raw::DeleteRangeResponse>, Status> {
-        let node = &self.node;
         let (head, request) = access::split(request);
-        node.admit(&head)?;
-        check::delete_range(&request).map_err(status)?;
-        let mut span = traces::begin_span(&head, "delete_range", || {
-            [
-                ("range_begin", traces::text(&request.key)),
-                ("range_end", traces::text(&request.range_end)),
-            ]
-        });
-        let identity = self.identify(&head).await?;
-        let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-        if node.status.auth_enabled() && node.status.auth().is_disputed(&identity, &range) {
-            return Err(status(ErrorKind::PermissionDenied));
-        }
-        let requester = || self.requester(&head, &identity, Kind::DeleteRange);
-        let reservation = reserve_for_deletion(node, &head, requester, &identity, &request).await?;
-        let _write = node.writes.begin(true, requester).await.map_err(status)?;
-        let (key, began) = (request.key.clone(), Instant::now());
-        let deletion = InternalRaftRequest {
-            delete_range: Some(request),
-            ..Default::default()
-        };
-        let done = span.record_proposal(node.propose_as(identity, deletion)).await;
-        self.record_if_slow(&head, "DeleteRange", &key, began.elapsed());
-        match done {
-            Ok(Done {
-                outcome: Outcome::DeleteRange(mut response),
-                ..
-            }) => {
-                complete_header(&mut response.header, node);
-                Ok(with_reservation(response, reservation))
-            }
-            Ok(other) => Err(unexpected_outcome(other)),
-            Err(error) => Err(status(error)),
-        }
+        self.serve_delete_range(&head, request).await.map(Response::from)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<raw::TxnResponse>, Status> {
-        let node = &self.node;
         let (head, request) = access::split(request);
-        node.admit(&head)?;
-        node.check_quota(check::txn_cost(&request)).await?;
-        check::txn(&request, node.config.max_txn_ops).map_err(status)?;
-        let mut span = traces::begin_span(&head, "txn", || txn_attributes(&request));
-        let (key, began) = (first_key(&request), Instant::now());
-        let (mut response, reservation) = if check::is_read_only(&request) {
-            count_reads(node, &request);
-            let response = self.read_txn(&head, request).await;
-            let took = began.elapsed();
-            node.metrics.measure_request(READ_TXN, took, response.is_ok());
-            self.record_if_slow(&head, "Txn", &key, took);
-            response?
-        } else {
-            let identity = self.identify(&head).await?;
-            if node.status.auth_enabled() && node.caller(&node.status.auth(), &identity).is_disputed(&request)
-            {
-                return Err(status(ErrorKind::PermissionDenied));
-            }
-            let requester = || self.requester(&head, &identity, Kind::Txn);
-            let reservation = reserve_for_txn(node, &head, requester, &identity, &request).await?;
-            let frees_space = check::txn_cost(&request) == 0;
-            let _write = node.writes.begin(frees_space, requester).await.map_err(status)?;
-            let is_wrapped = wrapped::is_needed(&request, &identity);
-            let txn = InternalRaftRequest {
-                txn: Some(if is_wrapped {
-                    wrapped::wrap(request)
-                } else {
-                    request
-                }),
-                ..Default::default()
-            };
-            let done = span.record_proposal(node.propose_as(identity, txn)).await;
-            self.record_if_slow(&head, "Txn", &key, began.elapsed());
-            match done {
-                Ok(Done {
-                    outcome: Outcome::Txn(response),
-                    ..
-                }) if is_wrapped => (wrapped::unwrap(response), reservation),
-                Ok(Done {
-                    outcome: Outcome::Txn(response),
-                    ..
-                }) => (response, reservation),
-                Ok(other) => return Err(unexpected_outcome(other)),
-                Err(error) => return Err(status(error)),
-            }
-        };
-        complete_header(&mut response.header, node);
-        Ok(with_reservation(response, reservation))
+        self.serve_txn(&head, request).await.map(Response::from)
     }
 
     async fn compact(
@@ -426,20 +473,30 @@ fn txn_attributes(request: &TxnRequest) -> [(&'static str, Value); 5] {
 }
 
 /// Reads a range, on another thread if it is large or not in memory. Also returns the size of its keys and values.
+///
+/// `reserve_more` reserves memory if that needs no waiting. Then the reservation and the limit are replaced.
 async fn read_store(
     node: &Node,
-    options: &RangeOptions,
-    reservation: Option<&Reservation>,
+    options: &mut RangeOptions,
+    reservation: &mut Option<Reservation>,
+    reserve_more: impl Fn(u64) -> Option<Option<Reservation>>,
 ) -> Result<Result<(RangeResult, u64), RangeError>, Status> {
     let with_size = |found: RangeResult| {
         let bytes = found.kvs.iter().map(|kv| kv.len() as u64).sum();
         (found, bytes)
     };
-    let large = reservation.filter(|_| options.max_bytes > INLINE_BYTES_MAX);
-    let found = match large {
-        None => node.mvcc.range(options, Wait::No),
-        Some(_) => Err(RangeError::Read(ReadError::WouldBlock)),
+    let mut max_bytes = options.max_bytes;
+    let is_large = max_bytes > INLINE_BYTES_MAX;
+    let found = match is_large {
+        false => node.mvcc.range_reserving(options, Wait::No, &mut |bytes| {
+            let more = (bytes <= INLINE_BYTES_MAX).then(|| reserve_more(bytes)).flatten();
+            more.map(|more| (*reservation, max_bytes) = (more, bytes))
+                .is_some()
+        }),
+        true => Err(RangeError::Read(ReadError::WouldBlock)),
     };
+    options.max_bytes = max_bytes;
+    let large = reservation.as_ref().filter(|_| is_large);
     match found {
         Err(RangeError::Read(ReadError::WouldBlock)) => {
             let (mvcc, options) = (node.mvcc.clone(), options.clone());
@@ -521,15 +578,6 @@ async fn reserve_for_deletion(
         }
         Err(_) => Ok(None),
     }
-}
-
-/// Attaches the reservation to the response, which releases it when it is sent.
-fn with_reservation<T>(response: T, reservation: Option<Reservation>) -> Response<T> {
-    let mut response = Response::new(response);
-    if let Some(reservation) = reservation {
-        response.extensions_mut().insert(reservation);
-    }
-    response
 }
 
 /// Learners serve only serializable reads.

@@ -23,7 +23,7 @@ use crate::access::{self, Head};
 use crate::cluster::leader_requests;
 use crate::fair_pool::{Kind, Requester};
 use crate::node::Node;
-use crate::traces;
+use crate::{traces, write_coalescing};
 use replica::pending::{Done, ProposalResult};
 
 pub struct Leases(pub Node);
@@ -215,6 +215,7 @@ fn may_list(node: &Node, identity: &Identity, leases: &[LeaseId]) -> Result<(), 
 /// continues.
 async fn keep_alive(node: &Node, head: &Head, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
     let _span = traces::begin_span(head, "lease_renew", || [("id", Value::IntValue(id))]);
+    write_coalescing::count_read();
     may_renew(node, head, LeaseId(id)).await.map_err(status)?;
     let ttl = match leader_requests::renew(node, LeaseId(id)).await {
         Ok(ttl) => ttl,

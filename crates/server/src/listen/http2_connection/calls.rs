@@ -32,8 +32,8 @@ use crate::listen::connection::Client;
 use crate::listen::drain_on_drop::{DRAIN_BYTES_MAX, DRAIN_TIMEOUT};
 use crate::listen::network_body::{BodySender, NetworkBody};
 use crate::listen::router::{CallBody, GrpcService, ResponseBody, ResponseFuture, Router};
-use crate::response_memory::release_when_sent;
-use crate::rpc::direct::{DirectCall, DirectMethod, DirectService, Message, MessageStream};
+use crate::response_memory::{release_when_parts_are_sent, release_when_sent};
+use crate::rpc::direct::{DirectCall, DirectMethod, DirectService, Message, MessageBody, MessageStream};
 use crate::rpc_metrics::Call as CallMetrics;
 
 /// Bytes that may wait for the socket. Beyond that, the connection reads no requests, and polls no streams of
@@ -169,7 +169,7 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         Ok(())
     }
 
-    fn begin(&mut self, stream: StreamId, head: RequestHead, is_end: bool) {
+    fn begin(&mut self, stream: StreamId, head: Arc<RequestHead>, is_end: bool) {
         self.has_request.store(true, Relaxed);
         if let Some(load) = &self.client.load {
             load.count_request();
@@ -182,7 +182,7 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         if let Some(direct) = is_direct.then(|| to_direct_head(&head)).flatten() {
             return self.begin_direct(stream, direct, &head);
         }
-        match to_request(head) {
+        match to_request(Arc::unwrap_or_clone(head)) {
             Some(request) => self.begin_request(stream, request, is_end),
             None => self.refuse(stream, StatusCode::BAD_REQUEST),
         }
@@ -432,29 +432,35 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
     /// Ends a direct call with its only message.
     fn end_with_message(&mut self, call: usize, message: Message) {
         let slot = &mut self.slots[call];
-        let rest: usize = message.rest.iter().map(Bytes::len).sum();
-        let (stream, length) = (slot.stream, message.bytes.len() + rest);
+        let stream = slot.stream;
+        let length = match &message.body {
+            MessageBody::Whole(bytes) => bytes.len(),
+            MessageBody::Parts(_, length) => *length,
+        };
         if let Some(metrics) = &mut slot.metrics {
             metrics.sent(length - PREFIX_BYTES);
             metrics.end(0);
         }
         self.http2.send_head(stream, false, write_grpc_head);
-        if length < TIMED_MESSAGE_BYTES_MIN && self.http2.can_send(stream, length) {
-            self.http2.send_message(stream, length, |out| {
-                out.extend_from_slice(&message.bytes);
-                message.rest.iter().for_each(|part| out.extend_from_slice(part));
-            });
-        } else {
-            let client_timeout = self.client_timeouts.start(length);
-            let mut parts = message.rest;
-            parts.insert(0, message.bytes.into());
-            let last = parts.pop().unwrap_or_default();
-            for part in parts {
-                let part = release_when_sent(part, message.reservation.clone(), None);
-                self.http2.send_data(stream, part);
+        match message.body {
+            MessageBody::Whole(bytes)
+                if length < TIMED_MESSAGE_BYTES_MIN && self.http2.can_send(stream, length) =>
+            {
+                self.http2
+                    .send_message(stream, length, |out| out.extend_from_slice(&bytes));
             }
-            let last = release_when_sent(last, message.reservation, Some(client_timeout));
-            self.http2.send_data(stream, last);
+            MessageBody::Whole(bytes) => {
+                let timeout = Some(self.client_timeouts.start(length));
+                self.http2.send_data(
+                    stream,
+                    release_when_sent(bytes.into(), message.reservation, timeout),
+                );
+            }
+            MessageBody::Parts(parts, _) => {
+                let timeout = self.client_timeouts.start(length);
+                let parts = release_when_parts_are_sent(parts, length, message.reservation, timeout);
+                self.http2.send_parts(stream, parts, length);
+            }
         }
         self.http2.finish(stream, Some(OK));
         self.free(call);

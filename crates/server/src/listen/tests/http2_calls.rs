@@ -14,7 +14,7 @@ use super::limits::{
 };
 use super::*;
 use crate::access::Head;
-use crate::rpc::direct::{DirectCall, DirectMethod, Message, MessageStream};
+use crate::rpc::direct::{DirectCall, DirectMethod, Message, MessageBody, MessageStream};
 
 const NO_ERROR: [u8; 4] = [0; 4];
 
@@ -212,8 +212,7 @@ impl DirectService for DirectServices {
             _ => return DirectCall::Unary(Box::pin(pending())),
         };
         DirectCall::Unary(Box::pin(ready(Ok(Message {
-            bytes: framed(&message),
-            rest: Vec::new(),
+            body: MessageBody::Whole(framed(&message)),
             reservation: None,
         }))))
     }

@@ -1,0 +1,81 @@
+//! Makes a connection thread that is busy with writes read its sockets less often.
+//!
+//! Waking up for a request costs more CPU time than handling it, and a write that arrives among many others waits for the
+//! next group commit anyway. So before such a thread waits for its sockets, it pauses, and then finds several requests at
+//! once. Network cards coalesce their interrupts for the same reason. The results of writes end a pause at once.
+//!
+//! Reads and lease renewals would gain nothing for the delay, so a thread that serves them does not pause.
+
+use std::cell::{Cell, OnceCell};
+use std::sync::Arc;
+use std::time::Duration;
+
+use replica::pending::PendingRequests;
+
+/// With fewer pending writes, a thread does not pause.
+const PENDING_MIN: usize = 8;
+/// The pause grows with the number of pending writes, as the time that each of them takes does.
+const PAUSE_PER_PENDING: Duration = Duration::from_micros(30);
+const PAUSE_MAX: Duration = Duration::from_millis(1);
+/// Number of writes in a row before a thread pauses. So at most one in this many requests is a delayed read.
+const WRITES_IN_A_ROW_MIN: usize = 64;
+
+thread_local! {
+    /// Only set on the threads that serve clients.
+    static PENDING: OnceCell<Arc<PendingRequests>> = const { OnceCell::new() };
+    static WRITES_IN_A_ROW: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Lets the runtime on which this runs pause.
+pub async fn enable(pending: Arc<PendingRequests>) {
+    PENDING.with(|known| drop(known.set(pending)));
+}
+
+pub fn count_write() {
+    WRITES_IN_A_ROW.set(WRITES_IN_A_ROW.get().saturating_add(1));
+}
+
+/// Counts a request that does not wait for the log.
+pub fn count_read() {
+    WRITES_IN_A_ROW.set(0);
+}
+
+/// A runtime calls this when it has no task to run.
+pub fn pause_if_due() {
+    PENDING.with(|pending| {
+        if let Some(pending) = pending.get()
+            && let Some(pause) = pause(pending.count_of_this_runtime())
+        {
+            pending.wait_for_results(pause);
+        }
+    });
+}
+
+fn pause(pending: usize) -> Option<Duration> {
+    let is_due = pending >= PENDING_MIN && WRITES_IN_A_ROW.get() >= WRITES_IN_A_ROW_MIN;
+    is_due.then(|| PAUSE_MAX.min(PAUSE_PER_PENDING * pending as u32))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_coalescing_pauses_longer_with_more_pending_writes() {
+        (0..WRITES_IN_A_ROW_MIN).for_each(|_| count_write());
+        let pauses = [0, 7, 8, 20, 5000].map(|pending| pause(pending).map(|pause| pause.as_micros()));
+        assert_eq!(pauses, [None, None, Some(240), Some(600), Some(1000)]);
+    }
+
+    #[test]
+    fn write_coalescing_does_not_pause_a_thread_that_serves_reads() {
+        for _ in 0..2 {
+            count_read();
+            for _ in 0..WRITES_IN_A_ROW_MIN {
+                assert_eq!(pause(100), None);
+                count_write();
+            }
+            assert!(pause(100).is_some());
+        }
+    }
+}

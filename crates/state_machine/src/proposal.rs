@@ -1,0 +1,128 @@
+//! Encodes requests for the log.
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::message;
+use proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader, TxnRequest};
+
+use crate::check;
+use crate::request::kind;
+
+// Field numbers of `InternalRaftRequest`.
+const PUT: u32 = 4;
+pub(crate) const TXN: u32 = 6;
+const HEADER: u32 = 100;
+
+/// A request that becomes the data of a log entry.
+///
+/// That data is always an `InternalRaftRequest`. But this type has a field for each of thirty kinds of requests, so the
+/// most frequent ones are encoded without building it.
+pub trait Proposable {
+    /// One of [`KINDS`](crate::KINDS).
+    fn kind(&self) -> &'static str;
+
+    /// Whether it may add data, which is refused while the store is full.
+    fn adds_data(&self) -> bool;
+
+    fn into_entry_data(self, header: RequestHeader) -> Bytes;
+}
+
+impl Proposable for InternalRaftRequest {
+    fn kind(&self) -> &'static str {
+        kind(self)
+    }
+
+    fn adds_data(&self) -> bool {
+        self.put.is_some()
+            || self.lease_grant.is_some()
+            || self.txn.as_ref().is_some_and(TxnRequest::adds_data)
+    }
+
+    fn into_entry_data(mut self, header: RequestHeader) -> Bytes {
+        self.header = Some(header);
+        self.encode_to_vec().into()
+    }
+}
+
+impl Proposable for PutRequest {
+    fn kind(&self) -> &'static str {
+        "Put"
+    }
+
+    fn adds_data(&self) -> bool {
+        true
+    }
+
+    fn into_entry_data(self, header: RequestHeader) -> Bytes {
+        encode_with_header(PUT, &self, &header)
+    }
+}
+
+impl Proposable for TxnRequest {
+    fn kind(&self) -> &'static str {
+        "Txn"
+    }
+
+    fn adds_data(&self) -> bool {
+        check::txn_cost(self) > 0
+    }
+
+    fn into_entry_data(self, header: RequestHeader) -> Bytes {
+        encode_with_header(TXN, &self, &header)
+    }
+}
+
+fn encode_with_header(field: u32, request: &impl Message, header: &RequestHeader) -> Bytes {
+    let mut data =
+        Vec::with_capacity(message::encoded_len(field, request) + message::encoded_len(HEADER, header));
+    message::encode(field, request, &mut data);
+    message::encode(HEADER, header, &mut data);
+    data.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::etcdserverpb::RequestOp;
+    use proto::etcdserverpb::request_op::Request as Op;
+
+    use super::*;
+
+    fn propose(request: impl Proposable) -> (&'static str, bool, Bytes) {
+        let header = RequestHeader {
+            id: u64::MAX,
+            username: "root".into(),
+            auth_revision: 7,
+        };
+        (
+            request.kind(),
+            request.adds_data(),
+            request.into_entry_data(header),
+        )
+    }
+
+    #[test]
+    fn puts_and_txns_are_proposed_like_an_internal_raft_request() {
+        let put = PutRequest {
+            key: "key".into(),
+            value: vec![b'v'; 300].into(),
+            lease: 5,
+            ..Default::default()
+        };
+        let whole = InternalRaftRequest {
+            put: Some(put.clone()),
+            ..Default::default()
+        };
+        assert_eq!(propose(put.clone()), propose(whole));
+        for request in [None, Some(Op::RequestPut(put))] {
+            let txn = TxnRequest {
+                failure: vec![RequestOp { request }],
+                ..Default::default()
+            };
+            let whole = InternalRaftRequest {
+                txn: Some(txn.clone()),
+                ..Default::default()
+            };
+            assert_eq!(propose(txn), propose(whole));
+        }
+    }
+}
