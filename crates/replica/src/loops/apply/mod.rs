@@ -3,8 +3,8 @@
 //! It applies all queued entries as one batch, appends the batch to the store in memory, publishes the new
 //! revision, and only then returns the results. It does no I/O except to read values for transactions.
 //!
-//! The loop has a thread, but waking it for a single entry costs more than applying the entry. So the log
-//! thread, which has just learned that the entry is committed, applies it itself. The order of the entries is
+//! The loop has a thread, but waking it costs as much as applying ten entries. So the log thread, which has
+//! just learned that a short batch is committed, applies it itself. The order of the entries is
 //! kept, because a thread takes them from the queue only while it holds the lock on the [`Applier`].
 
 mod applier;
@@ -26,10 +26,10 @@ pub use self::applier::Applier;
 /// get an error before the raft loop has to wait.
 pub const COMMITTED_MAX: usize = 2 * raft_node::BACKLOG_MAX as usize;
 
-/// Maximum number of entries that the log thread applies itself.
-const LOG_THREAD_ENTRIES_MAX: usize = 4;
-/// The log thread does not apply larger entries itself. They may be transactions with many operations.
-const LOG_THREAD_ENTRY_BYTES_MAX: usize = 16 << 10;
+/// Maximum number of entries that the log thread applies itself, and of their bytes. That takes a fraction of a
+/// millisecond, in which the next group commit is still gathering its proposals.
+const LOG_THREAD_ENTRIES_MAX: usize = 128;
+const LOG_THREAD_BYTES_MAX: usize = 96 << 10;
 
 pub enum Committed {
     Entry(Entry),
@@ -93,7 +93,5 @@ fn is_short(entries: &VecDeque<Committed>) -> bool {
         Committed::Snapshot(_) => usize::MAX,
     };
     entries.len() <= LOG_THREAD_ENTRIES_MAX
-        && entries
-            .iter()
-            .all(|next| bytes(next) <= LOG_THREAD_ENTRY_BYTES_MAX)
+        && entries.iter().map(bytes).fold(0, usize::saturating_add) <= LOG_THREAD_BYTES_MAX
 }

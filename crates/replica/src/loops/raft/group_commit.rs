@@ -16,7 +16,7 @@ const GROUP_MIN: usize = 8;
 const GROUP_MAX: usize = 128;
 /// The time to wait for each proposal that is expected. If they arrive more slowly, the groups shrink, and the wait
 /// with them.
-const WAIT_PER_PROPOSAL: Duration = Duration::from_micros(50);
+const WAIT_PER_PROPOSAL: Duration = Duration::from_micros(100);
 const WAIT_MAX: Duration = Duration::from_millis(3);
 
 #[derive(Default)]
@@ -106,7 +106,7 @@ mod tests {
     fn group_commit_ends_at_its_deadline_despite_later_syncs() {
         let start = Instant::now();
         let at = |us| start + Duration::from_micros(us);
-        for (group, wait_us) in [(20, 1000), (5000, 3000)] {
+        for (group, wait_us) in [(20, 2000), (5000, 3000)] {
             let mut commit = after_sync(group, 0, start);
             // A follower appends the entries of others meanwhile.
             assert!(commit.add(10));
