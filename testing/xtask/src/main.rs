@@ -15,6 +15,7 @@ cargo xtask reference [FOLDER]   fetch the etcd to compare with (into target/ref
 cargo xtask compare              the tests that need that etcd: it is fetched, and shares clusters with ours or is compared
 cargo xtask dist                 what is handed out, laid out by how it is used (into target/dist)
 cargo xtask clients              clients of other makes against ours (needs the registries of their languages)
+cargo xtask fuzz [SECONDS]       fuzzes the HTTP/2 connection (for 600 seconds)
 cargo xtask deploy               deploy/ on its platforms: image, packages, Prometheus (installs their tools, as root)
 cargo xtask nightly [ROUNDS]     the long form of the crash and fault tests (10 rounds of every fault)";
 
@@ -26,6 +27,7 @@ fn main() -> ExitCode {
         Some("compare") => compare(),
         Some("dist") => dist(),
         Some("clients") => clients(),
+        Some("fuzz") => fuzz(&words.next().unwrap_or_else(|| "600".to_owned())),
         Some("deploy") => deploy(),
         Some("nightly") => nightly(&words.next().unwrap_or_else(|| "10".to_owned())),
         _ => {
@@ -106,13 +108,26 @@ fn clients() -> ExitCode {
 
 /// Tests the files of `deploy/` on their platforms. This is a script for the same reason.
 fn deploy() -> ExitCode {
+    run_script("deploy", "deploy", &[])
+}
+
+fn fuzz(seconds: &str) -> ExitCode {
+    run_script("fuzz", "fuzz/run", &[seconds])
+}
+
+/// Runs the script of a task. Its first argument is the task's directory in `target`.
+fn run_script(task: &str, script: &str, arguments: &[&str]) -> ExitCode {
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folder = home.join("../../target/deploy");
-    match Command::new(home.join("deploy")).arg(folder).status() {
+    let directory = home.join("../../target").join(task);
+    match Command::new(home.join(script))
+        .arg(directory)
+        .args(arguments)
+        .status()
+    {
         Ok(status) if status.success() => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("cargo xtask deploy: {error}");
+            eprintln!("cargo xtask {task}: {error}");
             ExitCode::FAILURE
         }
     }

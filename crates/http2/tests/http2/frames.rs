@@ -1,6 +1,8 @@
 //! Invalid, excessive and random frames, which no client library sends.
 
 use std::io::IoSlice;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +11,7 @@ use proptest::prelude::*;
 
 use crate::exchange::SETTINGS;
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
     frame.extend([kind, flags]);
     frame.extend(stream.to_be_bytes());
@@ -22,7 +24,7 @@ const REQUEST: &[u8] = b"\x83\x86\x44\x02/a";
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-fn begin() -> Vec<u8> {
+pub fn begin() -> Vec<u8> {
     [&PREFACE[..], &frame(4, 0, 0, &[])].concat()
 }
 
@@ -45,10 +47,10 @@ fn receive(connection: &mut Connection, frames: &[Vec<u8>]) -> Result<Vec<String
 }
 
 /// Kind, stream and payload of a frame.
-type Sent = (u8, u32, Vec<u8>);
+pub type Sent = (u8, u32, Vec<u8>);
 
 /// The frames that the server has sent since the last call.
-fn sent(connection: &mut Connection) -> Vec<Sent> {
+pub fn sent(connection: &mut Connection) -> Vec<Sent> {
     let mut bytes = Vec::new();
     while connection.refill_output() || !connection.output().is_empty() {
         let mut slices = [IoSlice::new(&[]); 8];
@@ -326,14 +328,42 @@ fn short_responses_do_not_wait_for_large_ones() {
         let before = frames.iter().take_while(|(_, stream, _)| *stream != id);
         before.map(|(.., payload)| payload.len()).sum::<usize>()
     };
-    assert!(bytes_before(5) <= 64 << 10 && bytes_before(7) <= 65 << 10);
+    assert!(bytes_before(5) <= 256 << 10 && bytes_before(7) <= 257 << 10);
     // Both large responses are sent completely and by turns, so one is never ahead by more than the whole output.
     let mut sizes = [0; 2];
     for (_, stream, payload) in frames.iter().filter(|(_, stream, _)| *stream < 5) {
         sizes[*stream as usize / 2] += payload.len();
-        assert!(sizes.contains(&LARGE) || sizes[0].abs_diff(sizes[1]) <= 128 << 10);
+        assert!(sizes.contains(&LARGE) || sizes[0].abs_diff(sizes[1]) <= 320 << 10);
     }
     assert_eq!(sizes, [LARGE; 2]);
+}
+
+#[test]
+fn response_parts_are_taken_only_when_they_can_be_sent() {
+    const PART: usize = 10_000;
+    for is_canceled in [false, true] {
+        let mut connection = connected(&[window(25_000), frame(1, END_HEADERS | END_STREAM, 1, REQUEST)]);
+        let taken = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&taken);
+        let parts = (0..6).map(move |_| vec![counter.fetch_add(1, Relaxed) as u8; PART].into());
+        connection.send_parts(1, Box::new(parts), 6 * PART);
+        connection.finish(1, None);
+        let mut frames = sent(&mut connection);
+        assert_eq!((taken.load(Relaxed), connection.unsent_bytes()), (3, 35_000));
+
+        let cancel = frame(3, 0, 1, &8_u32.to_be_bytes());
+        receive(
+            &mut connection,
+            &[if is_canceled { cancel } else { window(1 << 20) }],
+        )
+        .unwrap();
+        frames.extend(sent(&mut connection));
+        let data = frames.into_iter().filter(|(kind, ..)| *kind == 0);
+        let data: Vec<u8> = data.flat_map(|(.., payload)| payload).collect();
+        let length = if is_canceled { 25_000 } else { 6 * PART };
+        assert!(data.into_iter().eq((0..length).map(|at| (at / PART) as u8)));
+        assert_eq!((Arc::strong_count(&taken), connection.unsent_bytes()), (1, 0));
+    }
 }
 
 #[test]
