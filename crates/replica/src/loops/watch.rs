@@ -279,7 +279,11 @@ impl WatchLoop {
                 return self.failure.report("cannot read the history for watchers", error);
             }
             *self.shared.counts.lock() = self.hub.metrics();
-            std::thread::sleep(std::mem::take(&mut self.pause));
+            let pause = std::mem::take(&mut self.pause);
+            // Watchers that are catching up get one piece of history in each round.
+            if !pause.is_zero() && self.hub.next_job().is_none() {
+                std::thread::sleep(pause);
+            }
         }
     }
 

@@ -202,8 +202,9 @@ fn sync_needs_one_write_and_one_fdatasync() {
     assert!(wal.must_sync());
     let (synced, ops) = disk.traced(|| wal.sync().unwrap());
     assert!(synced.durable && synced.bytes > 2700);
+    // The first write also fills this small segment with zeros.
     assert!(
-        matches!(&ops[..], [Op::Write { len, .. }, Op::SyncData(file)] if *len == synced.bytes && *file == path)
+        matches!(&ops[..], [Op::Write { offset, len, .. }, Op::SyncData(file)] if offset + len == LARGE.segment_bytes && *file == path)
     );
     assert_eq!(
         disk.traced(|| wal.sync().unwrap()),
