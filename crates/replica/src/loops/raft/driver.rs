@@ -197,7 +197,7 @@ impl Driver {
                 .as_ref()
                 .is_some_and(|append| !append.entries.is_empty())
             {
-                group_commit.lock().appended();
+                group_commit.lock().appended(!effects.status.lone_leader);
             }
             self.carry_out(now_ms, effects);
         }

@@ -18,6 +18,9 @@ const GROUP_MAX: usize = 128;
 /// with them.
 const WAIT_PER_PROPOSAL: Duration = Duration::from_micros(100);
 const WAIT_MAX: Duration = Duration::from_millis(3);
+/// With other members, a group also costs messages, and a sync on each of them. So a large one waits this long for each
+/// proposal even beyond [`WAIT_MAX`], which takes some 20,000 writes a second.
+const REPLICATED_WAIT_PER_PROPOSAL: Duration = Duration::from_micros(50);
 
 #[derive(Default)]
 pub struct GroupCommit {
@@ -25,6 +28,8 @@ pub struct GroupCommit {
     last_group: usize,
     /// Number of those that arrived since.
     arrived: usize,
+    /// Whether other members get the appends too.
+    is_replicated: bool,
     gathering: Option<Gathering>,
 }
 
@@ -47,7 +52,8 @@ impl GroupCommit {
     }
 
     /// Entries were passed to the log.
-    pub fn appended(&mut self) {
+    pub fn appended(&mut self, is_replicated: bool) {
+        self.is_replicated = is_replicated;
         self.last_group += std::mem::take(&mut self.arrived);
     }
 
@@ -56,8 +62,16 @@ impl GroupCommit {
         let group = std::mem::take(&mut self.last_group);
         let missing = group.min(GROUP_MAX.saturating_sub(self.arrived));
         if group >= GROUP_MIN && missing > 0 {
-            let deadline = now + WAIT_MAX.min(WAIT_PER_PROPOSAL * group.min(GROUP_MAX) as u32);
+            let deadline = now + self.wait(group.min(GROUP_MAX) as u32);
             self.gathering.get_or_insert(Gathering { missing, deadline });
+        }
+    }
+
+    fn wait(&self, group: u32) -> Duration {
+        let wait = WAIT_MAX.min(WAIT_PER_PROPOSAL * group);
+        match self.is_replicated {
+            true => wait.max(REPLICATED_WAIT_PER_PROPOSAL * group),
+            false => wait,
         }
     }
 
@@ -80,7 +94,7 @@ mod tests {
     fn after_sync(group: usize, meanwhile: usize, now: Instant) -> GroupCommit {
         let mut commit = GroupCommit::default();
         assert!(!commit.add(group));
-        commit.appended();
+        commit.appended(false);
         assert!(!commit.add(meanwhile));
         commit.synced(now);
         commit
@@ -103,6 +117,18 @@ mod tests {
     }
 
     #[test]
+    fn group_commit_waits_longer_for_large_groups_that_are_replicated() {
+        let now = Instant::now();
+        for (group, wait_us) in [(20, 2000), (60, 3000), (100, 5000), (5000, 6400)] {
+            let mut commit = GroupCommit::default();
+            commit.add(group);
+            commit.appended(true);
+            commit.synced(now);
+            assert_eq!(commit.deadline(), Some(now + Duration::from_micros(wait_us)));
+        }
+    }
+
+    #[test]
     fn group_commit_ends_at_its_deadline_despite_later_syncs() {
         let start = Instant::now();
         let at = |us| start + Duration::from_micros(us);
@@ -110,7 +136,7 @@ mod tests {
             let mut commit = after_sync(group, 0, start);
             // A follower appends the entries of others meanwhile.
             assert!(commit.add(10));
-            commit.appended();
+            commit.appended(false);
             commit.synced(at(wait_us - 1));
             assert!(commit.advance(at(wait_us - 1)));
             assert!(!commit.advance(at(wait_us)));
