@@ -93,7 +93,7 @@ impl Plan {
     }
 }
 
-/// How full an open page is. The plan and the writer both use this, so that they start new pages at the same elements.
+/// The used space of an open page. The plan and the writer both use it, so they start new pages at the same elements.
 #[derive(Default)]
 struct Fill {
     count: usize,
@@ -118,7 +118,7 @@ impl Fill {
         self.bytes += ELEMENT + key + value;
     }
 
-    /// How many pages it takes, including overflow.
+    /// The number of pages that it takes, including overflow.
     fn pages(&self) -> u64 {
         (PAGE_HEADER + self.bytes).div_ceil(PAGE_SIZE) as u64
     }

@@ -15,7 +15,7 @@ const HEADER: u32 = 100;
 
 /// A request that becomes the data of a log entry.
 ///
-/// That data is always an `InternalRaftRequest`. But this type has a field for each of thirty kinds of requests, so the
+/// An entry always holds an `InternalRaftRequest`. That type has a field for each of thirty kinds of requests, so the
 /// most frequent ones are encoded without building it.
 pub trait Proposable {
     /// One of [`KINDS`](crate::KINDS).

@@ -398,7 +398,7 @@ fn join_published(requests: &mut Vec<Request>) {
     });
 }
 
-/// How long to collect further changes after this many revisions have led to this many responses. A response costs the
+/// The time to collect further changes after this many revisions have led to this many responses. A response costs the
 /// server and its client far more than one more event in it. Single writes and few watchers never cause a pause.
 fn pause_after(revisions: i64, bytes: usize, responses: usize) -> Duration {
     match revisions >= BUSY_REVISIONS && responses >= BUSY_RESPONSES && bytes <= PAUSE_BYTES_MAX {
