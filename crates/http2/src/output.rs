@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 /// Data up to this size is copied into the buffer. Larger data is passed to the socket without a copy.
 const COPIED_BYTES_MAX: usize = 4096;
@@ -14,11 +14,21 @@ const KEPT_BYTES: usize = 4096;
 /// The bytes that a connection has to write, in order.
 #[derive(Default)]
 pub struct Output {
-    chunks: VecDeque<Bytes>,
-    tail: Vec<u8>,
-    /// Number of bytes of the first chunk that are written. Without chunks, it counts bytes of `tail`.
+    /// Everything except the chunks.
+    buffer: Vec<u8>,
+    /// Number of bytes at the beginning of the buffer that are written.
     written: usize,
+    /// Number of bytes in the buffer that follow the last chunk.
+    after_chunks: usize,
+    chunks: VecDeque<Chunk>,
     length: usize,
+}
+
+/// Data that is not copied.
+struct Chunk {
+    /// Number of unwritten bytes in the buffer between the previous chunk and this one.
+    before: usize,
+    data: Bytes,
 }
 
 impl Output {
@@ -33,17 +43,16 @@ impl Output {
 
     /// Fills `slices` with the bytes to write next. Returns the number of slices.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        let chunks = self.chunks.iter().map(|chunk| &chunk[..]);
-        let all = chunks.chain([&self.tail[..]]).enumerate();
-        let rest = all.map(|(number, bytes)| {
-            if number == 0 {
-                &bytes[self.written..]
-            } else {
-                bytes
-            }
+        let unwritten = &self.buffer[self.written..];
+        let (mut between, last) = unwritten.split_at(unwritten.len() - self.after_chunks);
+        let parts = self.chunks.iter().flat_map(|chunk| {
+            let before;
+            (before, between) = between.split_at(chunk.before);
+            [before, &chunk.data]
         });
+        let parts = parts.chain([last]).filter(|bytes| !bytes.is_empty());
         let mut count = 0;
-        for (slice, bytes) in slices.iter_mut().zip(rest.filter(|bytes| !bytes.is_empty())) {
+        for (slice, bytes) in slices.iter_mut().zip(parts) {
             *slice = IoSlice::new(bytes);
             count += 1;
         }
@@ -53,47 +62,46 @@ impl Output {
     /// Removes bytes that have been written.
     pub fn advance(&mut self, mut count: usize) {
         self.length -= count;
-        while let Some(chunk) = self.chunks.front() {
-            let left = chunk.len() - self.written;
-            if count < left {
-                self.written += count;
-                return;
+        while let Some(chunk) = self.chunks.front_mut().filter(|_| count > 0) {
+            let of_buffer = count.min(chunk.before);
+            let of_data = (count - of_buffer).min(chunk.data.len());
+            chunk.before -= of_buffer;
+            chunk.data.advance(of_data);
+            self.written += of_buffer;
+            count -= of_buffer + of_data;
+            if chunk.data.is_empty() {
+                self.chunks.pop_front();
             }
-            count -= left;
-            self.written = 0;
-            self.chunks.pop_front();
         }
         self.written += count;
-        if self.written == self.tail.len() {
-            self.written = 0;
-            self.tail.clear();
-            if self.tail.capacity() > KEPT_BYTES {
-                self.tail = Vec::new();
-            }
+        self.after_chunks -= count;
+        // Moving the rest then costs no more than writing the beginning did.
+        if self.written >= self.buffer.len() / 2 {
+            self.buffer.drain(..std::mem::take(&mut self.written));
+        }
+        if self.is_empty() && self.buffer.capacity() > KEPT_BYTES {
+            self.buffer = Vec::new();
         }
     }
 
     /// Appends to the buffer.
     pub fn append<T>(&mut self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
-        let before = self.tail.len();
-        let result = write(&mut self.tail);
-        self.length += self.tail.len() - before;
+        let before = self.buffer.len();
+        let result = write(&mut self.buffer);
+        self.after_chunks += self.buffer.len() - before;
+        self.length += self.buffer.len() - before;
         result
     }
 
     pub fn push(&mut self, data: &Bytes) {
         if data.len() <= COPIED_BYTES_MAX {
-            return self.append(|tail| tail.extend_from_slice(data));
-        }
-        if !self.tail.is_empty() {
-            let mut tail = std::mem::take(&mut self.tail);
-            if self.chunks.is_empty() {
-                tail.drain(..std::mem::take(&mut self.written));
-            }
-            self.chunks.push_back(tail.into());
+            return self.append(|buffer| buffer.extend_from_slice(data));
         }
         self.length += data.len();
-        self.chunks.push_back(data.clone());
+        self.chunks.push_back(Chunk {
+            before: std::mem::take(&mut self.after_chunks),
+            data: data.clone(),
+        });
     }
 }
 
