@@ -46,11 +46,13 @@ mod buffered;
 mod error;
 mod frame;
 mod log;
+mod preparer;
 mod replay;
 mod segment;
 mod snap;
 
 pub use error::{Damage, OpenError, WriteError};
-pub use log::{Options, Preparer, Synced, Wal};
+pub use log::{Options, Synced, Wal};
+pub use preparer::Preparer;
 pub use replay::{Repaired, Replay};
 pub use snap::{Loaded, SnapDir, SnapFile};

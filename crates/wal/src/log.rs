@@ -4,15 +4,11 @@ use std::{
     collections::VecDeque,
     io::{self, IoSlice},
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use disk::{Disk, File, RemovedFiles};
-use parking_lot::Mutex;
 use prost::Message;
 use proto::{raftpb, walpb};
 use types::Index;
@@ -21,6 +17,7 @@ use crate::{
     OpenError, Repaired, Replay, WriteError,
     buffered::BufferedFile,
     frame::{Encoder, Kind},
+    preparer::{self, Preparer},
     replay::{self, Replayer, Snapshots},
     segment::{self, Name, Position, ReadError},
 };
@@ -28,10 +25,6 @@ use crate::{
 /// Capacity of the write buffer that is kept for the next batch. Memory beyond it is freed after a large
 /// batch.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
-
-/// Bytes of zeros that are written for one sync. Small, so that appends do not wait for long.
-const ZEROS_BYTES: usize = 256 << 10;
-static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -250,7 +243,7 @@ impl Wal {
         let mut wal = Wal::new(disk, dir, options, replay.metadata.clone());
         wal.segments = segments;
         wal.end = at;
-        // Nearly all segments but the first are prepared. A wrong guess only costs time.
+        // Most segments but the first are filled. A wrong guess only costs time.
         let is_first = names.last().is_some_and(|name| name.sequence == 0);
         wal.filled = if is_first { at } else { options.segment_bytes };
         wal.encoder.crc = crc;
@@ -262,7 +255,7 @@ impl Wal {
 
     fn new(disk: Arc<dyn Disk>, dir: &Path, options: Options, metadata: Bytes) -> Wal {
         Wal {
-            preparer: Preparer::new(disk.clone(), dir, options),
+            preparer: Preparer::new(disk.clone(), dir, options.segment_bytes),
             disk,
             dir: dir.to_owned(),
             options,
@@ -425,6 +418,7 @@ impl Wal {
         self.encoder.bytes.shrink_to(BUFFER_KEPT_BYTES);
         self.dirty = false;
         if durable {
+            self.preparer.count_write(bytes);
             self.must_sync = false;
             self.sync_mark_due = true;
             if self.end >= self.options.segment_bytes {
@@ -438,8 +432,8 @@ impl Wal {
     /// metadata, so its sync takes twice as long. In a segment that was not prepared, one sync does that for many blocks.
     fn zeros_after(&self, end: u64) -> &'static [u8] {
         let reserved = self.options.segment_bytes.saturating_sub(end);
-        match end > self.filled {
-            true => &ZEROS[..reserved.min(ZEROS_BYTES as u64) as usize],
+        match end > self.filled && self.preparer.needs_zeros() {
+            true => preparer::zeros(reserved),
             false => &[],
         }
     }
@@ -523,101 +517,6 @@ impl Tail {
         disk.rename(&tmp, path)?;
         disk.sync_dir(disk::parent(path))
     }
-}
-
-/// Creates the file of the next segment ahead of time, so that no append has to wait for it. All clones share
-/// the prepared file. Usable from any thread, but only by one at a time.
-#[derive(Clone)]
-pub struct Preparer(Arc<PreparerState>);
-
-struct PreparerState {
-    disk: Arc<dyn Disk>,
-    dir: PathBuf,
-    segment_bytes: u64,
-    ready: Mutex<Option<Prepared>>,
-    /// Number of files created so far, which is part of the name of the next one.
-    files_created: AtomicU64,
-}
-
-struct Prepared {
-    path: PathBuf,
-    file: Arc<dyn File>,
-}
-
-impl Preparer {
-    fn new(disk: Arc<dyn Disk>, dir: &Path, options: Options) -> Self {
-        Preparer(Arc::new(PreparerState {
-            disk,
-            dir: dir.to_owned(),
-            segment_bytes: options.segment_bytes,
-            ready: Mutex::new(None),
-            files_created: AtomicU64::new(0),
-        }))
-    }
-
-    /// Whether a file is prepared. If not, [`prepare`](Self::prepare) should be called.
-    pub fn is_ready(&self) -> bool {
-        self.0.ready.lock().is_some()
-    }
-
-    /// Creates a file if none is prepared. Its space is reserved, filled with zeros and synced, so that
-    /// syncing later writes does not have to update the file's metadata.
-    ///
-    /// Calls `pause` between two writes, so that the disk has time for others.
-    ///
-    /// # Errors
-    /// Not fatal: the log creates the file itself when it needs one.
-    pub fn prepare(&self, pause: impl FnMut()) -> io::Result<()> {
-        if self.is_ready() {
-            return Ok(());
-        }
-        let prepared = self.make(|file| fill_with_zeros(file, self.0.segment_bytes, pause))?;
-        *self.0.ready.lock() = Some(prepared);
-        Ok(())
-    }
-
-    /// Creates a file with reserved space. Removes it again if that fails.
-    fn make(&self, fill: impl FnOnce(&dyn File) -> io::Result<()>) -> io::Result<Prepared> {
-        let number = self.0.files_created.fetch_add(1, Ordering::Relaxed);
-        let path = self.0.dir.join(format!("next-{number}.tmp"));
-        let file = self.0.disk.create(&path)?;
-        match file.allocate(self.0.segment_bytes).and_then(|()| fill(&*file)) {
-            Ok(()) => Ok(Prepared { path, file }),
-            Err(e) => {
-                // The file takes up space that is short now. If the removal fails too, the next start removes
-                // it.
-                let _ = self.0.disk.remove(&path);
-                Err(e)
-            }
-        }
-    }
-
-    /// Writes `content` to the prepared file, or to a new one, and makes it the segment at `path`. The file
-    /// gets this name only when its content is durable. Also returns how many bytes were filled with zeros.
-    fn finish(&self, path: &Path, content: &[IoSlice<'_>]) -> io::Result<(Arc<dyn File>, u64)> {
-        let ready = self.0.ready.lock().take();
-        let filled = if ready.is_some() { self.0.segment_bytes } else { 0 };
-        let Prepared { path: tmp, file } = ready.map_or_else(|| self.make(|_| Ok(())), Ok)?;
-        if !file.try_lock()? {
-            return Err(io::ErrorKind::ResourceBusy.into());
-        }
-        file.write_at(content, 0)?;
-        file.sync_data()?;
-        self.0.disk.rename(&tmp, path)?;
-        self.0.disk.sync_dir(&self.0.dir)?;
-        Ok((file, filled))
-    }
-}
-
-/// Fills a file with zeros. Syncs each write, and then calls `pause`.
-fn fill_with_zeros(file: &dyn File, len: u64, mut pause: impl FnMut()) -> io::Result<()> {
-    for offset in (0..len).step_by(ZEROS_BYTES) {
-        let some = ZEROS_BYTES.min((len - offset) as usize);
-        file.write_at(&[IoSlice::new(&ZEROS[..some])], offset)?;
-        file.sync_data()?;
-        pause();
-    }
-    Ok(())
 }
 
 fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<Name>, OpenError> {

@@ -597,3 +597,39 @@ fn wal_fills_an_unprepared_segment_with_zeros_ahead_of_its_appends() {
     drop(wal);
     assert!(open(&disk, options).unwrap().1.entries == entries);
 }
+
+#[test]
+fn wal_writes_no_zeros_while_its_appends_are_large() {
+    let options = Options {
+        segment_bytes: 8 << 20,
+        files_max: 5,
+    };
+    let disk = disk();
+    let mut wal = create(&disk, options);
+    let bytes_written = |ops: Vec<Op>| -> u64 {
+        let len = |op: &Op| if let Op::Write { len, .. } = op { *len } else { 0 };
+        ops.iter().map(len).sum()
+    };
+    let mut entries = Vec::new();
+    let mut zeros_beside = |wal: &mut Wal, count, size| -> u64 {
+        let zeros = (0..count).map(|_| {
+            entries.push(entry(1, entries.len() as u64 + 1, size));
+            wal.append(&entries[entries.len() - 1..], None);
+            let (synced, ops) = disk.traced(|| wal.sync().unwrap());
+            bytes_written(ops) - synced.bytes
+        });
+        zeros.sum()
+    };
+    // One large append changes nothing.
+    assert!(zeros_beside(&mut wal, 1, 1 << 20) > 0);
+    assert!(zeros_beside(&mut wal, 20, 50_000) > 0);
+    assert_eq!(zeros_beside(&mut wal, 20, 50_000), 0);
+    let ((), ops) = disk.traced(|| wal.preparer().prepare(|| {}).unwrap());
+    assert_eq!((bytes_written(ops), wal.preparer().is_ready()), (0, true));
+    assert_eq!(zeros_beside(&mut wal, 120, 50_000), 0);
+    assert_eq!(segments(&disk).len(), 2);
+    // The second segment was not filled, so small appends do that.
+    assert_eq!(zeros_beside(&mut wal, 40, 100), 256 << 10);
+    drop(wal);
+    assert!(open(&disk, options).unwrap().1.entries == entries);
+}

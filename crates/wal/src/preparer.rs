@@ -1,0 +1,140 @@
+//! Creates segments, and fills them with zeros.
+
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use disk::{Disk, File};
+use parking_lot::Mutex;
+
+/// Bytes of zeros that are written for one sync. Small, so that appends do not wait for long.
+const ZEROS_BYTES: usize = 256 << 10;
+static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
+
+/// While synced writes have this many bytes on average, nothing is filled with zeros. That would double the load of the
+/// disk, and a large write gains little from it.
+const LARGE_WRITE_BYTES: u64 = 16 << 10;
+/// About this many of the last writes count for the average.
+const AVERAGED_WRITES: u64 = 16;
+
+/// The zeros for one sync, but no more than `room`.
+pub(crate) fn zeros(room: u64) -> &'static [u8] {
+    &ZEROS[..room.min(ZEROS_BYTES as u64) as usize]
+}
+
+/// Creates the file of the next segment ahead of time, so that no append has to wait for it. All clones share
+/// the prepared file. Usable from any thread, but only by one at a time.
+#[derive(Clone)]
+pub struct Preparer(Arc<PreparerState>);
+
+struct PreparerState {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    segment_bytes: u64,
+    ready: Mutex<Option<Prepared>>,
+    /// Number of files created so far, which is part of the name of the next one.
+    files_created: AtomicU64,
+    /// Moving average of the size of synced writes.
+    write_bytes: AtomicU64,
+}
+
+struct Prepared {
+    path: PathBuf,
+    file: Arc<dyn File>,
+    /// Number of zeros at its beginning.
+    filled: u64,
+}
+
+impl Preparer {
+    pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, segment_bytes: u64) -> Self {
+        Preparer(Arc::new(PreparerState {
+            disk,
+            dir: dir.to_owned(),
+            segment_bytes,
+            ready: Mutex::new(None),
+            files_created: AtomicU64::new(0),
+            write_bytes: AtomicU64::new(0),
+        }))
+    }
+
+    /// A single huge write does not make the average large.
+    pub(crate) fn count_write(&self, bytes: u64) {
+        let earlier = self.0.write_bytes.load(Ordering::Relaxed) * (AVERAGED_WRITES - 1);
+        let average = (earlier + bytes.min(2 * LARGE_WRITE_BYTES)) / AVERAGED_WRITES;
+        self.0.write_bytes.store(average, Ordering::Relaxed);
+    }
+
+    pub(crate) fn needs_zeros(&self) -> bool {
+        self.0.write_bytes.load(Ordering::Relaxed) < LARGE_WRITE_BYTES
+    }
+
+    /// Whether a file is prepared. If not, [`prepare`](Self::prepare) should be called.
+    pub fn is_ready(&self) -> bool {
+        self.0.ready.lock().is_some()
+    }
+
+    /// Creates a file if none is prepared. Its space is reserved. Unless the log's writes are large, it is also filled
+    /// with zeros, so that syncing them does not have to update the file's metadata.
+    ///
+    /// Calls `pause` between two writes, so that the disk has time for others.
+    ///
+    /// # Errors
+    /// Not fatal: the log creates the file itself when it needs one.
+    pub fn prepare(&self, pause: impl FnMut()) -> io::Result<()> {
+        if self.is_ready() {
+            return Ok(());
+        }
+        let prepared = self.make(|file| self.fill_with_zeros(file, pause))?;
+        *self.0.ready.lock() = Some(prepared);
+        Ok(())
+    }
+
+    /// Syncs each write, and then calls `pause`. Returns the number of zeros.
+    fn fill_with_zeros(&self, file: &dyn File, mut pause: impl FnMut()) -> io::Result<u64> {
+        let mut filled = 0;
+        while filled < self.0.segment_bytes && self.needs_zeros() {
+            let zeros = zeros(self.0.segment_bytes - filled);
+            file.write_at(&[IoSlice::new(zeros)], filled)?;
+            file.sync_data()?;
+            filled += zeros.len() as u64;
+            pause();
+        }
+        Ok(filled)
+    }
+
+    /// Creates a file with reserved space. Removes it again if that fails.
+    fn make(&self, fill: impl FnOnce(&dyn File) -> io::Result<u64>) -> io::Result<Prepared> {
+        let number = self.0.files_created.fetch_add(1, Ordering::Relaxed);
+        let path = self.0.dir.join(format!("next-{number}.tmp"));
+        let file = self.0.disk.create(&path)?;
+        match file.allocate(self.0.segment_bytes).and_then(|()| fill(&*file)) {
+            Ok(filled) => Ok(Prepared { path, file, filled }),
+            Err(e) => {
+                // The file takes up space that is short now. If the removal fails too, the next start removes
+                // it.
+                let _ = self.0.disk.remove(&path);
+                Err(e)
+            }
+        }
+    }
+
+    /// Writes `content` to the prepared file, or to a new one, and makes it the segment at `path`. The file
+    /// gets this name only when its content is durable. Also returns how many bytes were filled with zeros.
+    pub(crate) fn finish(&self, path: &Path, content: &[IoSlice<'_>]) -> io::Result<(Arc<dyn File>, u64)> {
+        let ready = self.0.ready.lock().take();
+        let Prepared {
+            path: tmp,
+            file,
+            filled,
+        } = ready.map_or_else(|| self.make(|_| Ok(0)), Ok)?;
+        if !file.try_lock()? {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
+        file.write_at(content, 0)?;
+        file.sync_data()?;
+        self.0.disk.rename(&tmp, path)?;
+        self.0.disk.sync_dir(&self.0.dir)?;
+        Ok((file, filled))
+    }
+}
