@@ -17,7 +17,7 @@ pub struct LoopTimes {
 /// The beginning of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestStart {
-    at: Instant,
+    pub at: Instant,
     fsync_ns: u64,
     apply_ns: u64,
 }

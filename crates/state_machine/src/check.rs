@@ -35,6 +35,9 @@ pub const PUT_OVERHEAD_BYTES: u64 = 256;
 /// Bytes that a lease counts against the quota.
 pub const LEASE_COST_BYTES: u64 = 64;
 
+/// Up to this many operations are compared pair by pair.
+const FEW_OPS_MAX: usize = 8;
+
 type Check = Result<(), ErrorKind>;
 
 /// Checks a range: it has a key, and a known sort order and target.
@@ -106,9 +109,24 @@ pub fn txn(request: &TxnRequest, ops_max: usize) -> Check {
         ErrorKind::TooManyOps,
     )?;
     fields(request, ops_max)?;
-    Writes::of_branch(&request.success)?;
-    Writes::of_branch(&request.failure)?;
+    for branch in [&request.success, &request.failure] {
+        if !has_only_few_distinct_puts(branch) {
+            Writes::of_branch(branch)?;
+        }
+    }
     Ok(())
+}
+
+/// Most branches are like that, and their keys need not be collected in sets.
+fn has_only_few_distinct_puts(branch: &[RequestOp]) -> bool {
+    let is_put_of =
+        |op: &RequestOp, key: &[u8]| matches!(&op.request, Some(Op::RequestPut(put)) if put.key == key);
+    let is_distinct = |(at, op): (usize, &RequestOp)| match &op.request {
+        Some(Op::RequestPut(put)) => !branch[..at].iter().any(|earlier| is_put_of(earlier, &put.key)),
+        Some(Op::RequestRange(_)) | None => true,
+        Some(Op::RequestDeleteRange(_) | Op::RequestTxn(_)) => false,
+    };
+    branch.len() <= FEW_OPS_MAX && branch.iter().enumerate().all(is_distinct)
 }
 
 /// Whether a transaction only reads, so that it does not have to go through the log. A nested transaction

@@ -40,6 +40,7 @@ pub mod authorize;
 pub mod check;
 mod compare;
 mod json;
+pub mod keys;
 mod leases;
 mod machine;
 pub mod membership;

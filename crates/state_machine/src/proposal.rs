@@ -4,6 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::message;
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader, TxnRequest};
+use types::Arena;
 
 use crate::check;
 use crate::request::kind;
@@ -24,7 +25,7 @@ pub trait Proposable {
     /// Whether it may add data, which is refused while the store is full.
     fn adds_data(&self) -> bool;
 
-    fn into_entry_data(self, header: RequestHeader) -> Bytes;
+    fn into_entry_data(self, header: RequestHeader, arena: &mut Arena) -> Bytes;
 }
 
 impl Proposable for InternalRaftRequest {
@@ -38,9 +39,9 @@ impl Proposable for InternalRaftRequest {
             || self.txn.as_ref().is_some_and(TxnRequest::adds_data)
     }
 
-    fn into_entry_data(mut self, header: RequestHeader) -> Bytes {
+    fn into_entry_data(mut self, header: RequestHeader, arena: &mut Arena) -> Bytes {
         self.header = Some(header);
-        self.encode_to_vec().into()
+        arena.write(self.encoded_len(), |data| self.encode_raw(data))
     }
 }
 
@@ -53,8 +54,8 @@ impl Proposable for PutRequest {
         true
     }
 
-    fn into_entry_data(self, header: RequestHeader) -> Bytes {
-        encode_with_header(PUT, &self, &header)
+    fn into_entry_data(self, header: RequestHeader, arena: &mut Arena) -> Bytes {
+        encode_with_header(PUT, &self, &header, arena)
     }
 }
 
@@ -67,17 +68,22 @@ impl Proposable for TxnRequest {
         check::txn_cost(self) > 0
     }
 
-    fn into_entry_data(self, header: RequestHeader) -> Bytes {
-        encode_with_header(TXN, &self, &header)
+    fn into_entry_data(self, header: RequestHeader, arena: &mut Arena) -> Bytes {
+        encode_with_header(TXN, &self, &header, arena)
     }
 }
 
-fn encode_with_header(field: u32, request: &impl Message, header: &RequestHeader) -> Bytes {
-    let mut data =
-        Vec::with_capacity(message::encoded_len(field, request) + message::encoded_len(HEADER, header));
-    message::encode(field, request, &mut data);
-    message::encode(HEADER, header, &mut data);
-    data.into()
+fn encode_with_header(
+    field: u32,
+    request: &impl Message,
+    header: &RequestHeader,
+    arena: &mut Arena,
+) -> Bytes {
+    let length = message::encoded_len(field, request) + message::encoded_len(HEADER, header);
+    arena.write(length, |data| {
+        message::encode(field, request, data);
+        message::encode(HEADER, header, data);
+    })
 }
 
 #[cfg(test)]
@@ -96,7 +102,7 @@ mod tests {
         (
             request.kind(),
             request.adds_data(),
-            request.into_entry_data(header),
+            request.into_entry_data(header, &mut Arena::default()),
         )
     }
 

@@ -4,11 +4,13 @@
 //! Then a lease id cannot be mistaken for a revision, and authorization and execution use the same parsed key
 //! range.
 
+mod arena;
 mod error;
 pub mod go;
 mod key_range;
 pub mod print;
 
+pub use arena::Arena;
 pub use error::{CODE_NAMES, Code, ErrorKind};
 pub use key_range::KeyRange;
 

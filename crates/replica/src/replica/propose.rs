@@ -2,6 +2,7 @@
 //!
 //! A future is as large as the largest one that it awaits, and is copied for each request. So rare steps are in a box.
 
+use std::cell::RefCell;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
@@ -12,10 +13,10 @@ use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader, alarm_request::AlarmAction,
 };
 use raft_node::Payload;
-use state_machine::{MemberChange, Proposable};
+use state_machine::{MemberChange, Proposable, keys};
 use tokio::sync::oneshot;
 use types::go;
-use types::{ErrorKind, Term};
+use types::{Arena, ErrorKind, Term};
 
 use super::Replica;
 use crate::loops::raft::Command;
@@ -24,6 +25,14 @@ use crate::request_time::TimeSpent;
 
 /// A proposal may time out this much too late, so that one pass over the pending ones finds many.
 const EXPIRY_DELAY: Duration = Duration::from_millis(10);
+
+thread_local! {
+    /// For the data of entries. The log drops them in the order in which they were proposed.
+    static ARENA: RefCell<Arena> = RefCell::default();
+}
+
+/// Gets the first key of a request that was slow, and the time that it took.
+pub type OnSlow<'a> = &'a (dyn Fn(&[u8], Duration) + Sync);
 
 impl Replica {
     /// Proposes a request without a user, and waits until this member has applied it.
@@ -37,7 +46,17 @@ impl Replica {
         identity: Identity,
         request: R,
     ) -> impl Future<Output = ProposalResult> + Send + use<'_, R> {
-        self.propose_encoded(self.encode(identity, request), None)
+        self.propose_reporting(identity, request, &|_, _| {})
+    }
+
+    /// Like [`propose_as`](Self::propose_as), and calls `on_slow` if the request takes long.
+    pub fn propose_reporting<'a, R: Proposable>(
+        &'a self,
+        identity: Identity,
+        request: R,
+        on_slow: OnSlow<'a>,
+    ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
+        self.propose_encoded(self.encode(identity, request), None, on_slow)
     }
 
     /// Proposes a request that is valid only while this member is the leader of this term.
@@ -47,14 +66,14 @@ impl Replica {
         request: InternalRaftRequest,
     ) -> impl Future<Output = ProposalResult> + Send {
         let proposal = self.encode(self.root(), request);
-        self.propose_encoded(proposal, Some(term))
+        self.propose_encoded(proposal, Some(term), &|_, _| {})
     }
 
     /// Proposes a membership change, and waits until this member has applied it.
     pub async fn change_members(&self, change: &MemberChange) -> ProposalResult {
         let id = self.ids.next();
         let change = consensus::ConfChange::V1(change.to_conf_change(id));
-        self.submit_proposal(id, Payload::ConfChange(change), true, None)?
+        self.submit_proposal(id, Payload::ConfChange(change), true, None, Instant::now())?
             .await
     }
 
@@ -107,19 +126,25 @@ impl Replica {
     /// a field for every kind of request, and each nested future would contain it twice.
     fn encode(&self, identity: Identity, request: impl Proposable) -> Proposal {
         let id = self.ids.next();
+        let header = RequestHeader {
+            id,
+            username: identity.user,
+            auth_revision: identity.revision,
+        };
         Proposal {
             id,
             kind: request.kind(),
             urgent: !request.adds_data(),
-            data: request.into_entry_data(RequestHeader {
-                id,
-                username: identity.user,
-                auth_revision: identity.revision,
-            }),
+            data: ARENA.with_borrow_mut(|arena| request.into_entry_data(header, arena)),
         }
     }
 
-    async fn propose_encoded(&self, proposal: Proposal, only_in: Option<Term>) -> ProposalResult {
+    async fn propose_encoded(
+        &self,
+        proposal: Proposal,
+        only_in: Option<Term>,
+        on_slow: OnSlow<'_>,
+    ) -> ProposalResult {
         let start = self.status.loop_times.start_request();
         let is_leaders_own = only_in.is_some();
         if !is_leaders_own && self.status.has_alarms() {
@@ -132,16 +157,13 @@ impl Replica {
         if self.status.raft().committed > self.status.applied() + backlog_max {
             return Err(ErrorKind::TooManyRequests);
         }
-        let Proposal {
-            id,
-            kind,
-            urgent,
-            data,
-        } = proposal;
-        let size = data.len();
-        let submitted = match size > self.config.max_request_bytes {
+        let (kind, data) = (proposal.kind, &proposal.data);
+        let submitted = match data.len() > self.config.max_request_bytes {
             true => Err(ErrorKind::RequestTooLarge),
-            false => self.submit_proposal(id, Payload::Request(data), urgent, only_in),
+            false => {
+                let payload = Payload::Request(data.clone());
+                self.submit_proposal(proposal.id, payload, proposal.urgent, only_in, start.at)
+            }
         };
         let result = match submitted {
             Ok(pending) => pending.await,
@@ -155,7 +177,8 @@ impl Replica {
                 .status
                 .loop_times
                 .time_spent(&start, returned_at, Instant::now());
-            log_slow_request(kind, size, &spent, result.as_ref().err());
+            log_slow_request(kind, data.len(), &spent, result.as_ref().err());
+            on_slow(&keys::first_of_entry(data), took);
         }
         result
     }
@@ -166,12 +189,13 @@ impl Replica {
         payload: Payload,
         urgent: bool,
         only_in: Option<Term>,
+        began: Instant,
     ) -> Result<PendingProposal<'_>, ErrorKind> {
         if self.status.raft().contradicted {
             // The other members would apply the entry, but this member would never learn the result.
             return Err(ErrorKind::LogsContradict);
         }
-        let began_ms = self.now_ms();
+        let began_ms = (began - self.started).as_millis() as u64;
         let proposal = PendingProposal {
             pending: &self.pending,
             id,

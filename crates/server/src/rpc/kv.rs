@@ -19,7 +19,7 @@ use proto::etcdserverpb::{
 };
 use proto::otlp::any_value::Value;
 use proto::raw;
-use state_machine::{Operations, Outcome, check, wrapped};
+use state_machine::{Operations, Outcome, check, keys, wrapped};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, KeyRange};
@@ -202,9 +202,10 @@ impl Kv {
             false => None,
         };
         let _write = node.writes.begin(false, requester).await.map_err(status)?;
-        let (key, began) = (request.key.clone(), Instant::now());
-        let done = span.record_proposal(node.propose_as(identity, request)).await;
-        self.record_if_slow(head, "Put", &key, began.elapsed());
+        let on_slow = |key: &[u8], took| self.record_if_slow(head, "Put", key, took);
+        let done = span
+            .record_proposal(node.propose_reporting(identity, request, &on_slow))
+            .await;
         match done {
             Ok(Done {
                 outcome: Outcome::Put(mut response),
@@ -243,13 +244,14 @@ impl Kv {
         let requester = || self.requester(head, &identity, Kind::DeleteRange);
         let reservation = reserve_for_deletion(node, head, requester, &identity, &request).await?;
         let _write = node.writes.begin(true, requester).await.map_err(status)?;
-        let (key, began) = (request.key.clone(), Instant::now());
+        let on_slow = |key: &[u8], took| self.record_if_slow(head, "DeleteRange", key, took);
         let deletion = InternalRaftRequest {
             delete_range: Some(request),
             ..Default::default()
         };
-        let done = span.record_proposal(node.propose_as(identity, deletion)).await;
-        self.record_if_slow(head, "DeleteRange", &key, began.elapsed());
+        let done = span
+            .record_proposal(node.propose_reporting(identity, deletion, &on_slow))
+            .await;
         match done {
             Ok(Done {
                 outcome: Outcome::DeleteRange(mut response),
@@ -276,10 +278,10 @@ impl Kv {
         node.check_quota(check::txn_cost(&request)).await?;
         check::txn(&request, node.config.max_txn_ops).map_err(status)?;
         let mut span = traces::begin_span(head, "txn", || txn_attributes(&request));
-        let (key, began) = (first_key(&request), Instant::now());
         let (mut response, reservation) = if check::is_read_only(&request) {
             write_coalescing::count_read();
             count_reads(node, &request);
+            let (key, began) = (keys::first_of_txn(&request), Instant::now());
             let response = Box::pin(self.read_txn(head, request)).await;
             let took = began.elapsed();
             node.metrics.measure_request(READ_TXN, took, response.is_ok());
@@ -300,8 +302,10 @@ impl Kv {
                 true => wrapped::wrap(request),
                 false => request,
             };
-            let done = span.record_proposal(node.propose_as(identity, txn)).await;
-            self.record_if_slow(head, "Txn", &key, began.elapsed());
+            let on_slow = |key: &[u8], took| self.record_if_slow(head, "Txn", key, took);
+            let done = span
+                .record_proposal(node.propose_reporting(identity, txn, &on_slow))
+                .await;
             match done {
                 Ok(Done {
                     outcome: Outcome::Txn(response),
@@ -419,25 +423,6 @@ impl kv_server::Kv for Kv {
             Err(error) => Err(status(error)),
         }
     }
-}
-
-/// The key that stands for a transaction in the list of slow requests.
-fn first_key(request: &TxnRequest) -> Bytes {
-    let compared = request.compare.first().map(|compare| compare.key.clone());
-    let operation = || {
-        request
-            .success
-            .first()
-            .and_then(|operation| operation.request.as_ref())
-    };
-    compared
-        .or_else(|| match operation()? {
-            Operation::RequestRange(range) => Some(range.key.clone()),
-            Operation::RequestPut(put) => Some(put.key.clone()),
-            Operation::RequestDeleteRange(deletion) => Some(deletion.key.clone()),
-            Operation::RequestTxn(nested) => Some(first_key(nested)),
-        })
-        .unwrap_or_default()
 }
 
 /// Counts the ranges of a transaction that only reads.

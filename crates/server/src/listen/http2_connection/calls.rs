@@ -6,6 +6,7 @@
 //! A call has a slot, whose number is the tag of its stream. When the call ends, the stream loses the tag
 //! ([`Connection::discard_rest`]). So frames that arrive later can't reach the next call in the same slot.
 
+use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -23,6 +24,7 @@ use http2_limits::{ClientTimeout, ClientTimeouts};
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use tonic::Status;
+use types::Arena;
 
 use super::request::{DirectHead, PREFIX_BYTES, find_message, to_direct_head, to_request};
 use super::wakers::{CallWaker, WokenCalls};
@@ -47,6 +49,11 @@ const TIMED_MESSAGE_BYTES_MIN: usize = 4096;
 const IDLE_SLOTS_MAX: usize = 8;
 
 const OK: Trailers = Trailers::Fixed(&[("grpc-status", "0")]);
+
+thread_local! {
+    /// For the messages of direct calls. A write drops its message as soon as it is proposed.
+    static MESSAGES: RefCell<Arena> = RefCell::default();
+}
 
 /// The calls of a connection, and the state of its protocol.
 pub struct Calls<G: GrpcService, M> {
@@ -297,7 +304,8 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         let message = message.map(<[u8]>::len).map(|length| {
             let range = PREFIX_BYTES..PREFIX_BYTES + length;
             match received.is_empty() {
-                true => Bytes::copy_from_slice(&data[range]),
+                true => MESSAGES
+                    .with_borrow_mut(|arena| arena.write(length, |out| out.extend_from_slice(&data[range]))),
                 false => Bytes::from(std::mem::take(received)).slice(range),
             }
         });

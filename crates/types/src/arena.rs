@@ -1,0 +1,74 @@
+//! Memory for many short byte strings that are created and dropped in about the same order.
+//!
+//! A separate allocation costs two calls of the allocator, for the bytes and for their reference count, and each of them
+//! is likely to miss the processor's caches. Strings in an arena lie next to each other, and share both.
+
+use bytes::{Bytes, BytesMut};
+
+/// Size of an allocation. A string keeps all of its chunk in memory.
+const CHUNK_BYTES: usize = 8 << 10;
+
+/// A longer string gets an allocation of its own.
+const SHARED_BYTES_MAX: usize = CHUNK_BYTES / 4;
+
+#[derive(Default)]
+pub struct Arena(BytesMut);
+
+impl Arena {
+    /// Returns what `write` appends to an empty buffer that has room for `length` bytes.
+    #[inline]
+    pub fn write(&mut self, length: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+        let mut own = BytesMut::new();
+        let buffer = match length {
+            ..=SHARED_BYTES_MAX => self.chunk_with_room(length),
+            _ => &mut own,
+        };
+        buffer.reserve(length);
+        write(buffer);
+        buffer.split().freeze()
+    }
+
+    /// If all strings of the chunk were dropped, it is used from its beginning again, which is still in the cache.
+    fn chunk_with_room(&mut self, length: usize) -> &mut BytesMut {
+        if !self.0.try_reclaim(CHUNK_BYTES) && self.0.capacity() < length {
+            // Zeroing loads all of it into the cache at once.
+            self.0 = BytesMut::zeroed(CHUNK_BYTES);
+            self.0.clear();
+        }
+        &mut self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(arena: &mut Arena, byte: u8, length: usize) -> Bytes {
+        arena.write(length, |out| out.resize(length, byte))
+    }
+
+    #[test]
+    fn strings_of_an_arena_keep_their_content() {
+        let mut arena = Arena::default();
+        let lengths = [0, 1, 300, SHARED_BYTES_MAX, SHARED_BYTES_MAX + 1, 3 * CHUNK_BYTES].repeat(20);
+        let numbered = || (0..).zip(lengths.iter().copied());
+        let strings: Vec<_> = numbered()
+            .map(|(byte, length)| add(&mut arena, byte, length))
+            .collect();
+        for ((byte, length), string) in numbered().zip(strings) {
+            assert_eq!(string, vec![byte; length]);
+        }
+    }
+
+    #[test]
+    fn short_strings_share_a_chunk_that_is_reused() {
+        let mut arena = Arena::default();
+        let first = add(&mut arena, 1, 100);
+        let _long = add(&mut arena, 2, SHARED_BYTES_MAX + 1);
+        let second = add(&mut arena, 3, 100);
+        assert_eq!(first.as_ptr_range().end, second.as_ptr());
+        let beginning = first.as_ptr();
+        drop((first, second));
+        assert_eq!(add(&mut arena, 4, 100).as_ptr(), beginning);
+    }
+}
