@@ -23,13 +23,12 @@ impl Values for Store {
     fn get_many(&self, revs: &[Revision], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError> {
         // Before the lookup, so that nothing of a store that is replaced meanwhile gets into the new one's cache.
         let cache = Arc::clone(&self.state.read().read_cache);
-        let base = out.len();
-        out.resize_with(base + revs.len(), Bytes::new);
+        out.reserve(revs.len());
         // A reader fixes its revision before it calls this. So each change it needs is in the segments from
         // now on, unless a compaction above that revision has dropped it.
         let mut wanted = Vec::new();
-        for (revs, start) in revs.chunks(LOOKUP_CHUNK).zip((base..).step_by(LOOKUP_CHUNK)) {
-            self.look_up(revs, start, out, &mut wanted)?;
+        for revs in revs.chunks(LOOKUP_CHUNK) {
+            self.look_up(revs, out, &mut wanted)?;
         }
         if !wanted.is_sorted_by_key(|(location, _)| location.rev) {
             wanted.sort_by_key(|(location, _)| location.rev);
@@ -46,8 +45,8 @@ impl Values for Store {
     fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
         let mut bytes = 0;
         for revs in revs.chunks(LOOKUP_CHUNK) {
-            let (mut here, mut wanted) = (vec![Bytes::new(); revs.len()], Vec::new());
-            self.look_up(revs, 0, &mut here, &mut wanted)?;
+            let (mut here, mut wanted) = (Vec::with_capacity(revs.len()), Vec::new());
+            self.look_up(revs, &mut here, &mut wanted)?;
             bytes += here.iter().map(|kv| kv.len() as u64).sum::<u64>();
             bytes += wanted
                 .iter()
@@ -82,28 +81,34 @@ impl Values for Store {
 }
 
 impl Store {
-    /// Puts the changes that are in memory into `out`, from index `start` on. Adds to `wanted` where the
-    /// other records are, and their index in `out`.
+    /// Appends the changes to `out`. Those that are not in memory stay empty, and `wanted` gets where their records
+    /// are, and their index in `out`.
     fn look_up(
         &self,
         revs: &[Revision],
-        start: usize,
-        out: &mut [Bytes],
+        out: &mut Vec<Bytes>,
         wanted: &mut Vec<(RecordLocation, usize)>,
     ) -> Result<(), ReadError> {
         let mut sealed_revs = Vec::new();
         let sealed = {
             let state = self.state.read();
-            for (&rev, at) in revs.iter().zip(start..) {
-                if let Some(change) = state.tail.find(rev) {
-                    out[at] = change.kv.clone();
-                } else if let Some(kv) = state.read_cache.get(rev) {
-                    out[at] = kv;
-                } else if rev.main >= state.open.first {
-                    wanted.push((state.open.find(rev)?, at));
-                } else {
-                    sealed_revs.push((rev, at));
+            let cache = state.read_cache.read();
+            // Cloning is an atomic operation, which makes the processor wait. Without one, the lookups overlap.
+            let find = |rev: &Revision| {
+                state
+                    .tail
+                    .find(*rev)
+                    .map(|change| &change.kv)
+                    .or_else(|| cache.get(*rev))
+            };
+            let found: Vec<_> = revs.iter().map(find).collect();
+            for (&rev, kv) in revs.iter().zip(found) {
+                match kv {
+                    Some(_) => {}
+                    None if rev.main >= state.open.first => wanted.push((state.open.find(rev)?, out.len())),
+                    None => sealed_revs.push((rev, out.len())),
                 }
+                out.push(kv.cloned().unwrap_or_default());
             }
             Arc::clone(&state.sealed)
         };

@@ -1,12 +1,12 @@
 //! Changes that were read from files lately. Overwritten keys lie scattered over the files, and each would take a
 //! system call and a checksum again.
 //!
-//! The revision of a change selects a small set, in which it replaces the one that was added first. So there is neither
-//! a list of uses nor a lock that readers share.
+//! The revision of a change selects a small set, in which it replaces the one that was added first. So there is no list
+//! of uses, and a reader changes nothing.
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use types::Revision;
+use parking_lot::{RwLock, RwLockReadGuard};
+use types::{Arena, Revision};
 
 /// Number of changes, at most.
 const SLOTS: usize = 1 << 14;
@@ -18,43 +18,72 @@ const WAYS: usize = 4;
 /// them evenly, and leaves the sets between them to the next transactions.
 const SUB_STRIDE: usize = 2531;
 
-/// Larger changes are not kept, so that all together take at most 16 MiB. Reading them costs little more than
-/// copying them.
+/// Larger changes are not kept. Reading them costs little more than copying them.
 const KV_BYTES_MAX: usize = 1 << 10;
 
-pub(crate) struct ReadCache(Box<[Mutex<Set>]>);
+/// A change keeps the memory of those that were added with it. So the cache is emptied after this many bytes.
+const ADDED_BYTES_MAX: usize = 12 << 20;
+
+#[derive(Default)]
+pub(crate) struct ReadCache(RwLock<Content>);
+
+/// Locks the cache for many lookups.
+pub(crate) struct CacheReader<'a>(RwLockReadGuard<'a, Content>);
+
+struct Content {
+    sets: Vec<Set>,
+    /// Changes that were read together are likely to be read together again.
+    arena: Arena,
+    added_bytes: usize,
+}
 
 /// The change that was added last comes first.
 type Set = [(Revision, Bytes); WAYS];
 
-impl Default for ReadCache {
+impl Default for Content {
     fn default() -> Self {
-        ReadCache((0..SLOTS / WAYS).map(|_| Mutex::default()).collect())
+        Content {
+            sets: vec![Set::default(); SLOTS / WAYS],
+            arena: Arena::default(),
+            added_bytes: 0,
+        }
     }
 }
 
 impl ReadCache {
-    /// Returns the `KeyValue` of the change at `rev`, if it is here.
-    pub fn get(&self, rev: Revision) -> Option<Bytes> {
-        let set = self.set(rev).try_lock()?;
-        let (_, kv) = set.iter().find(|(known, kv)| *known == rev && !kv.is_empty())?;
-        Some(kv.clone())
+    pub fn read(&self) -> CacheReader<'_> {
+        CacheReader(self.0.read())
     }
 
-    /// Keeps a copy, because `kv` may be a small part of a large buffer.
-    pub fn insert(&self, rev: Revision, kv: &Bytes) {
+    /// Keeps a copy, because `kv` may be a small part of a large buffer. It does not wait for readers.
+    pub fn insert(&self, rev: Revision, kv: &[u8]) {
         if kv.len() <= KV_BYTES_MAX
-            && let Some(mut set) = self.set(rev).try_lock()
+            && let Some(mut content) = self.0.try_write()
         {
+            if content.added_bytes >= ADDED_BYTES_MAX {
+                *content = Content::default();
+            }
+            content.added_bytes += kv.len();
+            let copy = content.arena.write(kv.len(), |out| out.extend_from_slice(kv));
+            let set = &mut content.sets[set_of(rev)];
             set.rotate_right(1);
-            set[0] = (rev, Bytes::copy_from_slice(kv));
+            set[0] = (rev, copy);
         }
     }
+}
 
-    fn set(&self, rev: Revision) -> &Mutex<Set> {
-        let offset = (rev.sub as usize).wrapping_mul(SUB_STRIDE);
-        &self.0[(rev.main as usize).wrapping_add(offset) % (SLOTS / WAYS)]
+impl CacheReader<'_> {
+    /// Returns the `KeyValue` of the change at `rev`, if it is here.
+    pub fn get(&self, rev: Revision) -> Option<&Bytes> {
+        let mut set = self.0.sets[set_of(rev)].iter();
+        let (_, kv) = set.find(|(known, kv)| *known == rev && !kv.is_empty())?;
+        Some(kv)
     }
+}
+
+fn set_of(rev: Revision) -> usize {
+    let offset = (rev.sub as usize).wrapping_mul(SUB_STRIDE);
+    (rev.main as usize).wrapping_add(offset) % (SLOTS / WAYS)
 }
 
 #[cfg(test)]
@@ -69,7 +98,11 @@ mod tests {
             for rev in revs.clone() {
                 cache.insert(rev, &Bytes::from_static(b"kv"));
             }
-            assert_eq!(revs.filter_map(|rev| cache.get(rev)).count(), 4096, "{size}");
+            assert_eq!(
+                revs.filter_map(|rev| cache.read().get(rev).cloned()).count(),
+                4096,
+                "{size}"
+            );
         }
     }
 
@@ -78,17 +111,37 @@ mod tests {
         let cache = ReadCache::default();
         let first = Revision::new(5, 0);
         cache.insert(first, &Bytes::from_static(b"first"));
-        assert_eq!(cache.get(first), Some(Bytes::from_static(b"first")));
-        assert_eq!(cache.get(Revision::new(5, SLOTS as u32)), None);
+        assert_eq!(
+            cache.read().get(first).cloned(),
+            Some(Bytes::from_static(b"first"))
+        );
+        assert_eq!(cache.read().get(Revision::new(5, SLOTS as u32)).cloned(), None);
 
         for others in 1..=WAYS {
             let same_set = Revision::new(5 + (others * SLOTS) as i64, 0);
             cache.insert(same_set, &Bytes::from_static(b"other"));
-            assert_eq!(cache.get(first).is_some(), others < WAYS);
-            assert_eq!(cache.get(same_set), Some(Bytes::from_static(b"other")));
+            assert_eq!(cache.read().get(first).cloned().is_some(), others < WAYS);
+            assert_eq!(
+                cache.read().get(same_set).cloned(),
+                Some(Bytes::from_static(b"other"))
+            );
         }
 
-        cache.insert(first, &vec![1; KV_BYTES_MAX + 1].into());
-        assert_eq!(cache.get(first), None);
+        cache.insert(first, &[1; KV_BYTES_MAX + 1]);
+        assert_eq!(cache.read().get(first), None);
+    }
+
+    #[test]
+    fn read_cache_is_emptied_before_it_keeps_too_much_memory() {
+        let cache = ReadCache::default();
+        let (kept, replaced) = (Revision::new(1, 0), Revision::new(2, 0));
+        cache.insert(kept, b"kv");
+        for _ in 0..ADDED_BYTES_MAX / KV_BYTES_MAX {
+            cache.insert(replaced, &[1; KV_BYTES_MAX]);
+        }
+        assert!(cache.read().get(kept).is_some());
+        cache.insert(replaced, b"kv");
+        assert_eq!(cache.read().get(kept), None);
+        assert_eq!(cache.read().get(replaced).cloned(), Some("kv".into()));
     }
 }

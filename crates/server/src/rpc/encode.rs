@@ -55,7 +55,7 @@ impl UnaryResponse for raw::RangeResponse {
     fn encode_whole(mut self) -> Vec<u8> {
         let mut bytes = buffer_for(&self);
         take_header(&mut self).encode_raw(&mut bytes);
-        encode_kvs(self.kvs.drain(..), &mut bytes);
+        encode_kvs(&std::mem::take(&mut self.kvs), &mut bytes);
         self.encode_raw(&mut bytes);
         bytes
     }
@@ -90,7 +90,9 @@ impl Iterator for RangeParts {
         let (count, length) = next_part(self.kvs.as_slice(), PART_BYTES - self.head.len());
         let mut part = Vec::with_capacity(self.head.len() + length + self.end.len());
         part.append(&mut self.head);
-        encode_kvs(self.kvs.by_ref().take(count), &mut part);
+        encode_kvs(&self.kvs.as_slice()[..count], &mut part);
+        // Dropping one is an atomic operation, which would make the processor wait for each copy.
+        self.kvs.by_ref().take(count).for_each(drop);
         if self.kvs.len() == 0 {
             part.append(&mut self.end);
         }
@@ -119,7 +121,7 @@ fn next_part(kvs: &[Bytes], room: usize) -> (usize, usize) {
 }
 
 /// Prost would clone each one, and write its length through `BufMut`. Each of these takes as long as copying it.
-fn encode_kvs(kvs: impl Iterator<Item = Bytes>, out: &mut Vec<u8>) {
+fn encode_kvs(kvs: &[Bytes], out: &mut Vec<u8>) {
     for kv in kvs {
         out.push(KVS_TAG);
         let mut length = kv.len();
@@ -128,7 +130,7 @@ fn encode_kvs(kvs: impl Iterator<Item = Bytes>, out: &mut Vec<u8>) {
             length >>= 7;
         }
         out.push(length as u8);
-        out.extend_from_slice(&kv);
+        out.extend_from_slice(kv);
     }
 }
 
