@@ -41,6 +41,7 @@ pub struct Batch {
     /// In revision order, since changes are appended as they happen.
     changes: Vec<Pending>,
     tables: Vec<TableSpan>,
+    may_name_leases: bool,
     digest: Digest,
 }
 
@@ -96,6 +97,7 @@ impl Batch {
 
     /// Appends a put. Revisions must ascend from change to change.
     pub fn put(&mut self, rev: Revision, kv: &KvFields<'_>) {
+        self.may_name_leases |= kv.lease != 0;
         self.change(rev, false, |arena| record::encode_change(arena, rev, false, kv));
     }
 
@@ -107,6 +109,7 @@ impl Batch {
 
     /// Appends a change whose `KeyValue` is already encoded. Revisions must ascend from change to change.
     pub fn copy(&mut self, rev: Revision, tombstone: bool, kv: &[u8]) {
+        self.may_name_leases = true;
         self.change(rev, tombstone, |arena| {
             record::encode_encoded(arena, rev, tombstone, kv)
         });
@@ -159,6 +162,7 @@ impl Batch {
         SealedBatch {
             changes: changes.collect(),
             tables: tables.collect(),
+            may_name_leases: std::mem::take(&mut self.may_name_leases),
             commit,
             bytes: bytes.clone(),
         }
@@ -212,6 +216,8 @@ pub struct SealedBatch {
     pub changes: Vec<Change>,
     /// The table changes in the order in which they happened.
     pub tables: Vec<TableChange>,
+    /// If false, no change names a lease.
+    pub may_name_leases: bool,
     /// The content of the commit record.
     pub commit: Commit,
 }

@@ -94,7 +94,7 @@ impl State {
             self.open.push(NewChange {
                 rev: change.rev,
                 tombstone: change.tombstone,
-                has_lease: has_lease(change),
+                has_lease: batch.may_name_leases && has_lease(change),
                 start: start + change.offset,
                 len: change.len(),
                 kv_len: change.kv.len() as u32,

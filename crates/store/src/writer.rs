@@ -20,6 +20,11 @@ use crate::segment::{SEGMENT_HEADER, Segment, SegmentFile};
 use crate::state::{PendingWrite, Position};
 use crate::{Store, Tables};
 
+/// Sealing takes a dozen disk operations, and a small store that grows quickly would do it in nearly every sync. So a
+/// sync of at least `BUSY_SYNC_BYTES` seals no segment below `BUSY_SEGMENT_BYTES`.
+const BUSY_SYNC_BYTES: u64 = 256 << 10;
+const BUSY_SEGMENT_BYTES: u64 = 8 << 20;
+
 /// What has to be known about the files to continue writing.
 pub(crate) struct Writer {
     /// The current manifest.
@@ -66,8 +71,12 @@ pub(crate) struct Staged {
 impl Writer {
     /// Writes and syncs everything that was appended. Seals the open segment whenever it is full.
     pub fn sync(&mut self, store: &Store) -> Result<(), SyncError> {
+        let target_min = match store.state.read().tail.unsynced_bytes() {
+            ..BUSY_SYNC_BYTES => 0,
+            _ => BUSY_SEGMENT_BYTES.min(store.options.segment_bytes_max),
+        };
         loop {
-            let target = store.segment_target();
+            let target = store.segment_target().max(target_min);
             let Some(work) = store.state.read().next_write(target) else {
                 return Ok(());
             };
