@@ -141,7 +141,7 @@ fn put(store: &Store, mvcc: &Arc<Mvcc>, keys: u64, value: &dyn Fn(u64) -> Vec<u8
 
 /// Does what the server does in the background, without its pauses.
 fn maintain(store: &Store, mvcc: &Mvcc) -> Result<(), store::RewriteError> {
-    while store.rewrite_step(1 << 20)? != Rewriting::Idle {}
+    while store.rewrite_step(1 << 20, &|| {})? != Rewriting::Idle {}
     while store.checkpoint_step(mvcc, 1 << 20, &|| {})? {}
     Ok(())
 }

@@ -206,7 +206,7 @@ fn rewrite(store: &Store) {
     timed("rewriting", 1, || {
         loop {
             let step = Instant::now();
-            if store.rewrite_step(1 << 20).expect("a disk that works") == Rewriting::Idle {
+            if store.rewrite_step(1 << 20, &|| {}).expect("a disk that works") == Rewriting::Idle {
                 break;
             }
             steps += 1;

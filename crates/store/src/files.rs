@@ -282,9 +282,14 @@ pub(crate) fn check_frame(head: &[u8; FRAME_LEN], body: &[u8]) -> bool {
 /// Returns the checksum and length that precede a message, and the encoded message.
 pub(crate) fn frame(message: &impl Message) -> io::Result<[Vec<u8>; 2]> {
     let body = message.encode_to_vec();
-    let length = u32::try_from(body.len())
+    Ok([frame_head(body.len(), crc32c::crc32c(&body))?, body])
+}
+
+/// Returns the checksum and length that precede a message with this length and checksum of its own.
+pub(crate) fn frame_head(length: usize, crc: u32) -> io::Result<Vec<u8>> {
+    let field = u32::try_from(length)
         .map_err(|_| io::ErrorKind::FileTooLarge)?
         .to_le_bytes();
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&length), &body).to_le_bytes();
-    Ok([[crc, length].concat(), body])
+    let crc = crc32c::crc32c_combine(crc32c::crc32c(&field), crc, length);
+    Ok([crc.to_le_bytes(), field].concat())
 }

@@ -16,10 +16,11 @@ use std::sync::Arc;
 
 use disk::File;
 use mvcc::{Cursor, Mvcc};
+use prost::Message;
 
 use crate::Store;
 use crate::error::{DiskError, RewriteError, SyncError};
-use crate::files::{checkpoint_name, frame};
+use crate::files::{FRAME_LEN, checkpoint_name, frame_head};
 use crate::index_checkpoint::{IndexEnd, IndexPart, KeysPart};
 use crate::writer::{Edit, Writer, remove_leftover};
 
@@ -29,9 +30,8 @@ const KEYS_PER_LOCK: usize = 500;
 /// Size at which a part with keys is written.
 const PART_BYTES: usize = 128 << 10;
 
-/// A longer part is written in pieces of this size, and each is synced. Otherwise, the raft log would wait for all
-/// of it.
-const PIECE_BYTES: usize = 256 << 10;
+/// A longer part is synced while it is written. Otherwise, the raft log would wait for all of it.
+const UNSYNCED_BYTES_MAX: usize = 256 << 10;
 
 /// The part of the store that the current checkpoint describes, so that a start does not read it.
 pub(crate) struct IndexCoverage {
@@ -172,11 +172,10 @@ impl Writer {
         while job.len < end {
             if !job.cursor.is_done() {
                 job.write_keys(mvcc, pause)?;
-            } else if !job.write_segment(store)? {
+            } else if !job.write_segment(store, pause)? {
                 self.finish_checkpoint(store, job)?;
                 return Ok(false);
             }
-            pause();
         }
         job.sync()?;
         self.index_job = Some(job);
@@ -184,13 +183,14 @@ impl Writer {
     }
 
     fn finish_checkpoint(&mut self, store: &Store, mut job: IndexJob) -> Result<(), RewriteError> {
-        job.write(IndexPart {
+        let end = IndexPart {
             end: Some(IndexEnd {
                 revision: job.revision,
                 keys: job.keys,
             }),
             ..IndexPart::default()
-        })?;
+        };
+        job.write([end], &|| {})?;
         job.sync()?;
         // A compaction whose effects are in the checkpoint must be durable first.
         self.sync(store)?;
@@ -228,11 +228,11 @@ impl IndexJob {
             pause();
         }
         self.keys += part.count;
-        self.write(part.into_part())
+        self.write([part.into_part()], pause)
     }
 
     /// Writes where the changes of the next segment are. Returns false if there is no other one.
-    fn write_segment(&mut self, store: &Store) -> Result<bool, DiskError> {
+    fn write_segment(&mut self, store: &Store, pause: &dyn Fn()) -> Result<bool, DiskError> {
         let sealed = Arc::clone(&store.state.read().sealed);
         let next = sealed.iter().find(|segment| {
             let last = segment.revisions.last();
@@ -242,28 +242,43 @@ impl IndexJob {
             return Ok(false);
         };
         self.segments.insert(segment.id);
-        self.write(IndexPart {
-            segment: Some(segment.changes()),
+        let piece = |changes| IndexPart {
+            segment: Some(changes),
             ..IndexPart::default()
-        })?;
+        };
+        self.write(segment.changes().map(piece), pause)?;
         Ok(true)
     }
 
-    fn write(&mut self, part: IndexPart) -> Result<(), DiskError> {
-        let mut write = || {
-            let [head, body] = frame(&part)?;
-            let mut head = head.as_slice();
-            for (i, piece) in body.chunks(PIECE_BYTES).enumerate() {
-                if i > 0 {
-                    self.file.sync_data()?;
+    /// Writes one part, whose fields may be divided among several messages: a decoder merges them.
+    fn write(
+        &mut self,
+        pieces: impl IntoIterator<Item = IndexPart>,
+        pause: &dyn Fn(),
+    ) -> Result<(), DiskError> {
+        let write = || {
+            let body = self.len + FRAME_LEN as u64;
+            let (mut length, mut crc, mut unsynced) = (0, 0, 0);
+            for piece in pieces {
+                let piece = piece.encode_to_vec();
+                for bytes in piece.chunks(UNSYNCED_BYTES_MAX) {
+                    if unsynced + bytes.len() > UNSYNCED_BYTES_MAX {
+                        self.file.sync_data()?;
+                        unsynced = 0;
+                    }
+                    self.file.write_at(&[IoSlice::new(bytes)], body + length as u64)?;
+                    crc = crc32c::crc32c_append(crc, bytes);
+                    length += bytes.len();
+                    unsynced += bytes.len();
+                    pause();
                 }
-                let parts = [IoSlice::new(std::mem::take(&mut head)), IoSlice::new(piece)];
-                self.file.write_at(&parts, self.len)?;
-                self.len += parts.iter().map(|part| part.len() as u64).sum::<u64>();
             }
-            Ok(())
+            self.file
+                .write_at(&[IoSlice::new(&frame_head(length, crc)?)], self.len)?;
+            Ok(body + length as u64)
         };
-        write().map_err(DiskError::at("writing", &self.path))
+        self.len = write().map_err(DiskError::at("writing", &self.path))?;
+        Ok(())
     }
 
     fn sync(&self) -> Result<(), DiskError> {

@@ -156,24 +156,32 @@ impl RevisionIndex {
         })
     }
 
-    /// The arrays, for an index checkpoint.
-    pub fn changes(&self) -> SegmentChanges {
+    /// The arrays, for an index checkpoint, in pieces of this many changes that have to be merged.
+    pub fn changes(&self, piece_len: usize) -> impl Iterator<Item = SegmentChanges> {
         let base = |(from, main): &(usize, i64)| Base {
             from: *from as u64,
             main: *main,
         };
-        SegmentChanges {
+        let first = SegmentChanges {
             bases: self.bases.iter().map(base).collect(),
-            mains: self.mains.clone(),
-            subs: self.subs.clone(),
-            starts: self.starts.clone(),
-            gaps: self.gaps.clone(),
-            lengths: self.lengths.clone(),
             tombstones: self.tombstones.words().to_vec(),
             with_lease: self.with_lease.words().to_vec(),
             end: self.end,
             ..SegmentChanges::default()
-        }
+        };
+        let piece = move |start: usize| {
+            let of = |all: &[u32]| all[start.min(all.len())..(start + piece_len).min(all.len())].to_vec();
+            SegmentChanges {
+                mains: of(&self.mains),
+                subs: of(&self.subs),
+                starts: of(&self.starts),
+                gaps: of(&self.gaps),
+                lengths: of(&self.lengths),
+                ..SegmentChanges::default()
+            }
+        };
+        let starts = (0..self.len().max(self.gaps.len())).step_by(piece_len);
+        std::iter::once(first).chain(starts.map(piece))
     }
 
     /// Adds a change after all others: revisions and offsets ascend.
@@ -391,7 +399,9 @@ mod tests {
                 offset += len;
             }
             revisions.shrink();
-            let revisions = RevisionIndex::restore(revisions.changes(), 32, offset.into()).expect("its own arrays");
+            let encoded: Vec<u8> = revisions.changes(7).flat_map(|piece| prost::Message::encode_to_vec(&piece)).collect();
+            let merged = prost::Message::decode(&encoded[..]).expect("pieces of one message");
+            let revisions = RevisionIndex::restore(merged, 32, offset.into()).expect("its own arrays");
             prop_assert_eq!(revisions.last(), model.keys().next_back().copied());
             for main in model.keys().flat_map(|rev| rev.main - 1..rev.main + 2) {
                 for sub in 0..8 {

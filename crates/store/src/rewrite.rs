@@ -44,8 +44,11 @@ use crate::segment::{Extent, RecordLocation, Segment, SegmentFile, read_records}
 use crate::state::DroppedDuringRewrite;
 use crate::writer::{Edit, Writer, remove_leftover};
 
-/// Bytes of records that are copied with one write.
-const COPY_BYTES: u64 = 1 << 20;
+/// Bytes of records that are copied with one write, between two pauses: some 100 µs.
+const COPY_BYTES: u64 = 64 << 10;
+
+/// The same for the number of changes, including the dead ones that are skipped.
+const COPY_CHANGES: usize = 8192;
 
 /// The same for the records before compression, so that a step does not need much memory.
 const PLAIN_COPY_BYTES: u64 = 8 << 20;
@@ -91,9 +94,9 @@ struct Input {
 }
 
 impl Store {
-    /// Continues rewriting, and copies about `budget` bytes.
-    pub fn rewrite_step(&self, budget: u64) -> Result<Rewriting, RewriteError> {
-        self.rewrite(budget, RewritePolicy::HalfDead)
+    /// Continues rewriting, and copies about `budget` bytes. Calls `pause` often, while no lock is held that requests need.
+    pub fn rewrite_step(&self, budget: u64, pause: &dyn Fn()) -> Result<Rewriting, RewriteError> {
+        self.rewrite(budget, RewritePolicy::HalfDead, pause)
     }
 
     /// Frees the space of the files that were replaced, and calls `pause` after each small part. Otherwise the next
@@ -122,7 +125,7 @@ impl Store {
         })?;
         let mut done = 0;
         report(done, total);
-        while self.rewrite(STEP_BYTES, policy)? != Rewriting::Idle {
+        while self.rewrite(STEP_BYTES, policy, &|| {})? != Rewriting::Idle {
             let remaining_bytes = self.writer()?.remaining_bytes(self, policy);
             done = done.max(total.saturating_sub(remaining_bytes));
             report(done, total);
@@ -131,10 +134,15 @@ impl Store {
         Ok(())
     }
 
-    fn rewrite(&self, budget: u64, policy: RewritePolicy) -> Result<Rewriting, RewriteError> {
+    fn rewrite(
+        &self,
+        budget: u64,
+        policy: RewritePolicy,
+        pause: &dyn Fn(),
+    ) -> Result<Rewriting, RewriteError> {
         let has_freed = self.removed.free_step(|| {});
         let mut writer = self.writer()?;
-        let result = writer.rewrite(self, budget, policy);
+        let result = writer.rewrite(self, budget, policy, pause);
         writer.poisoned = matches!(result, Err(RewriteError::Sync(SyncError::Disk(_))));
         match result {
             Ok(Rewriting::Idle | Rewriting::Compressing) if has_freed => Ok(Rewriting::Working),
@@ -149,6 +157,7 @@ impl Writer {
         store: &Store,
         budget: u64,
         policy: RewritePolicy,
+        pause: &dyn Fn(),
     ) -> Result<Rewriting, RewriteError> {
         if self.keeps_segments {
             return Ok(Rewriting::Idle);
@@ -167,7 +176,7 @@ impl Writer {
             true => Rewriting::Compressing,
             false => state,
         };
-        let result = match job.copy(budget) {
+        let result = match job.copy(budget, pause) {
             Ok(true) => self.finish(store, job).map(|()| report(Rewriting::Done)),
             Ok(false) => {
                 self.job = Some(job);
@@ -360,10 +369,11 @@ impl Job {
     }
 
     /// Copies about `budget` bytes of live records. Returns whether all of them are copied now.
-    fn copy(&mut self, budget: u64) -> Result<bool, RewriteError> {
+    fn copy(&mut self, budget: u64, pause: &dyn Fn()) -> Result<bool, RewriteError> {
         let mut copied = 0;
         while copied < budget && self.input < self.inputs.len() {
             copied += self.copy_some(COPY_BYTES.min(budget - copied))?;
+            pause();
         }
         let SegmentFile { path, file, .. } = &*self.output.file;
         file.sync_data().map_err(DiskError::at("syncing", path))?;
@@ -375,7 +385,8 @@ impl Job {
         let Input { segment, dead } = &self.inputs[self.input];
         let (mut locations, mut are_dead) = (Vec::<RecordLocation>::new(), vec![]);
         let (mut bytes, mut plain_bytes) = (0, 0);
-        while self.change < segment.revisions.len() && bytes < bytes_max && plain_bytes < PLAIN_COPY_BYTES {
+        let end = segment.revisions.len().min(self.change + COPY_CHANGES);
+        while self.change < end && bytes < bytes_max && plain_bytes < PLAIN_COPY_BYTES {
             let is_dead = dead.contains(self.change);
             if is_dead && !segment.is_kept(self.change, self.tombstones_kept_after) {
                 self.drops_tombstones |= segment.revisions.tombstone(self.change);

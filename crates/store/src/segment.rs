@@ -255,15 +255,17 @@ impl Segment {
         })
     }
 
-    /// The positions of the changes and the dead ones among them, for an index checkpoint.
-    pub fn changes(&self) -> SegmentChanges {
+    /// The positions of the changes and the dead ones among them, for an index checkpoint, in short pieces that have to
+    /// be merged.
+    pub fn changes(&self) -> impl Iterator<Item = SegmentChanges> {
         let liveness = self.liveness.lock();
-        SegmentChanges {
+        let first = SegmentChanges {
             segment_id: self.id,
             dead: liveness.dead.words().to_vec(),
             live_bytes: liveness.live_bytes,
-            ..self.revisions.changes()
-        }
+            ..SegmentChanges::default()
+        };
+        std::iter::once(first).chain(self.revisions.changes(PIECE_CHANGES))
     }
 
     /// Restores what [`changes`](Self::changes) returned, for a sealed segment of `len` bytes. Returns false,
@@ -480,6 +482,9 @@ impl RecordLocation {
         }
     }
 }
+
+/// Changes in one piece of an index checkpoint. Encoding them takes some 50 µs.
+const PIECE_CHANGES: usize = 4096;
 
 /// Bytes read at a time when all records of a segment are read.
 const SCAN_WINDOW: u64 = 256 << 10;

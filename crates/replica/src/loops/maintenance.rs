@@ -40,9 +40,9 @@ const REWRITE_PAUSE: Duration = Duration::from_micros(12_500);
 const REWRITE_PAUSE_NEAR_QUOTA: Duration = Duration::from_micros(250);
 /// Pause between two steps of compression while no client writes. A step writes only a fraction of what it copies.
 const COMPRESSION_PAUSE: Duration = Duration::from_micros(2_500);
-/// While clients write, compression pauses for this many times as long as a step has taken. So it takes less than
-/// a hundredth of a core.
-const COMPRESSION_PAUSE_FACTOR: u32 = 100;
+/// While clients write, compression pauses for this many times as long as a step has taken, of which the pacer's
+/// pauses are more than half. So it takes less than a hundredth of a core.
+const COMPRESSION_PAUSE_FACTOR: u32 = 50;
 /// Up to this size of the store, every compaction is hashed, even if the gate `CompactHashCheck` is off. It
 /// takes a fraction of a second. `HashKV` at the compacted revision then responds as Go members do, which
 /// read everything for a compaction anyway.
@@ -141,7 +141,7 @@ impl MaintenanceLoop {
             self.store.free_removed(|| self.pause_freeing());
         }
         let started = Instant::now();
-        let rewriting = self.store.rewrite_step(STEP_BYTES)?;
+        let rewriting = self.store.rewrite_step(STEP_BYTES, &|| self.pace_rewriting())?;
         let took = started.elapsed();
         let is_checkpointing = self
             .store
@@ -180,6 +180,13 @@ impl MaintenanceLoop {
         match self.is_near_quota() {
             true => REWRITE_PAUSE_NEAR_QUOTA,
             false => REWRITE_PAUSE,
+        }
+    }
+
+    /// Near the quota, space is more important than latency.
+    fn pace_rewriting(&self) {
+        if !self.is_near_quota() {
+            self.pacer.pause();
         }
     }
 

@@ -110,7 +110,7 @@ impl Member {
         }
         if self.index.is_multiple_of(4) {
             self.store.sync_step().unwrap();
-            while self.store.rewrite_step(u64::MAX).unwrap() != Rewriting::Idle {}
+            while self.store.rewrite_step(u64::MAX, &|| {}).unwrap() != Rewriting::Idle {}
             while self.store.checkpoint_step(&self.mvcc, u64::MAX, &|| {}).unwrap() {}
         }
     }

@@ -335,7 +335,7 @@ impl Fixture {
     }
 
     pub fn rewrite_until_idle(&self) {
-        while self.store.rewrite_step(500).expect("a disk that works") != Rewriting::Idle {}
+        while self.store.rewrite_step(500, &|| {}).expect("a disk that works") != Rewriting::Idle {}
     }
 
     /// Continues to write an index checkpoint, if one is due. Returns whether there is more to write.

@@ -163,7 +163,8 @@ fn store_keeps_a_complete_history_after_crash_in_any_operation() {
         // Drops compacted changes in parts, so that a compaction or a crash may come in between.
         fixture.compact_index(6);
         if round % 4 > 1 {
-            rewritten += usize::from(fixture.store.rewrite_step(400).unwrap() == store::Rewriting::Done);
+            rewritten +=
+                usize::from(fixture.store.rewrite_step(400, &|| {}).unwrap() == store::Rewriting::Done);
         }
         let unfinished = std::mem::replace(&mut checkpointing, fixture.checkpoint(300));
         checkpoints += usize::from(unfinished && !checkpointing);

@@ -290,7 +290,7 @@ fn failed_sync_stops_all_writes() {
             fixture.apply(2);
             fixture.compact_whole_index();
             let synced = fixture.store.synced();
-            let rewritten = || match fixture.store.rewrite_step(1000) {
+            let rewritten = || match fixture.store.rewrite_step(1000, &|| {}) {
                 Ok(_) => false,
                 // The new segment is removed. Nothing relied on it.
                 Err(RewriteError::Disk(_)) => false,
@@ -387,7 +387,7 @@ fn rewrite_on_full_disk_leaves_store_unchanged() {
         fixture.compact_whole_index();
         let before = disk.files();
         disk.set_capacity(Some(bytes_used(&disk) + room));
-        match fixture.store.rewrite_step(u64::MAX) {
+        match fixture.store.rewrite_step(u64::MAX, &|| {}) {
             Ok(_) => {}
             Err(RewriteError::Disk(_) | RewriteError::Sync(SyncError::NoSpace(_))) => {
                 assert!(disk.files() == before, "{:?}", disk.list(Path::new(DIR)));

@@ -70,7 +70,7 @@ fn versions(disk: &SimDisk) -> Vec<u8> {
 fn migrate(disk: &SimDisk) -> Option<()> {
     let (store, recovered) = Store::open(Arc::new(disk.clone()), DIR, small_options()).ok()?;
     store.rewrite_all(|_, _| {}).ok()?;
-    while store.rewrite_step(3000).ok()? != Rewriting::Idle {}
+    while store.rewrite_step(3000, &|| {}).ok()? != Rewriting::Idle {}
     while store.checkpoint_step(&recovered.mvcc, 3000, &|| {}).ok()? {}
     store.close().ok()
 }

@@ -64,6 +64,7 @@ fn reopen(disk: &SimDisk, mut fixture: Fixture, options: &Options) -> Fixture {
     let opened = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options.clone());
     let (mut fixture, recovered) = opened.expect("a store that opens");
     assert!(recovered.commit.applied_index >= synced.applied_index);
+    assert!(recovered.unusable_checkpoint.is_none());
     model.rewind(&recovered.commit);
     fixture.model = model;
     assert_eq!(fixture.commit(), recovered.commit);
@@ -122,7 +123,7 @@ fn rewrite_progress_is_reported_with_the_right_total() {
         .expect("a revision there is");
     fixture.apply(1);
     fixture.compact_whole_index();
-    while fixture.store.rewrite_step(1).unwrap() != Rewriting::Working {}
+    while fixture.store.rewrite_step(1, &|| {}).unwrap() != Rewriting::Working {}
     let reports = rewrite_all(&fixture);
     let (total, step) = (reports[0].1, reports.len() - 2);
     assert!(total > 0 && step > 3, "{reports:?}");
@@ -157,7 +158,7 @@ impl Run {
             Step::Compact(back) => drop(fixture.head.compact(fixture.head.revision() - back)),
             Step::Sync => fixture.sync(),
             Step::CompactIndex(budget) => fixture.compact_index(budget),
-            Step::Rewrite(budget) => drop(fixture.store.rewrite_step(budget).unwrap()),
+            Step::Rewrite(budget) => drop(fixture.store.rewrite_step(budget, &|| {}).unwrap()),
             Step::RewriteAll => drop(rewrite_all(fixture)),
             Step::Checkpoint(budget) => drop(fixture.checkpoint(budget)),
             Step::Close => fixture.store.close().unwrap(),
@@ -288,5 +289,28 @@ fn index_checkpoint_of_a_long_segment_is_read_back() {
     let path = Path::new(DIR).join(checkpoint.expect("an index checkpoint"));
     let len = disk.open(&path).unwrap().len().unwrap();
     assert!(len > 300 << 10, "{len} bytes are a single piece");
+    reopen(&disk, fixture, &options);
+}
+
+#[test]
+fn large_syncs_of_a_small_store_do_not_seal_small_segments() {
+    let disk = SimDisk::new();
+    let options = Options {
+        segment_bytes_min: 100_000,
+        segment_bytes_max: 64 << 20,
+        ..small_options()
+    };
+    let opened = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options.clone());
+    let (mut fixture, _) = opened.expect("a new store");
+    let segments = || {
+        let files = disk.list(Path::new(DIR)).unwrap();
+        files.iter().filter(|name| name.ends_with(".seg")).count()
+    };
+    while fixture.apply(100).bytes < 300_000 {}
+    fixture.sync();
+    assert_eq!(segments(), 1);
+    fixture.apply(100);
+    fixture.sync();
+    assert_eq!(segments(), 2);
     reopen(&disk, fixture, &options);
 }

@@ -63,7 +63,7 @@ fn readers_see_complete_transactions_during_rewrites() {
                 fixture.sync();
             }
             fixture.compact_whole_index();
-            fixture.store.rewrite_step(3000).unwrap();
+            fixture.store.rewrite_step(3000, &|| {}).unwrap();
         }
         done.store(true, Ordering::Relaxed);
         readers

@@ -243,7 +243,7 @@ impl Cluster {
             }
             None => {
                 let budget = self.rng.within(100, 4000);
-                let rewritten = process.data.store.rewrite_step(budget).map(drop);
+                let rewritten = process.data.store.rewrite_step(budget, &|| {}).map(drop);
                 unless_full(rewritten.map_err(failed("rewriting")))?;
                 let written = process
                     .data
