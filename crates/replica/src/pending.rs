@@ -68,6 +68,8 @@ struct Pending {
 struct RuntimeResults {
     /// Number of pending proposals that were registered on this runtime.
     pending: AtomicUsize,
+    /// The same just before the last results were returned.
+    recently_pending: AtomicUsize,
     results: Mutex<Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>>,
     /// Wakes the task that passes results on.
     added: Notify,
@@ -101,6 +103,10 @@ impl PendingRequests {
         loop {
             runtime.added.notified().await;
             std::mem::swap(&mut results, &mut *runtime.results.lock());
+            if !results.is_empty() {
+                let before = runtime.pending.load(Relaxed) + results.len();
+                runtime.recently_pending.store(before, Relaxed);
+            }
             for (sender, result) in results.drain(..) {
                 // The receiver may be gone. The entry is applied all the same.
                 let _ = sender.send(result);
@@ -140,9 +146,14 @@ impl PendingRequests {
         }
     }
 
-    /// The number of pending proposals whose result is awaited on the caller's runtime.
-    pub fn count_of_this_runtime(&self) -> usize {
-        self.runtimes[runtime_index()].pending.load(Relaxed)
+    /// The numbers of pending proposals whose result is awaited on the caller's runtime: now, and just before the last
+    /// results were returned.
+    pub fn counts_of_this_runtime(&self) -> (usize, usize) {
+        let runtime = &self.runtimes[runtime_index()];
+        (
+            runtime.pending.load(Relaxed),
+            runtime.recently_pending.load(Relaxed),
+        )
     }
 
     /// The number of pending proposals.
@@ -213,11 +224,11 @@ mod tests {
         assert_eq!(old.await.unwrap().unwrap_err(), ErrorKind::Timeout);
         assert!(new.try_recv().is_err());
         assert_eq!(pending.oldest_ms(), Some(200));
-        assert_eq!(pending.count_of_this_runtime(), 1);
+        assert_eq!(pending.counts_of_this_runtime(), (1, 2));
         for id in [1, 2, 2] {
             pending.remove(id);
         }
-        assert_eq!(pending.count_of_this_runtime(), 0);
+        assert_eq!(pending.counts_of_this_runtime(), (0, 2));
     }
 
     #[test]

@@ -14,6 +14,9 @@ use replica::pending::PendingRequests;
 
 /// With fewer pending writes, a thread does not pause.
 const PENDING_MIN: usize = 8;
+/// If this many writes were pending before the last results, those that got one still count, because their callers are
+/// about to send the next ones. With fewer callers, that would cost throughput.
+const RECENTLY_PENDING_MIN: usize = 20;
 /// The pause grows with the number of pending writes, as the time that each of them takes does.
 const PAUSE_PER_PENDING: Duration = Duration::from_micros(30);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
@@ -44,14 +47,18 @@ pub fn count_read() {
 pub fn pause_if_due() {
     PENDING.with(|pending| {
         if let Some(pending) = pending.get()
-            && let Some(pause) = pause(pending.count_of_this_runtime())
+            && let Some(pause) = pause(pending.counts_of_this_runtime())
         {
             pending.wait_for_results(pause);
         }
     });
 }
 
-fn pause(pending: usize) -> Option<Duration> {
+fn pause((pending, recently_pending): (usize, usize)) -> Option<Duration> {
+    let pending = match recently_pending {
+        RECENTLY_PENDING_MIN.. => pending.max(recently_pending),
+        _ => pending,
+    };
     let is_due = pending >= PENDING_MIN && WRITES_IN_A_ROW.get() >= WRITES_IN_A_ROW_MIN;
     is_due.then(|| PAUSE_MAX.min(PAUSE_PER_PENDING * pending as u32))
 }
@@ -63,8 +70,15 @@ mod tests {
     #[test]
     fn write_coalescing_pauses_longer_with_more_pending_writes() {
         (0..WRITES_IN_A_ROW_MIN).for_each(|_| count_write());
-        let pauses = [0, 7, 8, 20, 5000].map(|pending| pause(pending).map(|pause| pause.as_micros()));
+        let pauses = [0, 7, 8, 20, 5000].map(|pending| pause((pending, 0)).map(|pause| pause.as_micros()));
         assert_eq!(pauses, [None, None, Some(240), Some(600), Some(1000)]);
+    }
+
+    #[test]
+    fn write_coalescing_expects_new_writes_after_many_results() {
+        (0..WRITES_IN_A_ROW_MIN).for_each(|_| count_write());
+        let pauses = [(0, 19), (0, 20), (30, 20)].map(|counts| pause(counts).map(|pause| pause.as_micros()));
+        assert_eq!(pauses, [None, Some(600), Some(900)]);
     }
 
     #[test]
@@ -72,10 +86,10 @@ mod tests {
         for _ in 0..2 {
             count_read();
             for _ in 0..WRITES_IN_A_ROW_MIN {
-                assert_eq!(pause(100), None);
+                assert_eq!(pause((100, 100)), None);
                 count_write();
             }
-            assert!(pause(100).is_some());
+            assert!(pause((100, 100)).is_some());
         }
     }
 }

@@ -31,8 +31,8 @@ const BUSY_REVISIONS: i64 = 8;
 const BUSY_RESPONSES: usize = 32;
 /// After a round with more bytes of changes, it does not pause: the outboxes could not take much more at once.
 const PAUSE_BYTES_MAX: usize = 64 << 10;
-const PAUSE_PER_RESPONSE: Duration = Duration::from_micros(60);
-const PAUSE_MAX: Duration = Duration::from_millis(6);
+const PAUSE_PER_RESPONSE: Duration = Duration::from_micros(100);
+const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 pub enum Request {
     /// A stream was opened.
@@ -462,7 +462,7 @@ mod tests {
     #[test]
     fn watch_loop_pauses_only_for_many_writes_and_many_watchers() {
         for (revisions, responses, pause_us) in
-            [(7, 10_000, 0), (1000, 31, 0), (8, 32, 1920), (8, 10_000, 6000)]
+            [(7, 10_000, 0), (1000, 31, 0), (8, 32, 3200), (8, 10_000, 10_000)]
         {
             assert_eq!(pause_after(revisions, 1000, responses).as_micros(), pause_us);
             assert_eq!(pause_after(revisions, 100_000, responses), Duration::ZERO);
