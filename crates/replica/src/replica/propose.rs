@@ -147,8 +147,11 @@ impl Replica {
     ) -> ProposalResult {
         let start = self.status.loop_times.start_request();
         let is_leaders_own = only_in.is_some();
+        let mut submitted_at = start.at;
         if !is_leaders_own && self.status.has_alarms() {
             Box::pin(self.check_alarms(&proposal.data)).await?;
+            // The check may have waited for a new leader. With the earlier time, the proposal could count as lost.
+            submitted_at = Instant::now();
         }
         let backlog_max = match proposal.urgent {
             false => raft_node::BACKLOG_MAX,
@@ -162,7 +165,7 @@ impl Replica {
             true => Err(ErrorKind::RequestTooLarge),
             false => {
                 let payload = Payload::Request(data.clone());
-                self.submit_proposal(proposal.id, payload, proposal.urgent, only_in, start.at)
+                self.submit_proposal(proposal.id, payload, proposal.urgent, only_in, submitted_at)
             }
         };
         let result = match submitted {
