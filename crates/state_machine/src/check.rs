@@ -117,7 +117,7 @@ pub fn txn(request: &TxnRequest, ops_max: usize) -> Check {
     Ok(())
 }
 
-/// Most branches are like that, and their keys need not be collected in sets.
+/// Whether a branch is short, and writes only by puts of different keys. Most do, so their keys need no sets.
 fn has_only_few_distinct_puts(branch: &[RequestOp]) -> bool {
     let is_put_of =
         |op: &RequestOp, key: &[u8]| matches!(&op.request, Some(Op::RequestPut(put)) if put.key == key);

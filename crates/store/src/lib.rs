@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  apply loop            store thread                        maintenance
-//!  append(batch)         sync_step()                         mark_dead(revs), rewrite_step(budget, &|| {})
+//!  append(batch)         sync_step()                         mark_dead(revs), rewrite_step(budget)
 //!      |                     |                                   |
 //!      v                     v                                   v
 //!  +--------+  write,   +---------+  full: seal   +----------------------+

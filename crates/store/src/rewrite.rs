@@ -47,11 +47,11 @@ use crate::writer::{Edit, Writer, remove_leftover};
 /// Bytes of records that are copied with one write, between two pauses: some 100 µs.
 const COPY_BYTES: u64 = 64 << 10;
 
-/// The same for the number of changes, including the dead ones that are skipped.
-const COPY_CHANGES: usize = 8192;
-
 /// The same for the records before compression, so that a step does not need much memory.
 const PLAIN_COPY_BYTES: u64 = 8 << 20;
+
+/// Changes that are visited between two pauses, including the dead ones that are skipped.
+const COPY_CHANGES: usize = 8192;
 
 /// Bytes that a step of [`Store::rewrite_all`] copies before it unlocks the files for a sync.
 const STEP_BYTES: u64 = 4 << 20;
