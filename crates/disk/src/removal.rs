@@ -13,11 +13,6 @@ use parking_lot::Mutex;
 
 use crate::{Disk, File};
 
-/// Bytes to free in one step.
-const STEP_BYTES: u64 = 16 << 20;
-/// Bytes to free at once. Other syncs run between two slices.
-const SLICE_BYTES: u64 = 1 << 20;
-
 /// Files without a name that still occupy space.
 #[derive(Default)]
 pub struct RemovedFiles(Mutex<Vec<RemovedFile>>);
@@ -29,7 +24,7 @@ struct RemovedFile {
 }
 
 impl RemovedFiles {
-    /// Removes a file. Its space is freed by [`free_step`](Self::free_step), and only when no reader has a clone of
+    /// Removes a file. Its space is freed by [`free_slice`](Self::free_slice), and only when no reader has a clone of
     /// `read_handle` any more.
     pub fn remove(
         &self,
@@ -47,9 +42,8 @@ impl RemovedFiles {
         Ok(())
     }
 
-    /// Frees some space of a file that has no readers. Returns whether there was one. Calls `pause` after each slice,
-    /// so that the disk has time for others.
-    pub fn free_step(&self, pause: impl FnMut()) -> bool {
+    /// Frees up to `bytes` of a file that has no readers. Returns whether there was one.
+    pub fn free_slice(&self, bytes: u64) -> bool {
         let mut files = self.0.lock();
         let has_readers = |file: &RemovedFile| {
             let handle = file.read_handle.as_ref();
@@ -61,28 +55,23 @@ impl RemovedFiles {
         let unused = files.swap_remove(unused);
         drop(files);
         // After an error, the file is closed, which frees the rest at once.
-        if let Ok(true) = shorten(&*unused.file, pause) {
+        if let Ok(true) = shorten(&*unused.file, bytes) {
             self.0.lock().push(unused);
         }
         true
     }
 }
 
-/// Frees one step. Returns whether the rest is too large to be freed at once, which closing the file does.
-fn shorten(file: &dyn File, mut pause: impl FnMut()) -> io::Result<bool> {
+/// Returns false if the file only has to be closed.
+fn shorten(file: &dyn File, bytes: u64) -> io::Result<bool> {
+    let rest = file.len()?.saturating_sub(bytes);
     // A backup may consist of hard links to the files.
-    if file.has_name()? {
+    if rest == 0 || file.has_name()? {
         return Ok(false);
     }
-    let mut len = file.len()?;
-    let end = len.saturating_sub(STEP_BYTES);
-    while len > end.max(SLICE_BYTES) {
-        len -= SLICE_BYTES;
-        file.set_len(len)?;
-        file.sync_data()?;
-        pause();
-    }
-    Ok(len > SLICE_BYTES)
+    file.set_len(rest)?;
+    file.sync_data()?;
+    Ok(true)
 }
 
 #[cfg(test)]
@@ -92,7 +81,8 @@ mod tests {
     use super::*;
     use crate::RealDisk;
 
-    const LEN: u64 = 2 * STEP_BYTES + 1;
+    const SLICE_BYTES: u64 = 4096;
+    const LEN: u64 = 2 * SLICE_BYTES + 1;
 
     fn removed(read_handle: Option<Arc<dyn File>>, link: bool) -> (tempfile::TempDir, RemovedFiles) {
         let dir = tempfile::tempdir().unwrap();
@@ -110,16 +100,16 @@ mod tests {
     }
 
     #[test]
-    fn removed_files_are_freed_in_steps() {
+    fn removed_files_are_freed_in_slices() {
         let (_dir, files) = removed(None, false);
         let file = Arc::clone(&files.0.lock()[0].file);
-        for left in [LEN - STEP_BYTES, 1] {
-            let mut pauses = 0;
-            assert!(files.free_step(|| pauses += 1));
-            assert_eq!(pauses, STEP_BYTES / SLICE_BYTES);
+        for left in [LEN - SLICE_BYTES, 1] {
+            assert!(files.free_slice(SLICE_BYTES));
             assert_eq!(file.len().unwrap(), left);
         }
-        assert!(!files.free_step(|| {}));
+        assert!(files.free_slice(SLICE_BYTES));
+        assert_eq!(Arc::strong_count(&file), 1, "closing the file frees the rest");
+        assert!(!files.free_slice(SLICE_BYTES));
     }
 
     #[test]
@@ -127,15 +117,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let reader = RealDisk.create(&dir.path().join("other")).unwrap();
         let (_dir, files) = removed(Some(Arc::clone(&reader)), false);
-        assert!(!files.free_step(|| {}));
+        assert!(!files.free_slice(SLICE_BYTES));
         drop(reader);
-        assert!(files.free_step(|| {}));
+        assert!(files.free_slice(SLICE_BYTES));
     }
 
     #[test]
     fn removed_files_stay_whole_in_hard_links() {
         let (dir, files) = removed(None, true);
-        while files.free_step(|| {}) {}
+        while files.free_slice(SLICE_BYTES) {}
         assert_eq!(fs::metadata(dir.path().join("backup")).unwrap().len(), LEN);
     }
 }

@@ -29,8 +29,8 @@ use crate::{Change, Cursor, KeyIndex, KvRef, Mvcc, RangeError, ReadError};
 /// The name of etcd's bucket of keys.
 const BUCKET: &[u8] = b"key";
 
-/// Bytes of history read at a time.
-const SLICE_BYTES: usize = 1 << 20;
+/// Bytes of history read at a time, between two pauses: some 100 µs.
+const SLICE_BYTES: usize = 64 << 10;
 
 /// Changes looked up in the index while it is locked once.
 const CHANGES_PER_LOCK: usize = 64;
@@ -113,7 +113,7 @@ impl Mvcc {
             if revision < compacted {
                 return Err(RangeError::Compacted);
             }
-            let hash = self.hash_at(compacted, revision, HashReason::Request);
+            let hash = self.hash_at(compacted, revision, HashReason::Request, &|| {});
             // A compaction in the meantime has changed which changes are included.
             if self.settled_compacted() == compacted {
                 return hash;
@@ -123,9 +123,14 @@ impl Mvcc {
 
     /// Hashes the history for the compaction to `revision`, before the first
     /// [`compact_step`](Self::compact_step) for it. `previous` is the compact revision before, and that
-    /// compaction must be complete. The hash is stored.
-    pub fn hash_compaction(&self, previous: i64, revision: i64) -> Result<HashKv, RangeError> {
-        let hash = self.hash_at(previous, revision, HashReason::Compaction)?;
+    /// compaction must be complete. The hash is stored. Calls `pause` often, while the index is not locked.
+    pub fn hash_compaction(
+        &self,
+        previous: i64,
+        revision: i64,
+        pause: &dyn Fn(),
+    ) -> Result<HashKv, RangeError> {
+        let hash = self.hash_at(previous, revision, HashReason::Compaction, pause)?;
         self.hashes.remember(hash);
         Ok(hash)
     }
@@ -135,12 +140,18 @@ impl Mvcc {
         self.hashes.0.lock().iter().rev().copied().collect()
     }
 
-    fn hash_at(&self, compacted: i64, revision: i64, reason: HashReason) -> Result<HashKv, RangeError> {
+    fn hash_at(
+        &self,
+        compacted: i64,
+        revision: i64,
+        reason: HashReason,
+        pause: &dyn Fn(),
+    ) -> Result<HashKv, RangeError> {
         let is_empty = !self.has_live_keys(revision);
         let is_ambiguous = is_empty && revision > compacted && self.has_deletions(revision)?;
         let dead = is_empty && !(is_ambiguous && reason == HashReason::Compaction);
-        let hash = self.hash(compacted, revision, dead)?;
-        let alternative = is_ambiguous.then(|| self.hash(compacted, revision, !dead));
+        let hash = self.hash(compacted, revision, dead, pause)?;
+        let alternative = is_ambiguous.then(|| self.hash(compacted, revision, !dead, pause));
         Ok(HashKv {
             hash,
             revision,
@@ -150,7 +161,7 @@ impl Mvcc {
     }
 
     /// `dead`: no key exists at `revision`.
-    fn hash(&self, compacted: i64, revision: i64, dead: bool) -> Result<u32, RangeError> {
+    fn hash(&self, compacted: i64, revision: i64, dead: bool, pause: &dyn Fn()) -> Result<u32, RangeError> {
         let counts = |index: &KeyIndex, change: &Change| -> Result<bool, ReadError> {
             if change.rev.main > compacted {
                 return Ok(true);
@@ -170,6 +181,7 @@ impl Mvcc {
         let mut next = Some(Revision::default());
         let mut changes = vec![];
         while let Some(from) = next {
+            pause();
             changes.clear();
             next = self.values.scan(from, revision, SLICE_BYTES, &mut changes)?;
             for run in changes.chunks(CHANGES_PER_LOCK) {
@@ -269,7 +281,7 @@ mod tests {
             let previous = self.head.compacted();
             self.head.compact(revision).unwrap();
             self.publish();
-            self.mvcc.hash_compaction(previous, revision).unwrap();
+            self.mvcc.hash_compaction(previous, revision, &|| {}).unwrap();
             let mut cursor = Cursor::default();
             while !cursor.is_done() {
                 let step = self.mvcc.compact_step(&mut cursor, 1);
@@ -405,5 +417,17 @@ mod tests {
             .map(|hash| hash.revision)
             .collect();
         assert_eq!(kept, (10..20).rev().collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn hashing_a_compaction_pauses_for_each_slice() {
+        let mut store = Store::new(true);
+        for key in 0..10 {
+            store.put(&[key], &[0; SLICE_BYTES]);
+        }
+        let (expected, pauses) = (store.mvcc.hash_kv(0).unwrap(), std::cell::Cell::new(0));
+        let pause = || pauses.set(pauses.get() + 1);
+        let hash = store.mvcc.hash_compaction(-1, expected.revision, &pause);
+        assert_eq!((hash, pauses.get()), (Ok(expected), 10));
     }
 }

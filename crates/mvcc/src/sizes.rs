@@ -4,8 +4,10 @@ use std::ops::ControlFlow;
 
 use types::{KeyRange, Revision};
 
-use crate::range::SLICE_KEYS;
 use crate::{Cursor, Mvcc, ReadError};
+
+/// Number of keys that one call adds up: some 100 µs, because their changes are scattered in memory.
+const STEP_KEYS: usize = 128;
 
 /// Adjacent keys of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +20,7 @@ pub struct GroupSize {
 
 impl Mvcc {
     /// Adds up the next keys by group, and moves `cursor` after them. `group_of` returns the group of a key, such as
-    /// its prefix. The index is locked for one slice, and nothing is read from the disk.
+    /// its prefix. The index is locked briefly, and nothing is read from the disk.
     ///
     /// # Errors
     /// `Gone` if a compaction has removed a value meanwhile. After an error the cursor is unchanged.
@@ -32,7 +34,7 @@ impl Mvcc {
         let at = self.current();
         self.index
             .read()
-            .walk(&KeyRange::All, at, &mut next, SLICE_KEYS, |parts, meta| {
+            .walk(&KeyRange::All, at, &mut next, STEP_KEYS, |parts, meta| {
                 key.clear();
                 parts.write_to(&mut key);
                 let group = group_of(&key);

@@ -10,7 +10,8 @@
 //!   that is.
 //! * [`tasks`] are background tasks that propose requests: they publish the client URLs, revoke expired
 //!   leases, compact, and warn before the store is full.
-//! * [`pacer`] makes backups and other long jobs pause while clients write.
+//! * [`pacer`] makes backups and other long jobs pause while clients write. `write_load` tells when they should
+//!   use the disk in small steps.
 //! * [`prefix_counts`] counts keys, reads and writes by prefix, for operators.
 //! * [`id_check`] decides whether a member may take part in raft under the member ID in its data directory.
 
@@ -38,6 +39,7 @@ pub mod shared_status;
 pub mod snapshot_sender;
 mod start;
 pub mod tasks;
+mod write_load;
 
 pub use replica::Replica;
 pub use start::{Running, StartError, StartOptions, data_dir_of, start};

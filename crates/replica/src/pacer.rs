@@ -13,8 +13,9 @@ use types::Index;
 use crate::shared_status::SharedStatus;
 
 /// Time of work between two pauses. A thread that needs the core waits about this long.
-const WORK: Duration = Duration::from_micros(200);
-const PAUSE: Duration = Duration::from_micros(300);
+const WORK: Duration = Duration::from_micros(150);
+/// About as long as a write takes on a fast disk, so that it waits for the work only once.
+const PAUSE: Duration = Duration::from_micros(450);
 /// The work runs at full speed when there has been no write for this long.
 const QUIET_AFTER: Duration = Duration::from_millis(50);
 

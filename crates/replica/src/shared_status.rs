@@ -20,6 +20,7 @@ pub struct SharedStatus {
     leader: AtomicU64,
     committed: AtomicU64,
     applied: AtomicU64,
+    logged_bytes: AtomicU64,
     leads: AtomicBool,
     lone_leader: AtomicBool,
     learner: AtomicBool,
@@ -109,6 +110,15 @@ impl SharedStatus {
     /// The index of the last applied entry.
     pub fn applied(&self) -> Index {
         self.applied.load(Ordering::Acquire)
+    }
+
+    pub fn add_logged_bytes(&self, bytes: u64) {
+        self.logged_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Bytes that this process has written to the raft log.
+    pub fn logged_bytes(&self) -> u64 {
+        self.logged_bytes.load(Ordering::Relaxed)
     }
 
     /// Waits until the entry at `index` is applied.

@@ -41,6 +41,7 @@ use crate::replica::{Inner, Replica};
 use crate::request_ids::{RequestIds, random_seed};
 use crate::shared_status::SharedStatus;
 use crate::snapshot_sender::SnapshotSender;
+use crate::write_load::WriteLoad;
 use data_dir::{
     DataDir, Installer, LoadStateError, LoadedState, StateOptions, Storage, StorageError, count_keys,
     founder_count, load_state,
@@ -291,6 +292,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         removed_log_files,
         status: status.clone(),
         pacer: Pacer::new(&status),
+        load: WriteLoad::new(Instant::now()),
         log: log.clone(),
         raft: raft.clone(),
         compactions: compactions.clone(),

@@ -24,14 +24,14 @@ use crate::files::{FRAME_LEN, checkpoint_name, frame_head};
 use crate::index_checkpoint::{IndexEnd, IndexPart, KeysPart};
 use crate::writer::{Edit, Writer, remove_leftover};
 
-/// Number of keys that are written while the index is locked once, between two pauses: some 100 µs.
-const KEYS_PER_LOCK: usize = 500;
+/// Number of keys that are written while the index is locked once, between two pauses: some 50 µs.
+const KEYS_PER_LOCK: usize = 250;
 
 /// Size at which a part with keys is written.
-const PART_BYTES: usize = 128 << 10;
+const PART_BYTES: usize = 64 << 10;
 
 /// A longer part is synced while it is written. Otherwise, the raft log would wait for all of it.
-const UNSYNCED_BYTES_MAX: usize = 256 << 10;
+const UNSYNCED_BYTES_MAX: usize = 128 << 10;
 
 /// The part of the store that the current checkpoint describes, so that a start does not read it.
 pub(crate) struct IndexCoverage {

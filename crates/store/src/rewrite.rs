@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use disk::RemovedFiles;
 use mvcc::Wait;
 
 use crate::Store;
@@ -55,6 +56,12 @@ const COPY_CHANGES: usize = 8192;
 
 /// Bytes that a step of [`Store::rewrite_all`] copies before it unlocks the files for a sync.
 const STEP_BYTES: u64 = 4 << 20;
+
+/// A step frees this many times its budget of the replaced files, so that copying never makes the store grow while there
+/// are some.
+const FREED_PER_COPIED: u64 = 4;
+/// It frees at least this many bytes.
+const FREED_BYTES_MIN: u64 = 64 << 10;
 
 /// The result of [`Store::rewrite_step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,10 +106,9 @@ impl Store {
         self.rewrite(budget, RewritePolicy::HalfDead, pause)
     }
 
-    /// Frees the space of the files that were replaced, and calls `pause` after each small part. Otherwise the next
-    /// steps of rewriting free it, without pauses.
-    pub fn free_removed(&self, mut pause: impl FnMut()) {
-        while self.removed.free_step(&mut pause) {}
+    /// The files that were replaced. Each step of rewriting frees a slice of them, and the caller may free more.
+    pub fn removed_files(&self) -> &RemovedFiles {
+        &self.removed
     }
 
     /// Rewrites every segment that has more than a few dead bytes, in steps between which other work can run.
@@ -140,7 +146,8 @@ impl Store {
         policy: RewritePolicy,
         pause: &dyn Fn(),
     ) -> Result<Rewriting, RewriteError> {
-        let has_freed = self.removed.free_step(|| {});
+        let slice = budget.saturating_mul(FREED_PER_COPIED).max(FREED_BYTES_MIN);
+        let has_freed = self.removed.free_slice(slice);
         let mut writer = self.writer()?;
         let result = writer.rewrite(self, budget, policy, pause);
         writer.poisoned = matches!(result, Err(RewriteError::Sync(SyncError::Disk(_))));

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use disk::{Disk, File};
 use parking_lot::Mutex;
 
-/// Bytes of zeros that are written for one sync. Small, so that appends do not wait for long.
+/// Most bytes of zeros that are written for one sync. Small, so that appends do not wait for long.
 const ZEROS_BYTES: usize = 256 << 10;
 static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 
@@ -77,28 +77,28 @@ impl Preparer {
     /// Creates a file if none is prepared. Its space is reserved. Unless the log's writes are large, it is also filled
     /// with zeros, so that syncing them does not have to update the file's metadata.
     ///
-    /// Calls `pause` between two writes, so that the disk has time for others.
+    /// Calls `next_step` before each write. It may pause, so that the disk has time for others, and returns the most
+    /// bytes to write.
     ///
     /// # Errors
     /// Not fatal: the log creates the file itself when it needs one.
-    pub fn prepare(&self, pause: impl FnMut()) -> io::Result<()> {
+    pub fn prepare(&self, next_step: impl FnMut() -> u64) -> io::Result<()> {
         if self.is_ready() {
             return Ok(());
         }
-        let prepared = self.make(|file| self.fill_with_zeros(file, pause))?;
+        let prepared = self.make(|file| self.fill_with_zeros(file, next_step))?;
         *self.0.ready.lock() = Some(prepared);
         Ok(())
     }
 
-    /// Syncs each write, and then calls `pause`. Returns the number of zeros.
-    fn fill_with_zeros(&self, file: &dyn File, mut pause: impl FnMut()) -> io::Result<u64> {
+    /// Syncs each write. Returns the number of zeros.
+    fn fill_with_zeros(&self, file: &dyn File, mut next_step: impl FnMut() -> u64) -> io::Result<u64> {
         let mut filled = 0;
         while filled < self.0.segment_bytes && self.needs_zeros() {
-            let zeros = zeros(self.0.segment_bytes - filled);
+            let zeros = zeros(next_step().clamp(1, self.0.segment_bytes - filled));
             file.write_at(&[IoSlice::new(zeros)], filled)?;
             file.sync_data()?;
             filled += zeros.len() as u64;
-            pause();
         }
         Ok(filled)
     }

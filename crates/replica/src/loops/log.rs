@@ -161,6 +161,7 @@ impl LogLoop {
         failpoint::hit("raftAfterSave");
         let took = started.elapsed();
         self.status.loop_times.add_fsync(took);
+        self.status.add_logged_bytes(synced.bytes);
         let metrics = &self.metrics;
         metrics.disk_wal_write_bytes_total.add(synced.bytes as i64);
         // One system call writes and syncs most appends, so its duration counts for both.

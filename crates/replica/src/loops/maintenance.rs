@@ -23,31 +23,38 @@ use crate::compactions::Compactions;
 use crate::pacer::Pacer;
 use crate::queue::Queue;
 use crate::shared_status::SharedStatus;
+use crate::write_load::WriteLoad;
 use metrics::Metrics;
 use types::go;
 
 /// Capacity of the queue. It is not enforced, because there is at most one task for each compaction, raft
 /// snapshot and log segment.
 pub const MAINTENANCE_TASKS_MAX: usize = 1024;
-/// Number of keys that one step of a compaction visits. The index is locked meanwhile, for some 100 µs.
-const COMPACT_KEYS: usize = 250;
+/// Number of keys that one step of a compaction visits. The index is locked meanwhile, for some 50 µs.
+const COMPACT_KEYS: usize = 100;
 /// Number of bytes that one step writes and syncs, or reads. The raft log waits that long for the disk: 2 ms at
 /// 125 MB/s.
 const STEP_BYTES: u64 = 256 << 10;
-/// Pause between two steps of rewriting. It limits background writes to some 20 MB/s.
+/// The same under a light load.
+const SMALL_STEP_BYTES: u64 = 64 << 10;
+/// Number of bytes of a removed file that are freed at once. That takes about as long as a step.
+const SLICE_BYTES: u64 = 1 << 20;
+/// The same under a light load.
+const SMALL_SLICE_BYTES: u64 = 256 << 10;
+/// Pause between two steps of rewriting. It limits background writes to some 20 MB/s, or 5 MB/s in small steps.
 const REWRITE_PAUSE: Duration = Duration::from_micros(12_500);
 /// The same when the quota is near. Then rewriting is as important as everything else.
 const REWRITE_PAUSE_NEAR_QUOTA: Duration = Duration::from_micros(250);
 /// Pause between two steps of compression while no client writes. A step writes only a fraction of what it copies.
 const COMPRESSION_PAUSE: Duration = Duration::from_micros(2_500);
 /// While clients write, compression pauses for this many times as long as a step has taken, of which the pacer's
-/// pauses are more than half. So it takes less than a hundredth of a core.
-const COMPRESSION_PAUSE_FACTOR: u32 = 50;
+/// pauses are two thirds. So it takes about a hundredth of a core.
+const COMPRESSION_PAUSE_FACTOR: u32 = 35;
 /// Up to this size of the store, every compaction is hashed, even if the gate `CompactHashCheck` is off. It
 /// takes a fraction of a second. `HashKV` at the compacted revision then responds as Go members do, which
 /// read everything for a compaction anyway.
 const ALWAYS_HASHED_BYTES_MAX: u64 = 64 << 20;
-/// Pause between two steps that verify segments. It limits background reads to some 50 MB/s.
+/// Pause between two steps that verify segments. It limits background reads to some 50 MB/s, or 12 MB/s in small steps.
 const VERIFY_PAUSE: Duration = Duration::from_millis(5);
 /// Pause between two writes to the next segment of the raft log, and between two parts of a file that are freed.
 const DISK_PAUSE: Duration = Duration::from_millis(2);
@@ -65,7 +72,7 @@ pub enum MaintenanceTask {
     },
     /// Create the next segment of the raft log.
     PrepareLog,
-    /// Free the space of segments that were removed from the raft log.
+    /// Segments were removed from the raft log. The loop frees their space after all tasks.
     FreeLogFiles,
 }
 
@@ -81,6 +88,7 @@ pub struct MaintenanceLoop {
     pub removed_log_files: Arc<RemovedFiles>,
     pub status: Arc<SharedStatus>,
     pub pacer: Pacer,
+    pub load: WriteLoad,
     pub log: Arc<Queue<LogWrite>>,
     pub raft: Arc<RaftLoop>,
     pub compactions: Arc<Compactions>,
@@ -109,43 +117,76 @@ impl MaintenanceLoop {
                         index,
                         drops_all_entries,
                     } => self.save_raft_snapshot(index, drops_all_entries),
-                    MaintenanceTask::PrepareLog => {
-                        if let Err(error) = self.preparer.prepare(|| self.pause_for_disk()) {
-                            tracing::warn!(
-                                error = %error,
-                                "failed to prepare the next log file; it will be created when needed"
-                            );
-                        }
-                    }
-                    MaintenanceTask::FreeLogFiles => {
-                        while self.removed_log_files.free_step(|| self.pause_freeing()) {}
-                    }
+                    MaintenanceTask::PrepareLog => self.prepare_log(),
+                    MaintenanceTask::FreeLogFiles => {}
                 }
             }
+            self.measure_load();
+            let is_freeing = self.free_removed_files();
             pause = match self.write_step() {
                 Ok(Some(pause)) => pause,
+                Ok(None) if is_freeing => REWRITE_PAUSE,
                 Ok(None) if self.verify_step() => VERIFY_PAUSE,
                 Ok(None) => REWRITE_CHECK_INTERVAL,
                 Err(error) => {
                     tracing::warn!(error = %error, "failed to rewrite files of the store; will try again");
+                    // The disk may be full.
+                    self.free_all_removed_files();
                     REWRITE_CHECK_INTERVAL
                 }
             };
         }
     }
 
+    fn prepare_log(&mut self) {
+        let prepared = self.preparer.clone().prepare(|| {
+            self.pause_for_disk();
+            self.measure_load();
+            // Small steps would keep tasks waiting for seconds.
+            match self.queue.is_empty() {
+                true => self.step_bytes(),
+                false => STEP_BYTES,
+            }
+        });
+        if let Err(error) = prepared {
+            tracing::warn!(
+                error = %error,
+                "failed to prepare the next log file; it will be created when needed"
+            );
+        }
+    }
+
+    /// Frees the space of removed files. Returns whether there may be more.
+    ///
+    /// Under a light load, each step frees one slice of the raft log, and rewriting frees one of the store. Some virtual
+    /// disks stall for 50 ms after hundreds of megabytes were freed within seconds.
+    fn free_removed_files(&self) -> bool {
+        if self.takes_small_steps() {
+            return self.removed_log_files.free_slice(SMALL_SLICE_BYTES);
+        }
+        self.free_all_removed_files();
+        false
+    }
+
+    fn free_all_removed_files(&self) {
+        let (log, store) = (&self.removed_log_files, self.store.removed_files());
+        while log.free_slice(SLICE_BYTES) || store.free_slice(SLICE_BYTES) {
+            // Under a heavy load, tasks wait. With pauses, files would be removed faster than they are freed.
+            if self.queue.is_empty() && !self.is_near_quota() {
+                self.pause_for_disk();
+            }
+        }
+    }
+
     /// Rewrites segments and writes an index checkpoint. Returns the pause before the next step, or `None` if there
     /// is no more to write.
     fn write_step(&mut self) -> Result<Option<Duration>, RewriteError> {
-        if !self.is_near_quota() {
-            self.store.free_removed(|| self.pause_freeing());
-        }
-        let started = Instant::now();
-        let rewriting = self.store.rewrite_step(STEP_BYTES, &|| self.pace_rewriting())?;
+        let (started, budget) = (Instant::now(), self.step_bytes());
+        let rewriting = self.store.rewrite_step(budget, &|| self.pace_rewriting())?;
         let took = started.elapsed();
         let is_checkpointing = self
             .store
-            .checkpoint_step(&self.mvcc, STEP_BYTES, &|| self.pacer.pause())?;
+            .checkpoint_step(&self.mvcc, budget, &|| self.pacer.pause())?;
         let revision = self.mvcc.current();
         let has_writes = std::mem::replace(&mut self.last_revision, revision) != revision;
         let pause = self.rewrite_pause();
@@ -161,7 +202,7 @@ impl MaintenanceLoop {
 
     /// Checks a part of the segments that the start did not read. Returns whether there is more to check.
     fn verify_step(&self) -> bool {
-        self.store.verify_step(STEP_BYTES).unwrap_or_else(|error| {
+        self.store.verify_step(self.step_bytes()).unwrap_or_else(|error| {
             tracing::error!(
                 error = %error,
                 "the store is damaged; this member returns errors for the damaged keys; remove it from the \
@@ -174,6 +215,21 @@ impl MaintenanceLoop {
     fn is_near_quota(&self) -> bool {
         self.quota_bytes
             .is_some_and(|quota| self.store.size() > quota / 4 * 3)
+    }
+
+    fn measure_load(&mut self) {
+        self.load.measure(Instant::now(), self.status.logged_bytes());
+    }
+
+    fn takes_small_steps(&self) -> bool {
+        self.load.is_light() && !self.is_near_quota()
+    }
+
+    fn step_bytes(&self) -> u64 {
+        match self.takes_small_steps() {
+            true => SMALL_STEP_BYTES,
+            false => STEP_BYTES,
+        }
     }
 
     fn rewrite_pause(&self) -> Duration {
@@ -194,13 +250,6 @@ impl MaintenanceLoop {
     fn pause_for_disk(&self) {
         if !self.queue.is_closed() {
             std::thread::sleep(DISK_PAUSE);
-        }
-    }
-
-    /// There is no pause while tasks wait. Under a heavy load, files would be removed faster than they are freed.
-    fn pause_freeing(&self) {
-        if self.queue.is_empty() {
-            self.pause_for_disk();
         }
     }
 
@@ -272,7 +321,8 @@ impl MaintenanceLoop {
         if !is_wanted || compacted >= revision {
             return;
         }
-        match self.mvcc.hash_compaction(self.compactions.finished(), revision) {
+        let (previous, pause) = (self.compactions.finished(), || self.pacer.pause());
+        match self.mvcc.hash_compaction(previous, revision, &pause) {
             Ok(hash) => tracing::info!(
                 hash = hash.hash,
                 revision = hash.revision,

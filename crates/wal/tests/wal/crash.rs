@@ -130,7 +130,7 @@ fn mixed_work(disk: &SimDisk, oracle: &mut Oracle) -> Option<()> {
         );
         oracle.sync(&mut wal)?;
         if round % 3 == 0 {
-            wal.preparer().prepare(|| {}).ok()?;
+            wal.preparer().prepare(|| u64::MAX).ok()?;
         }
         if round % 6 == 0 {
             oracle.save_snapshot(&mut wal, snapshot(commit, term));

@@ -135,7 +135,7 @@ fn wal_returns_entries_and_state_after_many_restarts() {
         wal.append(&new, Some(&state));
         wal.sync().unwrap();
         if round % 7 == 0 {
-            wal.preparer().prepare(|| {}).unwrap();
+            wal.preparer().prepare(|| u64::MAX).unwrap();
         }
         if round % 5 == 0 {
             drop(wal);
@@ -238,7 +238,7 @@ fn commit_index_alone_is_not_synced() {
 fn segment_is_renamed_after_its_content_is_durable() {
     let disk = disk();
     let mut wal = create(&disk, OPTIONS);
-    wal.preparer().prepare(|| {}).unwrap();
+    wal.preparer().prepare(|| u64::MAX).unwrap();
     assert!(wal.preparer().is_ready());
     wal.append(&[entry(1, 1, 5000)], Some(&state(1, 1, 0)));
     wal.sync().unwrap();
@@ -384,7 +384,7 @@ fn segment_after_received_snapshot_is_named_by_first_entry() {
 fn unused_prepared_segment_is_removed_at_next_start() {
     let disk = disk();
     let wal = create(&disk, LARGE);
-    wal.preparer().prepare(|| {}).unwrap();
+    wal.preparer().prepare(|| u64::MAX).unwrap();
     assert_eq!(disk.list(dir()).unwrap().len(), 2);
     drop(wal);
     open(&disk, LARGE).unwrap();
@@ -542,7 +542,7 @@ fn wal_accepts_entries_when_preparing_a_segment_fails() {
     let disk = disk();
     let mut wal = create(&disk, OPTIONS);
     disk.set_capacity(Some(OPTIONS.segment_bytes + 10));
-    assert!(wal.preparer().prepare(|| {}).is_err());
+    assert!(wal.preparer().prepare(|| u64::MAX).is_err());
     assert_eq!(disk.list(dir()).unwrap().len(), 1, "nothing is left lying about");
     wal.append(&[entry(1, 1, 100)], Some(&state(1, 1, 0)));
     wal.sync().unwrap();
@@ -579,7 +579,7 @@ fn wal_fills_an_unprepared_segment_with_zeros_ahead_of_its_appends() {
     };
     let disk = disk();
     let mut wal = create(&disk, options);
-    wal.preparer().prepare(|| {}).unwrap();
+    wal.preparer().prepare(|| u64::MAX).unwrap();
     let entries: Vec<_> = (1..=115).map(|index| entry(1, index, 10_000)).collect();
     let mut zeros_end = Vec::new();
     for entry in entries.chunks(1) {
@@ -624,7 +624,7 @@ fn wal_writes_no_zeros_while_its_appends_are_large() {
     assert!(zeros_beside(&mut wal, 1, 1 << 20) > 0);
     assert!(zeros_beside(&mut wal, 20, 50_000) > 0);
     assert_eq!(zeros_beside(&mut wal, 20, 50_000), 0);
-    let ((), ops) = disk.traced(|| wal.preparer().prepare(|| {}).unwrap());
+    let ((), ops) = disk.traced(|| wal.preparer().prepare(|| u64::MAX).unwrap());
     assert_eq!((bytes_written(ops), wal.preparer().is_ready()), (0, true));
     assert_eq!(zeros_beside(&mut wal, 120, 50_000), 0);
     assert_eq!(segments(&disk).len(), 2);
@@ -632,4 +632,25 @@ fn wal_writes_no_zeros_while_its_appends_are_large() {
     assert_eq!(zeros_beside(&mut wal, 40, 100), 256 << 10);
     drop(wal);
     assert!(open(&disk, options).unwrap().1.entries == entries);
+}
+
+#[test]
+fn next_segment_is_prepared_in_the_steps_that_the_caller_chooses() {
+    let options = Options {
+        segment_bytes: 500_000,
+        files_max: 5,
+    };
+    let disk = disk();
+    let wal = create(&disk, options);
+    let mut steps = [1000, u64::MAX, 2000, u64::MAX].into_iter();
+    let ((), ops) = disk.traced(|| wal.preparer().prepare(|| steps.next().unwrap()).unwrap());
+    let len = |op: &Op| {
+        if let Op::Write { len, .. } = op {
+            Some(*len)
+        } else {
+            None
+        }
+    };
+    let writes: Vec<u64> = ops.iter().filter_map(len).collect();
+    assert_eq!(writes, [1000, 256 << 10, 2000, 497_000 - (256 << 10)]);
 }

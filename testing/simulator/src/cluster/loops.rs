@@ -97,7 +97,7 @@ impl Cluster {
         if let Some(snapshot) = recorded {
             let released = process.wal.release_to(snapshot.index);
             released.map_err(failed("releasing the log"))?;
-            while process.wal.removed().free_step(|| {}) {}
+            while process.wal.removed().free_slice(1 << 20) {}
             let purged = process.snaps.purge(&snapshot, self.plan.snapshots_kept);
             purged.map_err(failed("removing snapshots"))?;
         }
@@ -239,7 +239,7 @@ impl Cluster {
             }
             Some(Chore::RaftSnapshot) => unless_full(self.raft_snapshot(id, process))?,
             None if !process.preparer.is_ready() => {
-                unless_full(process.preparer.prepare(|| {}).map_err(failed("preparing")))?
+                unless_full(process.preparer.prepare(|| u64::MAX).map_err(failed("preparing")))?
             }
             None => {
                 let budget = self.rng.within(100, 4000);
