@@ -86,7 +86,7 @@ struct Keys {
     /// Different keys.
     #[arg(long, default_value_t = 1)]
     key_space_size: u64,
-    /// Number of the first key, if they are in order.
+    /// Number of the first key, if they are in order. Otherwise, another number selects other random keys.
     #[arg(long, default_value_t = 0)]
     first_key: u64,
     /// Keys in order instead of by chance.

@@ -29,9 +29,9 @@ const STREAM_BUFFER: usize = 1;
 impl Keys {
     /// The key of request `number`.
     fn key(&self, number: u64) -> Bytes {
-        let space = self.key_space_size.max(1);
+        let (space, number) = (self.key_space_size.max(1), self.first_key + number);
         let chosen = if self.sequential_keys {
-            (self.first_key + number) % space
+            number % space
         } else {
             scatter(number) % space
         };
