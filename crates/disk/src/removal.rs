@@ -62,7 +62,7 @@ impl RemovedFiles {
     }
 }
 
-/// Returns false if the file only has to be closed.
+/// Truncates the file by `bytes`. Returns false instead if closing it is all that is left to do.
 fn shorten(file: &dyn File, bytes: u64) -> io::Result<bool> {
     let rest = file.len()?.saturating_sub(bytes);
     // A backup may consist of hard links to the files.

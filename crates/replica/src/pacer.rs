@@ -14,7 +14,7 @@ use crate::shared_status::SharedStatus;
 
 /// Time of work between two pauses. A thread that needs the core waits about this long.
 const WORK: Duration = Duration::from_micros(150);
-/// About as long as a write takes on a fast disk, so that it waits for the work only once.
+/// About the latency of a put on a fast disk, so that a put overlaps only one period of work.
 const PAUSE: Duration = Duration::from_micros(450);
 /// The work runs at full speed when there has been no write for this long.
 const QUIET_AFTER: Duration = Duration::from_millis(50);

@@ -1,7 +1,7 @@
-//! Tells whether clients write little, so that background work can use the disk in smaller steps.
+//! Detects a light write load, under which background work uses the disk in small steps.
 //!
-//! A write waits for the step that the disk is busy with. Under a heavy load, writes queue anyway, and background work
-//! needs large steps to keep up. Without a load, nobody waits.
+//! A sync of the raft log waits for the background step in progress, so small steps lower its latency. Under a heavy load,
+//! background work needs large steps to keep up. On an idle member, large steps delay no request.
 
 use std::time::{Duration, Instant};
 

@@ -57,10 +57,9 @@ const COPY_CHANGES: usize = 8192;
 /// Bytes that a step of [`Store::rewrite_all`] copies before it unlocks the files for a sync.
 const STEP_BYTES: u64 = 4 << 20;
 
-/// A step frees this many times its budget of the replaced files, so that copying never makes the store grow while there
-/// are some.
+/// Bytes of replaced files that a step frees for each byte of its budget. Disk usage falls until all of them are freed.
 const FREED_PER_COPIED: u64 = 4;
-/// It frees at least this many bytes.
+/// Minimum for a step with a small budget.
 const FREED_BYTES_MIN: u64 = 64 << 10;
 
 /// The result of [`Store::rewrite_step`].

@@ -158,8 +158,8 @@ impl MaintenanceLoop {
 
     /// Frees the space of removed files. Returns whether there may be more.
     ///
-    /// Under a light load, each step frees one slice of the raft log, and rewriting frees one of the store. Some virtual
-    /// disks stall for 50 ms after hundreds of megabytes were freed within seconds.
+    /// Under a light load, this frees only one slice of a raft log file; `rewrite_step` does the same for the store. Some
+    /// virtual disks stall for 50 ms after hundreds of megabytes were freed within seconds.
     fn free_removed_files(&self) -> bool {
         if self.takes_small_steps() {
             return self.removed_log_files.free_slice(SMALL_SLICE_BYTES);
@@ -171,7 +171,7 @@ impl MaintenanceLoop {
     fn free_all_removed_files(&self) {
         let (log, store) = (&self.removed_log_files, self.store.removed_files());
         while log.free_slice(SLICE_BYTES) || store.free_slice(SLICE_BYTES) {
-            // Under a heavy load, tasks wait. With pauses, files would be removed faster than they are freed.
+            // Waiting tasks indicate a heavy load. With pauses, files would be removed faster than they are freed.
             if self.queue.is_empty() && !self.is_near_quota() {
                 self.pause_for_disk();
             }
