@@ -5,6 +5,9 @@ use std::env;
 
 use libtest_mimic::{Failed, Trial};
 
+/// The kind of the trials that [`trial_with_etcd`] makes.
+pub const WITH_ETCD: &str = "needs the real etcd";
+
 /// A trial that runs unless something is lacking.
 pub fn trial(
     name: &str,
@@ -22,7 +25,7 @@ pub fn trial(
 /// A trial that needs the real etcd, which counts as ignored unless it is asked for (`cargo xtask compare`).
 pub fn trial_with_etcd(name: &str, run: impl FnOnce() -> Result<(), Failed> + Send + 'static) -> Trial {
     Trial::test(name, run)
-        .with_kind("needs the real etcd")
+        .with_kind(WITH_ETCD)
         .with_ignored_flag(true)
 }
 

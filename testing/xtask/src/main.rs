@@ -54,21 +54,18 @@ fn compare() -> ExitCode {
     if reference(None) == ExitCode::FAILURE {
         return ExitCode::FAILURE;
     }
-    // The other ignored tests of docs_tests need a certain platform.
-    let tests = [
-        &["--workspace", "--exclude", "docs_tests", "--tests"][..],
-        // With the features of the whole workspace, for which everything is compiled already.
-        &["--workspace", "--test", "docs_tests", "the_commands_of"],
-    ];
-    let all_pass = tests.iter().all(|tests| {
-        let cargo = Command::new("cargo")
-            .args(["test", "--no-fail-fast"])
-            .args(*tests)
-            .args(["--", "--ignored"])
-            .status();
-        cargo.is_ok_and(|status| status.success())
-    });
-    match all_pass {
+    // With fewer packages, cargo would select other features and compile most crates again.
+    let cargo = Command::new("cargo")
+        .args([
+            "test",
+            "--workspace",
+            "--tests",
+            "--no-fail-fast",
+            "--",
+            "--ignored",
+        ])
+        .status();
+    match cargo.is_ok_and(|status| status.success()) {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     }

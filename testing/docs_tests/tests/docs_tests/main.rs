@@ -11,7 +11,7 @@ mod programs;
 use std::process::ExitCode;
 
 use docs_tests::programs::Programs;
-use docs_tests::sandbox;
+use docs_tests::{needs, sandbox};
 use libtest_mimic::Arguments;
 
 fn main() -> ExitCode {
@@ -28,5 +28,9 @@ fn main() -> ExitCode {
     trials.extend(deploy::trials(programs, &lacks));
     trials.extend(packages::trials(programs, &lacks));
     trials.push(programs::trial(programs));
+    if arguments.ignored {
+        // The other ignored trials lack something on this machine, so they could only fail.
+        trials.retain(|trial| trial.kind() == needs::WITH_ETCD);
+    }
     libtest_mimic::run(&arguments, trials).exit_code()
 }
