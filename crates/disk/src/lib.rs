@@ -60,6 +60,9 @@ pub trait Disk: Send + Sync {
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Makes the current names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    /// The space that is left for files in a directory; `u64::MAX` if it is unlimited or unknown. Only an estimate:
+    /// other processes write too, and a privileged user may have more.
+    fn free_bytes(&self, dir: &Path) -> u64;
 }
 
 /// An open file. Dropping the last handle closes it and releases its lock.

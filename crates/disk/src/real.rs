@@ -88,6 +88,14 @@ impl Disk for RealDisk {
         sync_delay::wait();
         Ok(())
     }
+
+    fn free_bytes(&self, dir: &Path) -> u64 {
+        match retry_on_intr(|| rustix::fs::statvfs(dir)) {
+            // File systems without a limit, and some FUSE drivers, report a size of 0.
+            Ok(system) if system.f_blocks > 0 => system.f_bavail.saturating_mul(system.f_frsize),
+            _ => u64::MAX,
+        }
+    }
 }
 
 struct RealFile {
@@ -275,6 +283,14 @@ mod tests {
             file.read_exact_at(&mut past_the_end, expect.len() as u64 - 1)
                 .is_err()
         );
+    }
+
+    #[test]
+    fn free_bytes_are_unlimited_if_the_file_system_does_not_report_them() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!((1..u64::MAX).contains(&RealDisk.free_bytes(dir.path())));
+        assert_eq!(RealDisk.free_bytes(&dir.path().join("missing")), u64::MAX);
+        assert_eq!(RealDisk.free_bytes(Path::new("/proc")), u64::MAX);
     }
 
     #[test]

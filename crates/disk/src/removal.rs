@@ -21,6 +21,23 @@ struct RemovedFile {
     file: Arc<dyn File>,
     /// The handle through which others read the file.
     read_handle: Option<Arc<dyn File>>,
+    /// The length when it was removed.
+    len: u64,
+}
+
+impl RemovedFile {
+    fn new(file: Arc<dyn File>, read_handle: Option<Arc<dyn File>>) -> Self {
+        RemovedFile {
+            len: file.len().unwrap_or(0),
+            file,
+            read_handle,
+        }
+    }
+
+    fn has_readers(&self) -> bool {
+        let handle = self.read_handle.as_ref();
+        handle.is_some_and(|handle| Arc::strong_count(handle) > 1)
+    }
 }
 
 impl RemovedFiles {
@@ -36,20 +53,23 @@ impl RemovedFiles {
         disk.remove(path)?;
         // Without a handle, the file system has freed all of it.
         if let Ok(file) = file {
-            let read_handle = read_handle.cloned();
-            self.0.lock().push(RemovedFile { file, read_handle });
+            let file = RemovedFile::new(file, read_handle.cloned());
+            self.0.lock().push(file);
         }
         Ok(())
+    }
+
+    /// The space that cannot be freed yet because the files have readers.
+    pub fn bytes_in_use(&self) -> u64 {
+        let files = self.0.lock();
+        let in_use = files.iter().filter(|file| file.has_readers());
+        in_use.map(|file| file.len).sum()
     }
 
     /// Frees up to `bytes` of a file that has no readers. Returns whether there was one.
     pub fn free_slice(&self, bytes: u64) -> bool {
         let mut files = self.0.lock();
-        let has_readers = |file: &RemovedFile| {
-            let handle = file.read_handle.as_ref();
-            handle.is_some_and(|handle| Arc::strong_count(handle) > 1)
-        };
-        let Some(unused) = files.iter().position(|file| !has_readers(file)) else {
+        let Some(unused) = files.iter().position(|file| !file.has_readers()) else {
             return false;
         };
         let unused = files.swap_remove(unused);
@@ -95,7 +115,7 @@ mod tests {
         fs::remove_file(&path).unwrap();
         (
             dir,
-            RemovedFiles(Mutex::new(vec![RemovedFile { file, read_handle }])),
+            RemovedFiles(Mutex::new(vec![RemovedFile::new(file, read_handle)])),
         )
     }
 
@@ -118,7 +138,9 @@ mod tests {
         let reader = RealDisk.create(&dir.path().join("other")).unwrap();
         let (_dir, files) = removed(Some(Arc::clone(&reader)), false);
         assert!(!files.free_slice(SLICE_BYTES));
+        assert_eq!(files.bytes_in_use(), LEN);
         drop(reader);
+        assert_eq!(files.bytes_in_use(), 0);
         assert!(files.free_slice(SLICE_BYTES));
     }
 

@@ -32,7 +32,7 @@
 mod content;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     io::{self, IoSlice},
     path::{Component, Path, PathBuf},
@@ -266,7 +266,7 @@ impl SimDisk {
         self.0.lock().capacity = bytes;
     }
 
-    /// Total size of all files, including removed ones.
+    /// Total size of all files, including removed ones that are still open.
     pub fn used(&self) -> u64 {
         self.0.lock().used()
     }
@@ -487,15 +487,27 @@ impl State {
     }
 
     fn used(&self) -> u64 {
-        let bytes = |node: &Node| match node {
-            Node::File(content) => content.live.len() as u64,
-            Node::Dir(_) => 0,
+        let named: BTreeSet<Ino> = self.named().collect();
+        let bytes = |(ino, node): (Ino, &Node)| match node {
+            Node::File(content) if content.open_handles > 0 || named.contains(&ino) => {
+                content.live.len() as u64
+            }
+            _ => 0,
         };
-        self.nodes.iter().map(bytes).sum()
+        self.nodes.iter().enumerate().map(bytes).sum()
+    }
+
+    fn named(&self) -> impl Iterator<Item = Ino> {
+        let dirs = self.nodes.iter().filter_map(|node| match node {
+            Node::Dir(dir) => Some(dir),
+            Node::File(_) => None,
+        });
+        dirs.flat_map(|dir| dir.live.values().copied())
     }
 
     fn handle(&mut self, disk: &SimDisk, path: &Path, ino: Ino, access: Access) -> Arc<dyn File> {
         self.handles += 1;
+        self.file(ino).open_handles += 1;
         Arc::new(SimFile {
             disk: disk.clone(),
             path: path.to_owned(),
@@ -530,6 +542,10 @@ fn no_space() -> io::Error {
 }
 
 impl Disk for SimDisk {
+    fn free_bytes(&self, _: &Path) -> u64 {
+        self.0.lock().free_bytes()
+    }
+
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let mut state = self.0.lock();
         state.check_access(path)?;
@@ -786,8 +802,7 @@ impl File for SimFile {
     fn has_name(&self) -> io::Result<bool> {
         let state = self.disk.0.lock();
         state.powered()?;
-        let mut nodes = state.nodes.iter();
-        Ok(nodes.any(|node| matches!(node, Node::Dir(dir) if dir.live.values().any(|ino| *ino == self.ino))))
+        Ok(state.named().any(|ino| ino == self.ino))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -834,6 +849,7 @@ impl Drop for SimFile {
     fn drop(&mut self) {
         let mut state = self.disk.0.lock();
         let content = state.file(self.ino);
+        content.open_handles -= 1;
         if content.locked_by == Some(self.id) {
             content.locked_by = None;
         }

@@ -58,6 +58,10 @@ impl<D: Disk> Disk for Unsynced<D> {
     fn sync_dir(&self, _: &Path) -> io::Result<()> {
         Ok(())
     }
+
+    fn free_bytes(&self, dir: &Path) -> u64 {
+        self.0.free_bytes(dir)
+    }
 }
 
 impl File for UnsyncedFile {

@@ -10,8 +10,8 @@
 //!   that is.
 //! * [`tasks`] are background tasks that propose requests: they publish the client URLs, revoke expired
 //!   leases, compact, and warn before the store is full.
-//! * [`pacer`] makes backups and other long jobs pause while clients write. `write_load` tells when they should
-//!   use the disk in small steps.
+//! * [`pacer`] makes backups and other long jobs pause while clients write. `disk_pace` tells how fast they may
+//!   use the disk.
 //! * [`prefix_counts`] counts keys, reads and writes by prefix, for operators.
 //! * [`id_check`] decides whether a member may take part in raft under the member ID in its data directory.
 
@@ -20,6 +20,7 @@
 
 mod changes_sender;
 pub mod compactions;
+mod disk_pace;
 mod gauges;
 pub mod id_check;
 pub mod job_progress;
@@ -37,9 +38,9 @@ pub mod request_ids;
 pub mod request_time;
 pub mod shared_status;
 pub mod snapshot_sender;
+pub mod snapshot_stream;
 mod start;
 pub mod tasks;
-mod write_load;
 
 pub use replica::Replica;
 pub use start::{Running, StartError, StartOptions, data_dir_of, start};

@@ -20,6 +20,7 @@ use types::MemberId;
 use crate::changes_sender;
 use crate::compactions::Compactions;
 use crate::outgoing_transfers::{Content, OutgoingTransfers};
+use crate::snapshot_stream::{Aborted, send_piece};
 
 /// Maximum number of snapshots that are sent at the same time. Each one reads the whole store.
 pub const SENDING_MAX: usize = 2;
@@ -44,7 +45,7 @@ pub struct OutgoingSnapshot {
     pub message: Message,
     /// Length of the file in bytes.
     pub len: u64,
-    /// The file in chunks. If they end too early, the store could not be read.
+    /// The file in chunks. If they end too early, the store could not be read, or the disk is nearly full.
     pub chunks: mpsc::Receiver<Bytes>,
 }
 
@@ -128,9 +129,12 @@ impl SnapshotSender {
                 let (mut done, total) = (0, export.len());
                 let written = export.write(|chunk| {
                     done += chunk.len() as u64;
-                    let is_sent = chunk_sender.blocking_send(chunk).is_ok();
+                    let sent = send_piece(&store, &chunk_sender, chunk);
+                    if let Err(error @ Aborted::DiskFull) = sent {
+                        tracing::warn!(error = %error, "stopped sending a database to another member");
+                    }
                     transfer.report(done, total);
-                    is_sent
+                    sent.is_ok()
                 });
                 if let Err(error) = written {
                     tracing::error!(error = %error, "cannot read the store to send it to another member");

@@ -19,12 +19,13 @@ use tokio::runtime::Handle;
 use types::{ClusterId, MemberId};
 
 use crate::compactions::Compactions;
+use crate::disk_pace::DiskMonitor;
 use crate::gauges::register_gauges;
 use crate::id_check::{LocalData, UnconfirmedMember};
 use crate::job_progress::JobProgress;
 use crate::loops::apply::{Applier, ApplyLoop, COMMITTED_MAX, Committed};
 use crate::loops::log::{LogLoop, LogWrite, WRITES_MAX};
-use crate::loops::maintenance::{MAINTENANCE_TASKS_MAX, MaintenanceLoop, MaintenanceTask};
+use crate::loops::maintenance::{MAINTENANCE_TASKS_MAX, MaintenanceLoop, MaintenanceTask, disk_usage};
 use crate::loops::raft::{Outputs, RaftLoop};
 use crate::loops::sync::{self, SyncSignals};
 use crate::loops::watch as watch_loop;
@@ -41,7 +42,6 @@ use crate::replica::{Inner, Replica};
 use crate::request_ids::{RequestIds, random_seed};
 use crate::shared_status::SharedStatus;
 use crate::snapshot_sender::SnapshotSender;
-use crate::write_load::WriteLoad;
 use data_dir::{
     DataDir, Installer, LoadStateError, LoadedState, StateOptions, Storage, StorageError, count_keys,
     founder_count, load_state,
@@ -292,11 +292,11 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         removed_log_files,
         status: status.clone(),
         pacer: Pacer::new(&status),
-        load: WriteLoad::new(Instant::now()),
+        disk: DiskMonitor::new(Instant::now(), config.quota_bytes, disk_usage(&status, &store)),
         log: log.clone(),
         raft: raft.clone(),
         compactions: compactions.clone(),
-        quota_bytes: config.quota_bytes,
+        needs_log_file: false,
         hashes_compactions: config.gates.enabled(Gate::CompactHashCheck),
         index_compacted: compactions.finished(),
         last_revision: 0,

@@ -81,7 +81,8 @@ pub(crate) struct IndexJob {
 
 impl Store {
     /// Continues to write an index checkpoint, if one is due, and writes about `budget` bytes. Returns
-    /// whether there is more to write. Calls `pause` often, while the index is not locked.
+    /// whether there is more to write. Calls `pause` often, while the index is not locked. Abandons the checkpoint if
+    /// the disk is nearly full.
     ///
     /// `mvcc` must belong to this store. All changes that compaction steps have dropped from its index must
     /// have been passed to [`mark_dead`](Self::mark_dead) before.
@@ -102,8 +103,14 @@ impl Writer {
         pause: &dyn Fn(),
     ) -> Result<bool, RewriteError> {
         let job = match self.index_job.take() {
+            Some(job) if store.is_disk_nearly_full() => {
+                self.abandoned_index_bytes = job.len;
+                remove_leftover(store, &job.name);
+                return Ok(false);
+            }
             Some(job) => job,
             None if self.unread_bytes(store) < self.index_checkpoint_interval(store) => return Ok(false),
+            None if !self.has_room_for_checkpoint(store) => return Ok(false),
             None => self.begin_checkpoint(store, mvcc)?,
         };
         let name = job.name.clone();
@@ -114,6 +121,12 @@ impl Writer {
             Err(_) => remove_leftover(store, &name),
         }
         result
+    }
+
+    /// The size of a checkpoint is not known in advance. Each attempt that fails doubles the estimate, so there are few.
+    fn has_room_for_checkpoint(&self, store: &Store) -> bool {
+        let estimate = self.index_coverage.bytes.max(2 * self.abandoned_index_bytes);
+        !store.is_below_reserve(store.free_bytes().saturating_sub(estimate))
     }
 
     /// Number of bytes in segments that a start would have to read.
@@ -205,6 +218,7 @@ impl Writer {
         };
         let staged = self.stage(store, edit)?;
         self.publish(store, staged)?;
+        self.abandoned_index_bytes = 0;
         self.index_coverage = IndexCoverage {
             revision: job.revision,
             bytes: job.len,

@@ -36,6 +36,7 @@
 //! which reads files ahead of the index.
 
 mod compression;
+mod disk_space;
 mod error;
 mod extend;
 mod files;

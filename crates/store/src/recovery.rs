@@ -366,6 +366,7 @@ impl StoreFiles {
             incompressible: HashSet::new(),
             job: None,
             index_job: None,
+            abandoned_index_bytes: 0,
             keeps_segments: false,
             poisoned: false,
         };

@@ -39,7 +39,8 @@ use crate::files::DeadFile;
 use crate::lz4::Compressor;
 use crate::revision_index::{BitSet, NewChange};
 use crate::rewrite_plan::{
-    RewritePolicy, THOROUGH_DEAD_PART, bytes_to_copy, first_compressible, plan, rewritten,
+    RewritePolicy, THOROUGH_DEAD_PART, bytes_to_copy, first_compressible, live_bytes, plan,
+    plan_for_full_disk, rewritten,
 };
 use crate::segment::{Extent, RecordLocation, Segment, SegmentFile, read_records};
 use crate::state::DroppedDuringRewrite;
@@ -168,6 +169,14 @@ impl Writer {
         if self.keeps_segments {
             return Ok(Rewriting::Idle);
         }
+        // The disk has filled up since the job began. A smaller one may fit.
+        if let Some(job) = self
+            .job
+            .take_if(|job| job.inputs.len() > 1 && job.rest > store.free_bytes())
+        {
+            store.state.write().rewriting = None;
+            remove_leftover(store, &job.output_name());
+        }
         let mut job = match self.job.take() {
             Some(job) => job,
             None => match self.begin(store, policy)? {
@@ -208,10 +217,14 @@ impl Writer {
         };
         let extents = self.extents(&sealed, store.options.compression);
         let target = store.segment_target();
-        let planned = plan(&extents, target, policy);
+        let free_bytes = store.free_bytes();
+        let planned = match store.is_below_reserve(free_bytes) {
+            true => plan_for_full_disk(&extents, target, policy, free_bytes),
+            false => plan(&extents, target, policy),
+        };
         let compressible = || match policy {
             RewritePolicy::HalfDead if store.options.compression => {
-                first_compressible(&extents, target, &self.incompressible)
+                first_compressible(&extents, target, &self.incompressible, free_bytes)
             }
             _ => None,
         };
@@ -222,11 +235,9 @@ impl Writer {
         let is_thorough = matches!(policy, RewritePolicy::Thorough { .. });
         let was_compressed = extents[range.clone()].iter().any(|extent| extent.is_compressed);
         let compresses = store.options.compression && (!is_planned || is_thorough || was_compressed);
+        let live = live_bytes(&extents[range.clone()]);
         let dictionary = match compresses {
-            true => {
-                let live = extents[range.clone()].iter().map(|extent| extent.live).sum();
-                choose_dictionary(&samples(&sealed[range.clone()])?, live)
-            }
+            true => choose_dictionary(&samples(&sealed[range.clone()])?, live),
             false => vec![],
         };
         if dictionary.is_empty() && !is_planned {
@@ -252,7 +263,6 @@ impl Writer {
             segment: Arc::clone(segment),
             dead: segment.liveness.lock().dead.clone(),
         };
-        let rest = extents[range.clone()].iter().map(|extent| extent.live).sum();
         let inputs = sealed[range].iter().map(input).collect();
         Ok(Begun::Job(Box::new(Job {
             inputs,
@@ -260,7 +270,7 @@ impl Writer {
             change: 0,
             output,
             compressor,
-            rest,
+            rest: live,
             drops_tombstones: false,
             only_compresses: !is_planned,
             tombstones_kept_after,

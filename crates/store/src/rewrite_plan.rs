@@ -67,6 +67,27 @@ pub(crate) fn plan(segments: &[Extent], target: u64, policy: RewritePolicy) -> O
     first_worthwhile(segments, target, policy).or_else(|| first_merge(segments, target, policy))
 }
 
+/// Like [`plan`], for a disk that is nearly full. Each job frees space for the next one, so they start with the single
+/// segment that has the least to copy.
+pub(crate) fn plan_for_full_disk(
+    segments: &[Extent],
+    target: u64,
+    policy: RewritePolicy,
+    free_bytes: u64,
+) -> Option<Range<usize>> {
+    let worthwhile = (0..segments.len()).filter(|i| policy.wants(&segments[*i]));
+    match worthwhile.min_by_key(|i| segments[*i].live) {
+        // It is tried even if it does not seem to fit: the file system may have reserved blocks for this user.
+        Some(cheapest) => Some(cheapest..cheapest + 1),
+        None => first_merge(segments, target, policy)
+            .filter(|run| live_bytes(&segments[run.clone()]) <= free_bytes / 2),
+    }
+}
+
+pub(crate) fn live_bytes(segments: &[Extent]) -> u64 {
+    segments.iter().map(|segment| segment.live).sum()
+}
+
 /// Returns the first segment that is worth rewriting, and those after it that fit into the same output.
 fn first_worthwhile(segments: &[Extent], target: u64, policy: RewritePolicy) -> Option<Range<usize>> {
     let start = segments.iter().position(|segment| policy.wants(segment))?;
@@ -82,15 +103,25 @@ fn first_merge(segments: &[Extent], target: u64, policy: RewritePolicy) -> Optio
     runs.find(|run| run.len() >= policy.merge_run())
 }
 
-/// Returns the first adjacent segments that are not compressed and not known to be incompressible.
+/// Returns the first adjacent segments that are not compressed and not known to be incompressible, and that take at
+/// most half of the free space.
 pub(crate) fn first_compressible(
     segments: &[Extent],
     target: u64,
     incompressible: &HashSet<u64>,
+    free_bytes: u64,
 ) -> Option<Range<usize>> {
-    let is_candidate = |segment: &Extent| !segment.is_compressed && !incompressible.contains(&segment.id);
+    let room = free_bytes / 2;
+    let is_candidate = |segment: &Extent| {
+        !segment.is_compressed && !incompressible.contains(&segment.id) && segment.live <= room
+    };
     let start = segments.iter().position(is_candidate)?;
-    let run = longest_run(segments, start, COMPRESSED_TOGETHER * target, is_candidate);
+    let run = longest_run(
+        segments,
+        start,
+        room.min(COMPRESSED_TOGETHER * target),
+        is_candidate,
+    );
     Some(start..run.end.max(start + 1))
 }
 
@@ -136,7 +167,7 @@ pub(crate) fn bytes_to_copy(segments: &[Extent], target: u64, policy: RewritePol
 fn copy_each(mut rest: &[Extent], next: impl Fn(&[Extent]) -> Option<Range<usize>>) -> (u64, Vec<Extent>) {
     let (mut bytes, mut left) = (0, vec![]);
     while let Some(Range { start, end }) = next(rest) {
-        let live = rest[start..end].iter().map(|segment| segment.live).sum();
+        let live = live_bytes(&rest[start..end]);
         bytes += live;
         left.extend_from_slice(&rest[..start]);
         left.extend(rewritten(live));
@@ -203,6 +234,26 @@ mod tests {
         assert_eq!(
             plan_of(&[(1000, 400), (1000, 900), (1000, 0)], RewritePolicy::HalfDead),
             Some(0..1)
+        );
+    }
+
+    #[test]
+    fn on_a_full_disk_the_cheapest_segment_is_rewritten_first() {
+        let plan = |segments: &[Extent]| plan_for_full_disk(segments, 1000, RewritePolicy::HalfDead, 10);
+        let segments = [extent(0, 1000, 400), extent(1, 1000, 30), extent(2, 20, 20)];
+        assert_eq!(plan(&segments), Some(1..2));
+        assert_eq!(plan(&segments[2..]), None, "a live segment frees nothing");
+    }
+
+    #[test]
+    fn merges_and_compression_take_at_most_half_of_the_free_space() {
+        let small: Vec<_> = (0..8).map(|id| extent(id, 100, 100)).collect();
+        let merge = |free_bytes| plan_for_full_disk(&small, 1000, RewritePolicy::HalfDead, free_bytes);
+        assert_eq!((merge(1600), merge(1599)), (Some(0..8), None));
+        let compress = |free_bytes| first_compressible(&small, 1000, &HashSet::new(), free_bytes);
+        assert_eq!(
+            (compress(u64::MAX), compress(600), compress(199)),
+            (Some(0..8), Some(0..3), None)
         );
     }
 

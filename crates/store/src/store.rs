@@ -47,6 +47,9 @@ pub struct Options {
     /// Memory for batches that are already synced, so that reading recent changes needs no file access. Older
     /// changes are read from the files, usually from the page cache.
     pub tail_bytes: u64,
+    /// With less free space the disk is nearly full: no index checkpoint is written, and rewriting takes as little space
+    /// as it can. The default has room for a segment of the raft log, the unsynced batches and a rewritten segment.
+    pub disk_reserve: u64,
 }
 
 /// A segment is sealed when it reaches the store's size divided by this number. So small stores free dead
@@ -62,6 +65,7 @@ impl Default for Options {
             index_checkpoint_min: 64 << 20,
             compression: true,
             tail_bytes: 1 << 20,
+            disk_reserve: 256 << 20,
         }
     }
 }

@@ -44,6 +44,8 @@ pub(crate) struct Writer {
     pub job: Option<Job>,
     /// The index checkpoint that is being written.
     pub index_job: Option<IndexJob>,
+    /// Size of the last index checkpoint that was abandoned for lack of space; 0 after a complete one.
+    pub abandoned_index_bytes: u64,
     /// Whether no segment may be rewritten, because new content that is being written needs the current ones.
     pub keeps_segments: bool,
     /// Whether a disk error occurred, after which the content of the files is unknown.

@@ -74,6 +74,11 @@ impl Preparer {
         self.0.ready.lock().is_some()
     }
 
+    /// Whether the disk has space for a file.
+    pub fn has_room(&self) -> bool {
+        self.0.disk.free_bytes(&self.0.dir) >= self.0.segment_bytes
+    }
+
     /// Creates a file if none is prepared. Its space is reserved. Unless the log's writes are large, it is also filled
     /// with zeros, so that syncing them does not have to update the file's metadata.
     ///

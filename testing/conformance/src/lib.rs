@@ -44,4 +44,5 @@ pub mod history;
 pub mod load;
 pub mod login;
 pub mod script;
+pub mod small_disk;
 pub mod trial;

@@ -176,6 +176,8 @@ pub fn store_options(plan: &Plan, replay_from: u64) -> store::Options {
         compression: true,
         index_checkpoint_min: 2 * plan.store_segment_bytes,
         tail_bytes: plan.store_segment_bytes,
+        // Half of the most that a full disk has left.
+        disk_reserve: 8 << 10,
     }
 }
 

@@ -9,6 +9,7 @@ pub(super) struct Content {
     pub durable: Vec<u8>,
     pub pending: Vec<Change>,
     pub locked_by: Option<u64>,
+    pub open_handles: usize,
 }
 
 /// A change of a file that is not durable yet.

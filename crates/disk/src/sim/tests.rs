@@ -171,6 +171,16 @@ fn sim_disk_when_full_writes_what_fits() {
 }
 
 #[test]
+fn sim_disk_frees_a_removed_file_when_it_is_closed() {
+    let (disk, file) = with_file(1);
+    disk.set_capacity(Some(SECTOR as u64 + 2));
+    disk.remove(Path::new("/f")).unwrap();
+    assert_eq!(disk.free_bytes(Path::new("/")), 2);
+    drop(file);
+    assert_eq!(disk.free_bytes(Path::new("/")), SECTOR as u64 + 2);
+}
+
+#[test]
 fn sim_disk_lock_belongs_to_one_handle() {
     let (disk, first) = with_file(1);
     let second = disk.open_writable(Path::new("/f")).unwrap();

@@ -186,6 +186,9 @@ impl Disk for WatchedDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.0.sync_dir(dir)
     }
+    fn free_bytes(&self, dir: &Path) -> u64 {
+        self.0.free_bytes(dir)
+    }
 }
 
 /// Both sides of TLS, for a member that has it.

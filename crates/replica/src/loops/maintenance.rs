@@ -20,10 +20,10 @@ use super::Failure;
 use super::log::{LogWrite, save_snapshot};
 use super::raft::{Command, RaftLoop};
 use crate::compactions::Compactions;
+use crate::disk_pace::{DiskMonitor, DiskPace, DiskUsage};
 use crate::pacer::Pacer;
 use crate::queue::Queue;
 use crate::shared_status::SharedStatus;
-use crate::write_load::WriteLoad;
 use metrics::Metrics;
 use types::go;
 
@@ -32,19 +32,6 @@ use types::go;
 pub const MAINTENANCE_TASKS_MAX: usize = 1024;
 /// Number of keys that one step of a compaction visits. The index is locked meanwhile, for some 50 µs.
 const COMPACT_KEYS: usize = 100;
-/// Number of bytes that one step writes and syncs, or reads. The raft log waits that long for the disk: 2 ms at
-/// 125 MB/s.
-const STEP_BYTES: u64 = 256 << 10;
-/// The same under a light load.
-const SMALL_STEP_BYTES: u64 = 64 << 10;
-/// Number of bytes of a removed file that are freed at once. That takes about as long as a step.
-const SLICE_BYTES: u64 = 1 << 20;
-/// The same under a light load.
-const SMALL_SLICE_BYTES: u64 = 256 << 10;
-/// Pause between two steps of rewriting. It limits background writes to some 20 MB/s, or 5 MB/s in small steps.
-const REWRITE_PAUSE: Duration = Duration::from_micros(12_500);
-/// The same when the quota is near. Then rewriting is as important as everything else.
-const REWRITE_PAUSE_NEAR_QUOTA: Duration = Duration::from_micros(250);
 /// Pause between two steps of compression while no client writes. A step writes only a fraction of what it copies.
 const COMPRESSION_PAUSE: Duration = Duration::from_micros(2_500);
 /// While clients write, compression pauses for this many times as long as a step has taken, of which the pacer's
@@ -58,6 +45,8 @@ const ALWAYS_HASHED_BYTES_MAX: u64 = 64 << 20;
 const VERIFY_PAUSE: Duration = Duration::from_millis(5);
 /// Pause between two writes to the next segment of the raft log, and between two parts of a file that are freed.
 const DISK_PAUSE: Duration = Duration::from_millis(2);
+/// Interval at which to check whether removed files still have readers.
+const READERS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which to look for segments to rewrite if there were none.
 const REWRITE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -88,7 +77,7 @@ pub struct MaintenanceLoop {
     pub removed_log_files: Arc<RemovedFiles>,
     pub status: Arc<SharedStatus>,
     pub pacer: Pacer,
-    pub load: WriteLoad,
+    pub disk: DiskMonitor,
     pub log: Arc<Queue<LogWrite>>,
     pub raft: Arc<RaftLoop>,
     pub compactions: Arc<Compactions>,
@@ -99,9 +88,24 @@ pub struct MaintenanceLoop {
     pub index_compacted: i64,
     /// The revision at the last step of rewriting.
     pub last_revision: i64,
-    pub quota_bytes: Option<u64>,
+    /// Whether the next segment of the raft log waits for room on the disk.
+    pub needs_log_file: bool,
     pub metrics: Arc<Metrics>,
     pub failure: Failure,
+}
+
+fn warn_of_full_disk() {
+    tracing::warn!(
+        "the disk is nearly full; free some space or compact the history, or the member may have to stop"
+    );
+}
+
+pub fn disk_usage(status: &SharedStatus, store: &Store) -> DiskUsage {
+    DiskUsage {
+        logged_bytes: status.logged_bytes(),
+        store_bytes: store.size(),
+        is_disk_nearly_full: store.is_disk_nearly_full(),
+    }
 }
 
 impl MaintenanceLoop {
@@ -109,6 +113,9 @@ impl MaintenanceLoop {
     pub fn run(mut self) {
         let mut tasks = Vec::new();
         let mut pause = Duration::ZERO;
+        if self.disk.is_disk_nearly_full() {
+            warn_of_full_disk();
+        }
         while self.queue.drain(&mut tasks, Some(Instant::now() + pause)) {
             for task in tasks.drain(..) {
                 match task {
@@ -121,12 +128,16 @@ impl MaintenanceLoop {
                     MaintenanceTask::FreeLogFiles => {}
                 }
             }
-            self.measure_load();
+            self.measure_disk();
             let is_freeing = self.free_removed_files();
+            if self.needs_log_file {
+                self.prepare_log();
+            }
             pause = match self.write_step() {
                 Ok(Some(pause)) => pause,
-                Ok(None) if is_freeing => REWRITE_PAUSE,
+                Ok(None) if is_freeing => self.disk.pace().step_pause(),
                 Ok(None) if self.verify_step() => VERIFY_PAUSE,
+                Ok(None) if self.store.removed_files().bytes_in_use() > 0 => READERS_CHECK_INTERVAL,
                 Ok(None) => REWRITE_CHECK_INTERVAL,
                 Err(error) => {
                     tracing::warn!(error = %error, "failed to rewrite files of the store; will try again");
@@ -138,14 +149,27 @@ impl MaintenanceLoop {
         }
     }
 
+    /// Waits for room instead of failing, because a failed attempt takes the last bytes of the disk for a moment.
     fn prepare_log(&mut self) {
+        if !self.preparer.has_room() {
+            self.free_all_removed_files();
+        }
+        let was_waiting = std::mem::replace(&mut self.needs_log_file, !self.preparer.has_room());
+        if self.needs_log_file {
+            if !was_waiting {
+                tracing::warn!(
+                    "the disk has no room for the next log file; free some space, or the member will stop"
+                );
+            }
+            return;
+        }
         let prepared = self.preparer.clone().prepare(|| {
             self.pause_for_disk();
-            self.measure_load();
+            self.measure_disk();
             // Small steps would keep tasks waiting for seconds.
             match self.queue.is_empty() {
-                true => self.step_bytes(),
-                false => STEP_BYTES,
+                true => self.disk.pace().step_bytes(),
+                false => DiskPace::Normal.step_bytes(),
             }
         });
         if let Err(error) = prepared {
@@ -161,8 +185,8 @@ impl MaintenanceLoop {
     /// Under a light load, this frees only one slice of a raft log file; `rewrite_step` does the same for the store. Some
     /// virtual disks stall for 50 ms after hundreds of megabytes were freed within seconds.
     fn free_removed_files(&self) -> bool {
-        if self.takes_small_steps() {
-            return self.removed_log_files.free_slice(SMALL_SLICE_BYTES);
+        if self.disk.pace() == DiskPace::Slow {
+            return self.removed_log_files.free_slice(DiskPace::Slow.slice_bytes());
         }
         self.free_all_removed_files();
         false
@@ -170,9 +194,10 @@ impl MaintenanceLoop {
 
     fn free_all_removed_files(&self) {
         let (log, store) = (&self.removed_log_files, self.store.removed_files());
-        while log.free_slice(SLICE_BYTES) || store.free_slice(SLICE_BYTES) {
+        let slice = DiskPace::Normal.slice_bytes();
+        while log.free_slice(slice) || store.free_slice(slice) {
             // Waiting tasks indicate a heavy load. With pauses, files would be removed faster than they are freed.
-            if self.queue.is_empty() && !self.is_near_quota() {
+            if self.queue.is_empty() && self.disk.pace() != DiskPace::Urgent {
                 self.pause_for_disk();
             }
         }
@@ -181,7 +206,8 @@ impl MaintenanceLoop {
     /// Rewrites segments and writes an index checkpoint. Returns the pause before the next step, or `None` if there
     /// is no more to write.
     fn write_step(&mut self) -> Result<Option<Duration>, RewriteError> {
-        let (started, budget) = (Instant::now(), self.step_bytes());
+        let pace = self.disk.pace();
+        let (started, budget) = (Instant::now(), pace.step_bytes());
         let rewriting = self.store.rewrite_step(budget, &|| self.pace_rewriting())?;
         let took = started.elapsed();
         let is_checkpointing = self
@@ -189,20 +215,22 @@ impl MaintenanceLoop {
             .checkpoint_step(&self.mvcc, budget, &|| self.pacer.pause())?;
         let revision = self.mvcc.current();
         let has_writes = std::mem::replace(&mut self.last_revision, revision) != revision;
-        let pause = self.rewrite_pause();
+        let pause = pace.step_pause();
         Ok(match rewriting {
             Rewriting::Idle if !is_checkpointing => None,
-            Rewriting::Compressing if !is_checkpointing && pause == REWRITE_PAUSE => Some(match has_writes {
-                true => pause.max(took * COMPRESSION_PAUSE_FACTOR),
-                false => COMPRESSION_PAUSE,
-            }),
+            Rewriting::Compressing if !is_checkpointing && pace != DiskPace::Urgent => {
+                Some(match has_writes {
+                    true => pause.max(took * COMPRESSION_PAUSE_FACTOR),
+                    false => COMPRESSION_PAUSE,
+                })
+            }
             _ => Some(pause),
         })
     }
 
     /// Checks a part of the segments that the start did not read. Returns whether there is more to check.
     fn verify_step(&self) -> bool {
-        self.store.verify_step(self.step_bytes()).unwrap_or_else(|error| {
+        self.store.verify_step(self.disk.pace().step_bytes()).unwrap_or_else(|error| {
             tracing::error!(
                 error = %error,
                 "the store is damaged; this member returns errors for the damaged keys; remove it from the \
@@ -212,36 +240,19 @@ impl MaintenanceLoop {
         })
     }
 
-    fn is_near_quota(&self) -> bool {
-        self.quota_bytes
-            .is_some_and(|quota| self.store.size() > quota / 4 * 3)
-    }
-
-    fn measure_load(&mut self) {
-        self.load.measure(Instant::now(), self.status.logged_bytes());
-    }
-
-    fn takes_small_steps(&self) -> bool {
-        self.load.is_light() && !self.is_near_quota()
-    }
-
-    fn step_bytes(&self) -> u64 {
-        match self.takes_small_steps() {
-            true => SMALL_STEP_BYTES,
-            false => STEP_BYTES,
+    fn measure_disk(&mut self) {
+        let was_nearly_full = self.disk.is_disk_nearly_full();
+        let measure = || disk_usage(&self.status, &self.store);
+        self.disk.update(Instant::now(), measure);
+        match (was_nearly_full, self.disk.is_disk_nearly_full()) {
+            (false, true) => warn_of_full_disk(),
+            (true, false) => tracing::info!("the disk is no longer nearly full"),
+            _ => {}
         }
     }
 
-    fn rewrite_pause(&self) -> Duration {
-        match self.is_near_quota() {
-            true => REWRITE_PAUSE_NEAR_QUOTA,
-            false => REWRITE_PAUSE,
-        }
-    }
-
-    /// Near the quota, space is more important than latency.
     fn pace_rewriting(&self) {
-        if !self.is_near_quota() {
+        if self.disk.pace() != DiskPace::Urgent {
             self.pacer.pause();
         }
     }
@@ -259,8 +270,9 @@ impl MaintenanceLoop {
         let mut cursor = Cursor::default();
         let (mut dropped, mut passed) = (0, 0);
         // Keys that are added meanwhile are visited too.
-        let (keys, progress) = (self.mvcc.keys(), &self.compactions.progress);
-        let metrics = &self.metrics;
+        let keys = self.mvcc.keys();
+        let (compactions, metrics) = (self.compactions.clone(), self.metrics.clone());
+        let progress = &compactions.progress;
         let ms = |took: Duration| took.as_secs_f64() * 1e3;
         loop {
             progress.report(passed.min(keys) as u64, keys as u64);
@@ -282,7 +294,11 @@ impl MaintenanceLoop {
             }
             failpoint::hit("compactBeforeCommitBatch");
             failpoint::hit("compactAfterCommitBatch");
-            self.pacer.pause();
+            self.measure_disk();
+            // Rewriting can free nothing before the compaction is finished.
+            if !self.disk.is_disk_nearly_full() {
+                self.pacer.pause();
+            }
         }
         failpoint::hit("compactBeforeSetFinishedCompact");
         // Each step removes history up to the newest compaction, which may be newer than this one.
@@ -291,7 +307,6 @@ impl MaintenanceLoop {
         failpoint::hit("compactAfterSetFinishedCompact");
         progress.report(keys as u64, keys as u64);
         progress.finish();
-        let metrics = &self.metrics;
         metrics
             .debugging_mvcc_db_compaction_keys_total
             .add(dropped as u64);

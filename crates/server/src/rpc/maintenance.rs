@@ -22,6 +22,7 @@ use crate::access;
 use crate::cluster::{corruption, versions};
 use crate::node::Node;
 use replica::pending::Done;
+use replica::snapshot_stream::{Aborted, send_piece};
 use settings::VERSION;
 
 /// Pieces of a backup that may wait for a client that reads slowly.
@@ -195,25 +196,12 @@ impl maintenance_server::Maintenance for Maintenance {
         let (pieces, stream) = mpsc::channel(SNAPSHOT_QUEUE);
         drop(concurrency::run_blocking(move || {
             let started = std::time::Instant::now();
-            let send = |remaining_bytes, blob| {
-                let piece = SnapshotResponse {
-                    header: None,
-                    remaining_bytes,
-                    blob,
-                    version: version.clone(),
-                };
-                pieces.blocking_send(Ok(piece)).is_ok()
-            };
-            let finished = node.compactions.finished();
-            let sent = node
-                .paced_snapshot()
-                .map_err(|error| error.to_string())
-                .and_then(|snapshot| {
-                    snapshot_db::backup(snapshot, finished, send).map_err(|error| error.to_string())
-                });
-            if let Err(error) = sent {
-                tracing::error!(error, "failed to send a database snapshot to the client");
-                let _ = pieces.blocking_send(Err(Status::unknown(error)));
+            if let Err(status) = send_backup(&node, &version, &pieces) {
+                tracing::error!(
+                    error = status.message(),
+                    "failed to send a database snapshot to the client"
+                );
+                let _ = pieces.blocking_send(Err(status));
             }
             node.metrics
                 .disk_backend_snapshot_duration_seconds
@@ -251,6 +239,34 @@ impl maintenance_server::Maintenance for Maintenance {
             header: Some(node.header(0)),
             version,
         }))
+    }
+}
+
+/// Blocks until the backup is sent, or the client is gone.
+fn send_backup(
+    node: &Node,
+    version: &str,
+    pieces: &mpsc::Sender<Result<SnapshotResponse, Status>>,
+) -> Result<(), Status> {
+    let finished = node.compactions.finished();
+    let snapshot = node
+        .paced_snapshot()
+        .map_err(|error| Status::unknown(error.to_string()))?;
+    let mut sent = Ok(());
+    let send = |remaining_bytes, blob| {
+        let piece = SnapshotResponse {
+            header: None,
+            remaining_bytes,
+            blob,
+            version: version.to_owned(),
+        };
+        sent = send_piece(&node.store, pieces, Ok(piece));
+        sent.is_ok()
+    };
+    snapshot_db::backup(snapshot, finished, send).map_err(|error| Status::unknown(error.to_string()))?;
+    match sent {
+        Ok(()) | Err(Aborted::ReceiverGone) => Ok(()),
+        Err(error @ Aborted::DiskFull) => Err(Status::resource_exhausted(error.to_string())),
     }
 }
 

@@ -26,6 +26,7 @@ pub fn small_options() -> Options {
         index_checkpoint_min: 900,
         compression: true,
         tail_bytes: 1000,
+        disk_reserve: 5000,
     }
 }
 

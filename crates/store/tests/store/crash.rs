@@ -231,6 +231,9 @@ impl Disk for CrashTestDisk {
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.after(self.disk.sync_dir(path))
     }
+    fn free_bytes(&self, dir: &Path) -> u64 {
+        self.disk.free_bytes(dir)
+    }
 }
 
 struct CrashTestFile {

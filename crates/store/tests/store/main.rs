@@ -5,5 +5,6 @@ mod crash;
 mod damage;
 mod extend;
 mod formats;
+mod full_disk;
 mod model;
 mod readers;

@@ -15,6 +15,7 @@ mod corruption;
 mod crash;
 mod discovery;
 mod etcdctl;
+mod full_disk;
 mod jwt;
 mod locks;
 mod lost_data;
@@ -42,6 +43,7 @@ fn main() -> ExitCode {
         ("crash", crash::trials()),
         ("discovery", discovery::trials()),
         ("etcdctl", etcdctl::trials()),
+        ("full_disk", full_disk::trials()),
         ("json_gateway", script::trials::of_directory("gateway")),
         ("jwt", jwt::trials()),
         ("locks", locks::trials()),

@@ -1,15 +1,13 @@
 //! The console shows what `etcdctl doctor` finds, for faults that are planted here.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 
 use conformance::browser::Browser;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
+use conformance::small_disk::with_small_disk;
 use conformance::trial::{self, TrialError};
-use testkit::binaries::write_script;
 use testkit::certificates::{Template, self_signed};
 use testkit::server::Server;
 use testkit::tools::Tools;
@@ -56,25 +54,6 @@ pub fn certificate_and_disk(tools: &Tools) -> Result<(), TrialError> {
         }
         Ok(())
     })
-}
-
-/// Makes a command that starts a binary with a file system of 512 MB at `disk`, which no other process sees.
-fn with_small_disk(binary: &Path, disk: &Path) -> Result<PathBuf, TrialError> {
-    fs::create_dir(disk).map_err(|error| error.to_string())?;
-    let script = format!(
-        "exec unshare --user --map-root-user --mount sh -c \
-         'mount -t tmpfs -o size=512m none \"{}\" && exec \"$0\" \"$@\"' \"${{BINARY:-{}}}\" \"$@\"",
-        disk.display(),
-        binary.display(),
-    );
-    let path = disk.with_file_name("etcd-with-small-disk");
-    write_script(&path, &script)?;
-    match Command::new(&path).env("BINARY", "true").status() {
-        Ok(status) if status.success() => Ok(path),
-        _ => Err(TrialError::Unsupported(
-            "this user may not mount a file system in a namespace".into(),
-        )),
-    }
 }
 
 /// A second peer URL to which nothing listens.

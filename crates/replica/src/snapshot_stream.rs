@@ -1,0 +1,40 @@
+//! Passes the pieces of a database to a receiver that may be slow, but must not fill the disk.
+//!
+//! The database is read from a snapshot of the store, which keeps the segments that are rewritten meanwhile. A slow
+//! receiver keeps them for a long time.
+
+use std::time::Duration;
+
+use store::Store;
+use thiserror::Error;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::Sender;
+use tokio::time::timeout;
+
+/// Interval at which the disk is checked while the receiver does not read.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Why the rest of a database is not sent.
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+pub enum Aborted {
+    #[error("the receiver is gone")]
+    ReceiverGone,
+    #[error(
+        "the snapshot was aborted because the member's disk is nearly full and the snapshot kept space from being \
+         freed; try again, or use another member"
+    )]
+    DiskFull,
+}
+
+/// Blocks until `channel` has taken the piece. Must be called on a blocking thread of a runtime.
+pub fn send_piece<T>(store: &Store, channel: &Sender<T>, piece: T) -> Result<(), Aborted> {
+    Handle::current().block_on(async {
+        while !store.needs_space_of_snapshots() {
+            if let Ok(permit) = timeout(DISK_CHECK_INTERVAL, channel.reserve()).await {
+                permit.map_err(|_| Aborted::ReceiverGone)?.send(piece);
+                return Ok(());
+            }
+        }
+        Err(Aborted::DiskFull)
+    })
+}

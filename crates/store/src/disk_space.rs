@@ -1,0 +1,28 @@
+//! Tells when background work has to give way to a full disk.
+//!
+//! A member stops if its raft log cannot be written, so the last [`Options::disk_reserve`](crate::Options) bytes are
+//! not used for work that is optional. Rewriting goes on, because it frees more than it takes.
+
+use crate::Store;
+
+impl Store {
+    /// Whether less than the reserve is free.
+    pub fn is_disk_nearly_full(&self) -> bool {
+        self.is_below_reserve(self.free_bytes())
+    }
+
+    /// Whether snapshots should be dropped: the disk is nearly full, and the replaced segments that they keep take more
+    /// space than is left.
+    pub fn needs_space_of_snapshots(&self) -> bool {
+        let kept = self.removed.bytes_in_use();
+        kept > 0 && self.free_bytes() < kept.min(self.options.disk_reserve)
+    }
+
+    pub(crate) fn is_below_reserve(&self, free_bytes: u64) -> bool {
+        free_bytes < self.options.disk_reserve
+    }
+
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes(&self.dir)
+    }
+}
