@@ -31,11 +31,6 @@ impl DiskPace {
         }
     }
 
-    /// Number of bytes of a removed file that are freed at once. That takes about as long as a step.
-    pub fn slice_bytes(self) -> u64 {
-        4 * self.step_bytes()
-    }
-
     /// Pause between two steps of rewriting. It limits background writes to some 5 or 20 MB/s, unless they are urgent.
     pub fn step_pause(self) -> Duration {
         match self {

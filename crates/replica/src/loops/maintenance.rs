@@ -32,6 +32,8 @@ use types::go;
 pub const MAINTENANCE_TASKS_MAX: usize = 1024;
 /// Number of keys that one step of a compaction visits. The index is locked meanwhile, for some 50 µs.
 const COMPACT_KEYS: usize = 100;
+/// Number of bytes of a removed file that are freed at once. The raft log waits for that, up to a millisecond.
+const SLICE_BYTES: u64 = 2 << 20;
 /// Pause between two steps of compression while no client writes. A step writes only a fraction of what it copies.
 const COMPRESSION_PAUSE: Duration = Duration::from_micros(2_500);
 /// While clients write, compression pauses for this many times as long as a step has taken, of which the pacer's
@@ -129,20 +131,17 @@ impl MaintenanceLoop {
                 }
             }
             self.measure_disk();
-            let is_freeing = self.free_removed_files();
+            self.free_removed_files();
             if self.needs_log_file {
                 self.prepare_log();
             }
             pause = match self.write_step() {
                 Ok(Some(pause)) => pause,
-                Ok(None) if is_freeing => self.disk.pace().step_pause(),
                 Ok(None) if self.verify_step() => VERIFY_PAUSE,
                 Ok(None) if self.store.removed_files().bytes_in_use() > 0 => READERS_CHECK_INTERVAL,
                 Ok(None) => REWRITE_CHECK_INTERVAL,
                 Err(error) => {
                     tracing::warn!(error = %error, "failed to rewrite files of the store; will try again");
-                    // The disk may be full.
-                    self.free_all_removed_files();
                     REWRITE_CHECK_INTERVAL
                 }
             };
@@ -152,7 +151,7 @@ impl MaintenanceLoop {
     /// Waits for room instead of failing, because a failed attempt takes the last bytes of the disk for a moment.
     fn prepare_log(&mut self) {
         if !self.preparer.has_room() {
-            self.free_all_removed_files();
+            self.free_removed_files();
         }
         let was_waiting = std::mem::replace(&mut self.needs_log_file, !self.preparer.has_room());
         if self.needs_log_file {
@@ -180,22 +179,11 @@ impl MaintenanceLoop {
         }
     }
 
-    /// Frees the space of removed files. Returns whether there may be more.
-    ///
-    /// Under a light load, this frees only one slice of a raft log file; `rewrite_step` does the same for the store. Some
-    /// virtual disks stall for 50 ms after hundreds of megabytes were freed within seconds.
-    fn free_removed_files(&self) -> bool {
-        if self.disk.pace() == DiskPace::Slow {
-            return self.removed_log_files.free_slice(DiskPace::Slow.slice_bytes());
-        }
-        self.free_all_removed_files();
-        false
-    }
-
-    fn free_all_removed_files(&self) {
+    /// Frees the space of removed files in one short burst. A virtual disk that is mounted with `discard` now and then
+    /// blocks for 100 ms on a discard of any size. That rarely hits a burst, but every minute of slow freeing.
+    fn free_removed_files(&self) {
         let (log, store) = (&self.removed_log_files, self.store.removed_files());
-        let slice = DiskPace::Normal.slice_bytes();
-        while log.free_slice(slice) || store.free_slice(slice) {
+        while log.free_slice(SLICE_BYTES) || store.free_slice(SLICE_BYTES) {
             // Waiting tasks indicate a heavy load. With pauses, files would be removed faster than they are freed.
             if self.queue.is_empty() && self.disk.pace() != DiskPace::Urgent {
                 self.pause_for_disk();
