@@ -40,10 +40,10 @@ impl DiskPace {
     }
 }
 
-/// What the pace depends on.
+/// The measurements from which the pace is derived.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskUsage {
-    /// All that this process has written to the raft log.
+    /// Total bytes that this process has written to the raft log.
     pub logged_bytes: u64,
     pub store_bytes: u64,
     pub is_disk_nearly_full: bool,

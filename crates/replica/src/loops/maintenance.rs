@@ -180,7 +180,7 @@ impl MaintenanceLoop {
     }
 
     /// Frees the space of removed files in one short burst. A virtual disk that is mounted with `discard` now and then
-    /// blocks for 100 ms on a discard of any size. That rarely hits a burst, but every minute of slow freeing.
+    /// blocks for 100 ms on a discard of any size. The shorter the burst, the less likely such a stall is.
     fn free_removed_files(&self) {
         let (log, store) = (&self.removed_log_files, self.store.removed_files());
         while log.free_slice(SLICE_BYTES) || store.free_slice(SLICE_BYTES) {
