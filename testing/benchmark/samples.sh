@@ -11,3 +11,7 @@ add_sample() { # row, column, number
 sorted_samples() { printf %s "${samples["$1|$2"]}" | sort -g; } # row, column
 
 median() { sorted_samples "$@" | awk '{ all[NR] = $1 } END { print all[int((NR + 1) / 2)] }'; } # row, column
+
+ratios() { # row, column, other column; prints the ratio of each round, sorted
+  paste <(printf %s "${samples["$1|$2"]}") <(printf %s "${samples["$1|$3"]}") | awk '{ printf "%.2f\n", $1 / $2 }' | sort -g
+}

@@ -119,6 +119,9 @@ enum Command {
         /// Numbers put in place of {} in the key.
         #[arg(long, default_value_t = 1)]
         key_space_size: u64,
+        /// Digits of these numbers, filled with leading zeros as in the keys of `put`.
+        #[arg(long, default_value_t = 1)]
+        key_size: usize,
         /// Requests per second at most; 0: as many as possible.
         #[arg(long, default_value_t = 0)]
         rate: u64,
@@ -248,6 +251,7 @@ async fn run(options: Options) -> Result<(), Failure> {
             consistency,
             limit,
             key_space_size,
+            key_size,
             rate,
         } => {
             let serializable = match consistency.as_str() {
@@ -261,6 +265,7 @@ async fn run(options: Options) -> Result<(), Failure> {
                 limit,
                 serializable,
                 key_space_size,
+                key_size,
             };
             workload::range(&load, &clients, range, total, rate).await
         }

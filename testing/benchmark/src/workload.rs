@@ -106,6 +106,8 @@ pub struct Range {
     pub limit: i64,
     pub serializable: bool,
     pub key_space_size: u64,
+    /// Least number of digits of that number.
+    pub key_size: usize,
 }
 
 /// Sends range requests.
@@ -123,8 +125,9 @@ pub async fn range(
             move |number| {
                 let mut kv = kv.clone();
                 let chosen = scatter(number) % range.key_space_size.max(1);
+                let digits = format!("{chosen:0size$}", size = range.key_size);
                 let request = RangeRequest {
-                    key: range.key.replace("{}", &chosen.to_string()).into(),
+                    key: range.key.replace("{}", &digits).into(),
                     range_end: range.range_end.clone().unwrap_or_default().into(),
                     limit: range.limit,
                     serializable: range.serializable,
