@@ -5,7 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 use lz4_flex::block::decompress_into_with_dict;
-use mvcc::record::{Frame, HEADER_LEN, encode_compressed, encode_encoded};
+use mvcc::record::{encode_compressed, encode_encoded};
 use types::Revision;
 
 use crate::lz4::Compressor;
@@ -33,46 +33,27 @@ pub(crate) const SAMPLE_BYTES: usize = 4 << 20;
 const EXPANSION_MAX: usize = 255;
 
 /// A record as it is in a file, and the `KeyValue` that it contains.
-pub(crate) struct StoredRecord {
+pub(crate) struct StoredRecord<'a> {
     pub kv: Bytes,
-    bytes: Bytes,
-    is_compressed: bool,
+    /// Header and body, unless the record is compressed.
+    pub plain: Option<&'a [u8]>,
 }
 
-impl StoredRecord {
-    /// Decompresses a record whose checksum was verified, into the beginning of `room`.
-    pub fn new(
-        bytes: Bytes,
-        frame: &Frame<'_>,
-        dictionary: &[u8],
-        room: &mut BytesMut,
-    ) -> Result<StoredRecord, &'static str> {
-        let kv = match frame.is_compressed {
-            true => decompress(frame.body, dictionary, room)?,
-            false => bytes.slice(HEADER_LEN..),
-        };
-        Ok(StoredRecord {
-            kv,
-            bytes,
-            is_compressed: frame.is_compressed,
-        })
-    }
-
-    /// Returns the record as it is stored in a segment with this compressor, or in one that is not compressed.
-    pub fn encode(self, rev: Revision, tombstone: bool, compressor: Option<&mut Compressor>) -> Bytes {
-        let mut out = BytesMut::new();
-        if let Some(compressor) = compressor {
-            let block = compressor.compress(&self.kv);
-            if block.len() + 4 < self.kv.len() {
-                encode_compressed(&mut out, rev, tombstone, self.kv.len() as u32, block);
-                return out.freeze();
-            }
+impl StoredRecord<'_> {
+    /// Appends the record as it is stored in a segment with this compressor, or in one that is not compressed.
+    pub fn encode(
+        &self,
+        out: &mut BytesMut,
+        rev: Revision,
+        tombstone: bool,
+        compressor: Option<&mut Compressor>,
+    ) {
+        let block = compressor.map(|compressor| compressor.compress(&self.kv));
+        match (block.filter(|block| block.len() + 4 < self.kv.len()), self.plain) {
+            (Some(block), _) => encode_compressed(out, rev, tombstone, self.kv.len() as u32, block),
+            (None, Some(plain)) => out.extend_from_slice(plain),
+            (None, None) => encode_encoded(out, rev, tombstone, &self.kv),
         }
-        if !self.is_compressed {
-            return self.bytes;
-        }
-        encode_encoded(&mut out, rev, tombstone, &self.kv);
-        out.freeze()
     }
 }
 
@@ -123,6 +104,7 @@ pub(crate) fn choose_dictionary(samples: &[Bytes], bytes: u64) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use mvcc::record::Frame;
     use proptest::prelude::*;
 
     use super::*;
@@ -147,10 +129,18 @@ mod tests {
             let mut before: Vec<u8> = vec![];
             for dictionary in [dictionary, other, vec![]] {
                 let frame = Frame::decode(&bytes).unwrap();
-                let stored = StoredRecord::new(bytes.clone(), &frame, &before, &mut BytesMut::zeroed(100)).unwrap();
+                let stored = StoredRecord {
+                    kv: match frame.is_compressed {
+                        true => decompress(frame.body, &before, &mut BytesMut::zeroed(100)).unwrap(),
+                        false => Bytes::copy_from_slice(frame.body),
+                    },
+                    plain: (!frame.is_compressed).then_some(&bytes),
+                };
                 prop_assert_eq!(&stored.kv, &kv);
                 let mut compressor = (!dictionary.is_empty()).then(|| Compressor::new(&dictionary));
-                bytes = stored.encode(rev, false, compressor.as_mut());
+                let mut out = BytesMut::new();
+                stored.encode(&mut out, rev, false, compressor.as_mut());
+                bytes = out.freeze();
                 prop_assert!(bytes.len() <= plain.len());
                 before = dictionary;
             }

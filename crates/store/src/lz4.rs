@@ -9,6 +9,8 @@ use std::mem;
 const DISTANCE_MAX: usize = u16::MAX as usize;
 /// A match has at least this many bytes.
 const MATCH_MIN: usize = 4;
+/// A shorter match saves hardly any space, and takes longer to decompress than its literals.
+const MATCH_WORTHWHILE: usize = 8;
 /// The last bytes of a block are always literals.
 const LAST_LITERALS: usize = 5;
 /// No match begins in the last bytes of a block.
@@ -108,11 +110,13 @@ impl Compressor {
                     .rev()
                     .zip(input[start..at].iter().rev());
                 let before = before.take_while(|(a, b)| a == b).count();
-                return Some(Match {
-                    at: at - before,
-                    len: len + before,
-                    distance: distance as u16,
-                });
+                if len + before >= MATCH_WORTHWHILE {
+                    return Some(Match {
+                        at: at - before,
+                        len: len + before,
+                        distance: distance as u16,
+                    });
+                }
             }
             at += tries >> SKIP_BITS;
             tries += 1;

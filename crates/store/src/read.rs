@@ -16,43 +16,31 @@ use crate::tail::next_revision;
 /// append waits.
 const LOOKUP_CHUNK: usize = 128;
 
-/// Changes of one read that are kept for the next one, at most. A larger read would replace everything.
-const KEPT_MAX: usize = 1024;
-
 impl Values for Store {
     fn get_many(&self, revs: &[Revision], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError> {
         // Before the lookup, so that nothing of a store that is replaced meanwhile gets into the new one's cache.
         let cache = Arc::clone(&self.state.read().read_cache);
-        out.reserve(revs.len());
-        // A reader fixes its revision before it calls this. So each change it needs is in the segments from
-        // now on, unless a compaction above that revision has dropped it.
-        let mut wanted = Vec::new();
-        for revs in revs.chunks(LOOKUP_CHUNK) {
-            self.look_up(revs, out, &mut wanted)?;
+        let mut missing = self.find_in_memory(revs, out);
+        if missing.is_empty() {
+            return Ok(());
         }
-        if !wanted.is_sorted_by_key(|(location, _)| location.rev) {
-            wanted.sort_by_key(|(location, _)| location.rev);
-        }
-        let (locations, at): (Vec<RecordLocation>, Vec<usize>) = wanted.into_iter().unzip();
+        missing.sort_unstable();
+        let mut locations = Vec::with_capacity(missing.len());
+        self.find_in_segments(&missing, |segment, i| locations.push(segment.location(i)))?;
         read_records(&locations, wait, |i, record| {
-            if locations.len() <= KEPT_MAX {
-                cache.insert(locations[i].rev, &record.kv);
-            }
-            out[at[i]] = record.kv;
+            let (rev, at) = missing[i];
+            cache.offer(rev, &record.kv);
+            out[at] = record.kv;
         })
     }
 
     fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
-        let mut bytes = 0;
-        for revs in revs.chunks(LOOKUP_CHUNK) {
-            let (mut here, mut wanted) = (Vec::with_capacity(revs.len()), Vec::new());
-            self.look_up(revs, &mut here, &mut wanted)?;
-            bytes += here.iter().map(|kv| kv.len() as u64).sum::<u64>();
-            bytes += wanted
-                .iter()
-                .map(|(location, _)| u64::from(location.kv_len))
-                .sum::<u64>();
-        }
+        let mut found = Vec::new();
+        let missing = self.find_in_memory(revs, &mut found);
+        let mut bytes = found.iter().map(|kv| kv.len() as u64).sum();
+        self.find_in_segments(&missing, |segment, i| {
+            bytes += u64::from(segment.revisions.kv_len(i))
+        })?;
         Ok(bytes)
     }
 
@@ -81,16 +69,11 @@ impl Values for Store {
 }
 
 impl Store {
-    /// Appends the changes to `out`. Those that are not in memory stay empty, and `wanted` gets where their records
-    /// are, and their index in `out`.
-    fn look_up(
-        &self,
-        revs: &[Revision],
-        out: &mut Vec<Bytes>,
-        wanted: &mut Vec<(RecordLocation, usize)>,
-    ) -> Result<(), ReadError> {
-        let mut sealed_revs = Vec::new();
-        let sealed = {
+    /// Appends the changes to `out`. Those that are not in memory stay empty, and are returned with their index in `out`.
+    fn find_in_memory(&self, revs: &[Revision], out: &mut Vec<Bytes>) -> Vec<(Revision, usize)> {
+        out.reserve(revs.len());
+        let mut missing = Vec::new();
+        for revs in revs.chunks(LOOKUP_CHUNK) {
             let state = self.state.read();
             let cache = state.read_cache.read();
             // Cloning is an atomic operation, which makes the processor wait. Without one, the lookups overlap.
@@ -102,20 +85,46 @@ impl Store {
                     .or_else(|| cache.get(*rev))
             };
             let found: Vec<_> = revs.iter().map(find).collect();
+            missing.reserve(found.iter().filter(|kv| kv.is_none()).count());
             for (&rev, kv) in revs.iter().zip(found) {
                 match kv {
-                    Some(_) => {}
-                    None if rev.main >= state.open.first => wanted.push((state.open.find(rev)?, out.len())),
-                    None => sealed_revs.push((rev, out.len())),
+                    Some(kv) => out.push(kv.clone()),
+                    None => {
+                        missing.push((rev, out.len()));
+                        out.push(Bytes::new());
+                    }
                 }
-                out.push(kv.cloned().unwrap_or_default());
             }
-            Arc::clone(&state.sealed)
-        };
-        // Sealed segments do not change, so this needs no lock.
-        for (rev, at) in sealed_revs {
-            let segment = segment_of(&sealed, rev.main).ok_or(ReadError::Gone(rev))?;
-            wanted.push((segment.find(rev)?, at));
+        }
+        missing
+    }
+
+    /// Calls `visit` with the segment of each change and its number there.
+    ///
+    /// A reader fixes its revision before it looks for changes. So each one that is not in memory is in the segments
+    /// from then on, unless a compaction above that revision has dropped it.
+    fn find_in_segments(
+        &self,
+        missing: &[(Revision, usize)],
+        mut visit: impl FnMut(&Segment, usize),
+    ) -> Result<(), ReadError> {
+        for missing in missing.chunks(LOOKUP_CHUNK) {
+            let state = self.state.read();
+            let search = |rev: Revision| {
+                let segment = match rev.main >= state.open.first {
+                    true => &state.open,
+                    false => &**segment_of(&state.sealed, rev.main)?,
+                };
+                Some((segment, segment.revisions.find(rev)?))
+            };
+            // Keys that were written together are often read together, and need no search.
+            let mut next: Option<(&Segment, usize)> = None;
+            for &(rev, _) in missing {
+                let guess = next.filter(|(segment, i)| segment.revisions.is_at(*i, rev));
+                let (segment, i) = guess.or_else(|| search(rev)).ok_or(ReadError::Gone(rev))?;
+                visit(segment, i);
+                next = Some((segment, i + 1));
+            }
         }
         Ok(())
     }

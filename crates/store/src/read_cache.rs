@@ -2,7 +2,10 @@
 //! system call and a checksum again.
 //!
 //! The revision of a change selects a small set, in which it replaces the one that was added first. So there is no list
-//! of uses, and a reader changes nothing.
+//! of uses, and a hit changes nothing. A change is added only when it is read a second time soon after the first. So a
+//! list of many keys, whole or in pages, neither pays for copies nor replaces the changes that others read often.
+
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -24,14 +27,51 @@ const KV_BYTES_MAX: usize = 1 << 10;
 /// A change keeps the memory of those that were added with it. So the cache is emptied after this many bytes.
 const ADDED_BYTES_MAX: usize = 12 << 20;
 
-#[derive(Default)]
-pub(crate) struct ReadCache(RwLock<Content>);
+const SETS: usize = SLOTS / WAYS;
+
+pub(crate) struct ReadCache {
+    content: RwLock<Content>,
+    /// The changes of each set that were read from files last, as [`Tags`]. If threads race, one of them is forgotten.
+    candidates: Vec<AtomicU64>,
+}
+
+impl Default for ReadCache {
+    fn default() -> Self {
+        ReadCache {
+            content: RwLock::default(),
+            candidates: (0..SETS).map(|_| AtomicU64::default()).collect(),
+        }
+    }
+}
+
+/// Hashes of 16 bits of the last [`WAYS`] revisions that were pushed. Those of all sets fit into the processor's cache.
+#[derive(Clone, Copy, Default)]
+struct Tags(u64);
+
+impl Tags {
+    /// Never 0, which is an unused place.
+    fn of(rev: Revision) -> u16 {
+        const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+        let number = (rev.main as u64).wrapping_add(u64::from(rev.sub) << 40);
+        (number.wrapping_mul(GOLDEN_RATIO) >> 48) as u16 | 1
+    }
+
+    fn may_contain(self, rev: Revision) -> bool {
+        (0..WAYS).any(|way| (self.0 >> (16 * way)) as u16 == Tags::of(rev))
+    }
+
+    fn pushed(self, rev: Revision) -> Tags {
+        Tags(self.0 << 16 | u64::from(Tags::of(rev)))
+    }
+}
 
 /// Locks the cache for many lookups.
 pub(crate) struct CacheReader<'a>(RwLockReadGuard<'a, Content>);
 
 struct Content {
     sets: Vec<Set>,
+    /// Of the changes in each set, so that a miss does not have to load the set.
+    tags: Vec<Tags>,
     /// Changes that were read together are likely to be read together again.
     arena: Arena,
     added_bytes: usize,
@@ -43,7 +83,8 @@ type Set = [(Revision, Bytes); WAYS];
 impl Default for Content {
     fn default() -> Self {
         Content {
-            sets: vec![Set::default(); SLOTS / WAYS],
+            sets: vec![Set::default(); SETS],
+            tags: vec![Tags::default(); SETS],
             arena: Arena::default(),
             added_bytes: 0,
         }
@@ -52,14 +93,25 @@ impl Default for Content {
 
 impl ReadCache {
     pub fn read(&self) -> CacheReader<'_> {
-        CacheReader(self.0.read())
+        CacheReader(self.content.read())
+    }
+
+    /// Reports a change that was read from a file, and keeps it if that happened shortly before too.
+    pub fn offer(&self, rev: Revision, kv: &[u8]) {
+        if kv.len() > KV_BYTES_MAX {
+            return;
+        }
+        let candidates = &self.candidates[set_of(rev)];
+        let tags = Tags(candidates.load(Ordering::Relaxed));
+        match tags.may_contain(rev) {
+            true => self.insert(rev, kv),
+            false => candidates.store(tags.pushed(rev).0, Ordering::Relaxed),
+        }
     }
 
     /// Keeps a copy, because `kv` may be a small part of a large buffer. It does not wait for readers.
-    pub fn insert(&self, rev: Revision, kv: &[u8]) {
-        if kv.len() <= KV_BYTES_MAX
-            && let Some(mut content) = self.0.try_write()
-        {
+    fn insert(&self, rev: Revision, kv: &[u8]) {
+        if let Some(mut content) = self.content.try_write() {
             if content.added_bytes >= ADDED_BYTES_MAX {
                 *content = Content::default();
             }
@@ -68,6 +120,8 @@ impl ReadCache {
             let set = &mut content.sets[set_of(rev)];
             set.rotate_right(1);
             set[0] = (rev, copy);
+            let tags = &mut content.tags[set_of(rev)];
+            *tags = tags.pushed(rev);
         }
     }
 }
@@ -75,6 +129,9 @@ impl ReadCache {
 impl CacheReader<'_> {
     /// Returns the `KeyValue` of the change at `rev`, if it is here.
     pub fn get(&self, rev: Revision) -> Option<&Bytes> {
+        if !self.0.tags[set_of(rev)].may_contain(rev) {
+            return None;
+        }
         let mut set = self.0.sets[set_of(rev)].iter();
         let (_, kv) = set.find(|(known, kv)| *known == rev && !kv.is_empty())?;
         Some(kv)
@@ -83,7 +140,7 @@ impl CacheReader<'_> {
 
 fn set_of(rev: Revision) -> usize {
     let offset = (rev.sub as usize).wrapping_mul(SUB_STRIDE);
-    (rev.main as usize).wrapping_add(offset) % (SLOTS / WAYS)
+    (rev.main as usize).wrapping_add(offset) % SETS
 }
 
 #[cfg(test)]
@@ -126,9 +183,34 @@ mod tests {
                 Some(Bytes::from_static(b"other"))
             );
         }
+    }
 
-        cache.insert(first, &[1; KV_BYTES_MAX + 1]);
-        assert_eq!(cache.read().get(first), None);
+    #[test]
+    fn read_cache_keeps_small_changes_from_their_second_read() {
+        let cache = ReadCache::default();
+        let (small, large) = (Revision::new(5, 0), Revision::new(6, 0));
+        for reads in 1..=2 {
+            cache.offer(small, &[1; KV_BYTES_MAX]);
+            cache.offer(large, &[1; KV_BYTES_MAX + 1]);
+            assert_eq!(cache.read().get(small).is_some(), reads == 2);
+            assert_eq!(cache.read().get(large), None);
+        }
+    }
+
+    #[test]
+    fn large_lists_do_not_replace_the_content_of_the_read_cache() {
+        let cache = ReadCache::default();
+        let kept = |revs: std::ops::Range<i64>| {
+            let is_kept = |main: &i64| cache.read().get(Revision::new(*main, 0)).is_some();
+            revs.filter(is_kept).count()
+        };
+        let (hot, listed) = (2..1002, 2000..102_000);
+        for revs in [&hot, &hot, &listed, &listed, &listed] {
+            revs.clone()
+                .for_each(|main| cache.offer(Revision::new(main, 0), b"kv"));
+        }
+        assert_eq!(kept(hot), 1000);
+        assert!(kept(listed) < 100, "only where tags collide");
     }
 
     #[test]

@@ -314,7 +314,12 @@ impl RevisionIndex {
     /// Returns the number of the change at exactly `rev`.
     pub fn find(&self, rev: Revision) -> Option<usize> {
         let i = self.seek(rev);
-        (i < self.len() && self.revision(i) == rev).then_some(i)
+        self.is_at(i, rev).then_some(i)
+    }
+
+    /// Whether the `i`th change exists and has this revision.
+    pub fn is_at(&self, i: usize, rev: Revision) -> bool {
+        i < self.len() && self.revision(i) == rev
     }
 
     /// Frees unused capacity.

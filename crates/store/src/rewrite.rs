@@ -28,7 +28,7 @@ use std::io::IoSlice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use disk::RemovedFiles;
 use mvcc::Wait;
 
@@ -418,28 +418,30 @@ impl Job {
         if self.change == segment.revisions.len() {
             (self.input, self.change) = (self.input + 1, 0);
         }
-        let mut records: Vec<Bytes> = Vec::with_capacity(locations.len());
+        let mut records = BytesMut::with_capacity(bytes as usize);
+        let mut lengths = Vec::with_capacity(locations.len());
         read_records(&locations, Wait::Yes, |i, record| {
             let RecordLocation { rev, tombstone, .. } = locations[i];
-            records.push(record.encode(rev, tombstone, self.compressor.as_mut()))
+            let start = records.len();
+            record.encode(&mut records, rev, tombstone, self.compressor.as_mut());
+            lengths.push((records.len() - start) as u32);
         })?;
-        let parts: Vec<IoSlice<'_>> = records.iter().map(|record| IoSlice::new(record)).collect();
         let SegmentFile { path, file, .. } = &*self.output.file;
-        file.write_at(&parts, self.output.len)
+        file.write_at(&[IoSlice::new(&records)], self.output.len)
             .map_err(DiskError::at("writing", path))?;
-        for ((location, record), is_dead) in locations.iter().zip(&records).zip(are_dead) {
+        for ((location, len), is_dead) in locations.iter().zip(lengths).zip(are_dead) {
             self.output.push(NewChange {
                 rev: location.rev,
                 tombstone: location.tombstone,
                 has_lease: location.has_lease,
                 start: self.output.len,
-                len: record.len() as u32,
+                len,
                 kv_len: location.kv_len,
             });
             if is_dead {
                 self.output.mark_dead_at(self.output.revisions.len() - 1);
             }
-            self.output.len += record.len() as u64;
+            self.output.len += u64::from(len);
         }
         Ok(bytes)
     }

@@ -12,7 +12,7 @@ use mvcc::{Change, ReadError, Wait};
 use parking_lot::Mutex;
 use types::Revision;
 
-use crate::compression::{DICTIONARY_MAX, StoredRecord};
+use crate::compression::{DICTIONARY_MAX, StoredRecord, decompress};
 use crate::error::{Damage, DiskError, OpenError};
 use crate::files::{
     COMPRESSED_VERSION, DeadChanges, ManifestSegment, PLAIN_VERSION, VERSION, exists, segment_name,
@@ -215,13 +215,6 @@ impl Segment {
         }
     }
 
-    pub fn find(&self, rev: Revision) -> Result<RecordLocation, ReadError> {
-        self.revisions
-            .find(rev)
-            .map(|i| self.location(i))
-            .ok_or(ReadError::Gone(rev))
-    }
-
     /// The segment's entry in the manifest while it is open.
     pub fn open_entry(&self) -> ManifestSegment {
         ManifestSegment {
@@ -389,7 +382,7 @@ pub(crate) struct RecordLocation {
 pub(crate) fn read_records(
     locations: &[RecordLocation],
     wait: Wait,
-    mut take: impl FnMut(usize, StoredRecord),
+    mut take: impl FnMut(usize, StoredRecord<'_>),
 ) -> Result<(), ReadError> {
     let mut next = 0;
     while next < locations.len() {
@@ -409,17 +402,17 @@ pub(crate) fn read_records(
             .sum();
         let is_sparse = !is_compressed && end - base > used + used / 2;
         for i in run.clone() {
-            let RecordLocation { bytes, .. } = &locations[i];
-            let within = (bytes.start - base) as usize..(bytes.end - base) as usize;
-            let record = match is_sparse {
-                true => Bytes::copy_from_slice(&buf[within]),
-                false => buf.slice(within),
+            let location = &locations[i];
+            let record = &buf[(location.bytes.start - base) as usize..(location.bytes.end - base) as usize];
+            let frame = location.verify(record)?;
+            let kv = match frame.is_compressed {
+                true => decompress(frame.body, &location.file.dictionary, &mut room)
+                    .map_err(|what| location.damaged(what))?,
+                false if is_sparse => Bytes::copy_from_slice(frame.body),
+                false => buf.slice_ref(frame.body),
             };
-            let record = locations[i].decode(record, &mut room);
-            take(
-                i,
-                record.map_err(|damage| ReadError::Damaged(damage.to_string()))?,
-            );
+            let plain = (!frame.is_compressed).then_some(record);
+            take(i, StoredRecord { kv, plain });
         }
         next = run.end;
     }
@@ -457,23 +450,26 @@ fn read_range(from: &SegmentFile, range: Range<u64>, wait: Wait) -> Result<Bytes
 }
 
 impl RecordLocation {
-    /// Verifies that these bytes are the record that was written here, and decompresses it into `room`.
-    fn decode(&self, record: Bytes, room: &mut BytesMut) -> Result<StoredRecord, Damage> {
-        let damaged = |what: &dyn std::fmt::Display| Damage::new(&self.file.path, self.bytes.start, what);
-        let frame = Frame::decode(&record).map_err(|e| damaged(&e))?;
+    /// Verifies that these bytes are the record that was written here.
+    fn verify<'a>(&self, record: &'a [u8]) -> Result<Frame<'a>, ReadError> {
+        let frame = Frame::decode(record).map_err(|error| self.damaged(error))?;
         let kind = if self.tombstone {
             Kind::Tombstone
         } else {
             Kind::Put
         };
         if (frame.rev, frame.kind, frame.len()) != (self.rev, kind, record.len()) {
-            return Err(damaged(&"a different record was found here"));
+            return Err(self.damaged("a different record was found here"));
         }
-        StoredRecord::new(record.clone(), &frame, &self.file.dictionary, room).map_err(|what| damaged(&what))
+        Ok(frame)
+    }
+
+    fn damaged(&self, what: impl std::fmt::Display) -> ReadError {
+        ReadError::Damaged(Damage::new(&self.file.path, self.bytes.start, what).to_string())
     }
 
     /// Converts a record that was read from here.
-    pub fn change(&self, record: StoredRecord) -> Change {
+    pub fn change(&self, record: StoredRecord<'_>) -> Change {
         Change {
             rev: self.rev,
             tombstone: self.tombstone,
