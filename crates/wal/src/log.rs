@@ -26,6 +26,9 @@ use crate::{
 /// batch.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
 
+/// On a full disk, a segment ends when less than this part of it is left: 8 MB by default.
+const FULL_DISK_MARGIN_PART: u64 = 8;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     /// A segment that reaches this size is followed by a new one.
@@ -230,6 +233,8 @@ impl Wal {
             .check()
             .map_err(|what| read_error(&tail.path)(ReadError::Damaged(at, what)))?;
 
+        // First, because the next steps may need their space.
+        remove_leftovers(&*disk, dir).map_err(io_error(dir))?;
         let mut replay = replayer.replay;
         replay.repaired = tail.repair(&*disk).map_err(io_error(&tail.path))?;
         // If the previous process was killed, what was just read may be in the page cache only.
@@ -238,11 +243,11 @@ impl Wal {
             tail.file.sync_data()
         };
         sync_tail().map_err(io_error(&tail.path))?;
-        remove_leftovers(&*disk, dir).map_err(io_error(dir))?;
 
         let mut wal = Wal::new(disk, dir, options, replay.metadata.clone());
         wal.segments = segments;
         wal.end = at;
+        wal.preparer.add_reserved(wal.rest_of_segment());
         // Most segments but the first are filled. A wrong guess only costs time.
         let is_first = names.last().is_some_and(|name| name.sequence == 0);
         wal.filled = if is_first { at } else { options.segment_bytes };
@@ -345,7 +350,8 @@ impl Wal {
 
     /// Releases the segments whose entries are all at or below `index`, the index of a snapshot whose record
     /// in the log is synced. The files are unlocked, and removed, oldest first, until [`Options::files_max`]
-    /// segments are left. Returns how many were removed. Their space is freed by [`removed`](Self::removed).
+    /// segments are left. If the disk has no room for the next segment, all of them are removed. Returns how many were
+    /// removed. Their space is freed by [`removed`](Self::removed).
     ///
     /// # Errors
     /// Not fatal: the next call tries again.
@@ -355,11 +361,13 @@ impl Wal {
                 self.segments[i - 1].file = None;
             }
         }
+        let files_max = match self.options.files_max {
+            0 => usize::MAX,
+            _ if self.preparer.appendable_bytes() <= self.rest_of_segment() => 1,
+            files_max => files_max,
+        };
         let mut removed = 0;
-        while self.options.files_max > 0
-            && self.segments.len() > self.options.files_max
-            && self.segments[0].file.is_none()
-        {
+        while self.segments.len() > files_max && self.segments[0].file.is_none() {
             let path = self.dir.join(self.segments[0].name.file_name());
             self.removed.remove(&*self.disk, &path, None)?;
             // Each removal is synced, so that a crash does not leave a gap.
@@ -413,6 +421,7 @@ impl Wal {
             }
         }
         self.unsynced = !durable;
+        self.preparer.use_reserved(bytes.min(self.rest_of_segment()));
         self.end += bytes;
         self.encoder.bytes.clear();
         self.encoder.bytes.shrink_to(BUFFER_KEPT_BYTES);
@@ -421,11 +430,26 @@ impl Wal {
             self.preparer.count_write(bytes);
             self.must_sync = false;
             self.sync_mark_due = true;
-            if self.end >= self.options.segment_bytes {
+            if self.is_segment_complete() {
                 self.cut()?;
             }
         }
         Ok(Synced { bytes, durable })
+    }
+
+    /// The last write of a segment usually exceeds its reserved space. On a full disk that would fail, so the log moves
+    /// on to the prepared segment earlier.
+    fn is_segment_complete(&self) -> bool {
+        let (rest, margin) = (
+            self.rest_of_segment(),
+            self.options.segment_bytes / FULL_DISK_MARGIN_PART,
+        );
+        rest == 0 || rest < margin && self.preparer.is_ready() && self.disk.free_bytes(&self.dir) < margin
+    }
+
+    /// The reserved space after the records of the last segment.
+    fn rest_of_segment(&self) -> u64 {
+        self.options.segment_bytes.saturating_sub(self.end)
     }
 
     /// The zeros to write after records that end at this offset. The first write to a reserved block changes the file's
@@ -441,6 +465,7 @@ impl Wal {
     /// Ends the last segment. The next append starts a new one.
     fn cut(&mut self) -> io::Result<()> {
         self.active().set_len(self.end)?;
+        self.preparer.use_reserved(self.rest_of_segment());
         let sequence = self
             .segments
             .back()

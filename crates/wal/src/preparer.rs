@@ -37,6 +37,8 @@ struct PreparerState {
     files_created: AtomicU64,
     /// Moving average of the size of synced writes.
     write_bytes: AtomicU64,
+    /// Space that is reserved and has no records yet, in the last segment and in the prepared file.
+    reserved_bytes: AtomicU64,
 }
 
 struct Prepared {
@@ -55,7 +57,23 @@ impl Preparer {
             ready: Mutex::new(None),
             files_created: AtomicU64::new(0),
             write_bytes: AtomicU64::new(0),
+            reserved_bytes: AtomicU64::new(0),
         }))
+    }
+
+    pub(crate) fn add_reserved(&self, bytes: u64) {
+        self.0.reserved_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn use_reserved(&self, bytes: u64) {
+        self.0.reserved_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// Bytes that the log can still append: the reserved space, and as many whole segments as fit on the disk.
+    pub fn appendable_bytes(&self) -> u64 {
+        let free = self.0.disk.free_bytes(&self.0.dir);
+        let reserved = self.0.reserved_bytes.load(Ordering::Relaxed);
+        reserved.saturating_add(free - free % self.0.segment_bytes)
     }
 
     /// A single huge write does not make the average large.
@@ -113,9 +131,12 @@ impl Preparer {
         let number = self.0.files_created.fetch_add(1, Ordering::Relaxed);
         let path = self.0.dir.join(format!("next-{number}.tmp"));
         let file = self.0.disk.create(&path)?;
+        // Counted first, so that the space never seems to be gone while it is being allocated.
+        self.add_reserved(self.0.segment_bytes);
         match file.allocate(self.0.segment_bytes).and_then(|()| fill(&*file)) {
             Ok(filled) => Ok(Prepared { path, file, filled }),
             Err(e) => {
+                self.use_reserved(self.0.segment_bytes);
                 // The file takes up space that is short now. If the removal fails too, the next start removes
                 // it.
                 let _ = self.0.disk.remove(&path);

@@ -392,6 +392,99 @@ fn unused_prepared_segment_is_removed_at_next_start() {
 }
 
 #[test]
+fn released_segments_make_room_for_the_next_one_on_a_full_disk() {
+    let segments_left = |files_max, spare_bytes| {
+        let disk = disk();
+        let mut wal = create(&disk, Options { files_max, ..OPTIONS });
+        for index in 1..=4 {
+            let len = if index < 4 {
+                OPTIONS.segment_bytes as usize
+            } else {
+                10
+            };
+            wal.append(&[entry(1, index, len)], Some(&state(1, 1, index)));
+            wal.sync().unwrap();
+        }
+        wal.save_snapshot(&snapshot(3, 1));
+        wal.sync().unwrap();
+        disk.set_capacity(Some(disk.used() + spare_bytes));
+        wal.release_to(3).unwrap();
+        drop(wal);
+        let (_, replay) = Wal::open(Arc::new(disk.clone()), dir(), &snapshot(3, 1), OPTIONS).unwrap();
+        assert_eq!(replay.entries, [entry(1, 4, 10)]);
+        segments(&disk).len()
+    };
+    assert_eq!(segments_left(5, OPTIONS.segment_bytes), 4);
+    assert_eq!(segments_left(5, OPTIONS.segment_bytes - 1), 2);
+    assert_eq!(segments_left(0, 0), 4, "the operator wants all files");
+}
+
+#[test]
+fn log_continues_in_the_prepared_segment_on_a_full_disk() {
+    let disk = disk();
+    let mut wal = create(&disk, OPTIONS);
+    wal.preparer().prepare(|| u64::MAX).unwrap();
+    let entries: Vec<_> = (1..=15).map(|index| entry(1, index, 300)).collect();
+    for entry in &entries {
+        disk.set_capacity(Some(disk.used()));
+        wal.append(std::slice::from_ref(entry), None);
+        wal.sync().unwrap();
+    }
+    assert_eq!(segments(&disk).len(), 2);
+    assert!(wal.preparer().appendable_bytes() < OPTIONS.segment_bytes - 3 * 300);
+    drop(wal);
+    assert_eq!(open(&disk, OPTIONS).unwrap().1.entries, entries);
+}
+
+#[test]
+fn log_opens_on_a_full_disk_after_a_segment_ended_early() {
+    let disk = disk();
+    let mut wal = create(&disk, OPTIONS);
+    wal.preparer().prepare(|| u64::MAX).unwrap();
+    disk.set_capacity(Some(disk.used()));
+    let entries = [entry(1, 1, 3700)];
+    wal.append(&entries, None);
+    wal.sync().unwrap();
+    drop(wal);
+    assert!(disk.used() < 2 * OPTIONS.segment_bytes);
+    disk.set_capacity(Some(disk.used()));
+    assert_eq!(open(&disk, OPTIONS).unwrap().1.entries, entries);
+}
+
+#[test]
+fn appendable_bytes_predict_when_the_log_fills_the_disk() {
+    const ENTRY_BYTES: u64 = 300;
+    for (spare_bytes, prepares, restarts) in [(0, false, false), (10_000, true, false), (10_000, false, true)]
+    {
+        let disk = disk();
+        let mut wal = create(&disk, OPTIONS);
+        disk.set_capacity(Some(disk.used() + spare_bytes));
+        let mut last = wal.preparer().appendable_bytes();
+        let segments = 1 + spare_bytes / OPTIONS.segment_bytes;
+        assert_eq!(last.div_ceil(OPTIONS.segment_bytes), segments);
+        for index in 1.. {
+            wal.append(&[entry(1, index, ENTRY_BYTES as usize)], None);
+            let Ok(synced) = wal.sync() else { break };
+            if prepares {
+                // This fails for the last segment, and must not change the result either.
+                let _ = wal.preparer().prepare(|| u64::MAX);
+            }
+            if restarts && index % 5 == 0 {
+                drop(wal);
+                wal = open(&disk, OPTIONS).unwrap().0;
+            }
+            let appendable = wal.preparer().appendable_bytes();
+            assert!(
+                (last.saturating_sub(synced.bytes)..=last).contains(&appendable),
+                "{appendable} after {last}"
+            );
+            last = appendable;
+        }
+        assert!(last < 2 * ENTRY_BYTES, "the disk is full with {last} bytes left");
+    }
+}
+
+#[test]
 fn snapshot_above_commit_index_is_not_usable() {
     let disk = disk();
     let records = [
