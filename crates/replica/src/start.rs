@@ -430,6 +430,7 @@ impl Running {
                 tracing::error!(name, "an event loop has panicked");
             }
         };
+        self.sync.begin_stop();
         self.replica.raft.close();
         join("clock", self.clock_thread);
         self.log.close();

@@ -32,6 +32,7 @@ pub struct SyncSignals {
 struct State {
     dirty: bool,
     urgent: bool,
+    stopping: bool,
     closed: bool,
 }
 
@@ -54,6 +55,11 @@ impl SyncSignals {
                 self.done.wait(&mut state);
             }
         }
+    }
+
+    /// From now on, a full disk is a failure. Otherwise the apply loop could wait for room forever, and never stop.
+    pub fn begin_stop(&self) {
+        self.state.lock().stopping = true;
     }
 
     /// Ends the sync loop.
@@ -122,7 +128,7 @@ pub fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Metrics>, 
         match synced {
             Ok(()) => signals.finish_step(),
             // Nothing is lost, because the raft log has it. The apply loop waits when the backlog is full.
-            Err(SyncError::NoSpace(error)) if open => {
+            Err(SyncError::NoSpace(error)) if !signals.state.lock().stopping => {
                 tracing::error!(
                     error = %error,
                     "the disk is full; free some space, the store then continues automatically"
