@@ -79,7 +79,7 @@ pub struct Measurements {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Alarm {
-    /// The quota of this member is used up.
+    /// The quota or the disk of this member is used up.
     NoSpace { member: u64 },
     /// The data of this member differs from the others', or is damaged.
     Corrupt { member: u64 },

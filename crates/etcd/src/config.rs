@@ -127,6 +127,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
             0 => Some(QUOTA_DEFAULT),
             bytes => u64::try_from(bytes).ok(),
         },
+        raises_alarm_if_disks_are_full: flags.full_disk_alarm,
         nospace_clear_delay: positive(flags.nospace_clear_delay),
         restrict_file_access: flags.confine_files,
         console_writes: flags.console_writes,

@@ -21,6 +21,7 @@ pub struct SharedStatus {
     committed: AtomicU64,
     applied: AtomicU64,
     logged_bytes: AtomicU64,
+    is_disk_full: AtomicBool,
     leads: AtomicBool,
     lone_leader: AtomicBool,
     learner: AtomicBool,
@@ -119,6 +120,15 @@ impl SharedStatus {
     /// Bytes that this process has written to the raft log.
     pub fn logged_bytes(&self) -> u64 {
         self.logged_bytes.load(Ordering::Relaxed)
+    }
+
+    pub fn set_disk_full(&self, is_full: bool) {
+        self.is_disk_full.store(is_full, Ordering::Relaxed);
+    }
+
+    /// See [`state_machine::full_disk`].
+    pub fn is_disk_full(&self) -> bool {
+        self.is_disk_full.load(Ordering::Relaxed)
     }
 
     /// Waits until the entry at `index` is applied.

@@ -8,11 +8,13 @@
 //! * [`versions`] maintains the cluster version, and lowers it for a downgrade.
 //! * [`corruption`] compares the data of all members.
 //! * [`learners`] promotes learners that have caught up, if that was requested when they were added.
+//! * [`full_disk`] raises alarm NOSPACE before full disks stop a quorum.
 //! * [`nospace`] clears alarm NOSPACE when all members have room again.
 //!
 //! The other end of these requests is [`PeerEndpoints`](crate::http::PeerEndpoints).
 
 pub mod corruption;
+pub mod full_disk;
 pub mod id_check;
 pub mod leader_requests;
 pub mod learners;

@@ -13,7 +13,7 @@ use crate::access::jwt::JwtError;
 use crate::bootstrap::{self, BootstrapError};
 use crate::cluster::id_check::{self, STARTING_TIMEOUT};
 use crate::cluster::member_client::MemberClient;
-use crate::cluster::{corruption, learners, nospace, replacement, versions};
+use crate::cluster::{corruption, full_disk, learners, nospace, replacement, versions};
 use crate::confine::confine_if_enabled;
 use crate::http::{HttpEndpoints, PeerEndpoints, Port};
 use crate::insight;
@@ -246,6 +246,10 @@ async fn run_member(
     ));
     runtimes.spawn(corruption::check_compactions(node.clone(), member_client.clone()));
     runtimes.spawn(corruption::check_state_hashes(
+        node.clone(),
+        member_client.clone(),
+    ));
+    runtimes.spawn(full_disk::raise_alarm_in_time(
         node.clone(),
         member_client.clone(),
     ));

@@ -130,6 +130,8 @@ pub struct Config {
     pub max_wal_files: Option<usize>,
     /// Size of the store at which alarm NOSPACE is raised.
     pub quota_bytes: Option<u64>,
+    /// Whether alarm NOSPACE is also raised when no quorum has free disk space.
+    pub raises_alarm_if_disks_are_full: bool,
     /// Time for which all members must have had room before the leader clears alarm NOSPACE.
     pub nospace_clear_delay: Option<Duration>,
     /// Whether the process gives up access to all files that it does not need (`--confine-files`).
@@ -223,6 +225,7 @@ impl Default for Config {
             max_snapshot_files: Some(5),
             max_wal_files: Some(5),
             quota_bytes: Some(2 << 30),
+            raises_alarm_if_disks_are_full: true,
             nospace_clear_delay: Some(Duration::from_secs(60)),
             restrict_file_access: false,
             console_writes: false,

@@ -27,7 +27,8 @@
 //!
 //! Some functions that do not need the log are here too, so that there is only one implementation of them:
 //! checks of a request's form ([`check`]), permissions ([`authorize`]), reads ([`read`]), and what the
-//! leader does by itself about learners that have caught up ([`promotion`]) and stores that fill up ([`quota`]).
+//! leader does by itself about learners that have caught up ([`promotion`]) and stores and disks that fill up ([`quota`],
+//! [`full_disk`]).
 //!
 //! # What is deliberately missing
 //!
@@ -39,6 +40,7 @@ mod alarms;
 pub mod authorize;
 pub mod check;
 mod compare;
+pub mod full_disk;
 mod json;
 pub mod keys;
 mod leases;

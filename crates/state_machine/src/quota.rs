@@ -12,6 +12,9 @@ pub struct StoreSize {
     pub bytes: u64,
     /// `None`: there is no limit.
     pub quota_bytes: Option<u64>,
+    /// See [`full_disk`](crate::full_disk). Older releases do not report it.
+    #[serde(default)]
+    pub is_disk_full: bool,
 }
 
 impl StoreSize {
@@ -99,6 +102,7 @@ mod tests {
         StoreSize {
             bytes,
             quota_bytes: Some(1000),
+            is_disk_full: false,
         }
     }
 
@@ -151,6 +155,7 @@ mod tests {
         let unlimited = StoreSize {
             bytes: u64::MAX,
             quota_bytes: None,
+            is_disk_full: false,
         };
         assert!(unlimited.has_room());
         assert_eq!(QuotaWarnings::default().observe(unlimited), None);

@@ -22,7 +22,8 @@ impl Store {
         free_bytes < self.options.disk_reserve
     }
 
-    pub(crate) fn free_bytes(&self) -> u64 {
+    /// Free space on the disk of the store.
+    pub fn free_bytes(&self) -> u64 {
         self.disk.free_bytes(&self.dir)
     }
 }

@@ -86,6 +86,7 @@ impl Cluster {
                 Some(StoreSize {
                     bytes,
                     quota_bytes: self.plan.quota_bytes,
+                    is_disk_full: false,
                 })
             })
             .collect();

@@ -37,9 +37,9 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             "與其他成員比較磁碟同步時間與網路。".to_owned(),
         ),
         Problem::SpaceExceeded => (
-            format!("{member} 的配額已用完：NOSPACE 警報"),
+            format!("{member} 的配額或磁碟空間已用完：NOSPACE 警報"),
             "叢集只接受讀取與刪除。".to_owned(),
-            "刪除鍵或壓縮歷史（etcd 還需重組），或提高 --quota-backend-bytes，然後執行：etcdctl alarm disarm"
+            "刪除鍵或壓縮歷史（etcd 還需重組），或提高 --quota-backend-bytes，或清出磁碟空間，然後執行：etcdctl alarm disarm"
                 .to_owned(),
         ),
         Problem::DataDiffers => (

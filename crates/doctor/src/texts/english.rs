@@ -43,10 +43,10 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             "Compare its disk sync time and network with those of the other members.".to_owned(),
         ),
         Problem::SpaceExceeded => (
-            format!("The quota of {member} is used up: alarm NOSPACE"),
+            format!("The quota or the disk of {member} is used up: alarm NOSPACE"),
             "The cluster accepts only reads and deletions.".to_owned(),
             "Delete keys or compact (on etcd also defragment), or raise \
-             --quota-backend-bytes. Then: etcdctl alarm disarm"
+             --quota-backend-bytes, or free disk space. Then: etcdctl alarm disarm"
                 .to_owned(),
         ),
         Problem::DataDiffers => (

@@ -172,6 +172,7 @@ flags! {
     max_snapshots: u64 = "5", Served, "Snapshot files to keep, 0 for all. Deprecated.";
     max_wals: u64 = "5", Served, "Files of the raft log to keep, 0 for all.";
     quota_backend_bytes: i64 = "0", Served, "Size of the store that raises alarm NOSPACE; 0 means 2 GiB, less than 0 no limit.";
+    full_disk_alarm: bool = "true", Served, "Raise alarm NOSPACE before full disks stop a quorum of the members.";
     nospace_clear_delay: Duration = "1m0s", Served, "Time all members must have had room before alarm NOSPACE is cleared, 0 for never.";
     backend_bbolt_freelist_type: String = "", Inert(NO_BBOLT), "Kept for scripts; the store has no bbolt freelist.";
     backend_batch_interval: Duration = "0s", Inert(NO_BBOLT), "Kept for scripts; the store commits with every batch.";

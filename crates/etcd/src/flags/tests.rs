@@ -53,6 +53,7 @@ fn flag_table_has_etcds_flags_and_ours() {
         "confine-files",
         "console-writes",
         "fail-lost-writes-early",
+        "full-disk-alarm",
         "nospace-clear-delay",
         "slow-disk-handover",
         "strict-flags",

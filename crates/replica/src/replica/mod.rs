@@ -15,6 +15,7 @@ use mvcc::Mvcc;
 use parking_lot::Mutex;
 use proto::etcdserverpb::{AlarmMember, ResponseHeader};
 use settings::Config;
+use state_machine::full_disk::DiskSpace;
 use state_machine::quota::StoreSize;
 use state_machine::state_hash::StateHashes;
 use types::{ClusterId, ErrorKind, LeaseId, MemberId};
@@ -45,6 +46,8 @@ pub struct Inner {
     pub mvcc: Arc<Mvcc>,
     /// The files with the keys.
     pub store: Arc<store::Store>,
+    /// Knows how much space the raft log has left.
+    pub log_preparer: wal::Preparer,
     /// Changes that another member is sending because this one lags.
     pub received: Arc<state_transfer::Received>,
     /// Data transfers to lagging and new members.
@@ -140,6 +143,17 @@ impl Replica {
         StoreSize {
             bytes: self.store.size(),
             quota_bytes: self.config.quota_bytes,
+            is_disk_full: self.status.is_disk_full(),
+        }
+    }
+
+    /// Asks the file systems, which may block.
+    pub fn disk_space(&self) -> DiskSpace {
+        DiskSpace {
+            store_bytes: self.store.size(),
+            free_bytes: self.store.free_bytes(),
+            logged_bytes: self.status.logged_bytes(),
+            appendable_bytes: self.log_preparer.appendable_bytes(),
         }
     }
 

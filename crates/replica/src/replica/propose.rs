@@ -87,28 +87,36 @@ impl Replica {
         if cost == 0 || self.store.size() + cost < quota {
             return Ok(());
         }
-        let alarm = AlarmRequest {
-            action: AlarmAction::Activate.into(),
-            member_id: self.id.0,
-            alarm: AlarmType::Nospace.into(),
-        };
-        let raised = AlarmMember {
-            member_id: alarm.member_id,
-            alarm: alarm.alarm,
-        };
-        if !self.alarms().contains(&raised) {
+        if !self.has_nospace_alarm() {
             tracing::warn!(
                 "database-size-bytes" = self.store.size(),
                 "quota-size-bytes" = quota,
                 "exceeded quota, raising alarm NOSPACE"
             );
-            Box::pin(self.propose(InternalRaftRequest {
-                alarm: Some(alarm),
-                ..Default::default()
-            }))
-            .await?;
+            Box::pin(self.raise_nospace_alarm()).await?;
         }
         Err(ErrorKind::NoSpace)
+    }
+
+    /// Whether alarm NOSPACE is active in the name of this member.
+    pub fn has_nospace_alarm(&self) -> bool {
+        self.alarms().contains(&AlarmMember {
+            member_id: self.id.0,
+            alarm: AlarmType::Nospace.into(),
+        })
+    }
+
+    pub async fn raise_nospace_alarm(&self) -> ProposalResult {
+        let alarm = AlarmRequest {
+            action: AlarmAction::Activate.into(),
+            member_id: self.id.0,
+            alarm: AlarmType::Nospace.into(),
+        };
+        let request = InternalRaftRequest {
+            alarm: Some(alarm),
+            ..Default::default()
+        };
+        self.propose(request).await
     }
 
     /// While an alarm is active, refuses a request that apply would refuse because of the alarm or for lack

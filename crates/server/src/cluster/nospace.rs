@@ -2,7 +2,7 @@
 //!
 //! Only the leader does this, with the same log entry as the command, so members in Go understand it. They
 //! report the size of their store and its quota only as metrics on their client port. If a member's size is
-//! not known, the alarm stays. [`RoomTimer`] decides.
+//! not known, the alarm stays. So it does while no quorum has disk space. [`RoomTimer`] decides.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequ
 use state_machine::quota::{RoomTimer, StoreSize};
 use types::{ErrorKind, MemberId, Term};
 
+use super::full_disk::has_quorum_with_space;
 use super::member_client::MemberClient;
 use crate::http as endpoints;
 use crate::node::Node;
@@ -37,6 +38,7 @@ pub async fn clear_when_all_have_room(node: Node, client: MemberClient) {
     let interval = (delay / 10).clamp(INTERVAL_MIN, INTERVAL_MAX);
     let mut timer = RoomTimer::default();
     let mut reported = Vec::new();
+    let mut lacked_disk_space = false;
     loop {
         tokio::time::sleep(interval).await;
         let raft = node.status.raft();
@@ -48,10 +50,23 @@ pub async fn clear_when_all_have_room(node: Node, client: MemberClient) {
         if !raft.leads || alarms.is_empty() || is_corrupt {
             timer = RoomTimer::default();
             reported.clear();
+            lacked_disk_space = false;
             continue;
         }
         let stores = store_sizes(&node, &client).await;
         report_members_without_room(&stores, &mut reported);
+        let is_any_disk_full = stores
+            .iter()
+            .any(|(_, store)| store.is_some_and(|store| store.is_disk_full));
+        let lacks_disk_space = is_any_disk_full && !has_quorum_with_space(&node, &client).await;
+        if lacks_disk_space && !lacked_disk_space {
+            tracing::info!("alarm NOSPACE stays until a quorum has free disk space");
+        }
+        lacked_disk_space = lacks_disk_space;
+        if lacks_disk_space {
+            timer = RoomTimer::default();
+            continue;
+        }
         let sizes = stores.iter().map(|(_, store)| *store);
         if timer.observe(node.now_ms(), delay.as_millis() as u64, sizes) {
             tracing::info!("all members have room again; clearing alarm NOSPACE");
@@ -146,6 +161,7 @@ fn parse_metrics(text: &str) -> Option<StoreSize> {
     Some(StoreSize {
         bytes: value(SIZE_METRIC)? as u64,
         quota_bytes: (quota > 0.0).then_some(quota as u64),
+        is_disk_full: false,
     })
 }
 

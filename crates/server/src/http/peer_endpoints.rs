@@ -8,7 +8,7 @@
 //! | `/keelson/oldest` | GET | the oldest cluster version that this member supports |
 //! | `/keelson/contacts` | GET | the members whose votes and acknowledgements this member has received, and the connected ones |
 //! | `/keelson/report` | GET | the state of this member, for the console of another |
-//! | `/keelson/storesize` | GET | the size of this member's store, and its quota |
+//! | `/keelson/storesize` | GET | the size of this member's store, its quota, and whether its disk is full |
 //! | `/keelson/statehash` | GET, with a body | checksums of the effects of entries |
 //! | `/members/promote/<id>` | POST | a promotion, forwarded to the leader |
 //! | `/leases`, `/leases/internal` | POST | lease renewals and lease queries, forwarded to the leader |

@@ -1,24 +1,25 @@
-//! Background work gives way to a full disk. The member runs on a small file system, which the trial fills.
+//! Background work gives way to a full disk, and alarm NOSPACE stops writes before full disks stop a quorum. The members
+//! run on small file systems, which the trials fill.
 
-use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::Path;
 
+use conformance::cluster::Cluster;
+use conformance::cluster::network::Network;
 use conformance::grpc_client::{channel, with_timeout};
-use conformance::small_disk::with_small_disk;
+use conformance::small_disk::{SmallDisk, SmallDisks};
 use conformance::trial::{self, Trial, TrialError};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
-use proto::etcdserverpb::{CompactionRequest, PutRequest, SnapshotRequest, SnapshotResponse, StatusRequest};
+use proto::etcdserverpb::*;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
-use tempfile::TempDir;
-use testkit::eventually;
 use testkit::server::Server;
 use testkit::tools::Tools;
+use testkit::{eventually, http};
 use tonic::{Code, Status, Streaming};
 
 const MIB: u64 = 1 << 20;
+const CLEAR_SOON: &str = "--nospace-clear-delay=1s";
 
 pub fn trials() -> Vec<Trial> {
     vec![
@@ -28,12 +29,27 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("compaction_makes_room_for_the_next_log_file", |tools| {
             trial::runtime()?.block_on(next_log_file(tools))
         }),
+        Trial::new("full_disk_raises_alarm_until_keys_are_deleted", |tools| {
+            trial::runtime()?.block_on(store_fills_disk(tools))
+        }),
+        Trial::new("member_stops_while_its_store_waits_for_disk_space", |tools| {
+            trial::runtime()?.block_on(stop_on_full_disk(tools))
+        }),
+        fill_disks("full_disks_raise_alarm_only_without_quorum", 3),
+        fill_disks("full_disks_raise_alarm_for_etcd_member_too", 2),
     ]
 }
 
+fn fill_disks(name: &str, ours: usize) -> Trial {
+    let work = move |tools: &Tools| {
+        trial::runtime()?.block_on(disks_fill_in_turn(tools, tools.member_binaries(ours)[2]))
+    };
+    Trial::new(name, work).with_etcd_if(ours < 3)
+}
+
 async fn stalled_backup(tools: &Tools) -> Result<(), TrialError> {
-    let member = Member::start(tools).await?;
-    let revision = member.put_mib(48, 4).await?;
+    let member = Member::start(tools, "").await?;
+    let revision = put_mib(&member.server, 48, 4).await?;
     let mut stalled = member.backup().await?;
     stalled.message().await.map_err(text)?;
     member.compact(revision).await?;
@@ -51,9 +67,9 @@ async fn stalled_backup(tools: &Tools) -> Result<(), TrialError> {
     let is_aborted = member.server.has_logged("the snapshot was aborted");
     ensure(!is_aborted, "the backup was aborted although the disk has room")?;
 
-    member.leave_free(8 * MIB)?;
+    member.disk.leave_free(8 * MIB)?;
     eventually("the space is freed", async || {
-        let free = member.free_bytes()?;
+        let free = member.disk.free_bytes()?;
         ensure(free > 32 * MIB, format!("{free} bytes"))
     })
     .await?;
@@ -62,76 +78,170 @@ async fn stalled_backup(tools: &Tools) -> Result<(), TrialError> {
         end == Err(Code::ResourceExhausted),
         format!("the backup ended with {end:?}"),
     )?;
-    member.put_mib(12, 4).await?;
+    put_mib(&member.server, 12, 4).await?;
     Ok(read_to_end(member.backup().await?).await.map_err(text)?)
 }
 
-/// A log file has 64 MB, and the next one is created ahead of time.
+/// A log file has 64 MB, and the next one is created ahead of time. With the alarm, the puts would fail.
 async fn next_log_file(tools: &Tools) -> Result<(), TrialError> {
-    let member = Member::start(tools).await?;
-    let is_prepared = async || ensure(member.log_files(".tmp")? == 1, "there is none");
-    eventually("the second log file is prepared", is_prepared).await?;
-    member.leave_free(100 * MIB)?;
-    let revision = member.put_mib(70, 4).await?;
-    let files = (member.log_files(".wal")?, member.log_files(".tmp")?);
+    let member = Member::start(tools, "--full-disk-alarm=false").await?;
+    wait_for_prepared_log_file(&member.disk).await?;
+    member.disk.leave_free(100 * MIB)?;
+    let revision = put_mib(&member.server, 80, 4).await?;
+    let files = (member.disk.log_files(".wal")?, member.disk.log_files(".tmp")?);
     ensure(files == (2, 0), format!("used and prepared log files: {files:?}"))?;
 
-    wait_for_warnings(&member).await?;
+    wait_for_line(&member.server, "the disk is nearly full").await?;
+    wait_for_line(&member.server, "the disk has no room for the next log file").await?;
     member.compact(revision).await?;
-    Ok(eventually("the third log file is prepared", is_prepared).await?)
+    Ok(wait_for_prepared_log_file(&member.disk).await?)
 }
 
-async fn wait_for_warnings(member: &Member) -> Result<(), String> {
-    for warning in [
-        "the disk is nearly full",
-        "the disk has no room for the next log file",
-    ] {
-        eventually(warning, async || {
-            ensure(member.server.has_logged(warning), "not logged")
-        })
+async fn store_fills_disk(tools: &Tools) -> Result<(), TrialError> {
+    let member = Member::start(tools, CLEAR_SOON).await?;
+    let acknowledged = put_until_alarm(&member.server).await?;
+    ensure(
+        acknowledged > 100,
+        format!("the alarm came after {acknowledged} MiB"),
+    )?;
+
+    let mut client = KvClient::new(channel(member.server.address()));
+    let all_keys = DeleteRangeRequest {
+        key: "key".into(),
+        range_end: "kez".into(),
+        ..DeleteRangeRequest::default()
+    };
+    let deleted = with_timeout(client.delete_range(all_keys)).await.map_err(text)?;
+    ensure(
+        deleted.deleted as u64 == acknowledged,
+        format!("{} of {acknowledged} keys exist", deleted.deleted),
+    )?;
+    member
+        .compact(deleted.header.unwrap_or_default().revision)
         .await?;
+    Ok(wait_until_writable(&member.server).await?)
+}
+
+/// The two log files hold more than the store keeps in memory, so the apply loop has to wait before the log is full.
+async fn stop_on_full_disk(tools: &Tools) -> Result<(), TrialError> {
+    let mut member = Member::start(tools, "--full-disk-alarm=false").await?;
+    wait_for_prepared_log_file(&member.disk).await?;
+    member.disk.leave_free(0)?;
+    put_mib(&member.server, 62, 4).await?;
+    let is_stalled = put_mib(&member.server, 10, 4).await.is_err();
+    ensure(is_stalled, "the store keeps more in memory than expected")?;
+    member.server.stop().await?;
+    Ok(wait_for_line(&member.server, "cannot write the store to disk").await?)
+}
+
+/// The first two members are ours, and another program fills their disks, one after the other.
+async fn disks_fill_in_turn(tools: &Tools, third: &Path) -> Result<(), TrialError> {
+    let mut disks = SmallDisks::new()?;
+    let ours = disks.command(&tools.ours, CLEAR_SOON)?;
+    let third = disks.command(third, "")?;
+    let flags = [disks.data_dir_flag()];
+    let cluster = Cluster::start(Network::relayed()?, &[&ours, &ours, &third], &flags).await?;
+    cluster.move_leader(0).await?;
+    let fill = async |number| {
+        let disk = disks.of(cluster.server(number))?;
+        wait_for_prepared_log_file(&disk).await?;
+        disk.leave_free(24 * MIB).map(|()| disk)
+    };
+
+    fill(1).await?;
+    put_mib(cluster.server(2), 32, 4).await?;
+    eventually("the follower knows that its disk is full", async || {
+        let ports = cluster.server(1).ports;
+        let size = http::request(ports.at(ports.peer), "GET", "/keelson/storesize", "").await;
+        let size = String::from_utf8_lossy(&size.map_err(text)?.body).into_owned();
+        ensure(size.contains(r#""is_disk_full":true"#), size)
+    })
+    .await?;
+    put_mib(cluster.server(2), 4, 4).await?;
+
+    let leaders_disk = fill(0).await?;
+    put_until_alarm(cluster.server(2)).await?;
+    wait_for_line(
+        cluster.server(0),
+        "alarm NOSPACE stays until a quorum has free disk space",
+    )
+    .await?;
+
+    leaders_disk.remove_filler()?;
+    wait_until_writable(cluster.server(2)).await?;
+    Ok(cluster.wait_for_equal_hashes().await.map(drop)?)
+}
+
+/// Returns the number of acknowledged puts, each of 1 MiB to a key of its own.
+async fn put_until_alarm(server: &Server) -> Result<u64, String> {
+    let value = incompressible_mib();
+    for number in 0.. {
+        match put(server, number, &value).await {
+            Ok(_) => {}
+            Err(status) if status.message() == "etcdserver: mvcc: database space exceeded" => {
+                return Ok(number);
+            }
+            Err(status) => return Err(format!("put {number}: {status}\n{}", server.log_end())),
+        }
     }
-    Ok(())
+    unreachable!("the disk is finite")
+}
+
+async fn wait_until_writable(server: &Server) -> Result<(), String> {
+    let write = async || put(server, 0, b"small").await.map(drop).map_err(text);
+    eventually("writes succeed again", write).await
+}
+
+/// Puts values of 1 MiB to some keys in turn. Returns the last revision.
+async fn put_mib(server: &Server, count: u64, keys: u64) -> Result<i64, String> {
+    let (value, mut revision) = (incompressible_mib(), 0);
+    for number in 0..count {
+        let result = put(server, number % keys, &value).await;
+        revision = result.map_err(|status| format!("put {number}: {status}\n{}", server.log_end()))?;
+    }
+    Ok(revision)
+}
+
+async fn put(server: &Server, key_number: u64, value: &[u8]) -> Result<i64, Status> {
+    let request = PutRequest {
+        key: format!("key{key_number}").into(),
+        value: value.to_vec().into(),
+        ..PutRequest::default()
+    };
+    let response = with_timeout(KvClient::new(channel(server.address())).put(request)).await?;
+    Ok(response.header.unwrap_or_default().revision)
+}
+
+fn incompressible_mib() -> Vec<u8> {
+    let mut value = vec![0; MIB as usize];
+    StdRng::seed_from_u64(1).fill_bytes(&mut value);
+    value
+}
+
+async fn wait_for_prepared_log_file(disk: &SmallDisk) -> Result<(), String> {
+    let is_prepared = async || ensure(disk.log_files(".tmp")? == 1, "there is none");
+    eventually("the next log file is prepared", is_prepared).await
+}
+
+async fn wait_for_line(server: &Server, line: &str) -> Result<(), String> {
+    eventually(line, async || ensure(server.has_logged(line), server.log_end())).await
 }
 
 struct Member {
     server: Server,
-    /// The member's file system, as seen from outside its namespace.
-    disk: PathBuf,
-    _directory: TempDir,
+    disk: SmallDisk,
+    _disks: SmallDisks,
 }
 
 impl Member {
-    async fn start(tools: &Tools) -> Result<Self, TrialError> {
-        let directory = tempfile::tempdir().map_err(text)?;
-        let disk = directory.path().join("disk");
-        let binary = with_small_disk(&tools.ours, &disk)?;
-        let server = Server::start(&binary, &[format!("--data-dir={}/data", disk.display())]).await?;
-        let pid = server.pid().ok_or_else(|| text("the member has stopped"))?;
+    async fn start(tools: &Tools, flags: &str) -> Result<Self, TrialError> {
+        let mut disks = SmallDisks::new()?;
+        let server = Server::start(&disks.command(&tools.ours, flags)?, &[disks.data_dir_flag()]).await?;
         Ok(Member {
+            disk: disks.of(&server)?,
             server,
-            disk: format!("/proc/{pid}/root{}", disk.display()).into(),
-            _directory: directory,
+            _disks: disks,
         })
-    }
-
-    /// Puts values of 1 MiB that do not compress, to some keys in turn. Returns the last revision.
-    async fn put_mib(&self, count: u64, keys: u64) -> Result<i64, String> {
-        let mut client = KvClient::new(channel(self.server.address()));
-        let (mut value, mut revision) = (vec![0; MIB as usize], 0);
-        StdRng::seed_from_u64(1).fill_bytes(&mut value);
-        for number in 0..count {
-            let put = PutRequest {
-                key: format!("key{}", number % keys).into(),
-                value: value.clone().into(),
-                ..PutRequest::default()
-            };
-            let response = with_timeout(client.put(put)).await;
-            let response =
-                response.map_err(|status| format!("put {number}: {status}\n{}", self.server.log_end()))?;
-            revision = response.header.unwrap_or_default().revision;
-        }
-        Ok(revision)
     }
 
     async fn compact(&self, revision: i64) -> Result<(), String> {
@@ -151,27 +261,6 @@ impl Member {
         with_timeout(client.snapshot(SnapshotRequest {}))
             .await
             .map_err(text)
-    }
-
-    fn free_bytes(&self) -> Result<u64, String> {
-        let system = statvfs(&self.disk).map_err(text)?;
-        Ok(system.f_bavail * system.f_frsize)
-    }
-
-    fn leave_free(&self, bytes: u64) -> Result<(), String> {
-        let filler = File::create_new(self.disk.join("filler")).map_err(text)?;
-        fallocate(filler, FallocateFlags::empty(), 0, self.free_bytes()? - bytes).map_err(text)
-    }
-
-    fn log_files(&self, ending: &str) -> Result<usize, String> {
-        let entries = fs::read_dir(self.disk.join("data/member/wal")).map_err(text)?;
-        // A file gets its length when its space is reserved.
-        let files = entries
-            .flatten()
-            .filter(|file| file.metadata().is_ok_and(|file| file.len() > 0));
-        Ok(files
-            .filter(|file| file.file_name().to_string_lossy().ends_with(ending))
-            .count())
     }
 }
 

@@ -6,7 +6,7 @@ use conformance::browser::Browser;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
-use conformance::small_disk::with_small_disk;
+use conformance::small_disk::SmallDisks;
 use conformance::trial::{self, TrialError};
 use testkit::certificates::{Template, self_signed};
 use testkit::server::Server;
@@ -25,12 +25,12 @@ pub fn certificate_and_disk(tools: &Tools) -> Result<(), TrialError> {
             ..Template::new("etcd", 1)
         };
         self_signed(&expired)?.write(directory, "peer")?;
-        let disk = directory.join("disk");
-        let binary = with_small_disk(&tools.ours, &disk)?;
+        let mut disks = SmallDisks::new()?;
+        let binary = disks.command(&tools.ours, "")?;
         let flags = [
             format!("--peer-cert-file={}", text(directory.join("peer.pem"))),
             format!("--peer-key-file={}", text(directory.join("peer.key"))),
-            format!("--wal-dir={}", text(disk.join("wal"))),
+            format!("--wal-dir={}", text(disks.mount_point().join("wal"))),
         ];
         let ports = testkit::ports::Ports::free();
         let peer_url = ports.peer_url().replace("http:", "https:");

@@ -1,0 +1,87 @@
+//! Raises alarm NOSPACE before full disks stop a quorum. etcd only looks at its quota.
+//!
+//! Each member measures its own disk. When that is full, it asks the other voters about theirs. The alarm is the same log
+//! entry as for the quota, so members in Go understand it. [`state_machine::full_disk`] decides, and
+//! [`nospace`](super::nospace) clears the alarm.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use concurrency::{join_all, run_blocking};
+use http::StatusCode;
+use proto::etcdserverpb::{AlarmType, Member};
+use state_machine::full_disk::{DiskSpace, FullDiskDetector, quorum_has_disk_space};
+use state_machine::quota::StoreSize;
+
+use super::member_client::MemberClient;
+use super::nospace::STORE_SIZE_PATH;
+use crate::node::Node;
+
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The next measurement comes before writes at this rate can fill the disk.
+const FILL_BYTES_PER_SECOND: f64 = 2e9;
+
+pub async fn raise_alarm_in_time(node: Node, client: MemberClient) {
+    if !node.config.raises_alarm_if_disks_are_full {
+        return;
+    }
+    let mut detector = FullDiskDetector::default();
+    loop {
+        let measured = node.clone();
+        let Ok(space) = run_blocking(move || measured.disk_space()).await else {
+            return;
+        };
+        let nospace = i32::from(AlarmType::Nospace);
+        let has_alarm = node.alarms().iter().any(|alarm| alarm.alarm == nospace);
+        let is_full = detector.observe(node.now_ms(), space, has_alarm);
+        node.status.set_disk_full(is_full);
+        if is_full && !has_alarm && !has_quorum_with_space(&node, &client).await {
+            raise_alarm(&node, space).await;
+        }
+        // There is no need to ask the others often: each of them asks as soon as its own disk is full.
+        tokio::time::sleep(if is_full { INTERVAL_MAX } else { interval(space) }).await;
+    }
+}
+
+fn interval(space: DiskSpace) -> Duration {
+    let left = space.free_bytes.min(space.appendable_bytes);
+    Duration::from_secs_f64(left as f64 / FILL_BYTES_PER_SECOND).clamp(INTERVAL_MIN, INTERVAL_MAX)
+}
+
+async fn raise_alarm(node: &Node, space: DiskSpace) {
+    tracing::warn!(
+        "database-size-bytes" = space.store_bytes,
+        "free-disk-bytes" = space.free_bytes,
+        "free-log-bytes" = space.appendable_bytes,
+        "the disk is full and no quorum has free space, raising alarm NOSPACE"
+    );
+    if let Err(error) = node.raise_nospace_alarm().await {
+        tracing::warn!(error = %error, "failed to raise alarm NOSPACE; will try again");
+    }
+}
+
+/// Whether the voters that respond and have disk space form a quorum.
+pub async fn has_quorum_with_space(node: &Node, client: &MemberClient) -> bool {
+    let replicated = node.status.replicated();
+    let voters = replicated.members.iter().filter(|member| !member.is_learner);
+    let spaces = voters.map(async |member| match member.id == node.id.0 {
+        true => !node.status.is_disk_full(),
+        false => has_space(client, member).await,
+    });
+    quorum_has_disk_space(join_all(spaces).await)
+}
+
+/// Members in Go do not report their disk. They count as long as they respond.
+async fn has_space(client: &MemberClient, member: &Member) -> bool {
+    match client
+        .get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new())
+        .await
+    {
+        Ok((StatusCode::OK, body)) => {
+            serde_json::from_slice::<StoreSize>(&body).is_ok_and(|store| !store.is_disk_full)
+        }
+        Ok((status, _)) => status == StatusCode::NOT_FOUND,
+        Err(_) => false,
+    }
+}

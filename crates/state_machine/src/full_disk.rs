@@ -1,0 +1,159 @@
+//! Decides when full disks raise alarm NOSPACE.
+//!
+//! A member stops when it cannot write its raft log. If a quorum did that, the cluster would serve nothing, not even the
+//! deletions that make room. So the alarm stops writes while there is still space for those. Full disks of a minority
+//! raise no alarm, because the other members can continue without them.
+
+use std::collections::VecDeque;
+
+/// Log space that is kept for deletions, compactions, leases and elections: half of a log file.
+const LOG_RESERVE_BYTES: u64 = 32_000_000;
+
+/// Disk space that is kept for rewriting the store. A smaller store needs only its own size.
+const STORE_RESERVE_BYTES: u64 = 128 << 20;
+
+/// Requests in progress are still written after the alarm is proposed, to the log and to the store. So the reserve of the
+/// store is at least what was logged in this time.
+const RECENT_MS: u64 = 4000;
+
+/// Bytes that may be logged after the store has lost its reserve, so that a disk that another program fills briefly
+/// causes no outage. The store keeps more than this in memory while it cannot write.
+const GRACE_BYTES: u64 = 16_000_000;
+
+/// One measurement of a member's disks. The raft log may have a disk of its own.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskSpace {
+    pub store_bytes: u64,
+    /// Free space on the store's disk.
+    pub free_bytes: u64,
+    /// Total bytes that this process has written to the raft log.
+    pub logged_bytes: u64,
+    /// Bytes that still fit into the raft log.
+    pub appendable_bytes: u64,
+}
+
+/// Tells whether the disk of this member counts as full.
+#[derive(Debug, Default)]
+pub struct FullDiskDetector {
+    /// The logged bytes at the last measurement in which the store had its reserve, or at the start.
+    logged_with_reserve: u64,
+    /// Time and logged bytes of the measurements in the last [`RECENT_MS`], oldest first.
+    recent: VecDeque<(u64, u64)>,
+}
+
+impl FullDiskDetector {
+    /// Adds a measurement, and returns whether the disk is full. During alarm NOSPACE, it is full until it has twice the
+    /// reserves. With less, the alarm would soon be back.
+    pub fn observe(&mut self, now_ms: u64, space: DiskSpace, has_alarm: bool) -> bool {
+        self.recent.retain(|(at_ms, _)| at_ms + RECENT_MS >= now_ms);
+        self.recent.push_back((now_ms, space.logged_bytes));
+        let recent_bytes = space.logged_bytes - self.recent[0].1;
+        let store_reserve = STORE_RESERVE_BYTES.max(recent_bytes).min(space.store_bytes);
+        if space.free_bytes >= store_reserve {
+            self.logged_with_reserve = space.logged_bytes;
+        }
+        if has_alarm {
+            return space.appendable_bytes < 2 * LOG_RESERVE_BYTES || space.free_bytes < 2 * store_reserve;
+        }
+        space.appendable_bytes < LOG_RESERVE_BYTES
+            || space.logged_bytes - self.logged_with_reserve > GRACE_BYTES
+    }
+}
+
+/// Whether a quorum can go on writing. Each item says whether a voter responds and has a disk that is not full.
+pub fn quorum_has_disk_space(voters: impl IntoIterator<Item = bool>) -> bool {
+    let (with, without): (Vec<bool>, Vec<bool>) = voters.into_iter().partition(|has_space| *has_space);
+    with.len() > without.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1_000_000;
+    const AMPLE: DiskSpace = DiskSpace {
+        store_bytes: 1000 * MB,
+        free_bytes: u64::MAX,
+        logged_bytes: 0,
+        appendable_bytes: u64::MAX,
+    };
+
+    fn space(store_mb: u64, free_mb: u64, logged_mb: u64) -> DiskSpace {
+        DiskSpace {
+            store_bytes: store_mb * MB,
+            free_bytes: free_mb * MB,
+            logged_bytes: logged_mb * MB,
+            ..AMPLE
+        }
+    }
+
+    fn log_space(appendable_mb: u64) -> DiskSpace {
+        DiskSpace {
+            appendable_bytes: appendable_mb * MB,
+            ..AMPLE
+        }
+    }
+
+    #[test]
+    fn disk_is_full_at_once_when_the_log_has_less_than_its_reserve() {
+        let mut detector = FullDiskDetector::default();
+        assert!(!detector.observe(0, log_space(32), false));
+        assert!(detector.observe(0, log_space(31), false));
+    }
+
+    #[test]
+    fn disk_is_full_when_writes_continue_without_the_reserve_of_the_store() {
+        let mut detector = FullDiskDetector::default();
+        assert!(!detector.observe(0, space(1000, 135, 500), false));
+        assert!(!detector.observe(0, space(1000, 134, 516), false));
+        assert!(detector.observe(0, space(1000, 134, 517), false));
+    }
+
+    #[test]
+    fn disk_is_full_earlier_under_heavy_writes() {
+        let free_mb_when_full = |mb_per_second: u64| {
+            let mut detector = FullDiskDetector::default();
+            let mut seconds = (0..).map(|second| (second, 2000 - 2 * second * mb_per_second));
+            let full = seconds.find(|&(second, free_mb)| {
+                detector.observe(1000 * second, space(1000, free_mb, second * mb_per_second), false)
+            });
+            full.map(|(_, free_mb)| free_mb)
+        };
+        assert_eq!(free_mb_when_full(10), Some(100));
+        assert_eq!(free_mb_when_full(75), Some(200));
+    }
+
+    #[test]
+    fn briefly_full_disk_starts_the_grace_again() {
+        let mut detector = FullDiskDetector::default();
+        for round in 0..5 {
+            assert!(!detector.observe(0, space(1000, 500, 20 * round), false));
+            assert!(!detector.observe(0, space(1000, 0, 20 * round + 15), false));
+        }
+    }
+
+    #[test]
+    fn small_store_on_a_small_disk_is_not_full() {
+        let mut detector = FullDiskDetector::default();
+        assert!(!detector.observe(0, space(10, 10, 500), false));
+        assert!(detector.observe(0, space(11, 10, 600), false));
+    }
+
+    #[test]
+    fn disk_stays_full_during_the_alarm_until_it_has_twice_the_reserves() {
+        // A new detector, because the member may have restarted.
+        let is_full = |space| FullDiskDetector::default().observe(0, space, true);
+        assert!(is_full(space(1000, 268, 0)) && !is_full(space(1000, 269, 0)));
+        assert!(is_full(space(10, 19, 0)) && !is_full(space(10, 20, 0)));
+        assert!(is_full(log_space(63)) && !is_full(log_space(64)));
+    }
+
+    #[test]
+    fn full_disks_of_a_minority_leave_a_quorum() {
+        assert!(quorum_has_disk_space([true]));
+        assert!(quorum_has_disk_space([true, false, true]));
+        assert!(!quorum_has_disk_space([false]));
+        assert!(!quorum_has_disk_space([true, false]));
+        assert!(!quorum_has_disk_space([true, false, false]));
+    }
+}
