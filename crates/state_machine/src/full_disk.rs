@@ -61,9 +61,8 @@ impl FullDiskDetector {
 }
 
 /// Whether a quorum can go on writing. Each item says whether a voter responds and has a disk that is not full.
-pub fn quorum_has_disk_space(voters: impl IntoIterator<Item = bool>) -> bool {
-    let (with, without): (Vec<bool>, Vec<bool>) = voters.into_iter().partition(|has_space| *has_space);
-    with.len() > without.len()
+pub fn quorum_has_disk_space(voters: &[bool]) -> bool {
+    2 * voters.iter().filter(|has_space| **has_space).count() > voters.len()
 }
 
 #[cfg(test)]
@@ -150,10 +149,10 @@ mod tests {
 
     #[test]
     fn full_disks_of_a_minority_leave_a_quorum() {
-        assert!(quorum_has_disk_space([true]));
-        assert!(quorum_has_disk_space([true, false, true]));
-        assert!(!quorum_has_disk_space([false]));
-        assert!(!quorum_has_disk_space([true, false]));
-        assert!(!quorum_has_disk_space([true, false, false]));
+        assert!(quorum_has_disk_space(&[true]));
+        assert!(quorum_has_disk_space(&[true, false, true]));
+        assert!(!quorum_has_disk_space(&[false]));
+        assert!(!quorum_has_disk_space(&[true, false]));
+        assert!(!quorum_has_disk_space(&[true, false, false]));
     }
 }

@@ -27,8 +27,8 @@
 //!
 //! Some functions that do not need the log are here too, so that there is only one implementation of them:
 //! checks of a request's form ([`check`]), permissions ([`authorize`]), reads ([`read`]), and what the
-//! leader does by itself about learners that have caught up ([`promotion`]) and stores and disks that fill up ([`quota`],
-//! [`full_disk`]).
+//! leader does by itself about learners that have caught up ([`promotion`]) and stores that fill up ([`quota`]).
+//! [`full_disk`] decides when a disk counts as full.
 //!
 //! # What is deliberately missing
 //!

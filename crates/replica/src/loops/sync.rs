@@ -62,6 +62,10 @@ impl SyncSignals {
         self.state.lock().stopping = true;
     }
 
+    fn is_stopping(&self) -> bool {
+        self.state.lock().stopping
+    }
+
     /// Ends the sync loop.
     pub fn close(&self) {
         self.state.lock().closed = true;
@@ -128,7 +132,7 @@ pub fn run(store: Arc<Store>, signals: Arc<SyncSignals>, metrics: Arc<Metrics>, 
         match synced {
             Ok(()) => signals.finish_step(),
             // Nothing is lost, because the raft log has it. The apply loop waits when the backlog is full.
-            Err(SyncError::NoSpace(error)) if !signals.state.lock().stopping => {
+            Err(SyncError::NoSpace(error)) if !signals.is_stopping() => {
                 tracing::error!(
                     error = %error,
                     "the disk is full; free some space, the store then continues automatically"

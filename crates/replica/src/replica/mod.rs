@@ -46,7 +46,7 @@ pub struct Inner {
     pub mvcc: Arc<Mvcc>,
     /// The files with the keys.
     pub store: Arc<store::Store>,
-    /// Knows how much space the raft log has left.
+    /// For the space that the raft log has left.
     pub log_preparer: wal::Preparer,
     /// Changes that another member is sending because this one lags.
     pub received: Arc<state_transfer::Received>,
@@ -147,7 +147,7 @@ impl Replica {
         }
     }
 
-    /// Asks the file systems, which may block.
+    /// May block on a file system that hangs.
     pub fn disk_space(&self) -> DiskSpace {
         DiskSpace {
             store_bytes: self.store.size(),

@@ -99,7 +99,7 @@ impl Replica {
     }
 
     /// Whether alarm NOSPACE is active in the name of this member.
-    pub fn has_nospace_alarm(&self) -> bool {
+    fn has_nospace_alarm(&self) -> bool {
         self.alarms().contains(&AlarmMember {
             member_id: self.id.0,
             alarm: AlarmType::Nospace.into(),

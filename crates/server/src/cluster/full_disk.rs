@@ -69,7 +69,7 @@ pub async fn has_quorum_with_space(node: &Node, client: &MemberClient) -> bool {
         true => !node.status.is_disk_full(),
         false => has_space(client, member).await,
     });
-    quorum_has_disk_space(join_all(spaces).await)
+    quorum_has_disk_space(&join_all(spaces).await)
 }
 
 /// Members in Go do not report their disk. They count as long as they respond.

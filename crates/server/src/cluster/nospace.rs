@@ -2,7 +2,7 @@
 //!
 //! Only the leader does this, with the same log entry as the command, so members in Go understand it. They
 //! report the size of their store and its quota only as metrics on their client port. If a member's size is
-//! not known, the alarm stays. So it does while no quorum has disk space. [`RoomTimer`] decides.
+//! not known, or no quorum has [disk space](super::full_disk), the alarm stays. [`RoomTimer`] decides.
 
 use std::time::Duration;
 
