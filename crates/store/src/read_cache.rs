@@ -31,7 +31,7 @@ const SETS: usize = SLOTS / WAYS;
 
 pub(crate) struct ReadCache {
     content: RwLock<Content>,
-    /// The changes of each set that were read from files last, as [`Tags`]. If threads race, one of them is forgotten.
+    /// For each set, the [`Tags`] of the changes most recently read from files. A race may lose an update, which is harmless.
     candidates: Vec<AtomicU64>,
 }
 
@@ -44,12 +44,12 @@ impl Default for ReadCache {
     }
 }
 
-/// Hashes of 16 bits of the last [`WAYS`] revisions that were pushed. Those of all sets fit into the processor's cache.
+/// 16-bit hashes of the last [`WAYS`] revisions pushed. The tags of all sets fit into the CPU cache.
 #[derive(Clone, Copy, Default)]
 struct Tags(u64);
 
 impl Tags {
-    /// Never 0, which is an unused place.
+    /// Never 0, which marks an empty slot.
     fn of(rev: Revision) -> u16 {
         const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
         let number = (rev.main as u64).wrapping_add(u64::from(rev.sub) << 40);
@@ -70,7 +70,7 @@ pub(crate) struct CacheReader<'a>(RwLockReadGuard<'a, Content>);
 
 struct Content {
     sets: Vec<Set>,
-    /// Of the changes in each set, so that a miss does not have to load the set.
+    /// The tags of each set's changes, so that a miss does not have to load the set.
     tags: Vec<Tags>,
     /// Changes that were read together are likely to be read together again.
     arena: Arena,

@@ -26,7 +26,7 @@ use crate::{
 /// batch.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
 
-/// On a full disk, a segment ends when less than this part of it is left: 8 MB by default.
+/// On a full disk, a segment ends when less than its size divided by this is left: 8 MB by default.
 const FULL_DISK_MARGIN_PART: u64 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,7 +233,7 @@ impl Wal {
             .check()
             .map_err(|what| read_error(&tail.path)(ReadError::Damaged(at, what)))?;
 
-        // First, because the next steps may need their space.
+        // Leftovers are removed first, because the repair and the allocation may need their space.
         remove_leftovers(&*disk, dir).map_err(io_error(dir))?;
         let mut replay = replayer.replay;
         replay.repaired = tail.repair(&*disk).map_err(io_error(&tail.path))?;
