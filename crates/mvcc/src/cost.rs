@@ -32,8 +32,7 @@ impl Slices {
 }
 
 impl Reader<'_> {
-    /// Estimates the memory of a range whose keys are all found, from the sizes of a few values. It adds an eighth,
-    /// because a range that exceeds its estimate is read twice.
+    /// Estimates the memory of a range whose keys are all found, from the sizes of a few values.
     pub fn sampled_bytes(&self, options: &RangeOptions, gathered: &Gathered) -> Result<u64, RangeError> {
         let found = gathered.found.len();
         let sample = gathered.found.iter().step_by(found / SAMPLE_KEYS + 1);
@@ -44,7 +43,7 @@ impl Reader<'_> {
             .memory_bytes(&revs)
             .map_err(|err| self.explain(err))?;
         let values = bytes * values_read(options, found as u64) / revs.len().max(1) as u64;
-        Ok(gathered.overhead() + values + values / 8)
+        Ok(gathered.overhead() + values)
     }
 
     /// Bytes of memory that [`range`](Self::range) would take, from the index and the sizes of values alone.

@@ -126,8 +126,8 @@ impl Mvcc {
         self.range_reserving(options, wait, &mut |_| false)
     }
 
-    /// Like [`range`](Self::range). If all keys are found and the result is estimated to exceed its limit, `reserve` gets
-    /// the estimate. If it returns `true`, that is the new limit, which saves finding the keys again.
+    /// Like [`range`](Self::range). If all keys are found and the result exceeds its limit, `reserve` gets its size or an
+    /// estimate. If it returns `true`, that is the new limit, which saves finding the keys and reading values again.
     pub fn range_reserving(
         self: &Arc<Self>,
         options: &RangeOptions,

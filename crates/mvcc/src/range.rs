@@ -235,14 +235,15 @@ impl Reader<'_> {
                     true => self.sampled_bytes(options, &gathered)?,
                     false => self.memory_bytes(options)?,
                 };
-                max_bytes = estimate.max(gathered.overhead());
+                // With a margin, because the keys of a range that exceeds its estimate have to be found once more.
+                max_bytes = (estimate + estimate / 8).max(gathered.overhead());
                 if !(gathered.is_complete(&cursor) && reserve(max_bytes)) {
                     return Err(RangeError::TooLarge(max_bytes));
                 }
             }
             result.kvs = match options.target {
                 SortTarget::Value => {
-                    let mut kvs = self.fetch_within(max_bytes, &gathered, wait)?;
+                    let mut kvs = self.fetch_within(max_bytes, &gathered, wait, reserve)?;
                     sort_by_value(&mut kvs, options.order)?;
                     result.more = cut(&mut kvs, options.limit);
                     if options.keys_only {
@@ -253,7 +254,7 @@ impl Reader<'_> {
                 target => {
                     gathered.sort(target, options.order);
                     result.more = cut(&mut gathered.found, options.limit);
-                    self.fetch_within(max_bytes, &gathered, wait)?
+                    self.fetch_within(max_bytes, &gathered, wait, reserve)?
                 }
             };
         }
@@ -261,24 +262,28 @@ impl Reader<'_> {
         Ok(result)
     }
 
-    /// Like [`fetch`](Self::fetch), but returns an error if the result takes more than `max_bytes`. The
-    /// values are read in parts, so that a result that is too large never is in memory as a whole, and others
-    /// are looked up only once.
+    /// Like [`fetch`](Self::fetch), but returns an error if the result takes more than `max_bytes`, and `reserve` does
+    /// not grant it.
     fn fetch_within(
         &self,
-        max_bytes: u64,
+        mut max_bytes: u64,
         gathered: &Gathered,
         wait: Wait,
+        reserve: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Vec<Bytes>, RangeError> {
-        let within = |bytes| match bytes > max_bytes {
-            true => Err(RangeError::TooLarge(bytes)),
-            false => Ok(()),
-        };
         if max_bytes == u64::MAX {
             return self.fetch(gathered, wait);
         }
+        let mut exact_limit = |max_bytes| match self.result_bytes(gathered)? {
+            bytes if bytes <= max_bytes || reserve(bytes) => Ok(bytes),
+            bytes => Err(RangeError::TooLarge(bytes)),
+        };
+        // A read that may wait can be large, so its values must not be read in vain. Others are small, and save the lookup
+        // of the sizes unless they exceed the limit.
+        if gathered.wants_keys || wait == Wait::Yes {
+            max_bytes = exact_limit(max_bytes)?;
+        }
         if gathered.wants_keys {
-            within(self.result_bytes(gathered)?)?;
             return self.fetch(gathered, wait);
         }
         let mut bytes = gathered.overhead();
@@ -289,7 +294,7 @@ impl Reader<'_> {
             self.fetch_piece(piece, wait, &mut kvs)?;
             bytes += kvs[before..].iter().map(|kv| kv.len() as u64).sum::<u64>();
             if bytes > max_bytes {
-                within(bytes.max(self.result_bytes(gathered)?))?;
+                max_bytes = exact_limit(max_bytes)?;
             }
             if wait == Wait::Yes && bytes >= yield_at {
                 yield_at = bytes + YIELD_BYTES;

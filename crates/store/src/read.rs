@@ -16,6 +16,9 @@ use crate::tail::next_revision;
 /// append waits.
 const LOOKUP_CHUNK: usize = 128;
 
+/// Most bytes of values that one call with [`Wait::No`] reads from files. More would take long even from the page cache.
+const QUICK_READ_BYTES_MAX: u64 = 512 << 10;
+
 impl Values for Store {
     fn get_many(&self, revs: &[Revision], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError> {
         // Before the lookup, so that nothing of a store that is replaced meanwhile gets into the new one's cache.
@@ -27,6 +30,10 @@ impl Values for Store {
         missing.sort_unstable();
         let mut locations = Vec::with_capacity(missing.len());
         self.find_in_segments(&missing, |segment, i| locations.push(segment.location(i)))?;
+        let bytes: u64 = locations.iter().map(|location| u64::from(location.kv_len)).sum();
+        if wait == Wait::No && bytes > QUICK_READ_BYTES_MAX {
+            return Err(ReadError::WouldBlock);
+        }
         read_records(&locations, wait, |i, record| {
             let (rev, at) = missing[i];
             cache.offer(rev, &record.kv);

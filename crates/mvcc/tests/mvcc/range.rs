@@ -1,11 +1,16 @@
 //! Compares range reads with a simple implementation of etcd's algorithm: fetch, filter, sort, limit.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
-use mvcc::{Cursor, KvFields, RangeError, RangeOptions, RangeResult, ReadError, SortOrder, SortTarget, Wait};
+use mvcc::{
+    Change, Cursor, KvFields, MemoryValues, RangeError, RangeOptions, RangeResult, ReadError, SortOrder,
+    SortTarget, Values, Wait,
+};
 use proptest::prelude::*;
-use types::{KeyRange, LeaseId};
+use types::{KeyRange, LeaseId, Revision};
 
 use crate::store::{Store, text};
 
@@ -362,13 +367,13 @@ fn range_cost_is_known_before_values_are_read() {
             10 => assert_eq!(read.unwrap().kvs.len(), 10),
             // All keys are found at once. The estimate from a sample suffices for the next attempt.
             1023 => {
-                let enough = exact(&options)..estimate * 9 / 8;
+                let enough = exact(&options)..estimate * 5 / 4;
                 assert!(
                     matches!(read, Err(RangeError::TooLarge(bytes)) if enough.contains(&bytes)),
                     "{read:?}"
                 );
             }
-            _ => assert_eq!(read, Err(RangeError::TooLarge(estimate))),
+            _ => assert_eq!(read, Err(RangeError::TooLarge(estimate + estimate / 8))),
         }
         // With all keys found, the read continues if the caller reserves more memory.
         let continued = store.mvcc.range_reserving(&options, Wait::No, &mut |_| true);
@@ -381,4 +386,59 @@ fn range_cost_is_known_before_values_are_read() {
     let would_block = Err(RangeError::Read(ReadError::WouldBlock));
     assert_eq!(store.mvcc.range(&range(0, u64::MAX), Wait::No), would_block);
     assert_eq!(store.mvcc.view().count(&KeyRange::All, Wait::No), Ok(KEYS as i64));
+}
+
+/// Values that count how many of them are read.
+#[derive(Default)]
+struct Counted {
+    values: Arc<MemoryValues>,
+    reads: AtomicUsize,
+}
+
+impl Values for Counted {
+    fn get_many(&self, revs: &[Revision], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError> {
+        self.reads.fetch_add(revs.len(), Ordering::Relaxed);
+        self.values.get_many(revs, wait, out)
+    }
+
+    fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
+        self.values.memory_bytes(revs)
+    }
+
+    fn scan(
+        &self,
+        from: Revision,
+        upto_main: i64,
+        max_bytes: usize,
+        out: &mut Vec<Change>,
+    ) -> Result<Option<Revision>, ReadError> {
+        self.values.scan(from, upto_main, max_bytes, out)
+    }
+}
+
+#[test]
+fn range_above_its_memory_limit_reads_no_value_twice() {
+    const KEYS: usize = 200;
+    let counted = Arc::new(Counted::default());
+    let mut store = Store::over(counted.values.clone(), counted.clone());
+    for n in 0..KEYS {
+        store.put(&format!("{n:03}"), &"v".repeat(1000));
+    }
+    let reads = || counted.reads.swap(0, Ordering::Relaxed);
+    let mut options = RangeOptions::new(KeyRange::All);
+    let whole = store.mvcc.range(&options, Wait::Yes);
+    assert_eq!(reads(), KEYS);
+    let needed = store.mvcc.memory_bytes(&options);
+    options.max_bytes = needed - 1;
+
+    let refused = store.mvcc.range(&options, Wait::Yes);
+    assert_eq!((refused, reads()), (Err(RangeError::TooLarge(needed)), 0));
+
+    let mut reserved = vec![];
+    let continued = store.mvcc.range_reserving(&options, Wait::No, &mut |bytes| {
+        reserved.push(bytes);
+        true
+    });
+    assert!(continued == whole);
+    assert_eq!((reserved, reads()), (vec![needed], KEYS));
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use disk::sim::{Keep, SimDisk};
-use mvcc::{KvRef, Mvcc, RangeOptions, Wait};
+use mvcc::{KvRef, Mvcc, RangeOptions, ReadError, Wait};
 use types::{KeyRange, LeaseId};
 
 use crate::common::{DIR, Fixture, small_options};
@@ -112,4 +112,27 @@ fn deleted_key_stays_deleted_after_its_tombstone_is_dropped() {
     )
     .unwrap();
     model.check(&recovered.store, &recovered.mvcc, &fixture.commit(), true);
+}
+
+#[test]
+fn non_blocking_read_of_large_values_in_files_would_block() {
+    let disk = Arc::new(SimDisk::new());
+    let (mut fixture, _) = Fixture::open(disk, Path::new(DIR), small_options()).unwrap();
+    for key in ["large/1", "large/2"] {
+        fixture
+            .head
+            .begin()
+            .put(key.as_bytes(), &[7; 300 << 10], LeaseId(0));
+    }
+    for _ in 0..30 {
+        fixture.apply(1);
+        fixture.sync();
+    }
+    let count = |end: &'static str, wait| {
+        let options = RangeOptions::new(KeyRange::Span("large/".into(), end.into()));
+        fixture.mvcc.range(&options, wait).map(|found| found.kvs.len())
+    };
+    assert_eq!(count("large/2", Wait::No), Ok(1));
+    assert_eq!(count("large/3", Wait::No), Err(ReadError::WouldBlock.into()));
+    assert_eq!(count("large/3", Wait::Yes), Ok(2));
 }
