@@ -5,29 +5,38 @@
 //! too. Until then readers, syncing and rewriting continue with the old content. A reader that is active
 //! during the replacement continues with the files that it has open. This takes as much memory as a restart,
 //! and that of one batch.
+//!
+//! Changes are compressed as they are written. Otherwise the new content could take several times the disk space and the
+//! quota that it takes on the other member.
 
 use std::io::{self, IoSlice};
 use std::sync::atomic::Ordering;
 
+use bytes::BytesMut;
 use mvcc::{Batch, Mvcc, SealedBatch};
 use proto::storepb::Commit;
 use types::Revision;
 
+use crate::compression::{SAMPLES, StoredRecord, choose_dictionary};
 use crate::error::{DiskError, LoadError, SyncError};
-use crate::files::{Manifest, ManifestSegment, PLAIN_VERSION, checkpoint_name, segment_name};
+use crate::files::{Manifest, ManifestSegment, checkpoint_name, segment_name};
+use crate::lz4::Compressor;
 use crate::recovery::{StoreFiles, StoreParts};
+use crate::rewrite_plan::COMPRESSED_TOGETHER;
 use crate::segment::{Segment, SegmentFile};
 use crate::state::Position;
 use crate::writer::remove_leftover;
 use crate::{Store, Tables};
 
-/// Size at which the changes of [`Load::push_change`] are written. A larger transaction gets a larger batch.
-const BATCH_BYTES: usize = 1 << 20;
+/// Fewest changes in a batch of [`Load::push_change`]: one for a dictionary, and one to try it with.
+const BATCH_CHANGES_MIN: usize = 2;
 
 /// New content that is being written. If it is dropped before [`Loaded::adopt`], its files are removed.
 pub struct Load<'a> {
     sealed: Vec<ManifestSegment>,
     open: Segment,
+    /// `None` if the open segment is not compressed.
+    compressor: Option<Compressor>,
     files: NewFiles<'a>,
     /// Bytes of all segments.
     size: u64,
@@ -63,10 +72,11 @@ impl NewFiles<'_> {
     }
 
     /// Starts a segment for the main revisions from `first` on.
-    fn segment(&mut self, first: i64) -> Result<Segment, LoadError> {
+    fn segment(&mut self, first: i64, dictionary: Vec<u8>) -> Result<Segment, LoadError> {
         let id = self.store.writer()?.manifest.new_id();
         self.names.push(segment_name(first, id));
-        Ok(Segment::create(&*self.store.disk, &self.store.dir, first, id)?)
+        let (disk, dir) = (&*self.store.disk, &self.store.dir);
+        Ok(Segment::create_with(disk, dir, first, id, dictionary)?)
     }
 }
 
@@ -89,11 +99,12 @@ impl Store {
             store: self,
             names: Vec::new(),
         };
-        let open = files.segment(revision + 1)?;
+        let open = files.segment(revision + 1, vec![])?;
         Ok(Load {
             sealed: Vec::new(),
             size: open.len,
             open,
+            compressor: None,
             files,
             revision,
             pending: Batch::default(),
@@ -105,7 +116,9 @@ impl Store {
 impl Load<'_> {
     /// Writes a change, together with others. Revisions must ascend.
     pub fn push_change(&mut self, rev: Revision, tombstone: bool, kv: &[u8]) -> Result<(), LoadError> {
-        if rev.main > self.last.main && self.pending.len() >= BATCH_BYTES {
+        let is_full = self.pending.len() as u64 >= self.files.store.options.segment_bytes_min
+            && self.pending.count() >= BATCH_CHANGES_MIN;
+        if rev.main > self.last.main && is_full {
             self.flush()?;
         }
         self.pending.copy(rev, tombstone, kv);
@@ -123,41 +136,80 @@ impl Load<'_> {
             compact_revision: -1,
             ..Commit::default()
         });
-        self.write(&batch)
+        if !self.has_room_for(&batch) {
+            self.seal(self.dictionary_for(&batch))?;
+        }
+        let Some(compressor) = &mut self.compressor else {
+            return self.write(&batch, &batch.bytes);
+        };
+        let mut records = BytesMut::with_capacity(batch.bytes.len());
+        for change in &batch.changes {
+            let record = StoredRecord {
+                kv: change.kv.clone(),
+                plain: None,
+            };
+            record.encode(&mut records, change.rev, change.tombstone, Some(compressor));
+        }
+        self.write(&batch, &records)
+    }
+
+    /// Returns the dictionary for a segment that begins with this batch; empty if it is not to be compressed.
+    fn dictionary_for(&self, batch: &SealedBatch) -> Vec<u8> {
+        let store = self.files.store;
+        if !store.options.compression {
+            return vec![];
+        }
+        let samples = batch
+            .changes
+            .iter()
+            .step_by(batch.changes.len().div_ceil(SAMPLES));
+        let samples: Vec<_> = samples.map(|change| change.kv.clone()).collect();
+        choose_dictionary(&samples, store.segment_target_of(self.size))
     }
 
     /// Writes a batch after all changes so far. Batches must be in revision order, and no transaction may span
     /// two of them.
     pub fn push(&mut self, batch: &SealedBatch) -> Result<(), LoadError> {
         self.flush()?;
-        self.write(batch)
+        // Compressed segments have no table records and commits.
+        if self.compressor.is_some() || !self.has_room_for(batch) {
+            self.seal(vec![])?;
+        }
+        self.write(batch, &batch.bytes)
     }
 
-    fn write(&mut self, batch: &SealedBatch) -> Result<(), LoadError> {
+    fn has_room_for(&self, batch: &SealedBatch) -> bool {
+        let target = self.files.store.segment_target_of(self.size);
+        self.open.len < target
+            && self.open.plain_bytes < COMPRESSED_TOGETHER * target
+            && self.open.len + batch.bytes.len() as u64 <= u64::from(u32::MAX)
+    }
+
+    /// Writes the records of a batch, compressed or not.
+    fn write(&mut self, batch: &SealedBatch, records: &[u8]) -> Result<(), LoadError> {
         debug_assert!(batch.changes.iter().all(|change| change.rev.main > self.revision));
-        let len = batch.bytes.len() as u64;
-        if self.open.len >= self.files.store.segment_target_of(self.size)
-            || self.open.len + len > u64::from(u32::MAX)
-        {
-            self.seal()?;
-        }
+        let len = records.len() as u64;
         let SegmentFile { path, file, .. } = &*self.open.file;
         let too_large = self.open.len + len > u64::from(u32::MAX);
         let written = match too_large {
             true => Err(io::ErrorKind::FileTooLarge.into()),
-            false => file.write_at(&[IoSlice::new(&batch.bytes)], self.open.len),
+            false => file.write_at(&[IoSlice::new(records)], self.open.len),
         };
         written.map_err(DiskError::at("writing", path))?;
         self.open.len += len;
+        self.open.plain_bytes += batch.bytes.len() as u64;
         self.size += len;
         self.revision = batch.commit.revision;
         Ok(())
     }
 
-    fn seal(&mut self) -> Result<(), LoadError> {
+    /// Seals the open segment, and starts one with this dictionary.
+    fn seal(&mut self, dictionary: Vec<u8>) -> Result<(), LoadError> {
         self.sync()?;
-        let next = self.files.segment(self.revision + 1)?;
+        let compressor = (!dictionary.is_empty()).then(|| Compressor::new(&dictionary));
+        let next = self.files.segment(self.revision + 1, dictionary)?;
         self.size += next.len;
+        self.compressor = compressor;
         let full = std::mem::replace(&mut self.open, next);
         self.sealed.push(full.entry());
         Ok(())
@@ -174,11 +226,11 @@ impl<'a> Load<'a> {
     pub fn finish(self) -> Result<Loaded<'a>, LoadError> {
         let (files, segments, _) = self.into_segments()?;
         let store = files.store;
-        let manifest = Manifest {
+        let mut manifest = Manifest {
             segments,
-            version: PLAIN_VERSION,
             ..Manifest::default()
         };
+        manifest.set_version();
         let found = StoreFiles::read(&*store.disk, &store.dir, &manifest, 0)?;
         Ok(Loaded {
             files,
@@ -189,7 +241,7 @@ impl<'a> Load<'a> {
 
     /// Makes everything durable. Returns the files, the entries of the segments, and where the last one ends.
     pub(crate) fn into_segments(self) -> Result<(NewFiles<'a>, Vec<ManifestSegment>, Position), LoadError> {
-        debug_assert!(self.pending.is_empty());
+        debug_assert!(self.pending.is_empty() && self.compressor.is_none());
         self.sync()?;
         let end = Position {
             segment_id: self.open.id,

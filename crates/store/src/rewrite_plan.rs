@@ -12,7 +12,7 @@ const PLAIN_BYTES_MAX: u64 = 1 << 30;
 
 /// Segments are compressed together if they have at most this many times the bytes of a full one: the output is
 /// then about as large as a full one.
-const COMPRESSED_TOGETHER: u64 = 4;
+pub(crate) const COMPRESSED_TOGETHER: u64 = 4;
 
 /// This many adjacent small segments are merged even if all their records are live, so that the number of
 /// files grows only with the logarithm of the bytes ever written. Segments are small if they have less than a

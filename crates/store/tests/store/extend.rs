@@ -1,7 +1,7 @@
 //! A member that lags gets the changes that it lacks from another one. Its store then has the same content as
 //! the other member's, whatever either had compacted, rewritten or compressed before.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use disk::sim::{Keep, SimDisk, crash_everywhere};
@@ -81,8 +81,14 @@ proptest! {
 #[test]
 fn extension_leaves_old_or_new_content_after_crash_in_any_operation() {
     let (_, source) = member(160, 2);
-    let (disk, behind) = member(90, 3);
+    let (extended, behind) = member(90, 3);
+    let (disk, before) = (extended.after_crash(Keep::None), extended.files());
     let (old, new) = (behind.model.clone(), source.model.clone());
+    extend(&behind.store, &behind.mvcc, &source.store.snapshot().unwrap()).unwrap();
+    let is_new_and_compressed = |(path, content): (PathBuf, Vec<u8>)| {
+        !before.contains_key(&path) && content.starts_with(b"KEELSEG\n\x02")
+    };
+    assert!(extended.files().into_iter().any(is_new_and_compressed));
     drop(behind);
     let open = |disk: &SimDisk| Fixture::open(Arc::new(disk.clone()), Path::new(DIR), small_options());
     crash_everywhere(
