@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mvcc::ReadError;
 use peer::{ChangesError, ChangesSender, Transport};
 use proto::raftpb::Message;
-use state_transfer::{Source, decode_position};
+use state_transfer::{Recipient, Source, decode_position};
 use store::Store;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout_at};
@@ -33,12 +33,16 @@ pub async fn send(
     let to = MemberId(message.to);
     let sender = transport.changes_sender(to);
     let sender = sender.ok_or_else(|| failed("the member is unknown"))?;
-    let mut position = exchange(&sender, Bytes::new()).await?;
+    let Recipient {
+        mut position,
+        accepts_compression,
+    } = exchange(&sender, Bytes::new()).await?;
     tracing::info!("remote-peer-id" = %to, "from-revision" = position.main, "sending changes instead of a database");
     let (transfer, mut bytes) = (transfers.begin(to, Content::Changes), 0);
     loop {
         let finished = compactions.finished();
-        let source = Source::new(blocking(store, |store| store.snapshot()).await?);
+        let snapshot = blocking(store, |store| store.snapshot()).await?;
+        let source = Source::new(snapshot, accepts_compression);
         let expires = Instant::now() + SNAPSHOT_AGE_MAX;
         let mut reading = Some(start_reading(source, position));
         while let Some(read) = reading.take().filter(|_| Instant::now() < expires) {
@@ -74,11 +78,11 @@ pub async fn send(
             let next = match timeout_at(expires, &mut sending).await {
                 Ok(next) => {
                     reading = Some(ahead);
-                    next?
+                    next?.position
                 }
                 Err(_) => {
                     drop(ahead);
-                    sending.await?
+                    sending.await?.position
                 }
             };
             if next <= position {
@@ -106,8 +110,7 @@ fn start_reading(mut source: Source, from: Revision) -> JoinHandle<Result<PartRe
     })
 }
 
-/// Sends a request. Returns the first revision that the member lacks.
-async fn exchange(sender: &ChangesSender, request: Bytes) -> Result<Revision, ChangesError> {
+async fn exchange(sender: &ChangesSender, request: Bytes) -> Result<Recipient, ChangesError> {
     let response = sender.send(request).await?;
     // A newer version of the format, perhaps.
     decode_position(response).map_err(|error| ChangesError::NeedsDatabase(error.to_string()))

@@ -9,8 +9,13 @@ use proto::storepb::Commit;
 use store::Tables;
 use types::Revision;
 
-/// The version of the format.
-const VERSION: u32 = 1;
+use crate::compression::decompress;
+
+/// The newest version of the format.
+const VERSION: u32 = 2;
+
+/// The first version whose parts may be compressed.
+const COMPRESSED_VERSION: u32 = 2;
 
 const CRC_LEN: usize = 4;
 
@@ -59,9 +64,12 @@ pub(crate) struct Part {
     /// Puts and tombstones as in a segment.
     #[prost(bytes = "bytes", tag = "3")]
     pub records: Bytes,
-    /// Bytes of the changes after this part.
+    /// Estimated bytes of the later parts.
     #[prost(uint64, tag = "4")]
     pub bytes_left: u64,
+    /// Size of the records before compression. 0: they are not compressed.
+    #[prost(uint64, tag = "5")]
+    pub plain_len: u64,
 }
 
 /// The rest of the state.
@@ -110,20 +118,24 @@ impl Position {
 
 impl Part {
     /// The changes, whose records have checksums of their own.
-    pub fn changes(&self) -> impl Iterator<Item = Result<Change, FormatError>> {
+    pub fn changes(&self) -> Result<impl Iterator<Item = Result<Change, FormatError>>, FormatError> {
+        let records = match self.plain_len {
+            0 => self.records.clone(),
+            len => decompress(&self.records, len).ok_or(FormatError::Unknown)?,
+        };
         let mut at = 0;
-        std::iter::from_fn(move || {
-            (at < self.records.len()).then(|| match Content::read(&self.records, at) {
+        Ok(std::iter::from_fn(move || {
+            (at < records.len()).then(|| match Content::read(&records, at) {
                 Ok((Content::Change(change), next)) => {
                     at = next;
                     Ok(change)
                 }
                 _ => {
-                    at = self.records.len();
+                    at = records.len();
                     Err(FormatError::Unknown)
                 }
             })
-        })
+        }))
     }
 }
 
@@ -161,12 +173,23 @@ pub fn encode_position(rev: Revision) -> Bytes {
     encode(&Position::from(rev))
 }
 
+/// What a member says about itself in a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Recipient {
+    /// The first revision that it lacks.
+    pub position: Revision,
+    pub accepts_compression: bool,
+}
+
 /// Reads the body of a response.
-pub fn decode_position(body: Bytes) -> Result<Revision, FormatError> {
+pub fn decode_position(body: Bytes) -> Result<Recipient, FormatError> {
     let position: Position = decode(body)?;
     match position.version {
         0 => Err(FormatError::Unknown),
-        _ => Ok(position.revision()),
+        version => Ok(Recipient {
+            position: position.revision(),
+            accepts_compression: version >= COMPRESSED_VERSION,
+        }),
     }
 }
 
@@ -187,5 +210,26 @@ pub(crate) fn decode<M: Message + Default>(mut bytes: Bytes) -> Result<M, Format
     match crc32c::crc32c(&bytes).to_le_bytes() == crc[..] {
         true => M::decode(bytes).map_err(|_| FormatError::Unknown),
         false => Err(FormatError::Checksum),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_with_version_1_get_no_compressed_parts() {
+        let position = Revision::new(7, 2);
+        let old = Position {
+            version: 1,
+            ..position.into()
+        };
+        for (body, accepts_compression) in [(encode(&old), false), (encode_position(position), true)] {
+            let expected = Recipient {
+                position,
+                accepts_compression,
+            };
+            assert_eq!(decode_position(body), Ok(expected));
+        }
     }
 }

@@ -21,12 +21,13 @@
 //! Members in Go and older releases do not have the path. They get the whole state from crate `snapshot_db`.
 
 mod amount;
+mod compression;
 mod format;
 mod live;
 mod received;
 mod source;
 
 pub use amount::Amount;
-pub use format::{FormatError, decode_position, encode_position};
+pub use format::{FormatError, Recipient, decode_position, encode_position};
 pub use received::{Handled, LoadError, Progress, Received, Refusal};
 pub use source::Source;

@@ -129,7 +129,17 @@ impl Received {
     /// Handles the request of a leader. Reads the whole store if the request completes the state.
     pub fn handle(&self, store: &Store, request: Bytes) -> Result<Handled, Refusal> {
         let _turn = self.turn.lock();
-        let position = self.clean(store).map_err(failed)?;
+        // Listing the files for each part would take a time that grows with the square of their number.
+        let known = self
+            .progress(store.synced().revision)
+            .filter(|_| !request.is_empty());
+        let position = match known {
+            Some(progress) => progress.position,
+            None => self.clean(store).map_err(failed)?,
+        };
+        self.progress
+            .lock()
+            .take_if(|progress| progress.position != position);
         let handled = |position, message| Ok(Handled { position, message });
         if request.is_empty() {
             return handled(position, None);
@@ -144,15 +154,15 @@ impl Received {
             Some(RequestKind::Part(part)) if part.from.revision() != position => handled(position, None),
             Some(RequestKind::Part(part)) => {
                 let next = check_part(&part)?;
-                let known = self
-                    .progress
-                    .lock()
-                    .filter(|progress| progress.position == position);
                 let before = match known {
                     Some(progress) => progress.received,
                     None => self.bytes().map_err(failed)?,
                 };
-                self.save(&part_name(next), &request).map_err(failed)?;
+                if let Err(error) = self.save(&part_name(next), &request) {
+                    // The file may exist nevertheless, so only the directory tells the position.
+                    *self.progress.lock() = None;
+                    return Err(failed(error));
+                }
                 let received = before + request.len() as u64;
                 *self.progress.lock() = Some(Progress {
                     received,
@@ -301,7 +311,7 @@ impl Received {
             let Some(RequestKind::Part(part)) = self.read(&name)?.kind else {
                 return Err(damaged(FormatError::Unknown));
             };
-            for change in part.changes() {
+            for change in part.changes().map_err(damaged)? {
                 let change = change.map_err(damaged)?;
                 if change.rev.main > after {
                     take(change)?;
@@ -375,7 +385,7 @@ fn failed(error: impl fmt::Display) -> Refusal {
 /// Checks that the changes are in order and in the range of the part. Returns the position after it.
 fn check_part(part: &Part) -> Result<Revision, Refusal> {
     let (mut last, next) = (None, part.next.revision());
-    for change in part.changes() {
+    for change in part.changes().map_err(failed)? {
         let rev = change.map_err(failed)?.rev;
         if rev < part.from.revision() || rev >= next || last.is_some_and(|last| last >= rev) {
             return Err(failed("the changes are out of order"));

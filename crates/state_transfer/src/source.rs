@@ -7,10 +7,11 @@ use proto::raftpb::Message;
 use store::{ChangeSize, Snapshot};
 use types::Revision;
 
+use crate::compression::compress;
 use crate::format::{End, Part, Request, RequestKind, encode};
 use crate::live::LiveList;
 
-/// Size at which a part ends. The connection is used well, and little is lost when it breaks.
+/// Size at which a part ends, before compression. The connection is used well, and little is lost when it breaks.
 const PART_BYTES: usize = 8 << 20;
 
 /// The state of this member as of a snapshot.
@@ -19,14 +20,22 @@ pub struct Source {
     /// The expected first revision of the next part, and the bytes of the changes from there on.
     rest: Option<(Revision, u64)>,
     part_bytes: usize,
+    compresses: bool,
+    /// Bytes of the changes in the parts so far, and bytes of their records as they were sent.
+    read_bytes: u64,
+    sent_bytes: u64,
 }
 
 impl Source {
-    pub fn new(snapshot: Snapshot) -> Source {
+    /// `compresses`: whether the member accepts compressed parts.
+    pub fn new(snapshot: Snapshot, compresses: bool) -> Source {
         Source {
             snapshot,
             rest: None,
             part_bytes: PART_BYTES,
+            compresses,
+            read_bytes: 0,
+            sent_bytes: 0,
         }
     }
 
@@ -59,13 +68,19 @@ impl Source {
             Some((from, rest)) if from == position => rest,
             _ => self.bytes_from(position),
         };
-        let bytes_left = rest.saturating_sub(bytes);
-        self.rest = Some((next, bytes_left));
+        self.rest = Some((next, rest.saturating_sub(bytes)));
+        let (plain_len, records) = match self.compresses.then(|| compress(&records)).flatten() {
+            Some(block) => (records.len() as u64, block),
+            None => (0, records.freeze()),
+        };
+        self.read_bytes += bytes;
+        self.sent_bytes += records.len() as u64;
         let part = Part {
             from: position.into(),
             next: next.into(),
-            records: records.freeze(),
-            bytes_left,
+            records,
+            bytes_left: self.bytes_left(),
+            plain_len,
         };
         Ok(Some(request(RequestKind::Part(part))))
     }
@@ -75,9 +90,10 @@ impl Source {
         self.rest.map_or_else(Revision::default, |(next, _)| next)
     }
 
-    /// The bytes of the changes after the last part.
+    /// The bytes of the later parts, if they compress like those so far.
     pub fn bytes_left(&self) -> u64 {
-        self.rest.map_or(0, |(_, bytes)| bytes)
+        let rest = self.rest.map_or(0, |(_, bytes)| bytes);
+        (rest as f64 * self.sent_bytes as f64 / self.read_bytes.max(1) as f64) as u64
     }
 
     fn bytes_from(&self, position: Revision) -> u64 {

@@ -79,7 +79,8 @@ pub fn take(store: &Store, finished: i64) -> Result<Image, ProcessError> {
     let is_compacted = finished == commit.compact_revision;
     let source = (is_compacted && commit.applied_index % 4 > 0).then(|| store.snapshot());
     let source = source.transpose().map_err(failed("freezing the store"))?;
-    let source = source.map(|state| Mutex::new(Source::new(state).with_part_bytes(PART_BYTES)));
+    let compresses = commit.applied_index % 4 > 1;
+    let source = source.map(|state| Mutex::new(Source::new(state, compresses).with_part_bytes(PART_BYTES)));
     let mut pieces = Vec::new();
     let written = Export::new(snapshot, finished).write(|piece| {
         pieces.push(piece);

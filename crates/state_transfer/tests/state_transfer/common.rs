@@ -35,10 +35,14 @@ pub struct Content {
 
 impl Member {
     pub fn open(disk: SimDisk) -> Result<Member, OpenError> {
+        Member::open_with_segments(disk, 1000, 5000)
+    }
+
+    pub fn open_with_segments(disk: SimDisk, bytes_min: u64, bytes_max: u64) -> Result<Member, OpenError> {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let options = Options {
-            segment_bytes_min: 1000,
-            segment_bytes_max: 5000,
+            segment_bytes_min: bytes_min,
+            segment_bytes_max: bytes_max,
             index_checkpoint_min: 4000,
             ..Options::default()
         };
@@ -122,7 +126,7 @@ impl Member {
 
     /// Reads the state in small parts.
     pub fn source(&self) -> Source {
-        Source::new(self.store.snapshot().unwrap()).with_part_bytes(500)
+        Source::new(self.store.snapshot().unwrap(), true).with_part_bytes(500)
     }
 
     pub fn snapshot_message(&self) -> Message {

@@ -10,7 +10,8 @@ use common::{KV, Member};
 use disk::Disk;
 use disk::sim::{Keep, SimDisk, crash_everywhere};
 use proto::raftpb::Message;
-use state_transfer::{Handled, LoadError, Refusal};
+use state_transfer::{Handled, LoadError, Refusal, Source};
+use testkit::pods::pod;
 use types::Revision;
 
 /// Sends parts until the follower has all changes, but at most `parts_max`. Returns the positions in the
@@ -51,6 +52,37 @@ fn new_member_gets_everything() {
     follower.install(leader.index);
     assert!(follower.content() == leader.content());
     assert_eq!(received_files(&follower.disk), [""; 0]);
+}
+
+#[test]
+fn new_member_needs_less_disk_than_the_values_take_without_compression() {
+    let mut leader = Member::with_entries(0);
+    let mut values = 0;
+    for n in 0..600 {
+        values += pod(n).len();
+        leader.put(format!("pods/{n}").as_bytes(), &pod(n));
+    }
+    let disk_bytes = |member: &Member| member.disk.files().values().map(Vec::len).sum::<usize>();
+    for compresses in [true, false] {
+        let mut follower = Member::open_with_segments(SimDisk::new(), 64 << 10, 256 << 10).unwrap();
+        let mut source = Source::new(leader.store.snapshot().unwrap(), compresses).with_part_bytes(200_000);
+        let mut position = follower.handle(Bytes::new()).unwrap().position;
+        let mut totals = vec![];
+        while let Some(part) = source.part(position).unwrap() {
+            position = follower.handle(part).unwrap().position;
+            totals.push(follower.received.progress(1).unwrap().total);
+        }
+        let parts = disk_bytes(&follower);
+        assert_eq!(parts < values / 3, compresses, "{parts} of {values} bytes");
+        let is_close = |total: &u64| total.abs_diff(parts as u64) < parts as u64 / 10;
+        assert!(totals.iter().all(is_close), "{totals:?} instead of {parts}");
+
+        send_end(&leader, &follower).unwrap();
+        follower.install(leader.index);
+        assert!(follower.content() == leader.content());
+        let store = disk_bytes(&follower);
+        assert!(store < values / 2, "{store} of {values} bytes");
+    }
 }
 
 #[test]

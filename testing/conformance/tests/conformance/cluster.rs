@@ -110,6 +110,10 @@ fn default_trials() -> Vec<Trial> {
         "leader_reports_the_progress_of_a_new_member",
         |tools| trial::runtime()?.block_on(missing_changes::send_to_new(tools)),
     ));
+    trials.push(Trial::new(
+        "new_member_receives_and_stores_compressed_changes",
+        |tools| trial::runtime()?.block_on(missing_changes::send_compressed(tools)),
+    ));
     trials.extend(script::trials::of_directory("cluster"));
     trials
 }

@@ -13,6 +13,7 @@ use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
 use testkit::eventually;
 use testkit::metrics::Scrape;
+use testkit::pods::{mix, pod};
 use testkit::tools::Tools;
 
 /// The log keeps only a few entries before its last snapshot.
@@ -111,6 +112,34 @@ pub async fn send_to_new(tools: &Tools) -> Result<(), String> {
     .await
 }
 
+/// A new member must not need more disk space or quota than the others have with compression.
+pub async fn send_compressed(tools: &Tools) -> Result<(), String> {
+    const VALUES: usize = 200;
+    const PODS: u64 = 30;
+    let flags = FLAGS.map(str::to_owned);
+    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let mut bytes = 0;
+    for number in 0..VALUES {
+        let value: Vec<u8> = (0..PODS).flat_map(|n| pod(number as u64 * PODS + n)).collect();
+        bytes += value.len();
+        put_value(&cluster, number, value).await?;
+    }
+    let added = cluster.add(&tools.ours, true).await?;
+    cluster.promote(added).await?;
+    let status = cluster.status(added).await.map_err(|status| status.to_string())?;
+    cluster.wait_for_equal_hashes().await?;
+    let (sent, stored) = (
+        sent_bytes(&cluster, added).await? as usize,
+        status.db_size as usize,
+    );
+    match sent < bytes / 3 && stored < bytes / 3 {
+        true => Ok(()),
+        false => Err(format!(
+            "of {bytes} bytes, {sent} were sent and {stored} are stored"
+        )),
+    }
+}
+
 pub async fn send_to_etcd(tools: &Tools) -> Result<(), String> {
     let binaries = tools.member_binaries(2);
     let etcd = binaries.iter().position(|binary| *binary != tools.ours);
@@ -154,11 +183,17 @@ async fn stop_until_compacted(binaries: [&Path; 3], stopped: usize) -> Result<(C
     Ok((cluster, stopped))
 }
 
-/// Returns the revision.
+/// Puts a value that does not compress. Returns the revision.
 async fn put(cluster: &Cluster, number: usize) -> Result<i64, String> {
+    let words = (number * VALUE_BYTES..).map(|n| mix(n as u64));
+    let value = words.flat_map(u64::to_le_bytes).take(VALUE_BYTES).collect();
+    put_value(cluster, number, value).await
+}
+
+async fn put_value(cluster: &Cluster, number: usize, value: Vec<u8>) -> Result<i64, String> {
     let request = PutRequest {
         key: format!("key/{number:03}").into(),
-        value: vec![b'a' + (number % 26) as u8; VALUE_BYTES].into(),
+        value: value.into(),
         ..Default::default()
     };
     let put = cluster.call(0, request, async |at, request| {

@@ -1,0 +1,60 @@
+//! Compresses the records of a part, so that they take about as much of the network and the disk as in a store.
+
+use bytes::Bytes;
+use lz4_flex::block;
+
+/// Larger records are not compressed. So a small request can't make a member allocate much memory.
+const PLAIN_BYTES_MAX: usize = 64 << 20;
+
+/// Bytes that are compressed to find out whether compression is worthwhile.
+const TRIAL_BYTES: usize = 256 << 10;
+
+/// Returns an LZ4 block, unless that would save less than a quarter.
+pub(crate) fn compress(records: &[u8]) -> Option<Bytes> {
+    let smaller =
+        |plain: &[u8]| Some(block::compress(plain)).filter(|block| 4 * block.len() <= 3 * plain.len());
+    if records.len() > PLAIN_BYTES_MAX {
+        return None;
+    }
+    if records.len() > TRIAL_BYTES {
+        smaller(&records[..TRIAL_BYTES])?;
+    }
+    smaller(records).map(Bytes::from)
+}
+
+/// Returns `None` if this is not a block of `plain_len` bytes.
+pub(crate) fn decompress(block: &[u8], plain_len: u64) -> Option<Bytes> {
+    let len = usize::try_from(plain_len)
+        .ok()
+        .filter(|len| *len <= PLAIN_BYTES_MAX)?;
+    let records = block::decompress(block, len).ok()?;
+    (records.len() == len).then(|| records.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use testkit::pods::{mix, pod};
+
+    use super::*;
+
+    #[test]
+    fn parts_are_compressed_only_if_that_saves_space() {
+        let pods: Vec<u8> = (0..200).flat_map(pod).collect();
+        let block = compress(&pods).unwrap();
+        assert!(block.len() < pods.len() / 4);
+        assert!(decompress(&block, pods.len() as u64).unwrap() == pods);
+
+        let random: Vec<u8> = (0..100_000).flat_map(|n| mix(n).to_le_bytes()).collect();
+        assert_eq!(compress(&random), None);
+        assert_eq!(compress(&vec![0; PLAIN_BYTES_MAX + 1]), None);
+    }
+
+    #[test]
+    fn compressed_part_with_a_wrong_length_is_refused() {
+        let block = compress(&[7; 1000]).unwrap();
+        for plain_len in [999, 1001, u64::MAX] {
+            assert_eq!(decompress(&block, plain_len), None, "{plain_len}");
+        }
+        assert_eq!(decompress(&block[..block.len() - 1], 1000), None);
+    }
+}
