@@ -121,6 +121,13 @@ impl RealFile {
     }
 }
 
+impl Drop for RealFile {
+    /// Closing alone does not release a `flock` while a child process that is being started has a copy of the descriptor.
+    fn drop(&mut self) {
+        let _ = rustix::fs::flock(&self.file, FlockOperation::Unlock);
+    }
+}
+
 impl File for RealFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut filled = 0;
@@ -335,6 +342,17 @@ mod tests {
         assert!(!second.try_lock().unwrap());
         drop(first);
         assert!(second.try_lock().unwrap());
+    }
+
+    #[test]
+    fn lock_is_released_although_its_descriptor_was_inherited() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
+        let first = RealFile::writable(fs::File::create(&path).unwrap());
+        assert!(first.try_lock().unwrap());
+        let _inherited = first.file.try_clone().unwrap();
+        drop(first);
+        assert!(RealDisk.open_writable(&path).unwrap().try_lock().unwrap());
     }
 
     /// Record locks exclude only other processes, so this test runs itself as a second one.
