@@ -70,6 +70,25 @@ fn store_is_unchanged_after_export_and_import() {
 }
 
 #[test]
+fn import_compresses_a_large_store() {
+    const VALUE_BYTES: usize = 100_000;
+    const KEYS: usize = 80;
+    let mut member = opened(&SimDisk::new());
+    history(&mut member, 1);
+    for key in 0..KEYS {
+        member.put(&format!("large/{key}"), &[key as u8; VALUE_BYTES], 0);
+    }
+    let disk = SimDisk::new();
+    member.export(&disk, DB);
+    import_db(&disk, &LogPosition::default()).unwrap();
+    let imported = opened(&disk);
+    assert_eq!(imported.mvcc.hash_kv(0).unwrap(), member.mvcc.hash_kv(0).unwrap());
+    let files = disk.files().into_iter().filter(|(path, _)| path.starts_with(KV));
+    let stored: usize = files.map(|(_, content)| content.len()).sum();
+    assert!(stored < KEYS * VALUE_BYTES / 4, "{stored}");
+}
+
+#[test]
 fn hash_kv_of_a_file_matches_its_member() {
     for rounds in [0, 1, 40] {
         let (disk, expected) = exported(rounds);

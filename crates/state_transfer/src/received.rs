@@ -166,7 +166,7 @@ impl Received {
                 let received = before + request.len() as u64;
                 *self.progress.lock() = Some(Progress {
                     received,
-                    total: received + part.bytes_left,
+                    total: received.saturating_add(part.bytes_left),
                     position: next,
                 });
                 handled(next, None)
