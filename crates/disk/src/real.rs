@@ -348,7 +348,8 @@ mod tests {
     fn lock_is_released_although_its_descriptor_was_inherited() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
-        let first = RealFile::writable(fs::File::create(&path).unwrap());
+        RealDisk.create(&path).unwrap();
+        let first = RealFile::writable(fs::OpenOptions::new().write(true).open(&path).unwrap());
         assert!(first.try_lock().unwrap());
         let _inherited = first.file.try_clone().unwrap();
         drop(first);
