@@ -278,8 +278,8 @@ impl Reader<'_> {
             bytes if bytes <= max_bytes || reserve(bytes) => Ok(bytes),
             bytes => Err(RangeError::TooLarge(bytes)),
         };
-        // A read that may wait can be large, so its values must not be read in vain. Others are small, and save the lookup
-        // of the sizes unless they exceed the limit.
+        // A blocking read can be large, so its size is checked before any value is read. A non-blocking one is small, and
+        // looks up the exact size only after it has exceeded the limit.
         if gathered.wants_keys || wait == Wait::Yes {
             max_bytes = exact_limit(max_bytes)?;
         }

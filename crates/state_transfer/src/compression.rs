@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lz4_flex::block;
 
-/// Larger records are not compressed. So a small request can't make a member allocate much memory.
+/// Larger parts are not compressed. This limits the memory that decompressing a request can take.
 const PLAIN_BYTES_MAX: usize = 64 << 20;
 
 /// Bytes that are compressed to find out whether compression is worthwhile.

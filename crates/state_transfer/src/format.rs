@@ -173,7 +173,7 @@ pub fn encode_position(rev: Revision) -> Bytes {
     encode(&Position::from(rev))
 }
 
-/// What a member says about itself in a response.
+/// The receiving member's position and capabilities, as its response reports them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recipient {
     /// The first revision that it lacks.

@@ -1,47 +1,12 @@
 //! What readers and watchers see during a compaction.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use bytes::Bytes;
-use mvcc::{Change, Cursor, MemoryValues, RangeError, RangeOptions, ReadError, Values, Wait};
+use mvcc::{Change, Cursor, RangeError, RangeOptions, ReadError, Wait};
 use types::{ErrorKind, KeyRange, Revision};
 
+use crate::hooked::Hooked;
 use crate::store::{Store, text};
-
-/// Values that call a function just before they are read, or that are not in memory.
-#[derive(Default)]
-struct Hooked {
-    values: Arc<MemoryValues>,
-    before_read: Mutex<Option<Box<dyn FnOnce() + Send>>>,
-    on_disk: bool,
-}
-
-impl Values for Hooked {
-    fn get_many(&self, revs: &[Revision], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError> {
-        let hook = self.before_read.lock().unwrap().take();
-        if let Some(hook) = hook {
-            hook();
-        }
-        if self.on_disk && wait == Wait::No {
-            return Err(ReadError::WouldBlock);
-        }
-        self.values.get_many(revs, wait, out)
-    }
-
-    fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
-        self.values.memory_bytes(revs)
-    }
-
-    fn scan(
-        &self,
-        from: Revision,
-        upto_main: i64,
-        max_bytes: usize,
-        out: &mut Vec<Change>,
-    ) -> Result<Option<Revision>, ReadError> {
-        self.values.scan(from, upto_main, max_bytes, out)
-    }
-}
 
 fn at(revision: i64) -> RangeOptions {
     RangeOptions {

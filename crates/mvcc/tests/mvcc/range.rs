@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
-use mvcc::{
-    Change, Cursor, KvFields, MemoryValues, RangeError, RangeOptions, RangeResult, ReadError, SortOrder,
-    SortTarget, Values, Wait,
-};
+use mvcc::{Cursor, KvFields, RangeError, RangeOptions, RangeResult, ReadError, SortOrder, SortTarget, Wait};
 use proptest::prelude::*;
-use types::{KeyRange, LeaseId, Revision};
+use types::{KeyRange, LeaseId};
 
+use crate::hooked::Hooked;
 use crate::store::{Store, text};
 
 /// A key's state after a transaction.
@@ -388,38 +386,10 @@ fn range_cost_is_known_before_values_are_read() {
     assert_eq!(store.mvcc.view().count(&KeyRange::All, Wait::No), Ok(KEYS as i64));
 }
 
-/// Values that count how many of them are read.
-#[derive(Default)]
-struct Counted {
-    values: Arc<MemoryValues>,
-    reads: AtomicUsize,
-}
-
-impl Values for Counted {
-    fn get_many(&self, revs: &[Revision], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError> {
-        self.reads.fetch_add(revs.len(), Ordering::Relaxed);
-        self.values.get_many(revs, wait, out)
-    }
-
-    fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
-        self.values.memory_bytes(revs)
-    }
-
-    fn scan(
-        &self,
-        from: Revision,
-        upto_main: i64,
-        max_bytes: usize,
-        out: &mut Vec<Change>,
-    ) -> Result<Option<Revision>, ReadError> {
-        self.values.scan(from, upto_main, max_bytes, out)
-    }
-}
-
 #[test]
 fn range_above_its_memory_limit_reads_no_value_twice() {
     const KEYS: usize = 200;
-    let counted = Arc::new(Counted::default());
+    let counted = Arc::new(Hooked::default());
     let mut store = Store::over(counted.values.clone(), counted.clone());
     for n in 0..KEYS {
         store.put(&format!("{n:03}"), &"v".repeat(1000));
