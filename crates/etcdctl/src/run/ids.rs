@@ -30,8 +30,8 @@ pub fn lease_argument(word: &OsString) -> Result<i64, Failure> {
         .map_err(|why| Failure::arguments(format!("bad lease ID arg ({why}), expecting ID in Hex")))
 }
 
-/// Reads the member argument of a command. A number that is the ID of a member selects it; otherwise names
-/// are searched.
+/// Reads the member argument of a command. The hexadecimal ID of a member selects it, as in etcd; otherwise
+/// the word has to be the decimal ID or the name of exactly one member.
 pub async fn member_argument(client: &Client, word: &OsString) -> Result<u64, Failure> {
     let word = text(word)?;
     let request = MemberListRequest { linearizable: false };
@@ -41,26 +41,38 @@ pub async fn member_argument(client: &Client, word: &OsString) -> Result<u64, Fa
         Err(_) if number(&word).is_some() => Vec::new(),
         Err(error) => return Err(error.into()),
     };
-    member(&word, &listed).ok_or_else(|| {
-        let failure = Failure::arguments(format!(
-            "bad member ID arg ({word:?} is neither an id nor the name of a member), expecting ID in Hex"
-        ));
-        let names: Vec<_> = listed.iter().map(|member| member.name.as_str()).collect();
-        failure.advice(format!("The members are {}.", names.join(", ")))
-    })
+    member(&word, &listed)
 }
 
-fn member(word: &str, members: &[Member]) -> Option<u64> {
-    let is_member = |id: &u64| members.iter().any(|member| member.id == *id);
+fn member(word: &str, members: &[Member]) -> Result<u64, Failure> {
+    let bad =
+        |why: &str| Failure::arguments(format!("bad member ID arg ({word:?} {why}), expecting ID in Hex"));
+    // A member that has not started has an empty name, and so has a script's variable that is not set.
+    if word.is_empty() {
+        return Err(bad("is empty").advice("`etcdctl member list` shows the IDs."));
+    }
     let as_id = number(word);
-    let as_decimal = word.parse().ok().filter(is_member);
-    let as_name = || {
-        members
-            .iter()
-            .find(|member| member.name == word)
-            .map(|member| member.id)
-    };
-    as_id.filter(is_member).or(as_decimal).or_else(as_name).or(as_id)
+    if let Some(id) = as_id.filter(|id| members.iter().any(|member| member.id == *id)) {
+        return Ok(id);
+    }
+    let is_meant = |member: &&Member| member.name == word || member.id.to_string() == word;
+    match (&members.iter().filter(is_meant).collect::<Vec<_>>()[..], as_id) {
+        ([only], _) => Ok(only.id),
+        ([], Some(id)) => Ok(id),
+        ([], None) => {
+            let names = members.iter().map(|member| match member.name.as_str() {
+                "" => format!("{:x} (not started)", member.id),
+                name => name.to_owned(),
+            });
+            let advice = format!("The members are {}.", names.collect::<Vec<_>>().join(", "));
+            Err(bad("is neither an id nor the name of a member").advice(advice))
+        }
+        (several, _) => {
+            let ids = several.iter().map(|member| format!("{:x}", member.id));
+            let advice = format!("Give one of their IDs: {}.", ids.collect::<Vec<_>>().join(", "));
+            Err(bad("is the name of several members").advice(advice))
+        }
+    }
 }
 
 #[cfg(test)]
@@ -78,21 +90,41 @@ mod tests {
         }
     }
 
-    #[test]
-    fn member_argument_is_an_id_or_a_name() {
-        let named = |id, name: &str| Member {
+    fn named(id: u64, name: &str) -> Member {
+        Member {
             id,
             name: name.into(),
             ..Default::default()
-        };
+        }
+    }
+
+    #[test]
+    fn member_argument_is_an_id_or_a_name() {
         let members = [named(0x8e9e05c52164694d, "one"), named(10, "beef")];
-        assert_eq!(member("8e9e05c52164694d", &members), Some(0x8e9e05c52164694d));
-        assert_eq!(member("10276657743932975437", &members), Some(0x8e9e05c52164694d));
-        assert_eq!(member("one", &members), Some(0x8e9e05c52164694d));
-        assert_eq!(member("10", &members), Some(10));
-        assert_eq!(member("a", &members), Some(10));
-        assert_eq!(member("beef", &members), Some(10));
-        assert_eq!(member("dead", &members), Some(0xdead));
-        assert_eq!(member("two", &members), None);
+        assert_eq!(member("8e9e05c52164694d", &members), Ok(0x8e9e05c52164694d));
+        assert_eq!(member("10276657743932975437", &members), Ok(0x8e9e05c52164694d));
+        assert_eq!(member("one", &members), Ok(0x8e9e05c52164694d));
+        assert_eq!(member("10", &members), Ok(10));
+        assert_eq!(member("a", &members), Ok(10));
+        assert_eq!(member("beef", &members), Ok(10));
+        assert_eq!(member("dead", &members), Ok(0xdead));
+        assert_eq!(member("two", &members).unwrap_err().status, 128);
+    }
+
+    #[test]
+    fn member_argument_is_refused_if_empty_or_ambiguous() {
+        let members = [
+            named(0xa1, ""),
+            named(0xa2, "default"),
+            named(0xa3, "default"),
+            named(0xa4, "163"),
+        ];
+        for (word, why) in [("", "is empty"), ("default", "several"), ("163", "several")] {
+            let refusal = member(word, &members).unwrap_err();
+            assert!(refusal.status == 128 && refusal.text.contains(why), "{refusal}");
+        }
+        let advice = member("default", &members).unwrap_err().advice;
+        assert_eq!(advice.unwrap(), "Give one of their IDs: a2, a3.");
+        assert_eq!(member("a1", &members), Ok(0xa1));
     }
 }
