@@ -72,9 +72,9 @@ impl Watcher {
         if self.is_over {
             return None;
         }
-        let next = self.events.recv().await;
-        self.is_over = !matches!(next, Some(Ok(_)));
-        next
+        let next = self.events.recv().await.unwrap_or(Err(Error::Closed));
+        self.is_over = next.is_err();
+        Some(next)
     }
 
     /// Requests a progress notification. It arrives among the events, after all events up to its revision.
@@ -134,6 +134,8 @@ pub struct WatcherState {
     /// Creates the watcher again, from the first revision that it has not received.
     request: WatchCreateRequest,
     events: mpsc::Sender<Event>,
+    /// The slot for the final error. A slot that is merely left free would be taken by [`half_read`].
+    last_slot: Option<mpsc::OwnedPermit<Event>>,
     /// Reports the creation to the caller of [`Client::watch`].
     ready: Option<oneshot::Sender<Event>>,
     /// The watch ID on the current stream, if the watcher exists there.
@@ -147,6 +149,7 @@ impl WatcherState {
     fn new(request: WatchCreateRequest, events: mpsc::Sender<Event>, ready: oneshot::Sender<Event>) -> Self {
         WatcherState {
             request,
+            last_slot: events.clone().try_reserve_owned().ok(),
             events,
             ready: Some(ready),
             watch_id: None,
@@ -156,11 +159,10 @@ impl WatcherState {
     }
 
     /// Ends the watcher with an error.
-    fn end(mut self, error: Error) {
-        match self.ready.take() {
+    fn end(self, error: Error) {
+        match self.ready {
             Some(ready) => drop(ready.send(Err(error))),
-            // The last slot is free for this, unless the reader is gone.
-            None => drop(self.events.try_send(Err(error))),
+            None => drop(self.last_slot.map(|slot| slot.send(Err(error)))),
         }
     }
 }
@@ -458,9 +460,8 @@ impl Hub {
 }
 
 impl WatcherState {
-    /// Whether there is room for a response besides the final error.
     fn has_room(&self) -> bool {
-        self.events.capacity() > 1
+        self.events.capacity() > 0
     }
 
     /// Adds a fragment, and returns the whole response when it is complete.
@@ -557,6 +558,23 @@ mod tests {
             Error::WatchCanceled { reason }
         );
         assert_eq!(cancel_error(response("", 7)), Error::Compacted { revision: 7 });
+    }
+
+    #[test]
+    fn watch_with_a_full_queue_receives_its_final_error() {
+        use futures_util::FutureExt;
+
+        let (events, mut reader) = mpsc::channel(UNREAD_MAX + 1);
+        let mut entry = WatcherState::new(WatchCreateRequest::default(), events, oneshot::channel().0);
+        entry.ready = None;
+        while entry.has_room() {
+            entry.events.try_send(Ok(WatchResponse::default())).unwrap();
+        }
+        let mut waiting = half_read(1, entry.events.clone());
+        assert_eq!((&mut waiting).now_or_never(), None);
+        entry.end(Error::Closed);
+        let received: Vec<_> = std::iter::from_fn(|| reader.try_recv().ok()).collect();
+        assert_eq!(received[UNREAD_MAX..], [Err(Error::Closed)]);
     }
 
     #[test]

@@ -8,10 +8,16 @@ pub fn for_call<T>(client: &Client, request: &Request<T>) -> Client {
     let metadata = request.metadata();
     let token = metadata.get("token").or_else(|| metadata.get("authorization"));
     let client = client.on_behalf_of(token.cloned());
-    match metadata.get("hasleader").is_some_and(|value| value == "true") {
+    match requires_leader(request) {
         true => client.requiring_leader(),
         false => client,
     }
+}
+
+/// Whether the caller prefers an error to waiting for a member that has no leader.
+pub fn requires_leader<T>(request: &Request<T>) -> bool {
+    let value = request.metadata().get("hasleader");
+    value.is_some_and(|value| value == "true")
 }
 
 /// Converts the cluster's response into the proxy's.

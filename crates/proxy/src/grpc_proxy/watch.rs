@@ -8,6 +8,10 @@
 //! For each watcher the proxy reads the same keys with the caller's token, which checks the caller's
 //! permission. The revision of this read is also the start of a watcher that has no start revision. So it
 //! doesn't receive writes that were acknowledged before.
+//!
+//! No watcher ends silently. If the cause concerns only this watcher, such as a compaction, it is canceled with
+//! the reason. If a new stream may succeed, at another proxy or with a new token, the whole stream ends with
+//! code `Unavailable`, after which clients resume their watchers.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,8 +30,9 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use types::ErrorKind;
 
-use super::calls::{for_call, status};
+use super::calls::{for_call, requires_leader, status};
 
 /// The limit for responses that a follower has not read. One that is further behind continues with its own
 /// watcher.
@@ -48,16 +53,26 @@ pub struct WatchService {
 /// All sources, and how many responses they have saved.
 #[derive(Default)]
 pub struct Sources {
-    ranges: Mutex<HashMap<(Bytes, Bytes), Weak<Source>>>,
+    ranges: Mutex<HashMap<SourceKey, Weak<Source>>>,
     /// Responses that the cluster didn't have to send, because one was enough for several watchers.
     pub events: Arc<AtomicU64>,
+}
+
+/// What watchers must have in common to share a source.
+#[derive(PartialEq, Eq, Hash)]
+struct SourceKey {
+    key: Bytes,
+    range_end: Bytes,
+    /// Only a source that requires a leader notices that the member has lost it.
+    requires_leader: bool,
 }
 
 /// A watcher in the cluster that is shared by followers.
 struct Source {
     /// All events up to this revision were sent to those who followed at that time.
     seen: Arc<Mutex<i64>>,
-    events: broadcast::Sender<Arc<WatchResponse>>,
+    /// The task has the only sender, so that followers notice its end.
+    events: broadcast::WeakSender<Arc<WatchResponse>>,
     /// Notified when a follower needs a progress report.
     progress_requested: Arc<Notify>,
     task: JoinHandle<()>,
@@ -81,6 +96,7 @@ impl Watch for WatchService {
         let client = for_call(&self.client, &request);
         let watchers = Watchers {
             client,
+            requires_leader: requires_leader(&request),
             sources: self.sources.clone(),
             responses,
             watchers: HashMap::new(),
@@ -98,6 +114,7 @@ type Responses = mpsc::Sender<Result<WatchResponse, Status>>;
 struct Watchers {
     /// Sends the token of the client that opened the stream.
     client: Client,
+    requires_leader: bool,
     sources: Arc<Sources>,
     responses: Responses,
     watchers: HashMap<i64, Running>,
@@ -142,11 +159,11 @@ impl Watchers {
                 Some(Ok(request)) => request.request_union,
                 // A client that has closed only its side of the stream still receives events.
                 None => return responses.closed().await,
-                Some(Err(_)) => return,
+                Some(Err(status)) => return drop(responses.send(Err(status)).await),
             };
             let response = match union {
                 Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
-                Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id),
+                Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).map(Ok),
                 Some(RequestUnion::ProgressRequest(_)) => {
                     self.report_progress();
                     None
@@ -154,7 +171,7 @@ impl Watchers {
                 None => None,
             };
             if let Some(response) = response
-                && responses.send(Ok(response)).await.is_err()
+                && responses.send(response).await.is_err()
             {
                 return;
             }
@@ -162,15 +179,15 @@ impl Watchers {
     }
 
     /// Creates a watcher. Its events are sent only after the response to the request.
-    async fn create(&mut self, mut create: WatchCreateRequest) -> Option<WatchResponse> {
+    async fn create(&mut self, mut create: WatchCreateRequest) -> Option<Result<WatchResponse, Status>> {
         self.watchers.retain(|_, running| !running.task.is_finished());
         if self.watchers.len() >= WATCHERS_MAX {
-            return Some(refused("etcdserver: too many requests".into()));
+            return Some(Ok(refused("etcdserver: too many requests".into())));
         }
         let Some(id) = self.id(create.watch_id) else {
-            return Some(refused(
+            return Some(Ok(refused(
                 "mvcc: duplicate watch ID provided on the WatchStream".into(),
-            ));
+            )));
         };
         if create.key.is_empty() {
             create.key = Bytes::from_static(b"\0");
@@ -189,8 +206,9 @@ impl Watchers {
                 self.watchers.insert(id, running);
                 None
             }
-            Err(Error::WatchCanceled { reason }) => Some(refused(reason)),
-            Err(error) => Some(refused(reason(error))),
+            Err(Error::WatchCanceled { reason }) => Some(Ok(refused(reason))),
+            Err(error) if error.is_transient() => Some(Err(status(error))),
+            Err(error) => Some(Ok(refused(reason(error)))),
         }
     }
 
@@ -239,9 +257,12 @@ impl Watchers {
         let is_in_the_future = next > header.revision;
         let subscription = match is_in_the_future {
             true => {
-                self.sources
-                    .follow(&self.client, &follower.create, header.revision)
-                    .await?
+                let key = SourceKey {
+                    key: follower.create.key.clone(),
+                    range_end: follower.create.range_end.clone(),
+                    requires_leader: self.requires_leader,
+                };
+                Some(self.sources.follow(&self.client, key, header.revision).await?)
             }
             false => None,
         };
@@ -335,35 +356,32 @@ impl Sources {
         let ranges = self.ranges.lock();
         let sources = ranges.values().filter_map(Weak::upgrade);
         sources
-            .map(|source| source.events.receiver_count().saturating_sub(1))
+            .filter_map(|source| source.events.upgrade())
+            .map(|events| events.receiver_count().saturating_sub(1))
             .sum()
     }
 
     /// Subscribes to the source of a range. If there is none, opens one that starts after `revision`.
-    async fn follow(
-        &self,
-        client: &Client,
-        create: &WatchCreateRequest,
-        revision: i64,
-    ) -> Result<Option<Subscription>, Error> {
-        let range = (create.key.clone(), create.range_end.clone());
-        if let Some(source) = self.source(&range) {
-            return Ok(Some(source.follow()));
+    async fn follow(&self, client: &Client, key: SourceKey, revision: i64) -> Result<Subscription, Error> {
+        let source = self.ranges.lock().get(&key).and_then(Weak::upgrade);
+        if let Some(subscription) = source.and_then(|source| source.follow()) {
+            return Ok(subscription);
         }
         let open = WatchCreateRequest {
-            key: range.0.clone(),
-            range_end: range.1.clone(),
+            key: key.key.clone(),
+            range_end: key.range_end.clone(),
             start_revision: revision + 1,
             progress_notify: true,
             prev_kv: true,
             ..WatchCreateRequest::default()
         };
         let watcher = client.watch(open).await?;
-        let (events, _) = broadcast::channel(LAG_MAX);
+        let (sender, receiver) = broadcast::channel(LAG_MAX);
+        let events = sender.downgrade();
         let (seen, progress_requested) = (Arc::new(Mutex::new(revision)), Arc::new(Notify::new()));
         let feed = feed(
             watcher,
-            events.clone(),
+            sender,
             seen.clone(),
             progress_requested.clone(),
             self.events.clone(),
@@ -375,29 +393,28 @@ impl Sources {
             progress_requested,
             task,
         });
-        let subscription = source.follow();
         let mut ranges = self.ranges.lock();
         ranges.retain(|_, source| source.strong_count() > 0);
         // If two sources were opened at the same time, new followers use the later one.
-        ranges.insert(range, Arc::downgrade(&source));
-        Ok(Some(subscription))
-    }
-
-    fn source(&self, range: &(Bytes, Bytes)) -> Option<Arc<Source>> {
-        let source = self.ranges.lock().get(range)?.upgrade()?;
-        (!source.task.is_finished()).then_some(source)
+        ranges.insert(key, Arc::downgrade(&source));
+        Ok(Subscription {
+            source,
+            events: receiver,
+            seen: revision,
+        })
     }
 }
 
 impl Source {
-    fn follow(self: &Arc<Self>) -> Subscription {
+    /// Subscribes to the source, unless it has ended.
+    fn follow(self: &Arc<Self>) -> Option<Subscription> {
         // The source sends no events while this is locked.
         let seen = self.seen.lock();
-        Subscription {
-            events: self.events.subscribe(),
+        Some(Subscription {
+            events: self.events.upgrade()?.subscribe(),
             seen: *seen,
             source: self.clone(),
-        }
+        })
     }
 }
 
@@ -451,8 +468,6 @@ enum Feed {
 enum Next {
     Response(WatchResponse),
     Failed(Error),
-    /// The feed has ended.
-    Ended,
     /// The watcher needs its own feed, because it is too far behind the source or the source has ended.
     NeedsOwnWatcher,
 }
@@ -464,10 +479,9 @@ impl Feed {
                 Ok(response) => Next::Response(WatchResponse::clone(&response)),
                 Err(_) => Next::NeedsOwnWatcher,
             },
-            Feed::Own(watcher) => match watcher.next().await {
-                Some(Ok(response)) => Next::Response(response),
-                Some(Err(error)) => Next::Failed(error),
-                None => Next::Ended,
+            Feed::Own(watcher) => match watcher.next().await.unwrap_or(Err(Error::Closed)) {
+                Ok(response) => Next::Response(response),
+                Err(error) => Next::Failed(error),
             },
         }
     }
@@ -523,7 +537,6 @@ impl Follower {
             let response = match next {
                 Next::Response(response) => response,
                 Next::Failed(error) => break error,
-                Next::Ended => return,
                 Next::NeedsOwnWatcher => match self.own_watcher().await {
                     Ok(watcher) => {
                         feed = Feed::Own(watcher);
@@ -540,7 +553,7 @@ impl Follower {
             }
         };
         // This fails if the client has disconnected.
-        let _ = self.responses.send(Ok(ended(self.id, error))).await;
+        let _ = self.responses.send(ended(self.id, error)).await;
     }
 
     /// Sends the part of a response that this watcher has requested.
@@ -608,7 +621,11 @@ fn refused(reason: String) -> WatchResponse {
     }
 }
 
-fn ended(id: i64, error: Error) -> WatchResponse {
+/// The last response of a watcher, or the error that ends its stream.
+fn ended(id: i64, error: Error) -> Result<WatchResponse, Status> {
+    if error.is_transient() || needs_new_token(&error) {
+        return Err(Status::unavailable(status(error).message()));
+    }
     let mut ended = WatchResponse {
         header: Some(ResponseHeader::default()),
         watch_id: id,
@@ -620,7 +637,19 @@ fn ended(id: i64, error: Error) -> WatchResponse {
         Error::WatchCanceled { reason } => ended.cancel_reason = reason,
         error => ended.cancel_reason = reason(error),
     }
-    ended
+    Ok(ended)
+}
+
+/// Whether the token with which a stream was opened is not enough any more, for instance because the member
+/// has restarted. Only the client can log in again.
+fn needs_new_token(error: &Error) -> bool {
+    let kinds = [
+        ErrorKind::InvalidAuthToken,
+        ErrorKind::AuthOldRevision,
+        ErrorKind::UserEmpty,
+    ];
+    let is_meant = |message| kinds.iter().any(|kind| kind.to_string() == message);
+    error.server_message().is_some_and(is_meant)
 }
 
 /// An error's text as etcd's servers write it into responses.

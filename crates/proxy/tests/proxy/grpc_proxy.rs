@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
-fn config(server: &Server) -> grpc_proxy::Config {
+pub fn config(server: &Server) -> grpc_proxy::Config {
     grpc_proxy::Config {
         listen: format!("127.0.0.1:{}", Ports::next()),
         listen_metrics: None,
@@ -48,7 +48,7 @@ fn config(server: &Server) -> grpc_proxy::Config {
     }
 }
 
-async fn start(config: grpc_proxy::Config) -> Client {
+pub async fn start(config: grpc_proxy::Config) -> Client {
     let listen = config.listen.clone();
     let (ready, listens) = oneshot::channel();
     let ready = || ready.send(()).unwrap();
@@ -57,7 +57,7 @@ async fn start(config: grpc_proxy::Config) -> Client {
     Client::connect(Config::new([listen])).await.unwrap()
 }
 
-fn put(key: &str, value: &str) -> PutRequest {
+pub fn put(key: &str, value: &str) -> PutRequest {
     PutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),
@@ -72,7 +72,7 @@ fn get(key: &str) -> RangeRequest {
     }
 }
 
-fn watch(key: &str) -> WatchCreateRequest {
+pub fn watch(key: &str) -> WatchCreateRequest {
     WatchCreateRequest {
         key: key.to_owned().into(),
         ..WatchCreateRequest::default()
@@ -218,7 +218,7 @@ async fn script(client: &Client) -> Vec<String> {
 }
 
 /// The next events.
-async fn events(watcher: &mut Watcher, count: usize) -> Vec<String> {
+pub async fn events(watcher: &mut Watcher, count: usize) -> Vec<String> {
     let mut events = vec![];
     while events.len() < count {
         let response = watcher.next().await.unwrap().unwrap();
@@ -387,7 +387,7 @@ async fn grpc_proxy_does_not_cache_keys_of_revoked_leases(program: &Path) {
 }
 
 /// Opens a watch stream, and returns its requests and responses.
-async fn watch_stream(at: &Client) -> (mpsc::Sender<WatchRequest>, tonic::Streaming<WatchResponse>) {
+pub async fn watch_stream(at: &Client) -> (mpsc::Sender<WatchRequest>, tonic::Streaming<WatchResponse>) {
     let endpoint = Endpoint::from_shared(format!("http://{}", at.endpoints()[0])).unwrap();
     let (requests, outgoing) = mpsc::channel(16);
     let mut stub = WatchClient::new(endpoint.connect_lazy());
@@ -395,7 +395,7 @@ async fn watch_stream(at: &Client) -> (mpsc::Sender<WatchRequest>, tonic::Stream
     (requests, responses.into_inner())
 }
 
-fn watch_request(union: RequestUnion) -> WatchRequest {
+pub fn watch_request(union: RequestUnion) -> WatchRequest {
     WatchRequest {
         request_union: Some(union),
     }
@@ -572,7 +572,7 @@ async fn grpc_proxy_has_namespace_registration_and_health(program: &Path) {
 /// Starts a server with TLS and users. `keyed` and `named` may access the key `k`, `root` everything. The
 /// directory gets certificates: `member` for servers, and for clients `named`, which contains the name of
 /// that user, and `nameless`.
-async fn server_with_users(program: &Path, directory: &Path) -> Server {
+pub async fn server_with_users(program: &Path, directory: &Path) -> Server {
     let authority = Authority::new("ours").unwrap();
     certificates::write(&directory.join("ca.pem"), authority.pem()).unwrap();
     for (file, name) in [("member", "member"), ("named", "named"), ("nameless", "")] {

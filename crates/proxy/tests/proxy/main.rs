@@ -2,3 +2,4 @@
 
 mod gateway;
 mod grpc_proxy;
+mod watch_end;

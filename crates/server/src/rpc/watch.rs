@@ -11,6 +11,7 @@ use std::time::Instant;
 use grpc::encoded::etcdserverpb::watch_server;
 use proto::etcdserverpb::WatchRequest;
 use proto::etcdserverpb::watch_request::RequestUnion;
+use tokio::sync::oneshot;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 use types::ErrorKind;
@@ -37,29 +38,39 @@ impl watch_server::Watch for Watches {
         let (head, requests) = access::split(request);
         node.admit(&head)?;
         let (stream, frames, counted) = node.watches.open();
+        let (fail, failure) = oneshot::channel();
         let responses = ResponseStream {
             frames,
+            failure,
             metrics: node.metrics.clone(),
             sending: None,
             _counted: counted,
         };
         let responses = RequireLeader::new(&node, &head, responses);
-        concurrency::spawn(forward_requests(node, stream, head, requests));
+        concurrency::spawn(async move {
+            if let Err(error) = forward_requests(node, stream, head, requests).await {
+                let _client_is_gone = fail.send(error);
+            }
+        });
         Ok(Response::new(responses))
     }
 }
 
 /// Passes the client's requests to the watch loop until there are no more or the stream has ended. The
 /// watchers continue after the last request. Permissions are checked once, when a watcher is created.
-async fn forward_requests(node: Node, stream: OpenStream, head: Head, mut requests: Streaming<WatchRequest>) {
+async fn forward_requests(
+    node: Node,
+    stream: OpenStream,
+    head: Head,
+    mut requests: Streaming<WatchRequest>,
+) -> Result<(), Status> {
     loop {
-        let request = match requests.message().await {
-            Ok(Some(request)) => request,
-            Ok(None) => return,
-            Err(error) => return count_failure(&node, "watch", &error),
+        let request = requests.message().await;
+        let Some(request) = request.inspect_err(|error| count_failure(&node, "watch", error))? else {
+            return Ok(());
         };
         if !stream.outbox.room().await {
-            return;
+            return Ok(());
         }
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
@@ -91,6 +102,8 @@ pub async fn may_watch(node: &Node, head: &Head, create: &Create) -> Result<(), 
 /// The responses from the stream's outbox, with metrics.
 pub struct ResponseStream {
     frames: Frames,
+    /// Why a request could not be read. That ends the stream, because later requests would get no response.
+    failure: oneshot::Receiver<Status>,
     metrics: Arc<Metrics>,
     /// The response that was returned last.
     sending: Option<Sending>,
@@ -140,6 +153,12 @@ impl Stream for ResponseStream {
             sending.sent(&self.metrics);
         }
         let frame = self.frames.poll_next(context);
+        if frame.is_pending()
+            && !self.failure.is_terminated()
+            && let Poll::Ready(Ok(error)) = Pin::new(&mut self.failure).poll(context)
+        {
+            return Poll::Ready(Some(Err(error)));
+        }
         if let Poll::Ready(Some(Ok(frame))) = &frame {
             failpoint::hit("beforeSendWatchResponse");
             self.sending = Some(Sending::new(frame));
