@@ -12,19 +12,20 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use log_format::fields;
 use server::traces;
 use settings::{
-    AuthToken, AutoCompaction, BCRYPT_COST_DEFAULT, BCRYPT_COSTS, Config, Discovery, Gate, JwtOptions,
-    Keepalive, PEER_TIMEOUT_MIN, Tracing, Url, parse_initial_cluster,
+    AuthToken, AutoCompaction, BCRYPT_COST_DEFAULT, BCRYPT_COSTS, Config, Discovery, Gate, InitialCluster,
+    JwtOptions, Keepalive, PEER_TIMEOUT_MIN, Tracing, Url, parse_initial_cluster,
 };
 use tracing::{info, warn};
 use types::go;
 
-use crate::flags::{FLAGS, Flags, Settings};
+use crate::flags::{FLAGS, Flags, Settings, parse_time, without_url_extras};
 
-pub use advice::advise;
+pub use advice::{advise, warn_adjusted};
 use discovery::{discovery, endpoints};
-pub use invalid::{Invalid, explain_start_error};
+pub use invalid::{Invalid, explain_problem, explain_start_error};
 use tls::{check_tls, client_tls, peer_tls};
 
 /// Quota if `--quota-backend-bytes` is 0.
@@ -40,6 +41,10 @@ const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
 const SLOW_REQUEST_DEFAULT: Duration = Duration::from_millis(300);
 /// Entries between snapshots, if the flag is 0.
 const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
+/// Entries that are kept for slow followers, if the flag is 0.
+const SNAPSHOT_CATCHUP_DEFAULT: u64 = 5_000;
+/// Interval between checks of a downgrade, if the flag is negative. etcd then checks without a pause.
+const DOWNGRADE_CHECK_MIN: Duration = Duration::from_millis(100);
 
 /// Validity of self-signed certificates in years, if a configuration file sets it to 0.
 const SELF_SIGNED_CERT_VALIDITY_DEFAULT: u64 = 1;
@@ -76,7 +81,8 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         // member alone.
         "" if settings.is_given("initial_cluster") => BTreeMap::new(),
         "" => [(flags.name.clone(), advertise_peer.clone())].into(),
-        listed => parse_initial_cluster(listed).map_err(Invalid::InitialCluster)?,
+        // An invalid list matters only to a member without data: see `listed_members`.
+        _ => listed_members(flags).unwrap_or_default(),
     };
     let path = |text: &str| (!text.is_empty()).then(|| PathBuf::from(text));
     let positive = |duration: Duration| (!duration.is_zero()).then_some(duration);
@@ -120,7 +126,10 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
             0 => SNAPSHOT_COUNT_DEFAULT,
             count => count,
         },
-        snapshot_catchup_entries: flags.snapshot_catchup_entries,
+        snapshot_catchup_entries: match flags.snapshot_catchup_entries {
+            0 => SNAPSHOT_CATCHUP_DEFAULT,
+            count => count,
+        },
         max_snapshot_files: unless_zero(flags.max_snapshots),
         max_wal_files: unless_zero(flags.max_wals),
         quota_bytes: match flags.quota_backend_bytes {
@@ -158,7 +167,10 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         slow_request: positive(flags.warning_unary_request_duration).unwrap_or(SLOW_REQUEST_DEFAULT),
         corrupt_check_interval: positive(flags.corrupt_check_time),
         compact_hash_check_interval: flags.compact_hash_check_time,
-        downgrade_check_interval: flags.downgrade_check_time,
+        downgrade_check_interval: match settings.given("downgrade_check_time") {
+            Some(given) if given.text.starts_with('-') => DOWNGRADE_CHECK_MIN,
+            _ => flags.downgrade_check_time,
+        },
         grpc_gateway: flags.enable_grpc_gateway,
         extensive_metrics: flags.metrics == "extensive",
         tracing: tracing(flags)?,
@@ -167,6 +179,12 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         host_whitelist: flags.host_whitelist.0.clone(),
         gates: flags.feature_gates.clone(),
     })
+}
+
+/// Parses `--initial-cluster`. A member with data starts even if this fails, as etcd does: start scripts compute
+/// the list, and may get garbage while other members are down.
+pub fn listed_members(flags: &Flags) -> Result<InitialCluster, Invalid> {
+    parse_initial_cluster(&without_url_extras(&flags.initial_cluster)).map_err(Invalid::InitialCluster)
 }
 
 /// Runs the checks that need only the settings, in etcd's order.
@@ -216,7 +234,9 @@ fn check(settings: &Settings) -> Result<(), Invalid> {
         "" => return Err(Invalid::CompactionModeMissing),
         unknown => return Err(Invalid::CompactionMode(unknown.into())),
     }
-    tracing(flags)?;
+    if flags.enable_distributed_tracing {
+        sampling_rate(flags)?;
+    }
     let gate = |gate| flags.feature_gates.enabled(gate);
     if gate(Gate::LeaseCheckpointPersist) && !gate(Gate::LeaseCheckpoint) {
         return Err(Invalid::CheckpointPersist);
@@ -232,18 +252,33 @@ fn tracing(flags: &Flags) -> Result<Option<Tracing>, Invalid> {
     if !flags.enable_distributed_tracing {
         return Ok(None);
     }
-    let sampling_per_million = match u32::try_from(flags.distributed_tracing_sampling_rate) {
+    let address = &flags.distributed_tracing_address;
+    // gRPC's own notation, and that of OpenTelemetry's variables.
+    let bare = ["dns:///", "http://"]
+        .iter()
+        .find_map(|scheme| address.strip_prefix(scheme));
+    let Some(collector) = Tracing::collector_at(bare.unwrap_or(address).trim_end_matches('/')) else {
+        warn_adjusted(
+            "distributed-tracing-address",
+            "it is not host:port, so no traces are sent",
+        );
+        return Ok(None);
+    };
+    Ok(Some(Tracing {
+        sampling_per_million: sampling_rate(flags)?,
+        collector,
+        service_name: flags.distributed_tracing_service_name.clone(),
+        instance_id: flags.distributed_tracing_instance_id.clone(),
+    }))
+}
+
+fn sampling_rate(flags: &Flags) -> Result<u32, Invalid> {
+    let rate = match u32::try_from(flags.distributed_tracing_sampling_rate) {
         _ if flags.distributed_tracing_sampling_rate < 0 => Err("tracing sampling rate must be positive"),
         Ok(rate @ ..=traces::ALL) => Ok(rate),
         _ => Err("tracing sampling rate must be less than 1000000"),
     };
-    let collector = Tracing::collector_at(&flags.distributed_tracing_address);
-    Ok(Some(Tracing {
-        sampling_per_million: sampling_per_million.map_err(Invalid::Tracing)?,
-        collector: collector.ok_or(Invalid::Tracing("the collector's address must be \"host:port\""))?,
-        service_name: flags.distributed_tracing_service_name.clone(),
-        instance_id: flags.distributed_tracing_instance_id.clone(),
-    }))
+    rate.map_err(Invalid::Tracing)
 }
 
 fn check_timing(flags: &Flags) -> Result<(), Invalid> {
@@ -276,6 +311,7 @@ fn auth_token(text: &str) -> Result<AuthToken, Invalid> {
         }
     }
     match kind {
+        "" => Ok(AuthToken::None),
         "simple" => Ok(AuthToken::Simple),
         "jwt" => jwt(options).map(AuthToken::Jwt).ok_or_else(invalid),
         _ => Err(invalid()),
@@ -289,12 +325,16 @@ fn jwt(mut options: BTreeMap<&str, &str>) -> Option<JwtOptions> {
         public_key: take("pub-key").map(PathBuf::from),
         private_key: take("priv-key").map(PathBuf::from),
         ttl: match take("ttl") {
-            Some(ttl) => go::parse_duration(ttl).ok()?,
+            Some(ttl) => parse_time(ttl).ok()?,
             None => JWT_TTL_DEFAULT,
         },
     };
+    if jwt.ttl.is_zero() {
+        warn_adjusted("auth-token", "with this ttl, tokens expire at once");
+    }
     if !options.is_empty() {
-        warn!(keys = ?options.keys(), "unknown JWT options");
+        let keys: Vec<_> = options.keys().collect();
+        warn!(keys = fields::json(&keys), "unknown JWT options");
     }
     Some(jwt)
 }
@@ -367,15 +407,20 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction, Invali
     match (mode, number) {
         (_, Some(0)) => Ok(AutoCompaction::Off),
         ("revision", Some(revisions)) => Ok(AutoCompaction::Revision(revisions)),
-        ("revision", None) => Err(Invalid::Retention(format!(
-            "{retention:?} is not a number of revisions, as --auto-compaction-mode=revision requires"
-        ))),
         (_, Some(hours)) => match hours.checked_mul(3600) {
             Some(seconds) => Ok(AutoCompaction::Periodic(Duration::from_secs(seconds))),
             None => Err(Invalid::Retention(format!("{retention:?} hours are too many"))),
         },
-        (_, None) => match go::parse_duration(retention).map_err(Invalid::Retention)? {
+        (_, None) => match parse_time(retention).map_err(Invalid::Retention)? {
             Duration::ZERO => Ok(AutoCompaction::Off),
+            time if mode == "revision" => {
+                warn_adjusted(
+                    "auto-compaction-retention",
+                    "in mode revision, a time keeps as many revisions as it has nanoseconds; \
+                     write a number, or use --auto-compaction-mode=periodic",
+                );
+                Ok(AutoCompaction::Revision(time.as_nanos() as u64))
+            }
             period => Ok(AutoCompaction::Periodic(period)),
         },
     }

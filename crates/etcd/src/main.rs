@@ -14,6 +14,7 @@ mod demo;
 mod first_user;
 mod flags;
 mod healthcheck;
+mod host_names;
 mod logging;
 mod plain_http;
 mod proxies;
@@ -148,7 +149,7 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> ExitCode {
     settings.notes.iter().for_each(Note::log);
     let plan = match Plan::new(&settings.flags) {
         Ok(plan) => plan,
-        Err(problem) => return failed_to_verify(&problem),
+        Err(problem) => return failed_to_verify(&config::explain_problem(settings, &problem)),
     };
     let config = match config::build(settings, default_host) {
         Ok(config) => config,
@@ -158,9 +159,9 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> ExitCode {
     plan.advise();
     let _ = stdout().write_all(check::show(settings, &config, output_format).as_bytes());
     let server = || server::check(&config).map_err(|error| config::explain_start_error(settings, &error));
-    match server()
+    match first_user(settings, &config)
+        .and_then(|_| server())
         .and_then(|()| plan.check())
-        .and_then(|()| first_user(settings, &config).map(drop))
     {
         Ok(()) => ExitCode::SUCCESS,
         Err(problem) => failed_to_verify(&problem),
@@ -171,6 +172,11 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> ExitCode {
 /// matter only to a member without data.
 fn first_user(settings: &Settings, config: &Config) -> Result<Option<FirstUser>, String> {
     let has_data = has_data(config);
+    match config::listed_members(&settings.flags) {
+        Ok(_) => {}
+        Err(invalid) if has_data => config::warn_adjusted("initial-cluster", &invalid.to_string()),
+        Err(invalid) => return Err(invalid.explain(settings)),
+    }
     match settings.bootstrap_problem() {
         Some(problem) if !has_data => Err(problem),
         _ => FirstUser::from_environment(config, has_data).map_err(|problem| problem.to_string()),
@@ -198,7 +204,7 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
     log_invocation(&settings.notes, args);
     let plan = match plan {
         Ok(plan) => plan,
-        Err(problem) => return failed_to_verify(&problem),
+        Err(problem) => return failed_to_verify(&config::explain_problem(settings, &problem)),
     };
     plan.advise();
     if let Err(problem) = failpoint::start() {
@@ -220,6 +226,9 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
         Err(problem) => return failed_to_verify(&problem),
     };
     config::advise(settings, &config);
+    if !has_data(&config) {
+        host_names::wait_until_known(&config);
+    }
     let discovery = config.discovery.clone();
     let ended = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -12,9 +12,10 @@ use log_format::fields::json;
 use proxy::grpc_proxy::{self, Register};
 use proxy::{Discovery, ProxyError, client, gateway, tls};
 use tls::{Identity, Protocols, Suite, Trust, Version};
-use tracing::info;
-use types::go::parse_duration;
+use tracing::{info, warn};
+use types::go;
 
+use crate::flags::parse_time;
 use crate::logging::Log;
 use crate::systemd::Systemd;
 
@@ -50,11 +51,13 @@ struct GatewayFlags {
     #[command(flatten)]
     cluster: ClusterFlags,
     /// File with the trusted CA certificates for discovered endpoints.
-    #[arg(long)]
-    trusted_ca_file: Option<PathBuf>,
+    #[arg(long, default_value = "", hide_default_value = true)]
+    trusted_ca_file: String,
     /// Delay before a failed endpoint is tried again.
-    #[arg(long, default_value = "1m0s", value_parser = parse_duration)]
+    #[arg(long, default_value = "1m0s", value_parser = parse_time)]
     retry_delay: Duration,
+    #[arg(hide = true)]
+    extra_arguments: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -74,13 +77,13 @@ struct GrpcProxyFlags {
     #[command(flatten)]
     cluster: ClusterFlags,
     /// Interval for updating the endpoints from the member list; 0 disables it.
-    #[arg(long, default_value = "0s", value_parser = parse_duration)]
+    #[arg(long, default_value = "0s", value_parser = parse_time)]
     endpoints_auto_sync_interval: Duration,
     /// Idle time after which a ping is sent to the cluster; 0 disables pings.
-    #[arg(long, default_value = "0s", value_parser = parse_duration)]
+    #[arg(long, default_value = "0s", value_parser = parse_time)]
     dial_keepalive_time: Duration,
     /// Timeout for the response to a ping.
-    #[arg(long, default_value = "20s", value_parser = parse_duration)]
+    #[arg(long, default_value = "20s", value_parser = parse_time)]
     dial_keepalive_timeout: Duration,
     /// Send pings even if there are no calls.
     #[arg(long)]
@@ -92,32 +95,32 @@ struct GrpcProxyFlags {
     #[arg(long, default_value = "", hide_default_value = true)]
     resolver_prefix: String,
     /// Time to live of the registration in seconds.
-    #[arg(long, default_value = "0")]
+    #[arg(long, default_value = "0", value_parser = number::<i64>)]
     resolver_ttl: i64,
     /// Prefix that is added to all keys of clients.
     #[arg(long, default_value = "", hide_default_value = true)]
     namespace: String,
     /// Directory for generated certificates.
     #[arg(long, default_value = "default.proxy")]
-    data_dir: PathBuf,
+    data_dir: String,
     /// Maximum size of a request in bytes.
-    #[arg(long, default_value = "1572864")]
+    #[arg(long, default_value = "1572864", value_parser = number::<i64>)]
     max_send_bytes: i64,
     /// Maximum size of a response in bytes.
-    #[arg(long, default_value = "2147483647")]
+    #[arg(long, default_value = "2147483647", value_parser = number::<i64>)]
     max_recv_bytes: i64,
     #[command(flatten)]
     upstream: UpstreamFlags,
     #[command(flatten)]
     downstream: DownstreamFlags,
     /// Idle time after which a ping is sent to a client; 0 disables pings.
-    #[arg(long, default_value = "2h", value_parser = parse_duration)]
+    #[arg(long, default_value = "2h", value_parser = parse_time)]
     grpc_keepalive_interval: Duration,
     /// Timeout for the response to a ping; 0 means no timeout.
-    #[arg(long, default_value = "20s", value_parser = parse_duration)]
+    #[arg(long, default_value = "20s", value_parser = parse_time)]
     grpc_keepalive_timeout: Duration,
     /// Minimum interval between pings of a client. It is enforced only if it is set.
-    #[arg(long, value_parser = parse_duration)]
+    #[arg(long, value_parser = parse_time)]
     grpc_keepalive_min_time: Option<Duration>,
     /// Serve CPU profiles under /debug/pprof/.
     #[arg(long)]
@@ -134,64 +137,100 @@ struct GrpcProxyFlags {
     /// Log every call.
     #[arg(long)]
     experimental_enable_grpc_logging: bool,
-    /// Maximum number of concurrent calls on a connection.
-    #[arg(long, default_value = "4294967295")]
+    /// Maximum number of concurrent calls on a connection; 0 means no limit.
+    #[arg(long, default_value = "4294967295", value_parser = number::<u32>)]
     max_concurrent_streams: u32,
+    #[arg(hide = true)]
+    extra_arguments: Vec<String>,
 }
 
 /// TLS for connections to the cluster.
 #[derive(Args, Debug)]
 struct UpstreamFlags {
     /// File with the client certificate.
-    #[arg(long, requires = "key")]
-    cert: Option<PathBuf>,
+    #[arg(long, default_value = "", hide_default_value = true)]
+    cert: String,
     /// File with the private key.
-    #[arg(long, requires = "cert")]
-    key: Option<PathBuf>,
+    #[arg(long, default_value = "", hide_default_value = true)]
+    key: String,
     /// File with the trusted CA certificates of the cluster.
-    #[arg(long)]
-    cacert: Option<PathBuf>,
+    #[arg(long, default_value = "", hide_default_value = true)]
+    cacert: String,
     /// Do not verify the certificates of servers. For tests only.
     #[arg(long)]
     insecure_skip_tls_verify: bool,
 }
 
 impl UpstreamFlags {
-    fn settings(&self) -> Option<tls::Settings> {
-        let identity = self.cert.clone().zip(self.key.clone());
-        let trust = match (self.insecure_skip_tls_verify, &self.cacert) {
+    fn settings(&self) -> Result<Option<tls::Settings>, ProxyError> {
+        let identity = identity(&self.cert, &self.key, "--cert and --key")?;
+        let trust = match (self.insecure_skip_tls_verify, file(&self.cacert)) {
             (true, _) => Trust::Anyone,
-            (false, Some(file)) => Trust::Authorities(file.clone()),
+            (false, Some(file)) => Trust::Authorities(file),
             (false, None) => Trust::System,
         };
-        (identity.is_some() || trust != Trust::System).then(|| tls::Settings {
-            client_identity: identity.map(|(cert, key)| Identity { cert, key }),
-            trust,
-            ..tls::Settings::default()
-        })
+        Ok(
+            (identity.is_some() || trust != Trust::System).then(|| tls::Settings {
+                client_identity: identity,
+                trust,
+                ..tls::Settings::default()
+            }),
+        )
     }
+}
+
+/// The file that a flag names. Templates set flags that they don't need to an empty text.
+fn file(path: &str) -> Option<PathBuf> {
+    (!path.is_empty()).then(|| path.into())
+}
+
+fn identity(cert: &str, key: &str, flags: &str) -> Result<Option<Identity>, ProxyError> {
+    match (file(cert), file(key)) {
+        (Some(cert), Some(key)) => Ok(Some(Identity { cert, key })),
+        (None, None) => Ok(None),
+        _ => Err(ProxyError::Invalid(format!("{flags} must both be set"))),
+    }
+}
+
+/// Parses an integer in Go's syntax.
+fn number<T: TryFrom<i64>>(text: &str) -> Result<T, String> {
+    let number = go::parse_int(text).map_err(|_| "write a whole number, without a unit")?;
+    T::try_from(number).map_err(|_| "value out of range".into())
+}
+
+/// Ignores arguments that are not flags, as etcd does, unless they seem to turn off a switch that disables a check.
+fn ignore_arguments(arguments: &[String], skips_checks: bool) -> Result<(), ProxyError> {
+    if skips_checks && arguments.iter().any(|word| go::parse_bool(word) == Some(false)) {
+        let problem = "an --insecure-… switch is on, and `false` is a separate argument; write --flag=false";
+        return Err(ProxyError::Invalid(problem.into()));
+    }
+    let count = arguments.iter().filter(|word| !word.trim().is_empty()).count();
+    if count > 0 {
+        warn!(count, "arguments that are not flags are ignored");
+    }
+    Ok(())
 }
 
 /// TLS for connections of clients.
 #[derive(Args, Debug)]
 struct DownstreamFlags {
     /// File with the server certificate.
-    #[arg(long, requires = "key_file")]
-    cert_file: Option<PathBuf>,
+    #[arg(long, default_value = "", hide_default_value = true)]
+    cert_file: String,
     /// File with the private key.
-    #[arg(long, requires = "cert_file")]
-    key_file: Option<PathBuf>,
+    #[arg(long, default_value = "", hide_default_value = true)]
+    key_file: String,
     /// File with the trusted CA certificates of clients. Client certificates are then required.
-    #[arg(long)]
-    trusted_ca_file: Option<PathBuf>,
+    #[arg(long, default_value = "", hide_default_value = true)]
+    trusted_ca_file: String,
     /// Generate a self-signed certificate.
     #[arg(long)]
     auto_tls: bool,
     /// File with the revoked client certificates.
-    #[arg(long)]
-    client_crl_file: Option<PathBuf>,
+    #[arg(long, default_value = "", hide_default_value = true)]
+    client_crl_file: String,
     /// Validity of the generated certificate in years.
-    #[arg(long, default_value = "1")]
+    #[arg(long, default_value = "1", value_parser = number::<u64>)]
     self_signed_cert_validity: u64,
     /// Minimum TLS version: TLS1.2 or TLS1.3.
     #[arg(long, default_value = "TLS1.2", value_parser = min_version)]
@@ -206,8 +245,8 @@ struct DownstreamFlags {
 
 impl DownstreamFlags {
     fn settings(&self, listen: &str, data: &Path) -> Result<Option<tls::Settings>, ProxyError> {
-        let identity = match self.cert_file.clone().zip(self.key_file.clone()) {
-            Some((cert, key)) => Identity { cert, key },
+        let identity = match identity(&self.cert_file, &self.key_file, "--cert-file and --key-file")? {
+            Some(identity) => identity,
             None if self.auto_tls => {
                 let host = listen
                     .rsplit_once(':')
@@ -220,16 +259,18 @@ impl DownstreamFlags {
                 );
                 made.map_err(|error| ProxyError::Tls(error.to_string()))?
             }
-            None => return Ok(None),
+            None if self.trusted_ca_file.is_empty() => return Ok(None),
+            None => {
+                let problem =
+                    "--trusted-ca-file needs --cert-file and --key-file: without TLS, any client is served";
+                return Err(ProxyError::Invalid(problem.into()));
+            }
         };
         Ok(Some(tls::Settings {
             identity: Some(identity),
-            trust: self
-                .trusted_ca_file
-                .clone()
-                .map_or(Trust::System, Trust::Authorities),
-            requires_certificate: self.trusted_ca_file.is_some(),
-            revoked: self.client_crl_file.clone(),
+            trust: file(&self.trusted_ca_file).map_or(Trust::System, Trust::Authorities),
+            requires_certificate: !self.trusted_ca_file.is_empty(),
+            revoked: file(&self.client_crl_file),
             protocols: Protocols {
                 min: self.tls_min_version,
                 max: self.tls_max_version,
@@ -283,6 +324,8 @@ fn suite(name: &str) -> Result<Suite, String> {
 impl GrpcProxyFlags {
     fn config(self) -> Result<grpc_proxy::Config, ProxyError> {
         self.downstream.check()?;
+        let skips_checks = self.cluster.insecure_discovery || self.upstream.insecure_skip_tls_verify;
+        ignore_arguments(&self.extra_arguments, skips_checks)?;
         let some = |time: Duration| (!time.is_zero()).then_some(time);
         let text = |text: String| (!text.is_empty()).then_some(text);
         let bytes = |flag: i64, usual: usize| {
@@ -293,10 +336,12 @@ impl GrpcProxyFlags {
         };
         let usual = client::Config::new(self.cluster.endpoints.clone());
         let register = self.register()?;
-        let upstream = self.upstream.settings();
+        let upstream = self.upstream.settings()?;
         Ok(grpc_proxy::Config {
-            tls: self.downstream.settings(&self.listen_addr, &self.data_dir)?,
-            discovery: self.cluster.discovery(self.upstream.cacert),
+            tls: self
+                .downstream
+                .settings(&self.listen_addr, Path::new(&self.data_dir))?,
+            discovery: self.cluster.discovery(file(&self.upstream.cacert)),
             cluster: client::Config {
                 tls: upstream,
                 keep_alive_interval: some(self.dial_keepalive_time),
@@ -312,7 +357,7 @@ impl GrpcProxyFlags {
             listen_metrics: text(self.metrics_addr),
             advertised: text(self.advertise_client_url),
             register,
-            streams_max: (self.max_concurrent_streams != u32::MAX).then_some(self.max_concurrent_streams),
+            streams_max: Some(self.max_concurrent_streams).filter(|max| !matches!(*max, 0 | u32::MAX)),
             keep_alive_interval: some(self.grpc_keepalive_interval),
             keep_alive_timeout: some(self.grpc_keepalive_timeout),
             ping_interval_min: self.grpc_keepalive_min_time.and_then(some),
@@ -414,8 +459,9 @@ async fn start(mode: Mode) -> Result<(), ProxyError> {
     let ready = || systemd.ready();
     match mode {
         Mode::Gateway(GatewayCommand::Start(flags)) => {
+            ignore_arguments(&flags.extra_arguments, flags.cluster.insecure_discovery)?;
             let config = gateway::Config {
-                discovery: flags.cluster.discovery(flags.trusted_ca_file),
+                discovery: flags.cluster.discovery(file(&flags.trusted_ca_file)),
                 endpoints: flags.cluster.endpoints,
                 listen: flags.listen_addr,
                 retry_delay: flags.retry_delay,
@@ -611,6 +657,28 @@ mod tests {
             (&["--experimental-enable-grpc-logging"], &|config| {
                 config.logs_calls
             }),
+            (&["--max-concurrent-streams=0"], &|config| {
+                config.streams_max.is_none()
+            }),
+            (&["--max-send-bytes=0x10"], &|config| {
+                config.cluster.max_send_bytes == 16
+            }),
+            (&["--dial-keepalive-time=-1s"], &|config| {
+                config.cluster.keep_alive_interval.is_none()
+            }),
+            (&["", "--enable-pprof", "true", "\r"], &|config| config.profiles),
+            (
+                &[
+                    "--cert=",
+                    "--key=",
+                    "--cacert=",
+                    "--cert-file=",
+                    "--key-file=",
+                    "--trusted-ca-file=",
+                    "--data-dir=",
+                ],
+                &|config| config.tls.is_none() && config.cluster.tls.is_none(),
+            ),
             (&["--max-concurrent-streams=9"], &|config| {
                 config.streams_max == Some(9)
             }),
@@ -655,9 +723,18 @@ mod tests {
     }
 
     #[test]
-    fn grpc_proxy_refuses_the_settings_that_etcd_refuses() {
+    fn grpc_proxy_refuses_invalid_and_unsafe_settings() {
         for (flags, refusal) in [
             (&["--resolver-prefix=p"][..], "invalid resolver-ttl 0"),
+            (&["--cert=c", "--key="], "--cert and --key must both be set"),
+            (
+                &["--trusted-ca-file=a"],
+                "--trusted-ca-file needs --cert-file and --key-file: without TLS, any client is served",
+            ),
+            (
+                &["--insecure-skip-tls-verify", "false"],
+                "an --insecure-… switch is on, and `false` is a separate argument; write --flag=false",
+            ),
             (&["--resolver-ttl=1"], "invalid resolver-prefix \"\""),
             (
                 &[

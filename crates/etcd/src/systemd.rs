@@ -18,6 +18,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Systemd {
     socket: Option<String>,
     watchdog: Option<Duration>,
+    /// Whether the service is another process, such as a script, that has started this one. The service may
+    /// outlive the server, so the server does not speak for it, except that it is ready.
+    is_wrapped: bool,
 }
 
 impl Systemd {
@@ -30,17 +33,20 @@ impl Systemd {
         Systemd {
             socket: variable("NOTIFY_SOCKET").filter(|name| !name.is_empty()),
             watchdog: limit.map(Duration::from_micros),
+            is_wrapped: number("SYSTEMD_EXEC_PID").is_some_and(|pid| pid != u64::from(process)),
         }
     }
 
     /// Reports that the server is ready for clients.
     pub fn ready(&self) {
-        self.notify(&format!("READY=1\nMAINPID={}", std::process::id()));
+        self.notify("READY=1");
     }
 
     /// Reports that the server begins to stop.
     pub fn stopping(&self) {
-        self.notify("STOPPING=1");
+        if !self.is_wrapped {
+            self.notify("STOPPING=1");
+        }
     }
 
     /// Sends watchdog notifications, two in each interval within which systemd expects one.
@@ -111,11 +117,24 @@ mod tests {
         ] {
             let systemd = systemd(&[("NOTIFY_SOCKET", name)]);
             systemd.ready();
-            let expected = format!("READY=1\nMAINPID={}", std::process::id());
-            assert_eq!(received(&listener), expected);
+            assert_eq!(received(&listener), "READY=1");
             systemd.stopping();
             assert_eq!(received(&listener), "STOPPING=1");
         }
+    }
+
+    #[test]
+    fn systemd_is_not_told_to_stop_a_script_that_runs_the_server() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
+        let listener = UnixDatagram::bind(&path).unwrap();
+        let systemd = systemd(&[
+            ("NOTIFY_SOCKET", path.to_str().unwrap()),
+            ("SYSTEMD_EXEC_PID", "6"),
+        ]);
+        systemd.stopping();
+        systemd.ready();
+        assert_eq!(received(&listener), "READY=1");
     }
 
     #[test]

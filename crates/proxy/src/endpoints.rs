@@ -31,8 +31,17 @@ pub struct Discovery {
     pub authorities: Option<PathBuf>,
 }
 
-/// Looks up the endpoints. Unless `is_insecure` is set, those without a valid certificate are left out.
-pub async fn discover(discovery: &Discovery) -> Result<Vec<Target>, ProxyError> {
+/// Where the TLS connection to a member begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum TlsOrigin {
+    /// The proxy gives its callers' tokens and data to whatever the records name, so it must check that.
+    Proxy,
+    /// Clients check the member's certificate themselves, so forged records gain nothing.
+    Client,
+}
+
+/// Looks up the endpoints. Unless `is_insecure` is set, they are validated.
+pub async fn discover(discovery: &Discovery, origin: TlsOrigin) -> Result<Vec<Target>, ProxyError> {
     let Discovery {
         domain, service_name, ..
     } = discovery;
@@ -44,12 +53,17 @@ pub async fn discover(discovery: &Discovery) -> Result<Vec<Target>, ProxyError> 
     );
     match discovery.is_insecure {
         true => Ok(found),
-        false => validated(discovery, found).await,
+        false => validated(discovery, found, origin).await,
     }
 }
 
-/// The endpoints with a certificate that is valid for the domain of the SRV records.
-async fn validated(discovery: &Discovery, found: Vec<Target>) -> Result<Vec<Target>, ProxyError> {
+/// The endpoints with a certificate that is valid for the domain of the SRV records. If there are none, and clients
+/// check certificates themselves, those for TLS that accept connections.
+async fn validated(
+    discovery: &Discovery,
+    found: Vec<Target>,
+    origin: TlsOrigin,
+) -> Result<Vec<Target>, ProxyError> {
     let settings = Settings {
         trust: match &discovery.authorities {
             Some(file) => Trust::Authorities(file.clone()),
@@ -59,10 +73,11 @@ async fn validated(discovery: &Discovery, found: Vec<Target>) -> Result<Vec<Targ
     };
     let client =
         tls::Client::new(&settings, tls::HTTP).map_err(|error| ProxyError::Tls(error.to_string()))?;
-    let mut good = vec![];
+    let (mut good, mut reachable) = (vec![], vec![]);
     for target in found {
         let handshake = async {
             let socket = dialer::connect(&target.host, target.port).await?;
+            reachable.extend(target.is_secure.then(|| target.clone()));
             client.connect(&discovery.domain, socket).await.map(drop)
         };
         match (target.is_secure, timeout(CONNECT_TIMEOUT, handshake).await) {
@@ -79,6 +94,9 @@ async fn validated(discovery: &Discovery, found: Vec<Target>) -> Result<Vec<Targ
                 );
             }
         }
+    }
+    if good.is_empty() && origin == TlsOrigin::Client {
+        good = reachable;
     }
     info!(
         endpoints = urls(&good),
@@ -193,7 +211,11 @@ mod tests {
             is_insecure: false,
             authorities: Some(dir.path().join("ca.pem")),
         };
-        let good = validated(&discovery, targets.clone()).await.unwrap();
-        assert_eq!(good, targets[..1]);
+        let good =
+            async |found: &[Target], origin| validated(&discovery, found.to_vec(), origin).await.unwrap();
+        assert_eq!(good(&targets, TlsOrigin::Proxy).await, targets[..1]);
+        assert_eq!(good(&targets, TlsOrigin::Client).await, targets[..1]);
+        assert_eq!(good(&targets[1..], TlsOrigin::Proxy).await, []);
+        assert_eq!(good(&targets[1..], TlsOrigin::Client).await, targets[1..3]);
     }
 }

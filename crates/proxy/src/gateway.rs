@@ -14,8 +14,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
+use types::go;
 
-use crate::endpoints::{self, Discovery, discover, refuse_loops};
+use crate::endpoints::{self, Discovery, TlsOrigin, discover, refuse_loops};
 use crate::{CONNECTIONS_MAX, ProxyError};
 
 /// The timeout for connecting to a member.
@@ -72,7 +73,7 @@ async fn serve(config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Result<(
 
 async fn targets(config: &Config) -> Result<Vec<Target>, ProxyError> {
     let found = match &config.discovery {
-        Some(discovery) => discover(discovery).await?,
+        Some(discovery) => discover(discovery, TlsOrigin::Client).await?,
         None => vec![],
     };
     if !found.is_empty() {
@@ -156,7 +157,7 @@ impl Gateway {
                 Err(_) => "connection timed out".to_owned(),
             };
             member.is_unreachable.store(true, Ordering::Relaxed);
-            warn!(address, ?delay, error = reason, "deactivated endpoint");
+            warn!(address, delay = %go::duration(delay), error = reason, "deactivated endpoint");
         }
     }
 
@@ -199,7 +200,7 @@ impl Gateway {
                         info!(address, "activated");
                     }
                     _ => {
-                        warn!(address, interval = ?delay, "failed to activate endpoint (stay inactive for another interval)")
+                        warn!(address, interval = %go::duration(delay), "failed to activate endpoint (stay inactive for another interval)")
                     }
                 }
             }

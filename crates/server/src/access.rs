@@ -77,6 +77,8 @@ pub enum TokenProvider {
     Simple(Arc<Mutex<Tokens>>),
     /// Signed tokens that contain the user's name. Members store nothing.
     Jwt(Box<Jwt>),
+    /// Nobody can log in.
+    None,
 }
 
 impl TokenProvider {
@@ -86,7 +88,15 @@ impl TokenProvider {
                 let tokens = Tokens::new(config.auth_token_ttl.as_millis() as u64);
                 TokenProvider::Simple(Arc::new(Mutex::new(tokens)))
             }
-            AuthToken::Jwt(options) => TokenProvider::Jwt(Box::new(Jwt::new(options)?)),
+            AuthToken::Jwt(options) => match Jwt::new(options) {
+                // etcd starts with such a key, and fails only when it uses it.
+                Err(error @ JwtError::OtherCurve(_)) => {
+                    tracing::warn!(%error, "nobody can log in, because the JWT key does not fit its method");
+                    TokenProvider::None
+                }
+                jwt => TokenProvider::Jwt(Box::new(jwt?)),
+            },
+            AuthToken::None => TokenProvider::None,
         })
     }
 
@@ -94,7 +104,7 @@ impl TokenProvider {
     pub fn shared_tokens(&self) -> Option<Arc<Mutex<Tokens>>> {
         match self {
             TokenProvider::Simple(tokens) => Some(tokens.clone()),
-            TokenProvider::Jwt(_) => None,
+            TokenProvider::Jwt(_) | TokenProvider::None => None,
         }
     }
 
@@ -102,7 +112,7 @@ impl TokenProvider {
     pub fn prefix(&self) -> Result<String, ErrorKind> {
         match self {
             TokenProvider::Simple(_) => passwords::token_prefix(),
-            TokenProvider::Jwt(_) => Ok(String::new()),
+            TokenProvider::Jwt(_) | TokenProvider::None => Ok(String::new()),
         }
     }
 
@@ -111,6 +121,7 @@ impl TokenProvider {
         match self {
             TokenProvider::Simple(_) => Ok(simple),
             TokenProvider::Jwt(jwt) => jwt.sign(identity, unix_time()),
+            TokenProvider::None => Err(ErrorKind::AuthFailed),
         }
     }
 }
@@ -165,6 +176,7 @@ impl Node {
     async fn resolve(&self, token: &str) -> Option<Identity> {
         let tokens = match &self.tokens {
             TokenProvider::Jwt(jwt) => return jwt.verify(token, unix_time()),
+            TokenProvider::None => return None,
             TokenProvider::Simple(tokens) => tokens,
         };
         let (_, index) = token.split_once('.')?;

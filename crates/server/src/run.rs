@@ -159,7 +159,8 @@ async fn run_member(
     let tls = peer_client(&config.peer_tls)?;
     let source_ip = config.peer_source_ip();
     if config.gates.enabled(Gate::SetMemberLocalAddr) {
-        tracing::info!(LocalAddr = ?source_ip, "setting member local address");
+        let address = source_ip.map(|ip| ip.to_string()).unwrap_or_default();
+        tracing::info!(LocalAddr = address, "setting member local address");
     }
     let connector = Connector::new(tls.clone(), PEER_CONNECT_TIMEOUT).with_source_ip(source_ip);
     let client = peer::Client::with_connector(connector);

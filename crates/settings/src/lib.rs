@@ -43,6 +43,8 @@ pub enum AuthToken {
     Simple,
     /// A signed token that contains the user's name.
     Jwt(JwtOptions),
+    /// No tokens: nobody can log in, and only certificates identify users.
+    None,
 }
 
 /// The options in `--auth-token=jwt,…`.

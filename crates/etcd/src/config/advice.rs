@@ -1,10 +1,10 @@
 //! Log messages about settings that are valid, but probably not what the operator wants.
 
-use settings::{Config, DEFAULT_NAME, Gate};
+use settings::{Config, DEFAULT_NAME, Gate, NameSet};
 use tracing::{info, warn};
 use types::go;
 
-use crate::flags::{FLAGS, Flags, Settings, Support};
+use crate::flags::{FLAGS, Flag, Flags, Kind, Settings, Support, without_url_extras};
 
 /// Largest quota that etcd's documentation recommends. The store here has no such limit.
 const QUOTA_RECOMMENDED_MAX: u64 = 8 << 30;
@@ -90,8 +90,39 @@ pub fn advise(settings: &Settings, config: &Config) {
     }
     let default = Flags::default();
     for flag in FLAGS {
+        if let Some(reason) = settings
+            .given(flag.field)
+            .and_then(|given| oddity(flag, &given.text))
+        {
+            warn_adjusted(&flag.name(), reason);
+        }
         if let (Support::Inert(reason), true) = (flag.support, (flag.differs)(flags, &default)) {
             info!(flag = format!("--{}", flag.name()), reason, "flag has no effect");
         }
+    }
+}
+
+/// Warns of a setting with which etcd starts, although it can't have the effect that was probably meant.
+pub fn warn_adjusted(flag: &str, reason: &str) {
+    warn!(
+        flag = format!("--{flag}"),
+        reason, "setting is probably a mistake"
+    );
+}
+
+/// What is odd about the value of a flag, if that can be seen from its text.
+fn oddity(flag: &Flag, text: &str) -> Option<&'static str> {
+    let is_time = flag.kind == Kind::Duration || flag.field == "auto_compaction_retention";
+    let has_urls = flag.field.ends_with("_urls") || flag.field == "initial_cluster";
+    if is_time && text.starts_with('-') {
+        Some("the time is negative")
+    } else if has_urls && without_url_extras(text) != text {
+        Some("user, query and fragment of a URL are ignored")
+    } else if flag.field == "cors" && NameSet::origins(text).is_err() {
+        Some("an entry is not an origin as browsers send it, so it allows no page")
+    } else if !has_urls && text.ends_with('\r') {
+        Some("the value ends with a carriage return; save the script or file with Unix line endings")
+    } else {
+        None
     }
 }

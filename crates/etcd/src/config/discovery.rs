@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use settings::{Credentials, Discovery, DiscoverySettings, DiscoveryTls, Identity, Trust};
 
-use super::Invalid;
+use super::{Invalid, warn_adjusted};
 use crate::flags::Flags;
 
 /// Timeout that replaces 0, which means no timeout, in the flags of the discovery service.
@@ -67,13 +67,14 @@ fn discovery_tls(flags: &Flags) -> Result<Option<DiscoveryTls>, Invalid> {
 
 /// The user with the password from its own flag, or both from `--discovery-user=user:password`.
 fn discovery_credentials(flags: &Flags) -> Option<Credentials> {
-    let (user, password) = match flags.discovery_password.as_str() {
-        "" => flags
-            .discovery_user
-            .split_once(':')
-            .unwrap_or((&flags.discovery_user, "")),
-        password => (flags.discovery_user.as_str(), password),
+    let (user, password) = match (flags.discovery_user.as_str(), flags.discovery_password.as_str()) {
+        (user, "") => user.split_once(':').unwrap_or((user, "")),
+        both => both,
     };
+    if !user.is_empty() && password.is_empty() {
+        warn_adjusted("discovery-user", "it is ignored without a password");
+        return None;
+    }
     (!user.is_empty()).then(|| Credentials {
         user: user.to_owned(),
         password: password.to_owned(),

@@ -1,5 +1,5 @@
 //! Errors in the settings. The messages are etcd's where etcd has the same check. If the settings come from a
-//! configuration file, its line numbers are added.
+//! configuration file or from variables, the lines or the variables are added.
 
 use std::collections::BTreeSet;
 
@@ -99,7 +99,7 @@ impl Invalid {
             Invalid::ElectionTooShort { .. } => &["election_timeout", "heartbeat_interval"],
             Invalid::AdvertiseClientMissing => &["listen_client_urls"],
             Invalid::CompactionModeMissing | Invalid::CompactionMode(_) => &["auto_compaction_mode"],
-            Invalid::Tracing(_) => &["distributed_tracing_sampling_rate", "distributed_tracing_address"],
+            Invalid::Tracing(_) => &["distributed_tracing_sampling_rate"],
             Invalid::CheckpointPersist => &["feature_gates"],
             Invalid::TlsVersion(_) | Invalid::TlsVersions(..) => &["tls_min_version", "tls_max_version"],
             Invalid::TlsCiphers => &["tls_min_version", "cipher_suites"],
@@ -116,21 +116,28 @@ impl Invalid {
         }
     }
 
-    /// The error message, with path and line numbers if the settings come from a configuration file.
+    /// The error message, with the variables or the lines of the configuration file that caused it.
     pub fn explain(&self, settings: &Settings) -> String {
         let is_affected = |field: &str, _: &str| self.fields().contains(&field);
         with_location(settings, &self.to_string(), is_affected)
     }
 }
 
-/// The message of a failed start. If the settings come from a configuration file, the lines are added that
-/// set a flag, file or URL which the message mentions.
+/// The message of a failed start, with the variables or lines that caused it.
 pub fn explain_start_error(settings: &Settings, error: &RunError) -> String {
-    let problem = &error.to_string();
     let fields: &[_] = match error {
         RunError::Bootstrap(_) => &["initial_cluster", "name"],
         _ => &[],
     };
+    with_mentioned(settings, &error.to_string(), fields)
+}
+
+/// A message with the variables or lines that set a flag, file or URL which it mentions.
+pub fn explain_problem(settings: &Settings, problem: &str) -> String {
+    with_mentioned(settings, problem, &[])
+}
+
+fn with_mentioned(settings: &Settings, problem: &str, fields: &[&str]) -> String {
     let names = |word: &str| {
         let goes_on = |next: char| next.is_alphanumeric() || "-_./".contains(next);
         let mut found = problem.match_indices(word);
@@ -144,21 +151,23 @@ pub fn explain_start_error(settings: &Settings, error: &RunError) -> String {
 }
 
 fn with_location(settings: &Settings, problem: &str, is_affected: impl Fn(&str, &str) -> bool) -> String {
-    let Some(path) = &settings.file else {
-        return problem.to_owned();
+    let (mut lines, mut variables) = (BTreeSet::<usize>::new(), Vec::new());
+    for (field, given) in settings.all_given() {
+        match &given.source {
+            _ if !is_affected(field, &given.text) => {}
+            Source::Line(line) => lines.extend([*line]),
+            Source::Variable(name) => variables.push(name.as_str()),
+            Source::Flag => {}
+        }
+    }
+    let problem = match variables.join(", ") {
+        variables if variables.is_empty() => problem.to_owned(),
+        variables => format!("{problem} (set in the environment: {variables})"),
     };
-    let meant = settings
-        .all_given()
-        .filter(|(field, given)| is_affected(field, &given.text));
-    let lines: BTreeSet<_> = meant
-        .filter_map(|(_, given)| match given.source {
-            Source::Line(line) => Some(line),
-            Source::Flag | Source::Variable(_) => None,
-        })
-        .collect();
     let lines: Vec<_> = lines.iter().map(|line| format!("line {line}")).collect();
-    match lines.join(", ") {
-        lines if lines.is_empty() => format!("{path}: {problem}"),
-        lines => format!("{path}: {lines}: {problem}"),
+    match (&settings.file, lines.join(", ")) {
+        (None, _) => problem,
+        (Some(path), lines) if lines.is_empty() => format!("{path}: {problem}"),
+        (Some(path), lines) => format!("{path}: {lines}: {problem}"),
     }
 }

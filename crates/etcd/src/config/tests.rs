@@ -159,7 +159,11 @@ fn invalid_settings_have_etcds_error_messages() {
         ),
         (&["--cipher-suites=x"], "unexpected TLS cipher suite \"x\""),
         (
-            &["--peer-cert-allowed-cn=a", "--peer-cert-allowed-hostname=b"],
+            &[
+                "--peer-cert-file=c",
+                "--peer-cert-allowed-cn=a",
+                "--peer-cert-allowed-hostname=b",
+            ],
             "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\"], hostnames=[\"b\"])",
         ),
         (
@@ -169,10 +173,6 @@ fn invalid_settings_have_etcds_error_messages() {
         (
             &["--auto-compaction-retention=-1"],
             "error parsing CompactionRetention: time: missing unit in duration \"-1\"",
-        ),
-        (
-            &["--initial-cluster=xxx"],
-            "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ",
         ),
     ] {
         assert_eq!(refusal(args), text);
@@ -204,7 +204,6 @@ fn tracing_flags_are_ignored_while_tracing_is_off() {
             "sampling-rate=1000001",
             "tracing sampling rate must be less than 1000000",
         ),
-        ("address=a b", "the collector's address must be \"host:port\""),
     ] {
         assert_eq!(
             refusal(&[on, &format!("--distributed-tracing-{flag}")]),
@@ -247,8 +246,8 @@ fn auth_token_flag_has_a_type_and_options() {
         token("jwt,sign-method=ES256,priv-key=k,ttl=1m30s,pub-key=,other=1"),
         AuthToken::Jwt(options)
     );
+    assert_eq!(token(""), AuthToken::None);
     for bad in [
-        "",
         "none",
         "JWT",
         "jwt",
@@ -259,7 +258,6 @@ fn auth_token_flag_has_a_type_and_options() {
         "jwt,sign-method=a=b",
         "jwt,sign-method=a,sign-method=b",
         "jwt,sign-method=a,ttl=x",
-        "jwt,sign-method=a,ttl=-1s",
         "simple,x",
     ] {
         let text = refusal(&[&format!("--auth-token={bad}")]);
@@ -372,6 +370,7 @@ fn discovery_password_has_its_own_flag_or_follows_the_user() {
         let credentials = register(args).credentials.expect("there are some");
         assert_eq!((&*credentials.user, &*credentials.password), ("u", "p:q"));
     }
+    assert_eq!(register(&["--discovery-user=u"]).credentials, None);
 }
 
 #[test]
@@ -405,13 +404,8 @@ fn auto_compaction_retention_is_hours_duration_or_revisions() {
     assert_eq!(of("periodic", ""), AutoCompaction::Off);
     assert_eq!(of("revision", ""), AutoCompaction::Off);
     assert_eq!(of("revision", "1000"), AutoCompaction::Revision(1000));
-    assert!(
-        refusal(&[
-            "--auto-compaction-mode=revision",
-            "--auto-compaction-retention=1h"
-        ])
-        .contains("1h")
-    );
+    assert_eq!(of("revision", "1h"), AutoCompaction::Revision(3_600_000_000_000));
+    assert_eq!(of("periodic", "-1h"), AutoCompaction::Off);
 }
 
 #[test]
@@ -443,6 +437,7 @@ fn flag_values_with_special_meaning_are_converted() {
         "--grpc-keepalive-interval=0s",
         "--watch-progress-notify-interval=1ms",
         "--snapshot-count=0",
+        "--snapshot-catchup-entries=0",
         "--metrics=extensive",
         "--warning-unary-request-duration=0s",
         "--raft-read-timeout=1s",
@@ -457,7 +452,10 @@ fn flag_values_with_special_meaning_are_converted() {
         (None, None, None)
     );
     assert_eq!(config.watch_progress_interval, Duration::from_millis(100));
-    assert_eq!(config.snapshot_count, 10_000);
+    assert_eq!(
+        (config.snapshot_count, config.snapshot_catchup_entries),
+        (10_000, 5_000)
+    );
     assert!(config.extensive_metrics);
     assert_eq!(config.slow_request, Duration::from_millis(300));
     assert_eq!(config.peer_read_timeout, PEER_TIMEOUT_MIN);
@@ -471,4 +469,48 @@ fn keepalive_min_time_applies_only_if_it_is_set() {
     let default = "--grpc-keepalive-min-time=5s";
     assert_eq!(pause(&[default]), Some(Duration::from_secs(5)));
     assert_eq!(pause(&["--grpc-keepalive-min-time=0s"]), None);
+}
+
+#[test]
+fn negative_times_are_accepted() {
+    let config = config(&[
+        "--grpc-keepalive-interval=-1s",
+        "--downgrade-check-time=-1s",
+        "--auth-token=jwt,sign-method=HS256,ttl=-1s",
+    ]);
+    assert_eq!(config.keepalive.interval, None);
+    assert_eq!(config.downgrade_check_interval, DOWNGRADE_CHECK_MIN);
+    assert!(matches!(config.auth_token, AuthToken::Jwt(options) if options.ttl.is_zero()));
+}
+
+#[test]
+fn urls_lose_user_query_and_fragment() {
+    let config = config(&[
+        "--advertise-client-urls=http://u:s3cret@a:1,https://b:1?x=/y,http://c:1#z,unix://d@e:1",
+        "--initial-cluster=default=http://u@a:2?x=y",
+    ]);
+    assert_eq!(
+        join(&config.advertise_client),
+        "http://a:1,http://c:1,https://b:1,unix://d@e:1"
+    );
+    assert_eq!(show_cluster(&config.initial_cluster), "default=http://a:2");
+}
+
+#[test]
+fn cors_entry_that_etcd_accepts_allows_no_other_origin() {
+    let origins = config(&["--cors=https://*.example.com:443"]).cors;
+    assert!(!origins.is_all() && !origins.contains("https://a.example.com"));
+}
+
+#[test]
+fn tracing_address_does_not_stop_the_start() {
+    let collector = |address: &str| {
+        let flag = format!("--distributed-tracing-address={address}");
+        let tracing = config(&["--enable-distributed-tracing", &flag]).tracing;
+        tracing.map(|tracing| tracing.collector.to_string())
+    };
+    for address in ["dns:///a:1", "http://a:1/"] {
+        assert_eq!(collector(address).as_deref(), Some("http://a:1/"));
+    }
+    assert_eq!(collector("a b"), None);
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use settings::{Allowed, Identity, Protocols, Suite, Tls, TlsSettings, Trust, Version};
 
-use super::Invalid;
+use super::{Invalid, warn_adjusted};
 use crate::flags::Flags;
 
 pub(super) fn check_tls(flags: &Flags) -> Result<(), Invalid> {
@@ -34,7 +34,12 @@ pub(super) fn client_tls(flags: &Flags) -> Result<Tls, Invalid> {
             trust: trust(&flags.trusted_ca_file),
             requires_certificate: flags.client_cert_auth || !flags.trusted_ca_file.is_empty(),
             revoked: file(&flags.client_crl_file),
-            allowed: allowed(names, hostnames)?,
+            allowed: allowed(
+                names,
+                hostnames,
+                "client",
+                flags.auto_tls || !flags.cert_file.is_empty(),
+            )?,
             protocols: protocols(flags)?,
         },
         auto: flags.auto_tls,
@@ -52,7 +57,12 @@ pub(super) fn peer_tls(flags: &Flags) -> Result<Tls, Invalid> {
             trust: trust(&flags.peer_trusted_ca_file),
             requires_certificate: flags.peer_client_cert_auth || !flags.peer_trusted_ca_file.is_empty(),
             revoked: file(&flags.peer_crl_file),
-            allowed: allowed(names, hostnames)?,
+            allowed: allowed(
+                names,
+                hostnames,
+                "peer",
+                flags.peer_auto_tls || !flags.peer_cert_file.is_empty(),
+            )?,
             protocols: protocols(flags)?,
         },
         auto: flags.peer_auto_tls,
@@ -78,11 +88,17 @@ fn trust(authorities: &str) -> Trust {
     file(authorities).map_or(Trust::System, Trust::Authorities)
 }
 
-fn allowed(names: &[String], hostnames: &[String]) -> Result<Allowed, Invalid> {
+/// The names that certificates may have on the ports of a `side`, which is `client` or `peer`.
+fn allowed(names: &[String], hostnames: &[String], side: &str, has_tls: bool) -> Result<Allowed, Invalid> {
     match (names, hostnames) {
         ([], []) => Ok(Allowed::Any),
         (names, []) => Ok(Allowed::CommonNames(names.to_vec())),
         ([], hostnames) => Ok(Allowed::Hostnames(hostnames.to_vec())),
+        (names, _) if !has_tls => {
+            let reason = "it excludes a list of allowed common names, but neither has an effect without TLS";
+            warn_adjusted(&format!("{side}-cert-allowed-hostname"), reason);
+            Ok(Allowed::CommonNames(names.to_vec()))
+        }
         (cns, hostnames) => Err(Invalid::TlsAllowed {
             cns: cns.to_vec(),
             hostnames: hostnames.to_vec(),

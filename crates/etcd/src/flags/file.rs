@@ -3,18 +3,20 @@
 //! The file replaces all other flags and the environment. Whatever etcd accepts has the same meaning here:
 //! keys are the flags' names, some of them in groups; durations are integers in nanoseconds; words such as
 //! `yes` and `off` are booleans where one is expected, as in YAML 1.1; a key without a value keeps its
-//! default. Some values that etcd refuses are accepted as well: a number or a duration as in a flag (`5s`),
-//! unquoted text that looks like a number, a list instead of comma-separated text, and the reverse.
+//! default; of a key or group that is given twice, only the last counts. Some values that etcd refuses are
+//! accepted as well: a number or a duration as in a flag (`5s`), unquoted text that looks like a number, a list
+//! instead of comma-separated text, and the reverse.
 //!
 //! An error names the line and the key, and says what to write instead. An unknown key causes a warning with
 //! the most similar known key. etcd ignores it silently.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
-use saphyr_parser::{Event, Parser, ScalarStyle};
+use granit_parser::{Event, Parser, ScalarStyle};
 use thiserror::Error;
 use types::go;
 
+use super::hints;
 use super::table::{FLAGS, Flag};
 use super::value::Kind;
 
@@ -68,9 +70,17 @@ enum Value {
 }
 
 #[derive(Clone, Debug)]
-struct Key {
-    line: usize,
-    name: String,
+pub struct Key {
+    pub line: usize,
+    pub name: String,
+}
+
+/// The contents of a file.
+pub struct Document {
+    /// The settings, in the order of the file.
+    pub entries: Vec<Entry>,
+    /// Keys that have no effect, because they are given again later.
+    pub overridden: Vec<Key>,
 }
 
 /// A value in a form that flags accept.
@@ -90,10 +100,9 @@ impl Setting {
     }
 }
 
-/// Reads the settings, in the order of the file.
-pub fn read(text: &str) -> Result<Vec<Entry>, Problem> {
-    let mut entries = Vec::new();
-    match load(text)? {
+pub fn read(text: &str) -> Result<Document, Problem> {
+    let (mut entries, mut loader) = (Vec::new(), Loader::default());
+    match loader.load(text)? {
         Value::Group(members) => flatten("", members, &mut entries)?,
         Value::Unquoted(word) if is_null(&word) => {}
         _ => {
@@ -103,7 +112,8 @@ pub fn read(text: &str) -> Result<Vec<Entry>, Problem> {
             ));
         }
     }
-    Ok(entries)
+    let overridden = loader.overridden;
+    Ok(Document { entries, overridden })
 }
 
 fn problem(line: usize, what: String) -> Problem {
@@ -113,7 +123,7 @@ fn problem(line: usize, what: String) -> Problem {
 /// Converts nested groups to a flat list. The recursion is shallow, because only the known groups are
 /// entered.
 fn flatten(group: &str, members: Vec<(Key, Value)>, entries: &mut Vec<Entry>) -> Result<(), Problem> {
-    for (Key { line, name }, value) in merged(members) {
+    for (Key { line, name }, value) in members {
         let path = if group.is_empty() {
             name
         } else {
@@ -135,22 +145,6 @@ fn flatten(group: &str, members: Vec<(Key, Value)>, entries: &mut Vec<Entry>) ->
         }
     }
     Ok(())
-}
-
-/// Replaces each YAML merge key (`<<`) by the members of the groups that it refers to. Keys beside it
-/// override them.
-fn merged(members: Vec<(Key, Value)>) -> Vec<(Key, Value)> {
-    let (others, own): (Vec<_>, Vec<_>) = members.into_iter().partition(|(key, _)| key.name == "<<");
-    let groups = others.into_iter().flat_map(|(_, value)| match value {
-        // The first of several groups has precedence, so it has to come last.
-        Value::List(groups) => groups.into_iter().rev().collect(),
-        group => vec![group],
-    });
-    let inherited = groups.flat_map(|group| match group {
-        Value::Group(members) => members,
-        _ => Vec::new(),
-    });
-    inherited.chain(own).collect()
 }
 
 impl Entry {
@@ -187,9 +181,10 @@ impl Entry {
     }
 
     /// The error for a value that the flag does not accept.
-    pub fn refused(&self, kind: Kind, value: &str, problem: &str) -> Problem {
+    pub fn refused(&self, flag: &Flag, value: &str, problem: &str) -> Problem {
+        let hint = hints::for_unit(flag, value).unwrap_or_else(|| hint(flag.kind).into());
         let value = diagnostics::secrets::masked("", value);
-        self.problem(&format!("invalid value {value:?}: {problem}; {}", hint(kind)))
+        self.problem(&format!("invalid value {value:?}: {problem}; {hint}"))
     }
 
     /// An error about this setting.
@@ -247,7 +242,7 @@ fn plain(word: &str, kind: Kind) -> String {
         (Kind::Number, Some(number)) => number.to_string(),
         (Kind::Duration, Some(nanos)) => match u64::try_from(nanos) {
             Ok(nanos) => go::duration(std::time::Duration::from_nanos(nanos)).to_string(),
-            Err(_) => word.to_owned(),
+            Err(_) => format!("{nanos}ns"),
         },
         _ => word.to_owned(),
     }
@@ -288,41 +283,48 @@ struct Loader {
     anchors: HashMap<usize, Value>,
     values: usize,
     root: Option<Value>,
-}
-
-fn load(text: &str) -> Result<Value, Problem> {
-    let mut loader = Loader::default();
-    for event in Parser::new_from_str(text) {
-        let (event, span) = event.map_err(|error| {
-            let what = format!(
-                "invalid YAML: {}; check the indentation, and quote values that contain ': ' or ' #'",
-                error.info()
-            );
-            problem(error.marker().line(), what)
-        })?;
-        loader.take(event, span.start.line())?;
-        if let Some(root) = loader.root.take() {
-            return Ok(root);
-        }
-    }
-    Ok(Value::Unquoted(String::new()))
+    overridden: Vec<Key>,
 }
 
 impl Loader {
+    fn load(&mut self, text: &str) -> Result<Value, Problem> {
+        let as_in_etcd = granit_parser::options! { block_scalar_eof_without_line_feed: true };
+        for event in Parser::new_from_str_with_options(text, as_in_etcd) {
+            let (event, span) = event.map_err(|error| {
+                let what = format!(
+                    "invalid YAML: {}; check the indentation, and quote values that contain ': ' or ' #'",
+                    error.info()
+                );
+                problem(error.marker().line(), what)
+            })?;
+            self.take(event, span.start.line())?;
+            if let Some(root) = self.root.take() {
+                return Ok(root);
+            }
+        }
+        Ok(Value::Unquoted(String::new()))
+    }
+
     fn take(&mut self, event: Event<'_>, line: usize) -> Result<(), Problem> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
-                let is_text = tag.is_some_and(|tag| tag.is_yaml_core_schema() && tag.suffix == "str");
+                let is_text = tag.is_some_and(|tag| tag.is_yaml_core_schema_tag("str"));
                 let value = match style {
                     ScalarStyle::Plain if !is_text => Value::Unquoted(text.into_owned()),
                     _ => Value::Text(text.into_owned()),
                 };
                 self.complete(anchor, value, line)
             }
-            Event::SequenceStart(anchor, _) => self.begin(anchor, Value::List(Vec::new()), line),
-            Event::MappingStart(anchor, _) => self.begin(anchor, Value::Group(Vec::new()), line),
+            Event::SequenceStart(_, anchor, _) => self.begin(anchor, Value::List(Vec::new()), line),
+            Event::MappingStart(_, anchor, _) => self.begin(anchor, Value::Group(Vec::new()), line),
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
-                Some(open) => self.complete(open.anchor, open.value, line),
+                Some(open) => {
+                    let value = match open.value {
+                        Value::Group(members) => Value::Group(self.resolve(members)),
+                        list => list,
+                    };
+                    self.complete(open.anchor, value, line)
+                }
                 None => Ok(()),
             },
             Event::Alias(anchor) => match self.anchors.get(&anchor).cloned() {
@@ -334,6 +336,24 @@ impl Loader {
             },
             _ => Ok(()),
         }
+    }
+
+    /// Replaces each merge key (`<<`) by the members of the groups that it refers to, and keeps the last member
+    /// of each name. As in etcd, merged members override those before the merge key.
+    fn resolve(&mut self, members: Vec<(Key, Value)>) -> Vec<(Key, Value)> {
+        let (mut names, mut resolved) = (HashSet::new(), Vec::new());
+        for (key, value) in members.into_iter().rev() {
+            if key.name == "<<" {
+                let merged = merged(value).filter(|(key, _)| names.insert(key.name.clone()));
+                resolved.extend(merged);
+            } else if names.insert(key.name.clone()) {
+                resolved.push((key, value));
+            } else {
+                self.overridden.push(key);
+            }
+        }
+        resolved.reverse();
+        resolved
     }
 
     fn begin(&mut self, anchor: usize, value: Value, line: usize) -> Result<(), Problem> {
@@ -373,6 +393,18 @@ impl Loader {
         }
         Ok(())
     }
+}
+
+/// The members that a merge key with this value adds. The first of several groups has precedence.
+fn merged(value: Value) -> impl Iterator<Item = (Key, Value)> {
+    let groups = match value {
+        Value::List(groups) => groups,
+        group => vec![group],
+    };
+    groups.into_iter().flat_map(|group| match group {
+        Value::Group(members) => members,
+        _ => Vec::new(),
+    })
 }
 
 impl Value {
@@ -480,6 +512,50 @@ mod tests {
     }
 
     #[test]
+    fn config_file_may_be_indented_as_etcd_permits() {
+        let flags = settings(
+            "client-transport-security:\n  allowed-cn: [\n    \"a\",\nb\n  ]\n\
+             initial-cluster-token: \"first-\\\nsecond\"\n\
+             data-dir: 'x\ny'\n\
+             name:\tm1\t# a comment\n",
+        )
+        .flags;
+        assert_eq!(flags.client_cert_allowed_cn, ["a", "b"]);
+        assert_eq!(flags.initial_cluster_token, "first-second");
+        assert_eq!((&*flags.data_dir, &*flags.name), ("x y", "m1"));
+    }
+
+    #[test]
+    fn config_file_key_that_is_given_twice_has_its_last_value() {
+        for (text, name) in [
+            ("name: a\nname: b", "b"),
+            ("name: a\nname:", "default"),
+            ("name: [[a]]\nname: b", "b"),
+            ("name: a\n<<: {name: b}", "b"),
+            ("<<: [{name: a}, {name: b}]", "a"),
+            ("<<: {<<: {name: a}}", "a"),
+        ] {
+            assert_eq!(settings(text).flags.name, name, "{text}");
+        }
+        let twice = settings("socket-options: {reuse-port: true}\nsocket-options: {reuse-address: true}");
+        assert!(!twice.flags.socket_reuse_port && twice.flags.socket_reuse_address);
+        let (path, key) = ("c.yml".into(), "socket-options".into());
+        assert_eq!(twice.notes[0], Note::KeyOverridden { path, line: 1, key });
+    }
+
+    #[test]
+    fn config_file_keys_of_earlier_releases_neither_override_nor_stop_the_start() {
+        let flags = settings(
+            "corrupt-check-time: 1h\nexperimental-corrupt-check-time: 2h\n\
+             feature-gates: InitialCorruptCheck=false\nexperimental-initial-corrupt-check: true\n\
+             experimental-max-learners: many\nexperimental-enable-lease-checkpoint: maybe\n",
+        )
+        .flags;
+        assert_eq!(flags.corrupt_check_time, Duration::from_secs(3600));
+        assert!(!flags.feature_gates.enabled(Gate::InitialCorruptCheck));
+    }
+
+    #[test]
     fn config_file_may_be_json() {
         let settings = settings(
             "{\n\t\"name\": \"m1\",\n\t\"max-txn-ops\": 7,\n\t\"client-transport-security\": {\"auto-tls\": true},\n\t\"cipher-suites\": []\n}",
@@ -519,7 +595,7 @@ mod tests {
         for (text, problem) in [
             (
                 "name: a\nheartbeat-interval: x\n",
-                "line 2: heartbeat-interval: invalid value \"x\": parse error; write a whole number",
+                "line 2: heartbeat-interval: invalid value \"x\": parse error; write a whole number of milliseconds",
             ),
             (
                 "grpc-keepalive-interval: 5q",
@@ -658,7 +734,9 @@ mod tests {
             laughs += &format!("{name}: &{name} [{}*{one}]\n", format!("*{one}, ").repeat(9));
         }
         assert!(refusal(&laughs).ends_with("more than 100000 values"));
-        assert!(refusal(&"[".repeat(20)).ends_with("more than 16 nested lists and groups"));
+        assert!(
+            refusal(&("[".repeat(20) + &"]".repeat(20))).ends_with("more than 16 nested lists and groups")
+        );
         assert!(refusal("a: &a [*a]").ends_with("the alias refers to a value that contains it"));
     }
 

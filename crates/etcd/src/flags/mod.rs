@@ -14,6 +14,7 @@
 
 mod file;
 mod help;
+mod hints;
 mod past;
 mod table;
 mod value;
@@ -25,18 +26,19 @@ use std::io::{self, Read};
 use diagnostics::secrets::masked;
 use log_format::fields;
 use serde_json::{Value, json};
+use settings::{Gate, Gates};
 use thiserror::Error;
 use tracing::{info, warn};
 
 pub use help::{USAGE, help};
 pub use table::{FLAGS, Flag, Flags, Support};
+pub use value::{Kind, parse_time, without_url_extras};
 
 use crate::check::OutputFormat;
 use crate::first_user::{PASSWORD, PASSWORD_FILE};
 use crate::text;
 use file::Setting;
 use past::Replacement;
-use value::Kind;
 
 #[derive(Debug)]
 pub enum Invocation {
@@ -156,6 +158,8 @@ pub enum Note {
         /// The replacement.
         hint: String,
     },
+    /// A key of the configuration file is given again later.
+    KeyOverridden { path: String, line: usize, key: String },
 }
 
 /// A setting of an earlier release, by where it was found.
@@ -175,6 +179,18 @@ impl RemovedSetting {
             Source::Variable(variable) => RemovedSetting::Variable(variable.clone()),
             _ => RemovedSetting::Flag(format!("--{name}")),
         }
+    }
+
+    /// The error for this setting with `--strict-flags`.
+    fn refusal(&self) -> Refusal {
+        let place = match self {
+            RemovedSetting::Flag(flag) => return undefined(flag.trim_start_matches('-')),
+            RemovedSetting::Variable(name) => format!("the variable {name}"),
+            RemovedSetting::Key { path, line, key } => format!("{path}: line {line}: the key {key}"),
+        };
+        Refusal::Usage(format!(
+            "{place} is of an earlier release, which --strict-flags refuses"
+        ))
     }
 
     /// Its kind, the way to remove it, and its source, for the log.
@@ -239,6 +255,12 @@ impl Note {
                     "unknown key in the configuration file is ignored"
                 )
             }
+            Note::KeyOverridden { path, line, key } => {
+                warn!(
+                    path,
+                    line, key, "key in the configuration file is ignored, because it is given again"
+                )
+            }
         }
     }
 }
@@ -294,7 +316,7 @@ fn parse_server(
         return Ok(Invocation::Help);
     };
     if let Some(extra) = rest.first() {
-        return Err(parser.invalid(format!("{extra:?} is not a valid flag")));
+        return Err(parser.invalid(hints::explain_argument(extra)));
     }
     if parser.settings.flags.version {
         return Ok(Invocation::Version);
@@ -303,8 +325,12 @@ fn parse_server(
         Some(path) => parser = Parser::default().read_file(path, read_file, &parser.settings, env)?,
         None => parser.read_env(env)?,
     }
-    match parser.past.filter(|_| parser.settings.flags.strict_flags) {
-        Some(old) => Err(undefined(&old)),
+    let removed = parser.settings.notes.iter().find_map(|note| match note {
+        Note::Renamed { old, .. } | Note::Dropped { old } => Some(old),
+        _ => None,
+    });
+    match removed.filter(|_| parser.settings.flags.strict_flags) {
+        Some(old) => Err(old.refusal()),
         None => Ok(Invocation::Serve(Box::new(parser.settings))),
     }
 }
@@ -320,7 +346,7 @@ pub fn read_file(path: &str) -> io::Result<String> {
 }
 
 fn undefined(name: &str) -> Refusal {
-    Refusal::Usage(format!("flag provided but not defined: -{name}"))
+    Refusal::Usage(hints::explain_name(name))
 }
 
 /// Known variables with the prefix `ETCD_` that do not set a flag.
@@ -356,8 +382,6 @@ impl Known {
 #[derive(Default)]
 struct Parser {
     settings: Settings,
-    /// The first flag of an earlier release that was found.
-    past: Option<String>,
 }
 
 impl Parser {
@@ -438,15 +462,20 @@ impl Parser {
                     self.note(Note::Dropped { old });
                 }
                 Some(known) => {
-                    self.set(&flag, known, value, &Source::Variable(name.clone()))
-                        .map_err(|problem| {
-                            let value = masked(&flag, value);
-                            self.invalid(format!("invalid value {value:?} for {name}: {problem}"))
-                        })?;
-                    self.note(Note::EnvUsed {
-                        name: name.clone(),
-                        value: masked(&flag, value),
-                    });
+                    let set = self.set(&flag, known, value, &Source::Variable(name.clone()));
+                    let (name, value) = (name.clone(), masked(&flag, value));
+                    match (set, known) {
+                        (Ok(()), _) => self.note(Note::EnvUsed { name, value }),
+                        // etcd does not read this variable, so it starts with any value.
+                        (Err(_), Known::Removed(_)) => self.note(Note::Dropped {
+                            old: RemovedSetting::Variable(name),
+                        }),
+                        (Err(problem), _) => {
+                            return Err(
+                                self.invalid(format!("invalid value {value:?} for {name}: {problem}"))
+                            );
+                        }
+                    }
                 }
                 None if OTHER_VARIABLES.contains(&name.as_str()) => {}
                 None => self.note(Note::EnvUnknown { name: name.clone() }),
@@ -459,15 +488,13 @@ impl Parser {
         match known {
             Known::Flag(flag) => self.set_flag(flag, value, source),
             Known::Ignored => Ok(()),
-            Known::Removed(replacement) => {
-                self.past.get_or_insert_with(|| name.to_owned());
-                self.set_removed(name, replacement, value, source)
-            }
+            Known::Removed(replacement) => self.set_removed(name, replacement, value, source),
         }
     }
 
     fn set_flag(&mut self, flag: &'static Flag, value: &str, source: &Source) -> Result<(), String> {
-        (flag.set)(&mut self.settings.flags, value)?;
+        (flag.set)(&mut self.settings.flags, value)
+            .map_err(|problem| hints::explain_value(flag, value, &problem))?;
         self.record(flag, value.to_owned(), source);
         Ok(())
     }
@@ -496,8 +523,11 @@ impl Parser {
                 self.note(Note::Renamed { old, new });
             }
             Replacement::Gate(gate) => {
-                let on = types::go::parse_bool(value).ok_or("parse error")?;
-                self.settings.flags.feature_gates.set(gate, on);
+                let on = types::go::parse_bool(value).ok_or("parse error; write true or false")?;
+                match source {
+                    Source::Flag => self.settings.flags.feature_gates.set(gate, on),
+                    _ => self.set_gate_default(gate, on),
+                }
                 let new = format!("--feature-gates={}={on}", gate.name());
                 self.note(Note::Renamed { old, new });
             }
@@ -518,6 +548,14 @@ impl Parser {
             }
         }
         Ok(())
+    }
+
+    /// Sets a gate unless `--feature-gates` does. A variable or key that etcd ignores must not override that.
+    fn set_gate_default(&mut self, gate: Gate, on: bool) {
+        let mut gates = Gates::default();
+        gates.set(gate, on);
+        gates.extend(std::mem::take(&mut self.settings.flags.feature_gates));
+        self.settings.flags.feature_gates = gates;
     }
 
     /// Sets the flags that replace the removed one: one trusts this CA, the other requires certificates that it
@@ -555,8 +593,12 @@ impl Parser {
     ) -> Result<Self, Refusal> {
         let opened = read(&path).map_err(|error| format!("open {path}: {error} (--config-file)"));
         let set = opened.and_then(|text| {
-            let set = file::read(&text).and_then(|entries| {
-                let mut entries = entries.iter();
+            let set = file::read(&text).and_then(|document| {
+                for file::Key { line, name: key } in document.overridden {
+                    let path = path.clone();
+                    self.note(Note::KeyOverridden { path, line, key });
+                }
+                let mut entries = document.entries.iter();
                 entries.try_for_each(|entry| self.set_entry(&path, entry))
             });
             set.map_err(|problem| format!("{path}: {problem}"))
@@ -607,8 +649,17 @@ impl Parser {
         match (entry.flag(), past::replacement(&entry.key)) {
             (Some(flag), _) => self.set_from_file(flag, entry),
             (None, Some(replacement)) => {
-                self.past.get_or_insert_with(|| entry.key.clone());
-                self.set_removed_from_file(path, replacement, entry)
+                let old = RemovedSetting::Key {
+                    path: path.to_owned(),
+                    line: entry.line,
+                    key: entry.key.clone(),
+                };
+                let note = match self.set_removed_from_file(replacement, entry) {
+                    Some(new) => Note::Renamed { old, new },
+                    None => Note::Dropped { old },
+                };
+                self.note(note);
+                Ok(())
             }
             (None, None) => {
                 self.note(Note::KeyUnknown {
@@ -637,52 +688,34 @@ impl Parser {
             Setting::Text(text) => (flag.set)(flags, &text),
             Setting::Items(items) => (flag.set_items)(flags, items),
         };
-        set.map_err(|problem| entry.refused(flag.kind, &text, &problem))?;
+        set.map_err(|problem| entry.refused(flag, &text, &problem))?;
         self.record(flag, text, &Source::Line(entry.line));
         Ok(())
     }
 
-    /// A removed key without a replacement is ignored whatever its value is, as etcd has always done.
-    fn set_removed_from_file(
-        &mut self,
-        path: &str,
-        replacement: Replacement,
-        entry: &file::Entry,
-    ) -> Result<(), file::Problem> {
-        let old = RemovedSetting::Key {
-            path: path.to_owned(),
-            line: entry.line,
-            key: entry.key.clone(),
-        };
-        let new = match replacement {
-            Replacement::Flag(flag) => {
-                self.set_from_file(flag, entry)?;
-                flag.name()
+    /// Sets the replacement of a removed key, and returns its name. etcd ignores such a key, so it is ignored here
+    /// too if its value is invalid, or if the replacement is set itself.
+    fn set_removed_from_file(&mut self, replacement: Replacement, entry: &file::Entry) -> Option<String> {
+        let text = |kind| Some(entry.setting(kind).ok()??.text());
+        match replacement {
+            Replacement::Flag(flag) if !self.settings.is_given(flag.field) => {
+                self.set_from_file(flag, entry).ok()?;
+                Some(flag.name())
             }
             Replacement::TrustedCa(prefix) => {
-                match entry.setting(Kind::Text)?.map(|setting| setting.text()) {
-                    Some(file) if !file.is_empty() => self
-                        .set_trusted_ca(prefix, &file, &Source::Line(entry.line))
-                        .map_err(|problem| entry.problem(&problem))?,
-                    _ => return Ok(()),
-                }
+                let file = text(Kind::Text).filter(|file| !file.is_empty())?;
+                self.set_trusted_ca(prefix, &file, &Source::Line(entry.line)).ok()
             }
             Replacement::Gate(gate) => {
-                let text = entry
-                    .setting(Kind::Bool)?
-                    .map_or("false".into(), |setting| setting.text());
-                let on = types::go::parse_bool(&text);
-                let on = on.ok_or_else(|| entry.refused(Kind::Bool, &text, "parse error"))?;
-                self.settings.flags.feature_gates.set(gate, on);
-                format!("feature-gates: {}={on}", gate.name())
+                let on = types::go::parse_bool(&text(Kind::Bool)?)?;
+                self.set_gate_default(gate, on);
+                Some(format!("feature-gates: {}={on}", gate.name()))
             }
-            Replacement::Dropped | Replacement::DroppedSwitch | Replacement::Only(_) => {
-                self.note(Note::Dropped { old });
-                return Ok(());
-            }
-        };
-        self.note(Note::Renamed { old, new });
-        Ok(())
+            Replacement::Flag(_)
+            | Replacement::Dropped
+            | Replacement::DroppedSwitch
+            | Replacement::Only(_) => None,
+        }
     }
 
     fn note(&mut self, note: Note) {

@@ -162,7 +162,7 @@ flags! {
     data_dir: String = "", Served, "Folder of this member's data; empty means ${name}.etcd.";
     wal_dir: String = "", Served, "Folder of the raft log; empty means member/wal in the data folder.";
     snapshot_count: u64 = "10000", Served, "Applied entries between two raft snapshots.";
-    snapshot_catchup_entries: u64 = "5000", Served, "Entries kept behind a snapshot for slow followers.";
+    snapshot_catchup_entries: u64 = "5000", Served, "Entries kept behind a snapshot for slow followers; 0 means the default.";
     heartbeat_interval: u64 = "100", Served, "Milliseconds between two heartbeats of the leader.";
     election_timeout: u64 = "1000", Served, "Milliseconds without a leader before an election; at least 5 heartbeats.";
     initial_election_tick_advance: bool = "true", Served, "Skip most of the first election timeout at start.";
@@ -252,7 +252,7 @@ flags! {
     host_whitelist: Hosts = "*", Served, "Host names that plain HTTP requests may be for; * or empty for all.";
 }
 "Auth" {
-    auth_token: String = "simple", Served, "Kind of token: 'simple', or 'jwt' with its options.";
+    auth_token: String = "simple", Served, "Kind of token: 'simple', 'jwt' with its options, or empty for no logins.";
     auth_min_password_length: u32 = "0", Served, "Fewest characters of a new password, unless a user has none at all.";
     bcrypt_cost: u64 = "10", Served, "Cost of hashing a password, 4 to 31.";
     auth_token_ttl: u64 = "300", Served, "Seconds a simple token lives after its last use.";

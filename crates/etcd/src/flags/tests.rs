@@ -122,15 +122,15 @@ fn command_line_errors_have_etcds_messages() {
         (&["-=x"], "bad flag syntax: -=x"),
         (
             &["--max-wals=x"],
-            "invalid value \"x\" for flag -max-wals: parse error",
+            "invalid value \"x\" for flag -max-wals: parse error; write a whole number",
         ),
         (
             &["--max-wals=-1"],
-            "invalid value \"-1\" for flag -max-wals: parse error",
+            "invalid value \"-1\" for flag -max-wals: parse error; write a whole number",
         ),
         (
-            &["--quota-backend-bytes=99999999999999999999"],
-            "invalid value \"99999999999999999999\" for flag -quota-backend-bytes: value out of range",
+            &["--max-learners=99999999999999999999"],
+            "invalid value \"99999999999999999999\" for flag -max-learners: value out of range",
         ),
         (
             &["--max-concurrent-streams=4294967296"],
@@ -140,27 +140,24 @@ fn command_line_errors_have_etcds_messages() {
         (
             &["--max-concurrent-streams=-1"],
             "invalid value \"-1\" for flag -max-concurrent-streams: \
-             strconv.ParseUint: parsing \"-1\": invalid syntax",
+             strconv.ParseUint: parsing \"-1\": invalid syntax; write a whole number",
         ),
         (
             &["--pre-vote=maybe"],
-            "invalid boolean value \"maybe\" for -pre-vote: parse error",
+            "invalid boolean value \"maybe\" for -pre-vote: parse error; write true or false",
         ),
         (
             &["--initial-cluster-state=foo"],
-            "invalid value \"foo\" for flag -initial-cluster-state: invalid value",
+            "invalid value \"foo\" for flag -initial-cluster-state: invalid value; write new or existing",
         ),
         (
             &["--v2-deprecation=never"],
             "invalid value \"never\" for flag -v2-deprecation: invalid value \"never\"",
         ),
         (
-            &["--warning-apply-duration=-1s"],
-            "invalid value \"-1s\" for flag -warning-apply-duration: parse error",
-        ),
-        (
             &["--grpc-keepalive-interval=5"],
-            "invalid value \"5\" for flag -grpc-keepalive-interval: parse error",
+            "invalid value \"5\" for flag -grpc-keepalive-interval: parse error; \
+             write a time with its unit, such as 500ms, 5s or 1h",
         ),
         (
             &["--listen-client-urls=foo"],
@@ -179,6 +176,57 @@ fn command_line_errors_have_etcds_messages() {
     ] {
         assert_eq!(usage(args), problem);
     }
+}
+
+#[test]
+fn flag_value_with_a_unit_is_converted_in_the_error() {
+    for (flag, value, hint) in [
+        ("--quota-backend-bytes", "8G", "bytes: 8589934592"),
+        ("--quota-backend-bytes", "8 GiB", "bytes: 8589934592"),
+        ("--max-request-bytes", "1.5mb", "bytes: 1572864"),
+        ("--max-request-bytes", "much", "bytes"),
+        ("--election-timeout", "5s", "milliseconds: 5000"),
+        ("--heartbeat-interval", "250ms", "milliseconds: 250"),
+        ("--auth-token-ttl", "5m", "seconds: 300"),
+    ] {
+        let error = usage(&[flag, value]);
+        assert!(
+            error.ends_with(&format!(": parse error; write a whole number of {hint}")),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn invisible_arguments_are_explained() {
+    assert!(invalid(&["--force-new-cluster", ""], &[]).contains("an argument is empty"));
+    assert!(invalid(&["--pre-vote", "false"], &[]).contains("follows after ="));
+    for error in [
+        usage(&["--pre-vote\r"]),
+        usage(&["--max-wals=5\r"]),
+        invalid(&["--name=a", "\r"], &[]),
+        invalid(&[], &[("ETCD_INITIAL_CLUSTER_STATE", "new\r")]),
+    ] {
+        assert!(
+            error.contains("\\r") && error.contains("carriage return"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn removed_variables_neither_override_nor_stop_the_start() {
+    let env = [
+        ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "many"),
+        ("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "true"),
+    ];
+    let flags = settings(&["--feature-gates=InitialCorruptCheck=false"], &env).flags;
+    assert!(!flags.feature_gates.enabled(Gate::InitialCorruptCheck));
+    let strict = read(&["--strict-flags"], &env).unwrap_err().to_string();
+    assert!(
+        strict.starts_with("the variable ETCD_EXPERIMENTAL_MAX_LEARNERS "),
+        "{strict}"
+    );
 }
 
 #[test]
@@ -257,11 +305,11 @@ fn flag_and_variable_conflict_even_if_the_variable_is_empty() {
 fn variable_with_a_bad_value_is_no_usage_error() {
     assert_eq!(
         invalid(&[], &[("ETCD_MAX_WALS", "zz")]),
-        "invalid value \"zz\" for ETCD_MAX_WALS: parse error"
+        "invalid value \"zz\" for ETCD_MAX_WALS: parse error; write a whole number"
     );
     assert_eq!(
         invalid(&[], &[("ETCD_PRE_VOTE", "zz")]),
-        "invalid value \"zz\" for ETCD_PRE_VOTE: parse error"
+        "invalid value \"zz\" for ETCD_PRE_VOTE: parse error; write true or false"
     );
 }
 

@@ -97,7 +97,15 @@ impl Value for Duration {
     const KIND: Kind = Kind::Duration;
 
     fn parse(text: &str) -> Result<Self, String> {
-        go::parse_duration(text).map_err(|_| "parse error".into())
+        parse_time(text).map_err(|_| "parse error".into())
+    }
+}
+
+/// Parses a duration. A negative one counts as 0, as it does in most of etcd's flags.
+pub fn parse_time(text: &str) -> Result<Duration, String> {
+    match text.strip_prefix('-').map(go::parse_duration) {
+        Some(Ok(_)) => Ok(Duration::ZERO),
+        _ => go::parse_duration(text),
     }
 }
 
@@ -122,8 +130,25 @@ impl Value for Vec<Url> {
     const KIND: Kind = Kind::TextOrDefault;
 
     fn parse(text: &str) -> Result<Self, String> {
-        Url::parse_list(text).map_err(|error| error.to_string())
+        Url::parse_list(&without_url_extras(text)).map_err(|error| error.to_string())
     }
+}
+
+/// Removes user, query and fragment from the URLs of a comma-separated list, whose items may begin with `name=`.
+/// etcd accepts these parts, but makes no use of them.
+pub fn without_url_extras(list: &str) -> String {
+    let bare = |item: &str| {
+        let (start, rest) = item.split_once("://")?;
+        let scheme = start.rsplit('=').next()?;
+        let authority = rest.split(['?', '#']).next().filter(|text| !text.contains('/'))?;
+        let address = authority.rsplit('@').next()?;
+        let url = Url::parse(&format!("{scheme}://{address}")).ok()?;
+        (!url.scheme().is_unix()).then(|| format!("{start}://{address}"))
+    };
+    let items = list
+        .split(',')
+        .map(|item| bare(item).unwrap_or_else(|| item.to_owned()));
+    items.collect::<Vec<_>>().join(",")
 }
 
 /// Allowed origins of web pages: see [`NameSet::origins`].
@@ -134,7 +159,11 @@ impl Value for Origins {
     const KIND: Kind = Kind::TextOrDefault;
 
     fn parse(text: &str) -> Result<Self, String> {
-        NameSet::origins(text).map(Origins)
+        match NameSet::origins(text) {
+            // etcd accepts any URL with a port, even one that no browser sends.
+            Err(_) if <Vec<Url>>::parse(text).is_ok() => Ok(Origins(NameSet::parse(text))),
+            origins => origins.map(Origins),
+        }
     }
 }
 

@@ -61,7 +61,9 @@ impl Destination {
     }
 
     fn named(name: &str, rotation: Option<&Rotation>) -> Self {
-        match (name, rotation) {
+        // etcd's log library also takes the URL of a file.
+        let path = name.strip_prefix("file://").filter(|path| path.starts_with('/'));
+        match (path.unwrap_or(name), rotation) {
             ("default" | "stderr", _) => Destination::Stderr,
             ("stdout", _) => Destination::Stdout,
             ("systemd/journal", _) => Destination::Journal,

@@ -72,7 +72,9 @@ fn command_line_error_exits_with_2_and_plain_text() {
     let output = etcd(&["--max-wals=x"], &[]);
     assert_eq!(output.status.code(), Some(2));
     assert!(
-        text(&output.stderr).starts_with("invalid value \"x\" for flag -max-wals: parse error\nUsage:\n")
+        text(&output.stderr).starts_with(
+            "invalid value \"x\" for flag -max-wals: parse error; write a whole number\nUsage:\n"
+        )
     );
 }
 
@@ -102,8 +104,59 @@ fn invalid_setting_exits_with_1_and_a_warning() {
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(
         last(&output)["error"],
-        "invalid value \"zz\" for ETCD_MAX_WALS: parse error"
+        "invalid value \"zz\" for ETCD_MAX_WALS: parse error; write a whole number"
     );
+}
+
+#[test]
+fn invalid_setting_from_a_variable_names_the_variable() {
+    for (name, value) in [
+        ("ETCD_HEARTBEAT_INTERVAL", "0"),
+        ("ETCD_LOG_LEVEL", "loud"),
+        ("ETCD_INITIAL_CLUSTER", "xxx"),
+        ("ETCD_INITIAL_CLUSTER", "other=http://127.0.0.1:1"),
+    ] {
+        let output = etcd(&["check-config"], &[(name, value), ("ETCD_MAX_WALS", "7")]);
+        let log = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{log}");
+        assert!(
+            log.contains(&format!(" (set in the environment: {name})")),
+            "{log}"
+        );
+    }
+}
+
+#[test]
+fn odd_settings_with_which_etcd_starts_cause_a_warning() {
+    let dir = tempfile::tempdir().expect("a directory");
+    // A member with data does not need `--initial-cluster`.
+    std::fs::write(dir.path().join("0.wal"), "").expect("it is written");
+    let wal = format!("--wal-dir={}", dir.path().display());
+    for args in [
+        &["--raft-read-timeout=-1s"][..],
+        &[
+            "--auto-compaction-retention=1h",
+            "--auto-compaction-mode=revision",
+        ],
+        &["--advertise-client-urls=http://u:s3cret@a:1"],
+        &["--cors=http://*.example.com:80"],
+        &["--name=a\r"],
+        &["--peer-cert-allowed-hostname=b", "--peer-cert-allowed-cn=a"],
+        &[
+            "--distributed-tracing-address=a b",
+            "--enable-distributed-tracing",
+        ],
+        &["--initial-cluster=a=,b=", &wal],
+    ] {
+        let output = etcd(&[&["check-config"], args].concat(), &[]);
+        let (log, flag) = (text(&output.stderr), args[0].split('=').next().expect("a name"));
+        assert!(
+            log.contains(&format!("probably a mistake\",\"flag\":\"{flag}\"")),
+            "{log}"
+        );
+        assert!(!log.contains("s3cret") && !text(&output.stdout).contains("s3cret"));
+        assert!(output.status.success() || args.contains(&&*wal), "{log}");
+    }
 }
 
 #[test]

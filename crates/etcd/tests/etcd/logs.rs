@@ -209,6 +209,7 @@ async fn systemd_is_notified_of_start_watchdog_and_stop() {
         .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
         .env("NOTIFY_SOCKET", &path)
         .env("WATCHDOG_USEC", "100000")
+        .env_remove("SYSTEMD_EXEC_PID")
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .spawn()
@@ -223,7 +224,7 @@ async fn systemd_is_notified_of_start_watchdog_and_stop() {
             }
         }
     };
-    notified(format!("READY=1\nMAINPID={id}")).await;
+    notified("READY=1".into()).await;
     notified("WATCHDOG=1".into()).await;
     let told = Command::new("kill").arg(id.to_string()).status().await;
     assert!(told.expect("there is kill").success());

@@ -44,7 +44,7 @@ use tonic::body::Body;
 use tower_service::Service;
 use tracing::{info, warn};
 
-use crate::endpoints::{self, Discovery, discover, refuse_loops};
+use crate::endpoints::{self, Discovery, TlsOrigin, discover, refuse_loops};
 use crate::{ACCEPT_PAUSE, CONNECTIONS_MAX, ProxyError};
 use cache::Cache;
 use call_metrics::Calls;
@@ -132,7 +132,7 @@ fn run_boxed<'a>(
 
 async fn serve(mut config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Result<(), ProxyError> {
     if let Some(discovery) = &config.discovery {
-        let found = discover(discovery).await?;
+        let found = discover(discovery, TlsOrigin::Proxy).await?;
         if !found.is_empty() {
             config.cluster.endpoints = found.iter().map(Target::url).collect();
         }
@@ -449,6 +449,7 @@ fn builder(config: &Config) -> Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         // A client may close its side of the connection after its last request, and still read the response.
         .half_close(true)
+        .title_case_headers(true)
         .header_read_timeout(FIRST_BYTE_TIMEOUT);
     builder
         .http2()

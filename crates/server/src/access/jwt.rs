@@ -39,6 +39,8 @@ pub enum JwtError {
     NoKey,
     #[error("auth: public and private keys don't match")]
     Mismatch,
+    #[error("the key is for sign-method={0}")]
+    OtherCurve(&'static str),
     #[error("cannot read {}: {error}", file.display())]
     Unreadable { file: PathBuf, error: std::io::Error },
     /// The file has no key for the algorithm.
@@ -276,9 +278,17 @@ fn public_key(parts: &Parts) -> Option<Vec<u8>> {
 impl Jwt {
     pub fn new(options: &JwtOptions) -> Result<Self, JwtError> {
         let method = Method::named(&options.method).ok_or(JwtError::Method)?;
+        let key = Key::read(options, method).map_err(|error| {
+            let fits =
+                |name: &&str| Method::named(name).is_some_and(|other| Key::read(options, other).is_ok());
+            match (method, ["ES256", "ES384", "ES512"].into_iter().find(fits)) {
+                (Method::Ecdsa(..), Some(name)) => JwtError::OtherCurve(name),
+                _ => error,
+            }
+        })?;
         Ok(Jwt {
             method: options.method.clone(),
-            key: Key::read(options, method)?,
+            key,
             ttl: options.ttl,
         })
     }
@@ -546,7 +556,7 @@ mod tests {
         ));
         assert!(matches!(
             jwt("ES384", None, Some(&private)),
-            Err(JwtError::Unusable { .. })
+            Err(JwtError::OtherCurve("ES256"))
         ));
         let missing = JwtOptions {
             private_key: Some("/nowhere/key".into()),

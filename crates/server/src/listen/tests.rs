@@ -162,9 +162,9 @@ const STARTED: &str =
 fn client_port_serves_grpc_and_http() {
     let (server, address) = serve();
     let mut stream = TcpStream::connect(address).unwrap();
-    assert!(get(&mut stream, "/etcdserverpb.KV/Put", GRPC).contains("grpc-status: 14"));
+    assert!(get(&mut stream, "/etcdserverpb.KV/Put", GRPC).contains("Grpc-Status: 14"));
     let version = get(&mut stream, "/version", "");
-    assert!(version.starts_with("HTTP/1.1 200 OK") && version.contains("content-type: application/json"));
+    assert!(version.starts_with("HTTP/1.1 200 OK") && version.contains("Content-Type: application/json"));
     assert!(server.metrics.encode().contains(STARTED));
 }
 
@@ -180,7 +180,7 @@ fn client_http_urls_separate_http_from_grpc() {
     let status =
         |address: &str, target, headers| get(&mut TcpStream::connect(address).unwrap(), target, headers);
     assert!(status(&grpc, "/version", "").starts_with("HTTP/1.1 404"));
-    assert!(status(&grpc, "/etcdserverpb.KV/Put", GRPC).contains("grpc-status: 14"));
+    assert!(status(&grpc, "/etcdserverpb.KV/Put", GRPC).contains("Grpc-Status: 14"));
     assert!(status(&http, "/version", "").starts_with("HTTP/1.1 200"));
     assert!(status(&http, "/etcdserverpb.KV/Put", GRPC).starts_with("HTTP/1.1 404"));
 }

@@ -1,0 +1,78 @@
+//! What to write instead of an argument that is refused. The hints follow etcd's own messages, which often say
+//! no more than "parse error".
+
+use std::time::Duration;
+
+use types::go;
+
+use super::table::Flag;
+use super::value::Kind;
+
+const CARRIAGE_RETURN: &str =
+    "it ends with a carriage return; save the script or file with Unix line endings";
+
+/// The problem of a flag's value, with a hint if there is one.
+pub fn explain_value(flag: &Flag, value: &str, problem: &str) -> String {
+    let hint = || match flag.kind {
+        Kind::Bool => Some("write true or false"),
+        Kind::Number if !problem.ends_with("out of range") => Some("write a whole number"),
+        Kind::Duration => Some("write a time with its unit, such as 500ms, 5s or 1h"),
+        _ if flag.field == "initial_cluster_state" => Some("write new or existing"),
+        _ => None,
+    };
+    match value.ends_with('\r') {
+        true => join(problem, Some(CARRIAGE_RETURN)),
+        false => join(problem, for_unit(flag, value).as_deref().or_else(hint)),
+    }
+}
+
+/// The hint for a flag that takes a number without its unit. If the value has a unit, it is converted.
+pub fn for_unit(flag: &Flag, value: &str) -> Option<String> {
+    let time = |unit: Duration| Some(go::parse_duration(value).ok()?.as_nanos() / unit.as_nanos());
+    let (unit, meant) = match flag.field {
+        "heartbeat_interval" | "election_timeout" => ("milliseconds", time(Duration::from_millis(1))),
+        "auth_token_ttl" => ("seconds", time(Duration::from_secs(1))),
+        "quota_backend_bytes" | "max_request_bytes" => ("bytes", bytes(value)),
+        _ => return None,
+    };
+    Some(match meant {
+        Some(number) => format!("write a whole number of {unit}: {number}"),
+        None => format!("write a whole number of {unit}"),
+    })
+}
+
+/// Parses a size such as `8G`, `8GB` or `8Gi`. All units are powers of 1024.
+fn bytes(size: &str) -> Option<u128> {
+    let (number, unit) = size.split_at(size.find(|c: char| c.is_ascii_alphabetic())?);
+    let unit = unit.to_ascii_uppercase();
+    let prefix = unit.trim_end_matches('B').trim_end_matches('I');
+    let power = ["", "K", "M", "G", "T"]
+        .iter()
+        .position(|known| *known == prefix)?;
+    let number: f64 = number.trim().parse().ok().filter(|number| *number >= 0.0)?;
+    Some((number * (1_u64 << (10 * power)) as f64) as u128)
+}
+
+/// The message for a flag that does not exist.
+pub fn explain_name(name: &str) -> String {
+    let problem = format!("flag provided but not defined: -{}", name.escape_debug());
+    join(&problem, name.ends_with('\r').then_some(CARRIAGE_RETURN))
+}
+
+/// The message for an argument that is neither a flag nor the value of one. Not even an empty one is ignored,
+/// because `--force-new-cluster "$FORCE"` would then mean `true`.
+pub fn explain_argument(argument: &str) -> String {
+    let hint = match argument {
+        "" => Some("an argument is empty, as \"$FLAGS\" is if the variable is; remove it, or its quotes"),
+        _ if argument.ends_with('\r') => Some(CARRIAGE_RETURN),
+        _ if go::parse_bool(argument).is_some() => {
+            Some("the value of a switch follows after =, as in --pre-vote=false")
+        }
+        _ => None,
+    };
+    join(&format!("{argument:?} is not a valid flag"), hint)
+}
+
+fn join(problem: &str, hint: Option<&str>) -> String {
+    hint.map_or_else(|| problem.to_owned(), |hint| format!("{problem}; {hint}"))
+}
