@@ -139,7 +139,9 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         raises_alarm_if_disks_are_full: flags.full_disk_alarm,
         nospace_clear_delay: positive(flags.nospace_clear_delay),
         restrict_file_access: flags.confine_files,
+        console: flags.console,
         console_writes: flags.console_writes,
+        public_prefix_metrics: flags.public_prefix_metrics,
         // The caller sets these: they are part of the log's settings.
         rotated_log_files: Vec::new(),
         fsync: !flags.unsafe_no_fsync,

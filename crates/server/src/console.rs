@@ -12,9 +12,9 @@
 //! The page is plain HTML, CSS and JavaScript, without anything from other servers. It writes all names as text, and
 //! the content security policy forbids scripts that are not files of the console.
 //!
-//! A page of another site can't use it: browsers don't send the token by themselves, and no header allows other
-//! origins. If the name of that site resolves to this server (DNS rebinding), the server responds without names of
-//! prefixes, keys and users: see [`crate::insight::host`].
+//! [`crate::http::decide`] says who sees what. A page of another site can't use the console: browsers don't send the
+//! token by themselves, and no header allows other origins. If the name of that site resolves to this server (DNS
+//! rebinding), it gets no details and can't log in: see [`crate::insight::host`].
 
 mod keys;
 mod state;
@@ -26,10 +26,12 @@ use http::header::{
 };
 use http::request::Parts;
 use http::{Method, StatusCode};
-use types::ErrorKind;
 
-use crate::http::{HttpResponse, is_same_origin, method_not_allowed, text, typed};
-use crate::insight::{host, json, refused};
+use crate::http::{
+    ConsoleRoute, Grant, HttpResponse, KeysRoute, is_same_origin, method_not_allowed, not_found, refused,
+    text, typed,
+};
+use crate::insight::json;
 use crate::node::Node;
 
 const HTML: &str = "text/html; charset=utf-8";
@@ -68,26 +70,24 @@ const FILES: [(&str, &str, &str); 8] = [
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Serves a path of the console. Returns `None` for all other paths.
-pub async fn respond(node: &Node, request: &Parts) -> Option<HttpResponse> {
-    let path = request.uri.path();
-    if path != "/console" && !path.starts_with("/console/") {
-        return None;
-    }
-    let mut response = match (path, &request.method) {
-        ("/console", _) => redirect("/console/"),
-        ("/console/login", &Method::POST) => login(node, request).await,
-        ("/console/key", &Method::PUT | &Method::DELETE) => write::respond(node, request).await,
-        ("/console/login", _) => text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"),
+pub async fn respond(node: &Node, route: ConsoleRoute, request: &Parts, grant: Grant) -> HttpResponse {
+    let mut response = match (route, &request.method) {
+        (ConsoleRoute::Page, _) if request.uri.path() == "/console" => redirect("/console/"),
+        (ConsoleRoute::Login, &Method::POST) => login(node, request).await,
+        (ConsoleRoute::Login, _) => text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"),
+        (ConsoleRoute::Keys(KeysRoute::Value), &Method::PUT | &Method::DELETE) => {
+            write::respond(node, request).await
+        }
         (_, method) if !matches!(*method, Method::GET | Method::HEAD) => method_not_allowed(),
-        ("/console/state", _) => state::respond(node, request).await,
-        _ => match FILES.into_iter().find(|(name, ..)| *name == path) {
+        (ConsoleRoute::State, _) => state::respond(node, request, grant.hidden).await,
+        (ConsoleRoute::Keys(route), _) => keys::respond(node, route, request, grant.identity).await,
+        (ConsoleRoute::Page, _) => match FILES.into_iter().find(|(path, ..)| *path == request.uri.path()) {
             Some((_, kind, content)) => typed(StatusCode::OK, kind, content),
-            None => keys::respond(node, request).await?,
+            None => not_found(),
         },
     };
     secure(&mut response);
-    Some(response)
+    response
 }
 
 /// Whether a request has a value for a key as its body.
@@ -128,56 +128,23 @@ fn secure(response: &mut HttpResponse) {
 }
 
 /// Rejects a request that the page of another web site may have sent.
-fn refuse_other_pages(node: &Node, request: &Parts) -> Option<HttpResponse> {
+fn refuse_other_pages(request: &Parts) -> Option<HttpResponse> {
     let is_own_page = match request.headers.get(ORIGIN).map(HeaderValue::to_str) {
         None => true,
         Some(Ok(origin)) => is_same_origin(origin, request),
         Some(Err(_)) => false,
     };
-    if !is_own_page {
-        return Some(text(
-            StatusCode::FORBIDDEN,
-            "a web page of another origin has sent this request\n",
-        ));
-    }
-    let is_known = host::is_known(request, &node.config);
-    (!is_known).then(|| text(StatusCode::MISDIRECTED_REQUEST, host::UNKNOWN_HOST))
+    let refusal = "a web page of another origin has sent this request\n";
+    (!is_own_page).then(|| text(StatusCode::FORBIDDEN, refusal))
 }
 
 /// Exchanges a name and a password, which are in the header `Authorization`, for a token.
 async fn login(node: &Node, request: &Parts) -> HttpResponse {
-    if let Some(refusal) = refuse_other_pages(node, request) {
+    if let Some(refusal) = refuse_other_pages(request) {
         return refusal;
     }
     match node.login_over_http(request).await {
         Ok(token) => json(&serde_json::json!({ "token": token })),
         Err(status) => refused(&status),
-    }
-}
-
-/// Why the details are missing in a response, or that they are there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum DetailsAccess {
-    Shown,
-    /// No user is logged in.
-    NeedsLogin,
-    /// The user does not have the role `root`.
-    NeedsRoot,
-    /// The host name in the request is not known to be this server's.
-    UnknownHost,
-}
-
-impl DetailsAccess {
-    async fn of(node: &Node, request: &Parts) -> Result<Self, ErrorKind> {
-        if !host::is_known(request, &node.config) {
-            return Ok(DetailsAccess::UnknownHost);
-        }
-        match node.require_root_over_http(request).await {
-            Ok(()) => Ok(DetailsAccess::Shown),
-            Err(ErrorKind::UserEmpty) => Ok(DetailsAccess::NeedsLogin),
-            Err(ErrorKind::PermissionDenied) => Ok(DetailsAccess::NeedsRoot),
-            Err(error) => Err(error),
-        }
     }
 }

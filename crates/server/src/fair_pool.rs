@@ -55,11 +55,16 @@ pub enum Kind {
     DeleteRange,
     LeaseGrant,
     LeaseRevoke,
+    /// Hashing a password.
+    Password,
 }
 
 impl Kind {
     pub fn is_write(self) -> bool {
-        !matches!(self, Kind::Range | Kind::RangeStream | Kind::ReadTxn)
+        !matches!(
+            self,
+            Kind::Range | Kind::RangeStream | Kind::ReadTxn | Kind::Password
+        )
     }
 }
 

@@ -1,16 +1,8 @@
 //! The endpoints for plain HTTP: version, health, metrics and diagnostics.
 //!
-//! | path | client port | metrics port | peer port |
-//! |---|---|---|---|
-//! | `/version` | yes | no | yes |
-//! | `/health`, `/livez`, `/livez/<check>`, `/readyz`, `/readyz/<check>` | yes | yes | no |
-//! | `/metrics` | yes | yes | no |
-//! | `/debug/vars`, `/debug/pprof/` | yes | no | no |
-//! | `/keelson/insight`, see [`crate::insight`] | yes | yes | no |
-//! | `/console/`, see `console` | no | yes | no |
-//!
-//! The peer port also has the paths of raft and of [`PeerEndpoints`], which need a request body or streams.
-//! Paths below `/v3/` belong to the JSON gateway, [`crate::json`]. For all other paths, the response is 404.
+//! [`ROUTES`] lists all paths, and [`decide`] says which ports have them and who gets what. Handlers are given that
+//! decision and make none of their own. Requests of other members go to [`PeerEndpoints`] and crate `peer`, and those
+//! below `/v3/` to the JSON gateway, [`crate::json`], because they need a request body or streams.
 //!
 //! Response bodies, status codes and headers equal etcd's to the byte, including newlines, because load
 //! balancers and probes compare them. On the client port, `request_checks` rejects requests for unlisted host
@@ -20,13 +12,17 @@
 
 mod debug;
 mod health;
+mod login;
 mod peer_endpoints;
+mod policy;
 mod request_checks;
+mod routes;
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use auth::Identity;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
@@ -36,6 +32,8 @@ use proto::etcdserverpb::AlarmMember;
 use serde::Serialize;
 use types::{ClusterId, ErrorKind, MemberId};
 
+use crate::access::passwords::LoginError;
+use crate::listen::{ClientAddress, TlsClient};
 use crate::node::Node;
 use crate::{console, insight};
 use metrics::{self, Metrics};
@@ -43,8 +41,11 @@ use settings::{Config, VERSION};
 
 pub use debug::{RaftProgress, RaftStatus};
 pub use peer_endpoints::{DOWNGRADE_ENABLED, PeerEndpoints};
+pub use policy::{Caller, Decision, Denial, Distance, Login, decide, warn_about_open_peer_port};
 use request_checks::RequestChecks;
+pub use routes::{ConsoleRoute, KeysRoute, ROUTES, Route};
 
+pub(crate) use login::{refused, refused_with};
 pub(crate) use request_checks::{host, is_same_origin};
 
 /// The kind of listener that received a request.
@@ -74,14 +75,29 @@ pub trait MemberStatus: Clone + Send + Sync + 'static {
     fn has_users(&self) -> bool;
     /// `None` while the member stops.
     fn raft_status(&self) -> impl Future<Output = Option<RaftStatus>> + Send;
-    /// The load by prefix, if the client of this request may know it.
-    fn prefix_usages(&self, port: Port, request: &Parts) -> impl Future<Output = Vec<PrefixUsage>> + Send;
-    /// Serves a path that etcd does not have: see [`crate::insight`]. Returns `None` for all other paths.
+    /// The load by prefix.
+    fn prefix_usages(&self) -> Vec<PrefixUsage>;
+    /// Checks the password or the token of a request.
+    fn identify_caller(
+        &self,
+        route: Route,
+        request: &Parts,
+    ) -> impl Future<Output = Result<(Login, Identity), LoginError>> + Send;
+    /// Serves a route that etcd does not have: see [`crate::insight`].
     fn respond_as_keelson(
         &self,
-        port: Port,
+        route: Route,
         request: &Parts,
-    ) -> impl Future<Output = Option<HttpResponse>> + Send;
+        grant: Grant,
+    ) -> impl Future<Output = HttpResponse> + Send;
+}
+
+/// What a caller that is not refused gets from a route.
+pub struct Grant {
+    /// Why the response must have no details. `None` if it may have them.
+    pub hidden: Option<Denial>,
+    /// Empty unless the route needed a login.
+    pub identity: Identity,
 }
 
 impl MemberStatus for Node {
@@ -117,26 +133,23 @@ impl MemberStatus for Node {
         self.raft_status()
     }
 
-    fn prefix_usages(&self, port: Port, request: &Parts) -> impl Future<Output = Vec<PrefixUsage>> + Send {
-        insight::prefix_usages(self, port, request)
+    fn prefix_usages(&self) -> Vec<PrefixUsage> {
+        self.prefix_counts.report(self.now_ms())
     }
 
-    fn respond_as_keelson(
-        &self,
-        port: Port,
-        request: &Parts,
-    ) -> impl Future<Output = Option<HttpResponse>> + Send {
-        respond_as_keelson(self, port, request)
+    async fn identify_caller(&self, route: Route, request: &Parts) -> Result<(Login, Identity), LoginError> {
+        login::identify(self, route, request).await
     }
-}
 
-async fn respond_as_keelson(node: &Node, port: Port, request: &Parts) -> Option<HttpResponse> {
-    match port {
-        Port::Metrics => match console::respond(node, request).await {
-            None => insight::respond(node, port, request).await,
-            response => response,
-        },
-        _ => insight::respond(node, port, request).await,
+    async fn respond_as_keelson(&self, route: Route, request: &Parts, grant: Grant) -> HttpResponse {
+        let shows_details = grant.hidden.is_none();
+        match route {
+            Route::Console(route) => console::respond(self, route, request, grant).await,
+            _ if request.method != Method::GET => method_not_allowed(),
+            Route::Insight => insight::json(&insight::Report::of(self, shows_details)),
+            Route::Report => insight::json(&insight::MemberReport::of(self).with_details(shows_details)),
+            _ => not_found(),
+        }
     }
 }
 
@@ -156,11 +169,10 @@ struct Inner<M> {
     port: Port,
     member: M,
     metrics: Arc<Metrics>,
+    config: Config,
     request_checks: RequestChecks,
     /// Timeout for the read of a health check.
     read_timeout: Duration,
-    /// Whether `/debug/pprof/` is served.
-    pprof: bool,
 }
 
 impl<M: MemberStatus> HttpEndpoints<M> {
@@ -169,15 +181,15 @@ impl<M: MemberStatus> HttpEndpoints<M> {
             port,
             member,
             metrics,
+            config: config.clone(),
             request_checks: RequestChecks::new(config),
             read_timeout: config.request_timeout(),
-            pprof: config.pprof,
         }))
     }
 
     /// Whether the endpoint of this request reads its body, as a [`ReceivedValue`](crate::listen::ReceivedValue).
     pub fn takes_body(&self, request: &Parts) -> bool {
-        self.0.port == Port::Metrics && console::takes_body(request)
+        self.0.port == Port::Metrics && self.0.config.console && console::takes_body(request)
     }
 
     pub async fn respond(&self, request: &Parts) -> HttpResponse {
@@ -225,23 +237,62 @@ impl<M: MemberStatus> HttpEndpoints<M> {
 impl<M: MemberStatus> Inner<M> {
     async fn route(&self, request: &Parts) -> HttpResponse {
         let path = request.uri.path();
-        match (self.port, path) {
-            (Port::Client | Port::Peer, "/version") => match request.method {
-                Method::GET => self.version(),
-                _ => method_not_allowed(),
-            },
-            (Port::Peer, _) => not_found(),
-            (_, "/metrics") => self.scrape(request).await,
-            (Port::Client, path) if path.starts_with("/debug/") => self.debug(request).await,
-            (_, "/health") => self.health(request).await,
-            _ => match self.checks(path) {
+        let Some(route) = Route::of(path) else {
+            return not_found();
+        };
+        let grant = match self.authorize(route, request).await {
+            Ok(grant) => grant,
+            Err(refusal) => return refusal,
+        };
+        match route {
+            Route::Version if request.method == Method::GET => self.version(),
+            Route::Version => method_not_allowed(),
+            Route::Health => self.health(request).await,
+            Route::Checks => match self.checks(path) {
                 Some(checks) => self.run_checks(checks, request).await,
-                None => {
-                    let response = self.member.respond_as_keelson(self.port, request).await;
-                    response.unwrap_or_else(not_found)
-                }
+                None => not_found(),
             },
+            Route::Metrics => self.scrape(&grant),
+            Route::Debug => self.debug(request).await,
+            Route::Insight | Route::Report | Route::Console(_) => {
+                self.member.respond_as_keelson(route, request, grant).await
+            }
+            // The router has their handlers, unless they are turned off.
+            Route::Gateway | Route::Members => not_found(),
         }
+    }
+
+    /// Applies [`decide`] to a request. A password or a token is checked only if nothing else is missing.
+    async fn authorize(&self, route: Route, request: &Parts) -> Result<Grant, HttpResponse> {
+        let address = request.extensions.get::<ClientAddress>();
+        let mut caller = Caller {
+            port: self.port,
+            distance: Distance::of(address.map(|address| address.0)),
+            has_tls: request.extensions.get::<TlsClient>().is_some(),
+            is_host_known: insight::host::is_known(request, &self.config),
+            login: match self.member.has_users() {
+                true => Login::Anonymous,
+                false => Login::NoUsers,
+            },
+        };
+        let mut identity = Identity::default();
+        if let Decision::Refuse(Denial::NeedsLogin) | Decision::WithoutDetails(Denial::NeedsLogin) =
+            decide(&self.config, route, caller)
+        {
+            match self.member.identify_caller(route, request).await {
+                Ok(identified) => (caller.login, identity) = identified,
+                // Monitoring continues with an outdated password.
+                Err(_) if route == Route::Metrics => {}
+                Err(error) => return Err(refused(&error.status())),
+            }
+        }
+        let hidden = match decide(&self.config, route, caller) {
+            Decision::NotFound => return Err(not_found()),
+            Decision::Refuse(denial) => return Err(login::denied(denial)),
+            Decision::WithoutDetails(denial) => Some(denial),
+            Decision::Serve => None,
+        };
+        Ok(Grant { hidden, identity })
     }
 
     fn version(&self) -> HttpResponse {
@@ -261,8 +312,11 @@ impl<M: MemberStatus> Inner<M> {
         typed(StatusCode::OK, "application/json", body)
     }
 
-    async fn scrape(&self, request: &Parts) -> HttpResponse {
-        let usages = self.member.prefix_usages(self.port, request).await;
+    fn scrape(&self, grant: &Grant) -> HttpResponse {
+        let usages = match grant.hidden {
+            None => self.member.prefix_usages(),
+            Some(_) => Vec::new(),
+        };
         self.metrics.scrapes_in_flight.add(1);
         let body = self
             .metrics

@@ -1,16 +1,13 @@
 //! Load statistics for operators: requests by method, slow requests, callers, prefixes, and the last hour.
 //!
-//! | path | client port | metrics port | response |
-//! |---|---|---|---|
-//! | `/keelson/insight` | yes | yes | the current state, for `etcdctl top` and `etcdctl doctor` |
+//! `/keelson/insight` returns the current [`Report`], for `etcdctl top` and for scripts. The console shows the same.
 //!
 //! Requests only update counters. [`collect`] reads these every few seconds, and `Samples` turns them into rates,
 //! percentiles and charts.
 //!
-//! Names of prefixes, keys, users and addresses are *details*. While authentication is on, only users with the role
-//! `root` see them, because `/metrics` and the metrics port need no login.
+//! Names of prefixes, keys and users, addresses, paths and flags are *details*. [`crate::http::decide`] says who sees
+//! them.
 
-mod access;
 mod addresses;
 mod callers;
 mod disks;
@@ -25,13 +22,10 @@ mod slow;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use http::request::Parts;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use parking_lot::Mutex;
-use prefix_usage::PrefixUsage;
-use types::ErrorKind;
 
-use crate::http::{HttpResponse, Port, method_not_allowed, typed};
+use crate::http::{HttpResponse, typed};
 use crate::listen::{ClientLoad, ClientLoads};
 use crate::node::Node;
 use addresses::Addresses;
@@ -41,10 +35,9 @@ use members::MemberReports;
 use samples::{SAMPLE_INTERVAL_MS, Sample, Samples};
 use slow::SlowRequests;
 
-pub use access::{refused, refused_with};
 pub use findings::{FindingReport, find};
 pub use history::Point;
-pub use members::{REPORT_PATH, member_reports, own_report};
+pub use members::{REPORT_PATH, member_reports};
 pub use report::{MemberReport, Report};
 
 /// The collected statistics.
@@ -101,42 +94,6 @@ pub async fn collect(node: Node) {
         node.insight.history.lock().push(unix_secs, &sample);
         node.insight.samples.lock().push(sample);
     }
-}
-
-/// Whether a request may get the details.
-///
-/// # Errors
-/// `UserEmpty` without a login, `PermissionDenied`, and errors of wrong logins.
-async fn check_access(node: &Node, port: Port, request: &Parts) -> Result<bool, ErrorKind> {
-    node.require_root_over_http(request).await?;
-    // On the metrics port, a page of another site must not get them either.
-    Ok(port != Port::Metrics || host::is_known(request, &node.config))
-}
-
-/// The figures of all prefixes, if the request may get them.
-pub async fn prefix_usages(node: &Node, port: Port, request: &Parts) -> Vec<PrefixUsage> {
-    match check_access(node, port, request).await {
-        Ok(true) => node.prefix_counts.report(node.now_ms()),
-        _ => Vec::new(),
-    }
-}
-
-/// Serves a path of this module. Returns `None` for all other paths.
-pub async fn respond(node: &Node, port: Port, request: &Parts) -> Option<HttpResponse> {
-    if request.uri.path() != "/keelson/insight" {
-        return None;
-    }
-    if request.method != Method::GET {
-        return Some(method_not_allowed());
-    }
-    let shows_details = match check_access(node, port, request).await {
-        Ok(shows_details) => shows_details,
-        // The metrics port needs no login for what is also in `/metrics`.
-        Err(ErrorKind::UserEmpty | ErrorKind::PermissionDenied) if port == Port::Metrics => false,
-        Err(error) => return Some(refused_with(error)),
-    };
-    let report = Report::of(node, shows_details);
-    Some(json(&report))
 }
 
 pub(crate) fn json(value: &impl serde::Serialize) -> HttpResponse {

@@ -16,6 +16,7 @@
 //! |---|---|
 //! | the first start of a member: new clusters, joining, discovery | [`bootstrap`] |
 //! | requests to other members: corruption checks, cluster version, forwarding to the leader | [`cluster`] |
+//! | the HTTP paths, and who may see what on which port | [`http::ROUTES`], [`http::decide`] |
 //! | the HTTP endpoints of the peer port | [`http::PeerEndpoints`] |
 //! | authentication: tokens, certificates, passwords, the limit for failed logins | `access` |
 //! | TLS, connection limits and timeouts | [`listen`] |

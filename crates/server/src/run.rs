@@ -133,6 +133,7 @@ async fn run_member(
     let data_dir = data_dir_of(&config);
     let has_data = Storage::is_initialized(&disk::RealDisk, &data_dir).map_err(StartError::from)?;
     config.log_start(has_data);
+    crate::http::warn_about_open_peer_port(&config);
     let mut listeners = Listeners::bind(&config)?;
     // Read the token keys now. Later their files may be out of reach.
     let tokens = TokenProvider::new(&config)?;

@@ -138,6 +138,8 @@ pub struct Config {
     pub nospace_clear_delay: Option<Duration>,
     /// Whether the process gives up access to all files that it does not need (`--confine-files`).
     pub restrict_file_access: bool,
+    /// Whether the metrics port serves the console.
+    pub console: bool,
     /// Whether users can change keys in the console (`--console-writes`).
     pub console_writes: bool,
     /// Log files that are rotated, so the process needs access to their directories.
@@ -178,6 +180,8 @@ pub struct Config {
     pub grpc_gateway: bool,
     /// Whether to measure how long gRPC calls take.
     pub extensive_metrics: bool,
+    /// Whether every caller gets the metrics by prefix, which contain parts of keys.
+    pub public_prefix_metrics: bool,
     /// Whether to serve profiles under `/debug/pprof/`.
     pub pprof: bool,
     pub tracing: Option<Tracing>,
@@ -230,6 +234,7 @@ impl Default for Config {
             raises_alarm_if_disks_are_full: true,
             nospace_clear_delay: Some(Duration::from_secs(60)),
             restrict_file_access: false,
+            console: true,
             console_writes: false,
             rotated_log_files: vec![],
             fsync: true,
@@ -254,6 +259,7 @@ impl Default for Config {
             downgrade_check_interval: Duration::from_secs(5),
             grpc_gateway: true,
             extensive_metrics: false,
+            public_prefix_metrics: false,
             pprof: false,
             tracing: None,
             cors: NameSet::parse("*"),

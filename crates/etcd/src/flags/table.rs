@@ -261,6 +261,7 @@ flags! {
     enable_pprof: bool = "false", Served, "Serve profiles of the CPU under /debug/pprof/.";
     metrics: String = "basic", Served, "'extensive' also measures how long gRPC calls take.";
     listen_metrics_urls: Vec<Url> = "", Served, "Further URLs to serve /metrics and health on.";
+    public_prefix_metrics: bool = "false", Served, "Show the metrics by prefix, which contain parts of keys, to anyone who can read /metrics.";
 }
 "Logging" {
     logger: String = "zap", Served, "Format family of the log; there is only 'zap'.";
@@ -302,6 +303,7 @@ flags! {
 "Process" {
     config_file: String = "", Served, "YAML or JSON file of settings that takes the place of all other flags and variables.";
     confine_files: bool = "true", Served, "Give up access to all files but the member's own, where the kernel has Landlock.";
+    console: bool = "true", Served, "Serve the console, a web page about the cluster, on --listen-metrics-urls.";
     console_writes: bool = "false", Served, "Let users who have logged in to the console change keys there.";
     strict_flags: bool = "false", Served, "Refuse flags of earlier releases instead of mapping them to today's.";
     version: bool = "false", Served, "Print the version and exit.";

@@ -51,10 +51,12 @@ fn flag_table_has_etcds_flags_and_ours() {
         "auto-replace-delay",
         "client-cert-allowed-cn",
         "confine-files",
+        "console",
         "console-writes",
         "fail-lost-writes-early",
         "full-disk-alarm",
         "nospace-clear-delay",
+        "public-prefix-metrics",
         "slow-disk-handover",
         "strict-flags",
     ]);

@@ -5,4 +5,5 @@ mod command_line;
 mod demo;
 mod discovery;
 mod logs;
+mod routes;
 mod settings;

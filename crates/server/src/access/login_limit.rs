@@ -12,14 +12,17 @@
 //! User names count only in combination with an address, so that a client elsewhere can't lock a user out.
 //! Names of users that don't exist count as well, so that the limit does not reveal which users exist.
 //!
+//! A wrong password that is repeated counts once, because it is no new guess. So a job that still has an old password
+//! does not keep out others at its address.
+//!
 //! The caller passes in the time, in milliseconds of any clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, Ipv6Addr};
 
-/// Wrong passwords for one user from one address before the limit applies. This allows for typing errors, and
-/// for a script that still uses an old password.
+/// Wrong passwords for one user from one address before the limit applies. This allows for typing errors.
 pub const USER_BURST: u64 = 5;
 
 /// Allows some ten thousand attempts a day. Hashing alone would allow a million.
@@ -34,18 +37,46 @@ pub const ADDRESS_INTERVAL_MS: u64 = 500;
 /// is dropped. An attacker with enough addresses to fill the table could guess passwords without doing so.
 const BUCKETS_MAX: usize = 1 << 14;
 
+/// Wrong passwords that are remembered, at least. One that is forgotten counts again.
+const WRONG_PASSWORDS_MIN: usize = 1 << 14;
+
 /// Length of the IPv6 prefix that counts as one address. A client can usually choose the remaining bits
 /// freely.
 const IPV6_NETWORK_BITS: u32 = 64;
 
 /// The user and the address for which a password is tried.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LoginAttempt {
     user: Bucket,
     address: Bucket,
 }
 
+/// Stands for a password in one [`LoginAttempt`], and for the stored hash with which it is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fingerprint(pub u64);
+
+/// The limit that an attempt exceeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OverLimit {
+    bucket: Bucket,
+    wait_ms: u64,
+}
+
+impl fmt::Display for OverLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (burst, scope) = match self.bucket {
+            Bucket::User(..) => (USER_BURST, "for this user from this address"),
+            Bucket::Address(_) => (ADDRESS_BURST, "from this address"),
+        };
+        let wait_secs = self.wait_ms.div_ceil(1000);
+        write!(
+            f,
+            "the limit of {burst} wrong passwords {scope} is reached; try again in {wait_secs} s"
+        )
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Bucket {
     /// The hash of the name, because a client may send names of any length.
     User(u64, Option<IpAddr>),
@@ -80,6 +111,12 @@ impl LoginAttempt {
             address: Bucket::Address(from),
         }
     }
+
+    /// The address, or the IPv6 network. `None` for a Unix socket.
+    pub fn network(self) -> Option<IpAddr> {
+        let (Bucket::User(_, network) | Bucket::Address(network)) = self.address;
+        network
+    }
 }
 
 /// The address without the part that a client can choose. All limits per address count by this.
@@ -99,21 +136,45 @@ pub struct LoginLimit {
     empty_at: BTreeMap<Bucket, u64>,
     /// The same buckets, ordered by that time.
     by_time: BTreeSet<(u64, Bucket)>,
+    /// The wrong passwords that were tried last, and those before them.
+    wrong: [BTreeSet<Fingerprint>; 2],
 }
 
 impl LoginLimit {
-    /// Whether the password may be verified.
-    pub fn allows(&self, attempt: LoginAttempt, now_ms: u64) -> bool {
-        [attempt.user, attempt.address].iter().all(|bucket| {
-            let level_ms = self
-                .empty_at
-                .get(bucket)
-                .map_or(0, |empty_at| empty_at.saturating_sub(now_ms));
-            level_ms <= bucket.burst_ms()
-        })
+    /// Checks that a password may be verified.
+    pub fn check(&self, attempt: LoginAttempt, now_ms: u64) -> Result<(), OverLimit> {
+        for bucket in [attempt.user, attempt.address] {
+            let empty_at = self.empty_at.get(&bucket).unwrap_or(&now_ms);
+            let wait_ms = empty_at.saturating_sub(now_ms).saturating_sub(bucket.burst_ms());
+            if wait_ms > 0 {
+                return Err(OverLimit { bucket, wait_ms });
+            }
+        }
+        Ok(())
     }
 
-    pub fn record_failure(&mut self, attempt: LoginAttempt, now_ms: u64) {
+    /// Whether this password was wrong before. If so, it is remembered for longer.
+    pub fn is_repeated(&mut self, password: Fingerprint) -> bool {
+        let is_repeated = self.wrong.iter().any(|wrong| wrong.contains(&password));
+        if is_repeated {
+            self.remember(password);
+        }
+        is_repeated
+    }
+
+    fn remember(&mut self, password: Fingerprint) {
+        let [newer, older] = &mut self.wrong;
+        newer.insert(password);
+        if newer.len() == WRONG_PASSWORDS_MIN {
+            *older = std::mem::take(newer);
+        }
+    }
+
+    pub fn record_failure(&mut self, attempt: LoginAttempt, password: Fingerprint, now_ms: u64) {
+        if self.is_repeated(password) {
+            return;
+        }
+        self.remember(password);
         self.remove_empty(now_ms);
         for bucket in [attempt.user, attempt.address] {
             let empty_at = self.remove(bucket).unwrap_or(now_ms).max(now_ms);
@@ -161,6 +222,12 @@ mod tests {
         Some(address.parse().unwrap())
     }
 
+    impl LoginLimit {
+        fn allows(&self, attempt: LoginAttempt, now_ms: u64) -> bool {
+            self.check(attempt, now_ms).is_ok()
+        }
+    }
+
     /// Makes a wrong attempt each millisecond, and returns how many of them are allowed.
     fn allowed(
         limit: &mut LoginLimit,
@@ -171,7 +238,7 @@ mod tests {
         for now_ms in times {
             if limit.allows(attempt(now_ms), now_ms) {
                 allowed += 1;
-                limit.record_failure(attempt(now_ms), now_ms);
+                limit.record_failure(attempt(now_ms), Fingerprint(now_ms), now_ms);
             }
         }
         allowed
@@ -219,13 +286,44 @@ mod tests {
         let mut limit = LoginLimit::default();
         let alice = LoginAttempt::new("alice", from("2001:db8::1"));
         for now_ms in 0..USER_BURST {
-            limit.record_failure(alice, now_ms);
+            limit.record_failure(alice, Fingerprint(now_ms), now_ms);
         }
         assert!(!limit.allows(alice, 100));
         limit.record_success(alice);
         assert_eq!(allowed(&mut limit, 200..1_000, |_| alice), USER_BURST);
         let later = 1_000 + USER_BURST * USER_INTERVAL_MS;
         assert_eq!(allowed(&mut limit, later..later + 1_000, |_| alice), USER_BURST);
+    }
+
+    #[test]
+    fn login_limit_counts_a_repeated_password_once_while_others_are_forgotten() {
+        let mut limit = LoginLimit::default();
+        let alice = LoginAttempt::new("alice", from("192.0.2.1"));
+        let guesser = LoginAttempt::new("alice", from("192.0.2.2"));
+        for guess in 1..4 * WRONG_PASSWORDS_MIN as u64 {
+            limit.record_failure(guesser, Fingerprint(guess), 0);
+            if guess % 1_000 == 0 {
+                limit.record_failure(alice, Fingerprint(0), 0);
+            }
+        }
+        assert_eq!(limit.empty_at[&alice.user], USER_INTERVAL_MS);
+        assert!(!limit.is_repeated(Fingerprint(1)));
+    }
+
+    #[test]
+    fn login_limit_lets_in_a_user_among_many_jobs_with_old_passwords() {
+        // Behind one address, 200 jobs try every second, each with a user and an old password of its own.
+        let mut limit = LoginLimit::default();
+        let alice = LoginAttempt::new("alice", from("192.0.2.1"));
+        for now_ms in (0..200_000).step_by(5) {
+            let job = now_ms % 1_000 / 5;
+            let attempt = LoginAttempt::new(&format!("job{job}"), from("192.0.2.1"));
+            if limit.allows(attempt, now_ms) {
+                limit.record_failure(attempt, Fingerprint(job), now_ms);
+            }
+            // Each job has been counted by then.
+            assert!(now_ms < 200 * ADDRESS_INTERVAL_MS || limit.allows(alice, now_ms));
+        }
     }
 
     #[test]
@@ -244,7 +342,11 @@ mod tests {
         allowed(&mut limit, 0..1_000, |_| alice);
         for number in 0..2 * BUCKETS_MAX as u32 {
             let address = IpAddr::V4(number.into());
-            limit.record_failure(LoginAttempt::new("alice", Some(address)), 1_000);
+            limit.record_failure(
+                LoginAttempt::new("alice", Some(address)),
+                Fingerprint(1_000 + u64::from(number)),
+                1_000,
+            );
             assert!(limit.empty_at.len() <= BUCKETS_MAX && limit.by_time.len() == limit.empty_at.len());
         }
         assert!(!limit.allows(alice, 1_000));

@@ -1,27 +1,31 @@
 //! Hashes and verifies passwords.
 //!
 //! bcrypt is slow on purpose: one hash takes some 50 ms of a core. Only half of the cores hash at a time,
-//! so clients that try many passwords delay other logins, but not reads and writes. [`crate::access::login_limit`]
-//! limits failed logins.
+//! so clients that try many passwords delay other logins, but not reads and writes. Addresses take turns, and
+//! [`crate::access::login_limit`] limits failed logins.
 
-use std::sync::Arc;
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use auth::password::{self, Salt};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
+use tonic::Status;
 use types::ErrorKind;
 
-use crate::access::login_limit::{LoginAttempt, LoginLimit};
+use crate::access::login_limit::{Fingerprint, LoginAttempt, LoginLimit, OverLimit};
+use crate::fair_pool::{Caller, FairPool, Kind, Permit, Requester};
+use crate::rpc::status;
 
-/// Callers that may wait for a core. At the default cost, the last of them waits about as long as a request
-/// may take. Further callers get `TooManyRequests`.
-const WAITING_MAX: usize = 128;
+/// Requests that may wait for a core, and for how long. All clients of a large cluster log in at once after an outage.
+/// Further requests get `TooManyRequests`.
+const WAITING_MAX: usize = 4096;
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Delay of the response to a login over the limit. It slows down clients that send the next attempt after
-/// each response.
+/// Delay of the response to a login that is refused without hashing. It slows down clients that send the next attempt
+/// after each response.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// Responses that may be delayed at the same time. Further ones are sent immediately.
@@ -34,11 +38,39 @@ const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXY
 /// Salt and hash for users that don't exist, so that verifying takes as long as for others.
 const DUMMY_HASH: &str = "CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
 
+/// Why a login has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LoginError {
+    /// The text begins with etcd's, which clients may search for.
+    #[error("{}: {}", ErrorKind::TooManyRequests, .0)]
+    OverLimit(OverLimit),
+    #[error("{0}")]
+    Other(ErrorKind),
+}
+
+impl From<ErrorKind> for LoginError {
+    fn from(error: ErrorKind) -> Self {
+        LoginError::Other(error)
+    }
+}
+
+impl LoginError {
+    pub fn status(self) -> Status {
+        match self {
+            LoginError::OverLimit(_) => {
+                Status::new(status(ErrorKind::TooManyRequests).code(), self.to_string())
+            }
+            LoginError::Other(error) => status(error),
+        }
+    }
+}
+
 pub struct Passwords {
     cost: u32,
-    queue: Semaphore,
-    hashing: Arc<Semaphore>,
+    cores: FairPool,
     login_limit: Mutex<LoginLimit>,
+    /// The random key of fingerprints, so that a client can't compute them. Only those of wrong passwords are kept.
+    fingerprints: RandomState,
     delayed_refusals: Semaphore,
 }
 
@@ -47,9 +79,9 @@ impl Passwords {
     pub fn new(cost: u32, cores: usize) -> Self {
         Passwords {
             cost,
-            queue: Semaphore::new(WAITING_MAX),
-            hashing: Arc::new(Semaphore::new((cores / 2).max(1))),
+            cores: FairPool::new((cores as u64 / 2).max(1), WAITING_MAX, WAIT_TIMEOUT),
             login_limit: Mutex::default(),
+            fingerprints: RandomState::new(),
             delayed_refusals: Semaphore::new(DELAYED_REFUSALS_MAX),
         }
     }
@@ -60,8 +92,11 @@ impl Passwords {
         let mut salt = [0; 16];
         getrandom::fill(&mut salt).map_err(|_| ErrorKind::Stopped)?;
         let cost = self.cost;
-        let permit = self.acquire().await?;
-        let hashed = permit.run(move || password::hash(password.as_bytes(), cost, Salt(salt)));
+        // Only administrators set passwords.
+        let core = self.acquire(Caller::User(auth::ROOT.into())).await?;
+        let hashed = run(core, move || {
+            password::hash(password.as_bytes(), cost, Salt(salt))
+        });
         hashed.await?.0
     }
 
@@ -70,80 +105,81 @@ impl Passwords {
     /// limit.
     ///
     /// # Errors
-    /// `TooManyRequests`.
+    /// `OverLimit`, `TooManyRequests`.
     pub async fn verify(
         &self,
         attempt: LoginAttempt,
         password: String,
         hash: Option<Bytes>,
         now_ms: impl Fn() -> u64,
-    ) -> Result<bool, ErrorKind> {
+    ) -> Result<bool, LoginError> {
         let exists = hash.is_some();
         let hash = hash.unwrap_or_else(|| format!("$2a${:02}${DUMMY_HASH}", self.cost).into());
-        let permit = self.acquire().await?;
-        // Check again, because attempts that were ahead in the queue may have failed.
+        // It includes the hash, because a wrong password may become the right one.
+        let fingerprint = Fingerprint(self.fingerprints.hash_one((attempt, &password, &hash)));
+        let core = self.acquire(Caller::Address(attempt.network())).await?;
+        // Check now, because attempts that were ahead in the queue may have failed.
         self.check_limit(attempt, now_ms())?;
-        let fits = permit.run(move || password::verify(password.as_bytes(), &hash));
-        let (fits, _core) = fits.await?;
-        let is_right = fits && exists;
-        let mut limit = self.login_limit.lock();
-        match is_right {
-            true => limit.record_success(attempt),
-            false => limit.record_failure(attempt, now_ms()),
+        if self.login_limit.lock().is_repeated(fingerprint) {
+            drop(core);
+            self.delay_refusal().await;
+            return Ok(false);
         }
-        Ok(is_right)
+        let (fits, _core) = run(core, move || password::verify(password.as_bytes(), &hash)).await?;
+        if fits && exists {
+            self.login_limit.lock().record_success(attempt);
+            return Ok(true);
+        }
+        self.login_limit
+            .lock()
+            .record_failure(attempt, fingerprint, now_ms());
+        // Logged here and not for each refusal, so that the limit also holds for the log.
+        if let Err(LoginError::OverLimit(limit)) = self.check_limit(attempt, now_ms()) {
+            let from = attempt
+                .network()
+                .map_or_else(|| "@".to_owned(), |from| from.to_string());
+            tracing::warn!("remote-addr" = from, limit = %limit, "refusing logins after too many wrong passwords");
+        }
+        Ok(false)
     }
 
     /// Checks the login limit before a login takes part in anything expensive. The error is delayed.
     ///
     /// # Errors
-    /// `TooManyRequests`.
-    pub async fn admit(&self, attempt: LoginAttempt, now_ms: u64) -> Result<(), ErrorKind> {
+    /// `OverLimit`.
+    pub async fn admit(&self, attempt: LoginAttempt, now_ms: u64) -> Result<(), LoginError> {
         let allowed = self.check_limit(attempt, now_ms);
-        if allowed.is_err()
-            && let Ok(_permit) = self.delayed_refusals.try_acquire()
-        {
-            sleep(REFUSAL_DELAY).await;
+        if allowed.is_err() {
+            self.delay_refusal().await;
         }
         allowed
     }
 
-    fn check_limit(&self, attempt: LoginAttempt, now_ms: u64) -> Result<(), ErrorKind> {
-        match self.login_limit.lock().allows(attempt, now_ms) {
-            true => Ok(()),
-            false => Err(ErrorKind::TooManyRequests),
+    fn check_limit(&self, attempt: LoginAttempt, now_ms: u64) -> Result<(), LoginError> {
+        let checked = self.login_limit.lock().check(attempt, now_ms);
+        checked.map_err(LoginError::OverLimit)
+    }
+
+    async fn delay_refusal(&self) {
+        if let Ok(_permit) = self.delayed_refusals.try_acquire() {
+            sleep(REFUSAL_DELAY).await;
         }
     }
 
-    async fn acquire(&self) -> Result<HashPermit<'_>, ErrorKind> {
-        let queue_permit = self.queue.try_acquire();
-        let queue_permit = queue_permit.map_err(|_| ErrorKind::TooManyRequests)?;
-        let permit = self.hashing.clone().acquire_owned().await;
-        Ok(HashPermit {
-            core: permit.map_err(|_| ErrorKind::Stopped)?,
-            _queue_permit: queue_permit,
-        })
+    async fn acquire(&self, caller: Caller) -> Result<Permit, ErrorKind> {
+        let kind = Kind::Password;
+        self.cores.acquire(&Requester { caller, kind }, 1, 1).await
     }
 }
 
-/// The right to use a core for one hash. The core stays in use until the hash is computed, even if the client
-/// disconnects, so that disconnecting early gains nothing. [`Passwords::verify`] keeps it until the result
-/// has been counted.
-struct HashPermit<'a> {
-    core: OwnedSemaphorePermit,
-    _queue_permit: SemaphorePermit<'a>,
-}
-
-impl HashPermit<'_> {
-    async fn run<T: Send + 'static>(
-        self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<(T, OwnedSemaphorePermit), ErrorKind> {
-        let HashPermit { core, _queue_permit } = self;
-        concurrency::run_blocking(move || (work(), core))
-            .await
-            .map_err(|_| ErrorKind::Stopped)
-    }
+/// Computes a hash. The core stays in use until then, even if the client disconnects, so that disconnecting early
+/// gains nothing. [`Passwords::verify`] keeps it until the result has been counted.
+async fn run<T: Send + 'static>(
+    core: Permit,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<(T, Permit), ErrorKind> {
+    let done = concurrency::run_blocking(move || (work(), core));
+    done.await.map_err(|_| ErrorKind::Stopped)
 }
 
 /// The random part of a simple token.
@@ -165,7 +201,10 @@ pub fn token_prefix() -> Result<String, ErrorKind> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join_all;
+
     use super::*;
+    use crate::access::login_limit::USER_BURST;
 
     #[test]
     fn simple_token_has_sixteen_random_letters() {
@@ -176,66 +215,100 @@ mod tests {
         }
     }
 
+    async fn secret(passwords: &Passwords) -> Option<Bytes> {
+        Some(passwords.hash("secret".into()).await.unwrap().into())
+    }
+
+    fn is_over_limit<T>(outcome: &Result<T, LoginError>) -> bool {
+        matches!(outcome, Err(LoginError::OverLimit(_)))
+    }
+
     #[tokio::test]
+    async fn passwords_of_many_clients_wait_and_another_address_goes_first() {
+        let passwords = Passwords::new(4, 2);
+        let hash = secret(&passwords).await;
+        let fleet = LoginAttempt::new("app", Some([192, 0, 2, 1].into()));
+        let operator = LoginAttempt::new("app", Some([192, 0, 2, 2].into()));
+        let order = Mutex::new(Vec::new());
+        let attempts = std::iter::repeat_n(fleet, 300).chain([operator]);
+        let all_cores = passwords.acquire(Caller::Address(None)).await.unwrap();
+        let logins = join_all(attempts.map(async |attempt| {
+            let outcome = passwords.verify(attempt, "secret".into(), hash.clone(), || 0);
+            assert_eq!(outcome.await, Ok(true));
+            order.lock().push(attempt);
+        }));
+        let release = async {
+            while passwords.cores.waiting() < 301 {
+                tokio::task::yield_now().await;
+            }
+            drop(all_cores);
+        };
+        tokio::join!(logins, release);
+        assert!(order.lock()[..3].contains(&operator));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn passwords_reject_callers_beyond_the_queue() {
-        let passwords = Arc::new(Passwords::new(4, 2));
-        let all_cores = passwords.hashing.clone().acquire_owned().await.unwrap();
-        let waiting: Vec<_> = (0..WAITING_MAX)
-            .map(|_| Box::pin(passwords.hash("secret".into())))
-            .collect();
-        let mut waiting = futures_util::future::join_all(waiting);
-        tokio::select! {
-            biased;
-            _ = &mut waiting => panic!("nobody has a turn"),
-            () = std::future::ready(()) => {}
-        }
-        assert_eq!(
-            passwords.hash("secret".into()).await,
-            Err(ErrorKind::TooManyRequests)
-        );
-        drop(all_cores);
-        assert!(waiting.await.iter().all(Result::is_ok));
+        let passwords = Passwords::new(4, 2);
+        let _all_cores = passwords.acquire(Caller::Address(None)).await.unwrap();
+        let since = tokio::time::Instant::now();
+        let waits = join_all((0..=WAITING_MAX).map(async |_| {
+            assert_eq!(
+                passwords.hash("secret".into()).await,
+                Err(ErrorKind::TooManyRequests)
+            );
+            since.elapsed()
+        }));
+        let waited = waits.await.into_iter().filter(|wait| !wait.is_zero()).count();
+        assert!((WAITING_MAX / 2..=WAITING_MAX).contains(&waited), "{waited}");
     }
 
     #[tokio::test]
     async fn passwords_do_not_reveal_whether_a_user_exists() {
         let passwords = Passwords::new(4, 2);
-        let hash = Bytes::from(passwords.hash("secret".into()).await.unwrap());
-        // "U*U" matches DUMMY_HASH.
-        for password in ["wrong", "U*U"] {
-            let mut outcomes = Vec::new();
-            for (name, hash) in [("known", Some(hash.clone())), ("unknown", None)] {
-                let attempt = LoginAttempt::new(&format!("{name}{password}"), None);
-                for now_ms in 0..10 {
-                    let tried = passwords.verify(attempt, password.into(), hash.clone(), || now_ms);
-                    outcomes.push(tried.await);
-                }
+        for (name, hash) in [("known", secret(&passwords).await), ("unknown", None)] {
+            let attempt = LoginAttempt::new(name, None);
+            // "U*U" matches DUMMY_HASH.
+            for password in ["U*U", "a", "b", "c", "d"] {
+                let outcome = passwords.verify(attempt, password.into(), hash.clone(), || 0);
+                assert_eq!(outcome.await, Ok(false), "{name}");
             }
-            let (known, unknown) = outcomes.split_at(10);
-            assert_eq!(known, unknown);
-            assert_eq!(known[..5], [Ok(false); 5]);
-            assert_eq!(known[5..], [Err(ErrorKind::TooManyRequests); 5]);
+            let error = passwords.verify(attempt, "e".into(), hash, || 0).await;
+            assert_eq!(
+                error.unwrap_err().status().message(),
+                "etcdserver: too many requests: the limit of 5 wrong passwords for this user from this address is \
+                 reached; try again in 8 s"
+            );
         }
-        let alice = passwords.verify(
-            LoginAttempt::new("alice", None),
-            "secret".into(),
-            Some(hash),
-            || 10,
-        );
-        assert_eq!(alice.await, Ok(true));
+    }
+
+    #[tokio::test]
+    async fn passwords_count_a_repeated_wrong_one_once_and_accept_it_after_a_change() {
+        let passwords = Passwords::new(4, 2);
+        let hash = secret(&passwords).await;
+        let alice = LoginAttempt::new("alice", None);
+        let verify = |password: &str, hash| passwords.verify(alice, password.into(), hash, || 0);
+        let outcomes = join_all((0..100).map(|_| verify("old", hash.clone()))).await;
+        assert_eq!(outcomes, [Ok(false); 100]);
+        assert_eq!(verify("secret", hash).await, Ok(true));
+        let changed = passwords.hash("old".into()).await.unwrap();
+        assert_eq!(verify("old", Some(changed.into())).await, Ok(true));
     }
 
     #[tokio::test(start_paused = true)]
     async fn passwords_delay_a_bounded_number_of_refusals() {
         let passwords = Passwords::new(4, 2);
         let alice = LoginAttempt::new("alice", None);
-        for _ in 0..crate::access::login_limit::USER_BURST {
+        for guess in 0..USER_BURST {
             passwords.admit(alice, 0).await.unwrap();
-            passwords.login_limit.lock().record_failure(alice, 0);
+            passwords
+                .login_limit
+                .lock()
+                .record_failure(alice, Fingerprint(guess), 0);
         }
         let since = tokio::time::Instant::now();
-        let delays = futures_util::future::join_all((0..=DELAYED_REFUSALS_MAX).map(|_| async {
-            assert_eq!(passwords.admit(alice, 0).await, Err(ErrorKind::TooManyRequests));
+        let delays = join_all((0..=DELAYED_REFUSALS_MAX).map(|_| async {
+            assert!(is_over_limit(&passwords.admit(alice, 0).await));
             since.elapsed()
         }));
         let delays = delays.await;
@@ -248,13 +321,13 @@ mod tests {
 
     #[tokio::test]
     async fn passwords_check_the_limit_again_after_the_queue() {
-        let passwords = Arc::new(Passwords::new(4, 2));
-        let hash = Bytes::from(passwords.hash("secret".into()).await.unwrap());
+        let passwords = Passwords::new(4, 2);
+        let hash = secret(&passwords).await;
         let alice = LoginAttempt::new("alice", None);
         let tries =
-            (0..WAITING_MAX).map(|_| passwords.verify(alice, "wrong".into(), Some(hash.clone()), || 0));
-        let outcomes = futures_util::future::join_all(tries).await;
-        let heard = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
-        assert_eq!(heard as u64, crate::access::login_limit::USER_BURST);
+            (0..100).map(|guess| passwords.verify(alice, format!("wrong{guess}"), hash.clone(), || 0));
+        let outcomes = join_all(tries).await;
+        let refused = outcomes.iter().filter(|outcome| is_over_limit(outcome)).count();
+        assert_eq!(refused as u64, 100 - USER_BURST);
     }
 }

@@ -9,6 +9,7 @@
 //!
 //! Keys and values may have any bytes, so they are in Base64, also in the query.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use auth::Identity;
@@ -19,15 +20,15 @@ use mvcc::{Cursor, KvRef, Mvcc, RangeError, View, Wait};
 use serde::Serialize;
 use types::{ErrorKind, KeyRange, Revision};
 
-use crate::http::HttpResponse;
-use crate::insight::{host, json, refused_with};
+use crate::http::{HttpResponse, KeysRoute, refused_with};
+use crate::insight::json;
 use crate::node::Node;
 
 /// Entries of a page.
 const ENTRIES_MAX: usize = 200;
 /// Revisions in the history of a key.
 const VERSIONS_MAX: usize = 50;
-/// Changes in a response. The next request continues after them.
+/// Changes in a response. Of more, it has the newest ones.
 const CHANGES_MAX: usize = 200;
 /// Bytes of the store's history that one request for changes reads.
 const HISTORY_BYTES_MAX: usize = 4 << 20;
@@ -66,9 +67,11 @@ struct Version {
 
 #[derive(Serialize)]
 struct Changes {
-    changes: Vec<Change>,
-    /// All changes up to this revision were considered.
+    changes: VecDeque<Change>,
+    /// The next request continues after this revision.
     revision: i64,
+    /// Whether changes up to that revision may be missing.
+    is_partial: bool,
 }
 
 #[derive(Serialize)]
@@ -78,20 +81,14 @@ struct Change {
     is_deletion: bool,
 }
 
-/// Serves a path of this module. Returns `None` for all other paths.
-pub async fn respond(node: &Node, request: &Parts) -> Option<HttpResponse> {
-    let respond = match request.uri.path() {
-        "/console/keys" => list,
-        "/console/key" => value,
-        "/console/history" => history,
-        "/console/changes" => changes,
-        _ => return None,
+pub async fn respond(node: &Node, route: KeysRoute, request: &Parts, identity: Identity) -> HttpResponse {
+    let respond = match route {
+        KeysRoute::List => list,
+        KeysRoute::Value => value,
+        KeysRoute::History => history,
+        KeysRoute::Changes => changes,
     };
     let query = request.uri.query().unwrap_or_default().to_owned();
-    let identity = match identify(node, request).await {
-        Ok(identity) => identity,
-        Err(error) => return Some(refused_with(error)),
-    };
     let asked = node.clone();
     // Values and history may have to be read from the disk.
     let response = concurrency::run_blocking(move || {
@@ -101,25 +98,7 @@ pub async fn respond(node: &Node, request: &Parts) -> Option<HttpResponse> {
         Ok(response)
     });
     let response = response.await.unwrap_or(Err(ErrorKind::Stopped));
-    Some(response.unwrap_or_else(refused_with))
-}
-
-/// The user, who must have logged in.
-pub async fn identify(node: &Node, request: &Parts) -> Result<Identity, ErrorKind> {
-    if !node.status.auth_enabled() {
-        return Err(ErrorKind::AuthNotEnabled);
-    }
-    if !host::is_known(request, &node.config) {
-        return Err(ErrorKind::PermissionDenied);
-    }
-    let identity = node.identify_over_http(request).await?;
-    match identity.user.is_empty() {
-        true => Err(ErrorKind::UserEmpty),
-        false => {
-            node.read_barrier().await?;
-            Ok(identity)
-        }
-    }
+    response.unwrap_or_else(refused_with)
 }
 
 pub struct Query(pub String);
@@ -271,19 +250,24 @@ fn history(node: &Node, identity: &Identity, query: &Query) -> Result<HttpRespon
 fn changes(node: &Node, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
     let (prefix, since) = (query.bytes("prefix")?, query.number("since"));
     let mut response = Changes {
-        changes: Vec::new(),
+        changes: VecDeque::new(),
         revision: node.mvcc.current(),
+        is_partial: false,
     };
     if since <= 0 || since >= response.revision {
         return Ok(json(&response));
     }
     let from = Revision::new(since + 1, 0);
-    let history = node
-        .mvcc
-        .history(from, response.revision, HISTORY_BYTES_MAX)
-        .map_err(kind)?;
+    let history = match node.mvcc.history(from, response.revision, HISTORY_BYTES_MAX) {
+        Err(RangeError::Compacted) => {
+            response.is_partial = true;
+            return Ok(json(&response));
+        }
+        history => history.map_err(kind)?,
+    };
     if let Some(next) = history.next {
         // A transaction may be larger than the part that was read. Then its last changes are left out.
+        response.is_partial = next.main == from.main;
         response.revision = (next.main - 1).max(from.main);
     }
     for change in history
@@ -297,10 +281,10 @@ fn changes(node: &Node, identity: &Identity, query: &Query) -> Result<HttpRespon
             continue;
         }
         if response.changes.len() == CHANGES_MAX {
-            response.revision = change.rev.main - 1;
-            break;
+            response.changes.pop_front();
+            response.is_partial = true;
         }
-        response.changes.push(Change {
+        response.changes.push_back(Change {
             key: base64(kv.key()),
             revision: change.rev.main,
             is_deletion: change.tombstone,

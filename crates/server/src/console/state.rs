@@ -6,9 +6,8 @@ use http::request::Parts;
 use serde::Serialize;
 use types::MemberId;
 
-use super::DetailsAccess;
-use crate::http::HttpResponse;
-use crate::insight::{self, FindingReport, MemberReport, Point, Report, json, refused_with};
+use crate::http::{Denial, HttpResponse};
+use crate::insight::{self, FindingReport, MemberReport, Point, Report, json};
 use crate::node::Node;
 
 /// A read that takes longer counts as failed.
@@ -26,10 +25,19 @@ struct State {
     is_serving: bool,
     is_auth_enabled: bool,
     can_write: bool,
-    details: DetailsAccess,
+    details: Details,
     #[serde(flatten)]
     report: Report,
     history: Vec<Point>,
+}
+
+/// That the details are there, or why they are missing.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Details {
+    Shown,
+    #[serde(untagged)]
+    Hidden(Denial),
 }
 
 #[derive(Serialize)]
@@ -43,18 +51,13 @@ struct Member {
     is_reachable: bool,
 }
 
-pub async fn respond(node: &Node, request: &Parts) -> HttpResponse {
-    let details = match DetailsAccess::of(node, request).await {
-        Ok(details) => details,
-        Err(error) => return refused_with(error),
-    };
+pub async fn respond(node: &Node, request: &Parts, hidden: Option<Denial>) -> HttpResponse {
     let query = request.uri.query().unwrap_or_default();
     let mut query = form_urlencoded::parse(query.as_bytes());
     let since = query.find_map(|(name, value)| (name == "since").then(|| value.parse().ok())?);
-    let probe = tokio::time::timeout(PROBE_TIMEOUT, node.probe(true));
-    let (probe, members) = tokio::join!(probe, insight::member_reports(node));
+    let (can_read, members) = tokio::join!(can_read(node), insight::member_reports(node));
     let replicated = node.status.replicated();
-    let shows_details = details == DetailsAccess::Shown;
+    let shows_details = hidden.is_none();
     let member = |member: &proto::etcdserverpb::Member| {
         let known = members.iter().find(|(id, _)| *id == member.id);
         let status = known.map(|(_, status)| status);
@@ -76,11 +79,16 @@ pub async fn respond(node: &Node, request: &Parts) -> HttpResponse {
         cluster_version: node.cluster_version(),
         members: replicated.members.iter().map(member).collect(),
         findings: insight::find(node, &members, shows_details),
-        is_serving: matches!(probe, Ok(Ok(()))) && replicated.alarms.is_empty(),
+        is_serving: can_read && replicated.alarms.is_empty(),
         is_auth_enabled: node.status.auth_enabled(),
         can_write: node.config.console_writes,
-        details,
+        details: hidden.map_or(Details::Shown, Details::Hidden),
         report: Report::of(node, shows_details),
         history: node.insight.history_since(since.unwrap_or(0)),
     })
+}
+
+/// Whether a linearizable read succeeds. Without a leader, it would only wait for one.
+async fn can_read(node: &Node) -> bool {
+    node.leader().is_some() && tokio::time::timeout(PROBE_TIMEOUT, node.probe(true)).await == Ok(Ok(()))
 }

@@ -17,10 +17,10 @@ use tonic::Request;
 use tonic::metadata::MetadataMap;
 use types::ErrorKind;
 
-use super::keys::{Query, identify};
+use super::keys::Query;
 use super::refuse_other_pages;
-use crate::http::{HttpResponse, text};
-use crate::insight::{json, refused, refused_with};
+use crate::http::{HttpResponse, refused, refused_with, text};
+use crate::insight::json;
 use crate::listen::{ClientAddress, ReceivedValue};
 use crate::node::Node;
 use crate::rpc::Kv;
@@ -31,11 +31,8 @@ pub async fn respond(node: &Node, request: &Parts) -> HttpResponse {
     if !node.config.console_writes {
         return text(StatusCode::FORBIDDEN, DISABLED);
     }
-    if let Some(refusal) = refuse_other_pages(node, request) {
+    if let Some(refusal) = refuse_other_pages(request) {
         return refusal;
-    }
-    if let Err(error) = identify(node, request).await {
-        return refused_with(error);
     }
     let query = Query(request.uri.query().unwrap_or_default().to_owned());
     let Ok(key) = query.bytes("key") else {

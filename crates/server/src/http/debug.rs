@@ -6,6 +6,7 @@
 //! served, because they have shown passwords (CVE-2021-28235).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -17,6 +18,9 @@ use super::{HttpResponse, Inner, MemberStatus, method_not_allowed, not_found, ty
 
 /// Path of Go's profiler.
 const PPROF: &str = "/debug/pprof/";
+
+/// If raft does not respond in this time, the other variables are returned without its state.
+const RAFT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of raft, with etcd's names. IDs are hexadecimal, and `0` stands for no member.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -66,7 +70,7 @@ struct Vars {
 impl<M: MemberStatus> Inner<M> {
     pub(super) async fn debug(&self, request: &Parts) -> HttpResponse {
         let path = request.uri.path();
-        let page = path.strip_prefix(PPROF).filter(|_| self.pprof);
+        let page = path.strip_prefix(PPROF).filter(|_| self.config.pprof);
         match page {
             None if path != "/debug/vars" => not_found(),
             _ if request.method != Method::GET => method_not_allowed(),
@@ -81,11 +85,12 @@ impl<M: MemberStatus> Inner<M> {
     }
 
     async fn vars(&self) -> HttpResponse {
+        let raft_status = tokio::time::timeout(RAFT_STATUS_TIMEOUT, self.member.raft_status());
         let vars = Vars {
             cmdline: diagnostics::secrets::own_command_line(),
             file_descriptor_limit: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
             memstats: BTreeMap::new(),
-            raft_status: self.member.raft_status().await,
+            raft_status: raft_status.await.ok().flatten(),
         };
         let body = serde_json::to_vec(&vars).expect("texts and numbers are JSON");
         typed(StatusCode::OK, "application/json; charset=utf-8", body)

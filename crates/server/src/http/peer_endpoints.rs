@@ -7,12 +7,13 @@
 //! | `/members/hashkv` | GET, with a body | the hash of the key-value history at a revision |
 //! | `/keelson/oldest` | GET | the oldest cluster version that this member supports |
 //! | `/keelson/contacts` | GET | the members whose votes and acknowledgements this member has received, and the connected ones |
-//! | `/keelson/report` | GET | the state of this member, for the console of another |
 //! | `/keelson/storesize` | GET | the size of this member's store, its quota, and whether its disk is full |
 //! | `/keelson/statehash` | GET, with a body | checksums of the effects of entries |
 //! | `/members/promote/<id>` | POST | a promotion, forwarded to the leader |
 //! | `/leases`, `/leases/internal` | POST | lease renewals and lease queries, forwarded to the leader |
 //! | `/raft`, `/raft/...` | | see crate `peer` |
+//!
+//! Only paths that are in [`ROUTES`](super::ROUTES) arrive here.
 
 use std::time::Duration;
 
@@ -33,7 +34,6 @@ use crate::cluster::id_check::{self, CONTACTS_PATH};
 use crate::cluster::leader_requests;
 use crate::cluster::nospace::{self, STORE_SIZE_PATH};
 use crate::cluster::versions::{self, OLDEST_PATH};
-use crate::insight::{self, REPORT_PATH};
 use crate::node::Node;
 use crate::rpc::promote_here;
 
@@ -50,21 +50,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct PeerEndpoints(pub Node);
 
 impl PeerEndpoints {
-    pub fn has_path(path: &str) -> bool {
-        matches!(
-            path,
-            "/members"
-                | DOWNGRADE_ENABLED
-                | OLDEST_PATH
-                | CONTACTS_PATH
-                | HASH_KV_PATH
-                | STATE_HASH_PATH
-                | REPORT_PATH
-                | STORE_SIZE_PATH
-        ) || path.starts_with("/members/promote/")
-            || path.starts_with("/leases")
-    }
-
     pub async fn respond(&self, request: Request<Incoming>) -> HttpResponse {
         let path = request.uri().path().to_owned();
         match (path.as_str(), request.method()) {
@@ -84,12 +69,10 @@ impl PeerEndpoints {
             },
             (OLDEST_PATH, &Method::GET) => versions::oldest(&self.0),
             (CONTACTS_PATH, &Method::GET) => id_check::contacts(&self.0),
-            (REPORT_PATH, &Method::GET) => insight::own_report(&self.0),
             (STORE_SIZE_PATH, &Method::GET) => nospace::store_size(&self.0),
-            (
-                OLDEST_PATH | CONTACTS_PATH | HASH_KV_PATH | STATE_HASH_PATH | REPORT_PATH | STORE_SIZE_PATH,
-                _,
-            ) => method_not_allowed(Some("GET")),
+            (OLDEST_PATH | CONTACTS_PATH | HASH_KV_PATH | STATE_HASH_PATH | STORE_SIZE_PATH, _) => {
+                method_not_allowed(Some("GET"))
+            }
             (DOWNGRADE_ENABLED, &Method::GET) => versions::downgrade_enabled(&self.0).await,
             (DOWNGRADE_ENABLED, _) => self.with_cluster(method_not_allowed(Some("GET"))),
             ("/leases" | "/leases/internal", &Method::POST) => match read_body(request).await {

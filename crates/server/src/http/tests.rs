@@ -3,7 +3,6 @@
 use http::Request;
 
 use super::*;
-use crate::listen::TlsClient;
 use proto::etcdserverpb::AlarmType;
 use settings::Config;
 use settings::NameSet;
@@ -73,12 +72,16 @@ impl MemberStatus for FakeMember {
         })
     }
 
-    async fn prefix_usages(&self, _: Port, _: &Parts) -> Vec<PrefixUsage> {
+    fn prefix_usages(&self) -> Vec<PrefixUsage> {
         Vec::new()
     }
 
-    async fn respond_as_keelson(&self, _: Port, _: &Parts) -> Option<HttpResponse> {
-        None
+    async fn identify_caller(&self, _: Route, _: &Parts) -> Result<(Login, Identity), LoginError> {
+        Ok((Login::Anonymous, Identity::default()))
+    }
+
+    async fn respond_as_keelson(&self, _: Route, _: &Parts, _: Grant) -> HttpResponse {
+        not_found()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use doctor::{Alarm, Clock, Facts, Gravity, Language, Measurements, Member, Status, Text};
+use doctor::{Alarm, Clock, Facts, Gravity, Language, Measurements, Member, Port, Status, Text};
 use proto::etcdserverpb::{self, AlarmType};
 use serde::Serialize;
 
@@ -24,7 +24,8 @@ pub struct FindingReport {
     chinese: Text,
 }
 
-/// Examines the cluster. Without details, findings contain no URLs, paths and flags, because these facts are left out.
+/// Examines the cluster. Without details, findings contain no URLs, paths, flags and names of certificates, because
+/// these facts are left out.
 pub fn find(node: &Node, statuses: &[(u64, MemberStatus)], shows_details: bool) -> Vec<FindingReport> {
     let replicated = node.status.replicated();
     let status = |member: &etcdserverpb::Member| {
@@ -50,6 +51,12 @@ pub fn find(node: &Node, statuses: &[(u64, MemberStatus)], shows_details: bool) 
         } else {
             facts.flags = None;
             facts.unreachable_urls.clear();
+            for certificate in &mut facts.certificates {
+                certificate.subject = match certificate.port {
+                    Port::Client => "--cert-file".into(),
+                    Port::Peer => "--peer-cert-file".into(),
+                };
+            }
             facts.failure = facts.failure.map(|_| "Port 2380 does not respond".into());
         }
         facts

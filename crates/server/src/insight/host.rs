@@ -27,6 +27,7 @@ pub fn is_known(request: &Parts, config: &Config) -> bool {
         &config.listen_metrics,
         &config.listen_client,
         &config.advertise_client,
+        &config.advertise_peer,
     ];
     let is_own = || {
         let mut urls = urls.into_iter().flatten();

@@ -8,7 +8,6 @@ use http::StatusCode;
 
 use super::MemberReport;
 use crate::cluster::member_client::MemberClient;
-use crate::http::{HttpResponse, typed};
 use crate::node::Node;
 
 /// The path on the peer port.
@@ -80,10 +79,4 @@ async fn request_report(client: &MemberClient, urls: &[String]) -> MemberStatus 
 fn unix_secs() -> f64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.unwrap_or_default().as_secs_f64()
-}
-
-/// Responds to another member.
-pub fn own_report(node: &Node) -> HttpResponse {
-    let body = serde_json::to_vec(&MemberReport::of(node)).expect("texts and numbers are JSON");
-    typed(StatusCode::OK, "application/json", body)
 }

@@ -24,7 +24,7 @@ pub struct Report {
     pub details: Option<Details>,
 }
 
-/// The details that only users with the role `root` see while authentication is enabled.
+/// The part with names and addresses, which not every caller may see.
 #[derive(Serialize)]
 pub struct Details {
     /// The largest ones first.

@@ -19,7 +19,7 @@ use hyper::service::Service;
 
 use super::drain_on_drop::DrainOnDrop;
 use super::network_body::NetworkBody;
-use crate::http::{HttpEndpoints, HttpResponse, MemberStatus, PeerEndpoints, not_found, text};
+use crate::http::{HttpEndpoints, HttpResponse, MemberStatus, PeerEndpoints, Route, not_found, text};
 use crate::json::{Gateway, JsonLinesBody};
 use crate::node::Node;
 use crate::rpc::Services;
@@ -117,7 +117,7 @@ pub struct PeerRoutes {
 impl PeerRoutes {
     /// Whether this path exists only for other members.
     fn has_path(path: &str) -> bool {
-        peer::Transport::is_raft_path(path) || PeerEndpoints::has_path(path)
+        Route::of(path) == Some(Route::Members)
     }
 
     async fn respond(

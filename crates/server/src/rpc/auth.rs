@@ -13,6 +13,7 @@ use types::ErrorKind;
 
 use super::{status, unexpected_outcome};
 use crate::access::login_limit::LoginAttempt;
+use crate::access::passwords::LoginError;
 use crate::access::{self, Head};
 use crate::node::Node;
 use replica::pending::Done;
@@ -100,17 +101,17 @@ impl Auth {
         attempt: LoginAttempt,
         name: &str,
         password: String,
-    ) -> Result<u64, ErrorKind> {
+    ) -> Result<u64, LoginError> {
         let node = &self.0;
         let (hash, revision) = match node.status.auth().credentials(name) {
             Ok(credentials) => (Some(credentials.hash), credentials.revision),
             Err(ErrorKind::AuthFailed) => (None, 0),
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         };
         let now_ms = || node.now_ms();
         match node.passwords.verify(attempt, password, hash, now_ms).await? {
             true => Ok(revision),
-            false => Err(ErrorKind::AuthFailed),
+            false => Err(ErrorKind::AuthFailed.into()),
         }
     }
 
@@ -162,12 +163,14 @@ impl Auth {
         loop {
             let revision = match self.check_password(attempt, name, password.to_owned()).await {
                 Ok(revision) => revision,
-                Err(ErrorKind::AuthNotEnabled) => return Err(status(ErrorKind::AuthNotEnabled)),
+                Err(error @ (LoginError::Other(ErrorKind::AuthNotEnabled) | LoginError::OverLimit(_))) => {
+                    return Err(error.status());
+                }
                 Err(error) => {
                     let hint = (password.len() > BYTES_MAX)
                         .then_some("this password is longer than 72 bytes; if etcd before 3.5.7 set it, its first 72 bytes are the password");
                     tracing::warn!(user = name, error = %error, cure = hint, "invalid authentication was requested");
-                    return Err(status(error));
+                    return Err(error.status());
                 }
             };
             let request = InternalAuthenticateRequest {
@@ -285,7 +288,7 @@ impl auth_server::Auth for Auth {
         let attempt = LoginAttempt::new(&name, access::address(&head));
         // The limit comes first, so that rejected attempts cost little.
         let allowed = self.0.passwords.admit(attempt, self.0.now_ms());
-        allowed.await.map_err(status)?;
+        allowed.await.map_err(LoginError::status)?;
         self.0.read_barrier().await.map_err(status)?;
         let (header, token) = self.authenticate_now(attempt, &name, &password).await?;
         Ok(Response::new(AuthenticateResponse { header, token }))

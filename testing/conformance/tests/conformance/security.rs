@@ -1,10 +1,12 @@
 //! Protection against attackers: no secrets in files, and no effect of malformed requests.
 
 use std::fs;
+use std::iter::repeat_n;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use conformance::trial::{self, Trial};
+use futures_util::future::join_all;
 use grpc::etcdserverpb::auth_client::AuthClient;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::authpb::UserAddOptions;
@@ -23,6 +25,8 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("passwords_and_tokens_are_not_written_to_files", secrets),
         Trial::new("short_passwords_are_refused", short_passwords),
         Trial::new("failed_login_is_logged_once_with_its_cause", failed_logins),
+        Trial::new("login_limit_counts_a_repeated_password_once", login_limit),
+        Trial::new("logins_of_many_clients_at_once_succeed", many_logins),
         Trial::new("peer_port_refuses_large_bodies", large_bodies),
         Trial::new("path_without_leading_slash_is_refused", path_without_slash),
         Trial::new("invalid_metadata_adds_no_metric_series", invalid_metadata),
@@ -206,6 +210,61 @@ fn failed_logins(tools: &Tools) -> Result<(), String> {
             }
         }
         Ok(())
+    })
+}
+
+/// Starts a server whose root has the password `new`.
+async fn with_root(tools: &Tools) -> Result<(Server, AuthClient<Channel>), String> {
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+    etcdctl(tools, &server, &["user", "add", "root:new"])?;
+    etcdctl(tools, &server, &["auth", "enable"])?;
+    let auth = AuthClient::new(channel(&server).await?);
+    Ok((server, auth))
+}
+
+/// Logs in as root with all these passwords at once, and returns the errors.
+async fn login_errors(auth: &AuthClient<Channel>, passwords: impl Iterator<Item = String>) -> Vec<String> {
+    let logins = passwords.map(async |password| {
+        let name = "root".into();
+        let response = auth
+            .clone()
+            .authenticate(AuthenticateRequest { name, password })
+            .await;
+        response.err().map(|status| status.message().to_owned())
+    });
+    join_all(logins).await.into_iter().flatten().collect()
+}
+
+/// A job with an old password keeps nobody out. Guesses do, and both the error and the log say why.
+fn login_limit(tools: &Tools) -> Result<(), String> {
+    trial::runtime()?.block_on(async {
+        let (server, auth) = with_root(tools).await?;
+        let errors = login_errors(&auth, repeat_n("old".to_owned(), 100)).await;
+        if errors != ["etcdserver: authentication failed, invalid user ID or password"; 100] {
+            return Err(format!("the old password gets {errors:?}"));
+        }
+        etcdctl(tools, &server, &["--user=root:new", "get", "k"])?;
+        let limit = "the limit of 5 wrong passwords for this user from this address is reached";
+        let errors = login_errors(&auth, (0..20).map(|guess| format!("guess{guess}"))).await;
+        match errors.iter().any(|error| error.contains(limit)) && server.has_logged(limit) {
+            true => Ok(()),
+            false => Err(format!(
+                "guesses get {errors:?}; the log ends with\n{}",
+                server.log_end()
+            )),
+        }
+    })
+}
+
+/// After an outage, all clients log in at once, and those of a proxy from one address.
+fn many_logins(tools: &Tools) -> Result<(), String> {
+    trial::runtime()?.block_on(async {
+        let (_server, auth) = with_root(tools).await?;
+        let errors = login_errors(&auth, repeat_n("new".to_owned(), 500)).await;
+        match errors.first() {
+            None => Ok(()),
+            Some(error) => Err(format!("{} logins failed: {error}", errors.len())),
+        }
     })
 }
 

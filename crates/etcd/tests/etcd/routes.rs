@@ -1,0 +1,342 @@
+//! Who sees what: every path of the server's table, on every port, for every kind of caller.
+//!
+//! Each port takes connections with TLS and without, so that callers with and without a certificate can be compared.
+
+use std::path::Path;
+
+use server::http::{Port, ROUTES};
+use tempfile::TempDir;
+use testkit::certificates::{self, Authority, Template};
+use testkit::http::{self, Response};
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::{binaries, eventually};
+use tls::{Identity, Settings, Trust};
+use tokio::net::TcpStream;
+
+/// The callers for whom the response of a path contains a secret.
+#[derive(Clone, Copy, Debug)]
+enum Audience {
+    Nobody,
+    /// Callers that the client port accepts.
+    Clients,
+    /// Those of them who are root, or all while authentication is off.
+    Administrators,
+    /// Those of them who have logged in.
+    Users,
+    /// Those of them who send a password.
+    Passwords,
+    /// Those of them who send a token, or all while authentication is off.
+    Tokens,
+    /// Administrators, and callers with a certificate of a member.
+    Members,
+}
+
+const CLIENT: &[Port] = &[Port::Client];
+const METRICS: &[Port] = &[Port::Metrics];
+const PEER: &[Port] = &[Port::Peer];
+const MONITORING: &[Port] = &[Port::Client, Port::Metrics];
+
+/// For a path of the table: a request, the ports that serve it, and its audience.
+fn expected(path: &'static str) -> (&'static str, &'static str, &'static [Port], Audience) {
+    use Audience::*;
+    match path {
+        "/version" => ("GET", path, &[Port::Client, Port::Peer], Nobody),
+        "/health" | "/livez" | "/readyz" => ("GET", path, MONITORING, Nobody),
+        "/livez/*" => ("GET", "/livez/serializable_read", MONITORING, Nobody),
+        "/readyz/*" => ("GET", "/readyz/non_learner", MONITORING, Nobody),
+        "/metrics" | "/keelson/insight" => ("GET", path, MONITORING, Administrators),
+        "/debug/vars" => ("GET", path, CLIENT, Clients),
+        "/debug/pprof/*" => ("GET", "/debug/pprof/cmdline", CLIENT, Clients),
+        "/v3/*" => ("POST", "/v3/kv/range", CLIENT, Tokens),
+        "/v3beta/*" => ("POST", "/v3beta/kv/range", CLIENT, Tokens),
+        "/console" => ("GET", path, METRICS, Nobody),
+        "/console/*" => ("GET", "/console/", METRICS, Nobody),
+        "/console/state" => ("GET", path, METRICS, Administrators),
+        "/console/login" => ("POST", path, METRICS, Passwords),
+        "/console/keys" => ("GET", path, METRICS, Users),
+        "/console/key" => ("GET", "/console/key?key=L2NhbmFyeS8x", METRICS, Users),
+        "/console/history" => ("GET", "/console/history?key=L2NhbmFyeS8x", METRICS, Users),
+        "/console/changes" => ("GET", "/console/changes?since=1", METRICS, Users),
+        "/keelson/report" => ("GET", path, PEER, Members),
+        "/raft/*" => ("GET", "/raft/probing", PEER, Nobody),
+        "/members/promote/*" => ("GET", "/members/promote/1", PEER, Nobody),
+        "/raft" | "/members" | "/members/hashkv" | "/leases" | "/leases/internal" | "/downgrade/enabled"
+        | "/keelson/changes" | "/keelson/statehash" | "/keelson/oldest" | "/keelson/contacts"
+        | "/keelson/storesize" => ("GET", path, PEER, Nobody),
+        _ => panic!("{path} is new: state here who may see what of it"),
+    }
+}
+
+/// The only key is `/canary/1`.
+const KEY: &str = r#"{"key":"L2NhbmFyeS8x"}"#;
+
+/// The key's prefix as text and in Base64, its history, and a token.
+const SECRETS: [&str; 4] = ["/canary/", "L2NhbmFy", r#"[{"revision""#, r#""token""#];
+
+/// `root:pw` and `ann:pw`.
+const ROOT_PASSWORD: &str = "Basic cm9vdDpwdw==";
+const ANN_PASSWORD: &str = "Basic YW5uOnB3";
+
+#[derive(Clone, Copy, Debug)]
+struct Caller<'a> {
+    port: Port,
+    has_tls: bool,
+    /// The value of the header `Authorization`, or empty.
+    login: &'a str,
+}
+
+const LOCAL: Caller = Caller {
+    port: Port::Client,
+    has_tls: false,
+    login: "",
+};
+
+const MONITOR: Caller = Caller {
+    port: Port::Metrics,
+    ..LOCAL
+};
+
+struct Member {
+    server: Server,
+    client: tls::Client,
+    _certificates: TempDir,
+}
+
+impl Member {
+    /// Starts a member that has counted its key. `{}` in a flag stands for the directory of the certificates.
+    async fn start(flags: &[&str]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let client = write_certificates(directory.path());
+        let ports = Ports::free();
+        let urls = |kind, port| format!("--listen-{kind}-urls=http://{0},https://{0}", ports.at(port));
+        let mut all = vec![
+            urls("client", ports.client),
+            urls("metrics", ports.metrics),
+            urls("peer", ports.peer),
+        ];
+        let usual = ["--enable-pprof", "--bcrypt-cost=4"].iter();
+        let path = directory.path().to_str().unwrap();
+        all.extend(usual.chain(flags).map(|flag| flag.replace("{}", path)));
+        let binary = binaries::built().unwrap().join("etcd");
+        let mut server = Server::new(&binary, &all, ports, MemberConfig::alone(ports)).unwrap();
+        server.launch().await.unwrap();
+        let member = Member {
+            server,
+            client,
+            _certificates: directory,
+        };
+        member.call("kv/put", KEY).await;
+        let is_counted = async || {
+            let metrics = text(&member.send(LOCAL, "GET", "/metrics", "").await);
+            metrics.contains(SECRETS[0]).then_some(()).ok_or(String::new())
+        };
+        eventually("the prefix is counted", is_counted).await.unwrap();
+        member
+    }
+
+    async fn send(&self, caller: Caller<'_>, method: &str, target: &str, body: &str) -> Response {
+        let ports = self.server.ports;
+        let at = ports.at(match caller.port {
+            Port::Client => ports.client,
+            Port::Metrics => ports.metrics,
+            Port::Peer => ports.peer,
+        });
+        let headers = match caller.login {
+            "" => String::new(),
+            login => format!("Authorization: {login}\r\n"),
+        };
+        let socket = TcpStream::connect(at).await.unwrap();
+        socket.set_nodelay(true).unwrap();
+        let response = match caller.has_tls {
+            true => {
+                let socket = self.client.connect("127.0.0.1", socket).await.unwrap();
+                http::exchange(socket, at, method, target, &headers, body).await
+            }
+            false => http::exchange(socket, at, method, target, &headers, body).await,
+        };
+        response.unwrap_or_else(|error| panic!("{target} for {caller:?}: {error}"))
+    }
+
+    /// Makes a call of the JSON gateway.
+    async fn call(&self, method: &str, request: &str) -> serde_json::Value {
+        let response = self.send(LOCAL, "POST", &format!("/v3/{method}"), request).await;
+        assert_eq!(response.status, "200 OK", "{method}: {}", text(&response));
+        serde_json::from_slice(&response.body).unwrap()
+    }
+
+    /// Creates root, and ann who may read all keys. Returns their tokens.
+    async fn enable_auth(&self) -> [String; 2] {
+        let [root, ann] = ["root", "ann"].map(|name| format!(r#"{{"name":"{name}","password":"pw"}}"#));
+        for (method, request) in [
+            ("user/add", root.as_str()),
+            ("user/add", ann.as_str()),
+            ("role/add", r#"{"name":"reader"}"#),
+            (
+                "role/grant",
+                r#"{"name":"reader","perm":{"key":"AA==","range_end":"AA=="}}"#,
+            ),
+            ("user/grant", r#"{"user":"ann","role":"reader"}"#),
+            ("user/grant", r#"{"user":"root","role":"root"}"#),
+            ("enable", "{}"),
+        ] {
+            self.call(&format!("auth/{method}"), request).await;
+        }
+        let token = async |user: &str| {
+            let response = self.call("auth/authenticate", user).await;
+            response["token"].as_str().unwrap().to_owned()
+        };
+        [token(&root).await, token(&ann).await]
+    }
+
+    /// Whether a response has one of [`SECRETS`], or the path of the data.
+    fn has_secret(&self, response: &Response) -> bool {
+        let text = text(response);
+        let directory = self.server.directory().to_str().unwrap();
+        SECRETS.iter().any(|secret| text.contains(secret)) || text.contains(directory)
+    }
+
+    /// Requests every path on every port, first without users and then with them.
+    async fn check_all_routes(&self, requires_certificates: bool) {
+        self.check_login(requires_certificates, None, "", false).await;
+        let [root_token, ann_token] = self.enable_auth().await;
+        for (login, is_root) in [
+            ("", false),
+            (ANN_PASSWORD, false),
+            (ann_token.as_str(), false),
+            (ROOT_PASSWORD, true),
+            (root_token.as_str(), true),
+        ] {
+            self.check_login(requires_certificates, Some(!login.is_empty()), login, is_root)
+                .await;
+        }
+    }
+
+    /// `is_user` is `None` while authentication is off.
+    async fn check_login(
+        &self,
+        requires_certificates: bool,
+        is_user: Option<bool>,
+        login: &str,
+        is_root: bool,
+    ) {
+        let ports = [Port::Client, Port::Metrics, Port::Peer].into_iter();
+        for caller in ports.flat_map(|port| [false, true].map(|has_tls| Caller { port, has_tls, login })) {
+            let has_certificate = requires_certificates && caller.has_tls;
+            let is_client = !requires_certificates || has_certificate || caller.port == Port::Client;
+            let is_administrator = is_client && (is_root || is_user.is_none());
+            let has_password = login.starts_with("Basic ");
+            for (path, _) in ROUTES {
+                let (method, target, ports, audience) = expected(path);
+                let exists = ports.contains(&caller.port);
+                let may_see = match audience {
+                    Audience::Nobody => false,
+                    Audience::Clients => is_client,
+                    Audience::Administrators => is_administrator,
+                    Audience::Users => is_client && is_user == Some(true),
+                    Audience::Passwords => is_client && has_password,
+                    Audience::Tokens => is_client && is_user != Some(false) && !has_password,
+                    Audience::Members => is_administrator || has_certificate,
+                };
+                let body = if method == "POST" { KEY } else { "" };
+                let response = self.send(caller, method, target, body).await;
+                assert_eq!(
+                    (!response.status.starts_with("404"), self.has_secret(&response)),
+                    (exists, exists && may_see),
+                    "{target} for {caller:?}, is a user: {is_user:?}: {} {:.500}",
+                    response.status,
+                    text(&response)
+                );
+            }
+        }
+    }
+}
+
+/// Writes an authority and one certificate for all purposes, and returns a client that has it. The certificate has no
+/// common name, because the gateway refuses those that could be a user's.
+fn write_certificates(directory: &Path) -> tls::Client {
+    let authority = Authority::new("ours").unwrap();
+    certificates::write(&directory.join("ca.pem"), authority.pem()).unwrap();
+    let pair = authority.sign(&Template::new("", 2)).unwrap();
+    pair.write(directory, "all").unwrap();
+    let settings = Settings {
+        identity: Some(Identity {
+            cert: directory.join("all.pem"),
+            key: directory.join("all.key"),
+        }),
+        trust: Trust::Anyone,
+        ..Settings::default()
+    };
+    tls::Client::new(&settings, tls::NO_ALPN).unwrap()
+}
+
+fn text(response: &Response) -> String {
+    String::from_utf8_lossy(&response.body).into_owned()
+}
+
+/// Flags for TLS that requires certificates of clients and members.
+const CERTIFICATES: [&str; 6] = [
+    "--cert-file={}/all.pem",
+    "--key-file={}/all.key",
+    "--trusted-ca-file={}/ca.pem",
+    "--peer-cert-file={}/all.pem",
+    "--peer-key-file={}/all.key",
+    "--peer-trusted-ca-file={}/ca.pem",
+];
+
+#[tokio::test]
+async fn routes_show_only_what_the_client_port_would_with_required_certificates() {
+    for flag in ["--client-cert-auth=true", "--client-cert-auth=false"] {
+        let member = Member::start(&[&CERTIFICATES[..], &[flag]].concat()).await;
+        member.check_all_routes(true).await;
+    }
+}
+
+#[tokio::test]
+async fn routes_show_only_what_the_client_port_would_without_required_certificates() {
+    let member = Member::start(&["--auto-tls", "--peer-auto-tls"]).await;
+    member.check_all_routes(false).await;
+}
+
+#[tokio::test]
+async fn routes_check_no_password_of_a_caller_without_a_certificate() {
+    let member = Member::start(&CERTIFICATES).await;
+    member.enable_auth().await;
+    // `root:no`.
+    let login = "Basic cm9vdDpubw==";
+    for (method, target, without_certificate) in [
+        ("POST", "/console/login", "403 Forbidden"),
+        ("GET", "/console/keys", "403 Forbidden"),
+        ("DELETE", "/console/key", "403 Forbidden"),
+        ("GET", "/console/state", "200 OK"),
+        ("GET", "/keelson/insight", "200 OK"),
+    ] {
+        for (has_tls, status) in [(false, without_certificate), (true, "401 Unauthorized")] {
+            let caller = Caller {
+                has_tls,
+                login,
+                ..MONITOR
+            };
+            assert_eq!(
+                member.send(caller, method, target, "").await.status,
+                status,
+                "{target}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn routes_follow_the_flags_for_the_console_and_for_public_prefixes() {
+    let flags = ["--console=false", "--public-prefix-metrics"];
+    let member = Member::start(&[&CERTIFICATES[..], &flags].concat()).await;
+    member.enable_auth().await;
+    for (path, _) in ROUTES {
+        let (method, target, ..) = expected(path);
+        let response = member.send(MONITOR, method, target, "").await;
+        assert_eq!(member.has_secret(&response), target == "/metrics", "{target}");
+        if target.starts_with("/console") {
+            assert_eq!(response.status, "404 Not Found", "{target}");
+        }
+    }
+}

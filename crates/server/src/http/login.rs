@@ -1,0 +1,151 @@
+//! Logins over plain HTTP, and the responses to callers that are refused.
+//!
+//! The header `Authorization` has a token from `Authenticate`, or a name and a password (`Basic`). Client certificates
+//! don't count, as in the JSON gateway, because a browser or a proxy may send its own.
+
+use std::time::Duration;
+
+use auth::Identity;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use grpc::etcdserverpb::auth_server::Auth as _;
+use http::StatusCode;
+use http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderValue};
+use http::request::Parts;
+use json_gateway::Refusal;
+use proto::etcdserverpb::AuthenticateRequest;
+use tokio::time::timeout;
+use tonic::{Request, Status};
+use types::ErrorKind;
+
+use super::{ConsoleRoute, Denial, HttpResponse, Login, Route, text, typed};
+use crate::access::login_limit::LoginAttempt;
+use crate::access::passwords::LoginError;
+use crate::insight::host::UNKNOWN_HOST;
+use crate::listen::ClientAddress;
+use crate::node::Node;
+use crate::rpc::{Auth, status};
+
+/// How long a diagnosis waits for the log entry that created a token. Without a quorum it may never arrive.
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a diagnosis waits for the check of a password. Prometheus gives up after 10 s by default.
+const PASSWORD_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The user who makes a request while authentication is on.
+///
+/// Keys are read linearizably, and so are the users for them. All other routes diagnose, which must work without a
+/// quorum: they rely on the users as this member knows them, and a caller whose check takes too long is anonymous.
+pub async fn identify(node: &Node, route: Route, request: &Parts) -> Result<(Login, Identity), LoginError> {
+    let Some(header) = request.headers.get(AUTHORIZATION) else {
+        return Ok((Login::Anonymous, Identity::default()));
+    };
+    let header = header.to_str().unwrap_or_default();
+    let check = check_header(node, header, request);
+    let identity = if let Route::Console(ConsoleRoute::Keys(_)) = route {
+        node.read_barrier().await?;
+        check.await?
+    } else {
+        let limit = match header.starts_with(BASIC) {
+            true => PASSWORD_TIMEOUT,
+            false => TOKEN_TIMEOUT,
+        };
+        let checked = timeout(limit, check).await;
+        checked.unwrap_or_else(|_| Ok(Identity::default()))?
+    };
+    let login = match node.status.auth().require_root(&identity) {
+        Ok(()) => Login::Root,
+        Err(ErrorKind::UserEmpty) => Login::Anonymous,
+        Err(ErrorKind::PermissionDenied) => Login::User,
+        Err(error) => return Err(error.into()),
+    };
+    Ok((login, identity))
+}
+
+async fn check_header(node: &Node, header: &str, request: &Parts) -> Result<Identity, LoginError> {
+    if !header.starts_with(BASIC) {
+        return Ok(node.identify_token(Some(header)).await?);
+    }
+    let (name, password) = name_and_password(header).ok_or(ErrorKind::AuthFailed)?;
+    let address = request.extensions.get::<ClientAddress>().map(|address| address.0);
+    let attempt = LoginAttempt::new(&name, address);
+    node.passwords.admit(attempt, node.now_ms()).await?;
+    let revision = Auth(node.clone())
+        .check_password(attempt, &name, password)
+        .await?;
+    Ok(Identity {
+        user: name.into(),
+        revision,
+    })
+}
+
+impl Node {
+    /// Returns a token for the name and the password in the header, as `Authenticate` does.
+    pub async fn login_over_http(&self, request: &Parts) -> Result<String, Status> {
+        let login = request
+            .headers
+            .get(AUTHORIZATION)
+            .and_then(|login| login.to_str().ok());
+        let (name, password) = login
+            .and_then(name_and_password)
+            .ok_or_else(|| status(ErrorKind::AuthFailed))?;
+        let mut login = Request::new(AuthenticateRequest { name, password });
+        if let Some(address) = request.extensions.get::<ClientAddress>() {
+            login.extensions_mut().insert(*address);
+        }
+        let response = Auth(self.clone()).authenticate(login).await?;
+        Ok(response.into_inner().token)
+    }
+}
+
+/// Begins the header of a login with a password.
+const BASIC: &str = "Basic ";
+
+fn name_and_password(header: &str) -> Option<(String, String)> {
+    let decoded = STANDARD.decode(header.strip_prefix(BASIC)?.trim()).ok()?;
+    let text = String::from_utf8(decoded).ok()?;
+    let (name, password) = text.split_once(':')?;
+    Some((name.to_owned(), password.to_owned()))
+}
+
+/// The response to a caller that gets nothing from a route.
+pub fn denied(denial: Denial) -> HttpResponse {
+    match denial {
+        Denial::NeedsCertificate => text(
+            StatusCode::FORBIDDEN,
+            "clients of this member need a certificate, and this connection has none\n\
+             use an https URL with a client certificate; for the console, add one to --listen-metrics-urls\n",
+        ),
+        Denial::NeedsLocalCaller => text(
+            StatusCode::FORBIDDEN,
+            "this member serves clients only on loopback addresses or Unix sockets (--listen-client-urls)\n\
+             connect to this port in the same way\n",
+        ),
+        Denial::UnknownHost => text(StatusCode::MISDIRECTED_REQUEST, UNKNOWN_HOST),
+        Denial::NeedsUsers => refused_with(ErrorKind::AuthNotEnabled),
+        Denial::NeedsLogin => refused_with(ErrorKind::UserEmpty),
+        Denial::NeedsRoot => refused_with(ErrorKind::PermissionDenied),
+    }
+}
+
+pub fn refused_with(error: ErrorKind) -> HttpResponse {
+    refused(&status(error))
+}
+
+/// An error response, in the form of the JSON gateway.
+pub fn refused(status: &Status) -> HttpResponse {
+    let refusal = Refusal::new(status.code() as i32, status.message());
+    let no_login = [ErrorKind::UserEmpty, ErrorKind::AuthFailed].map(|error| error.text());
+    let code = match no_login.contains(&status.message()) {
+        // The gateway responds with 400, but here the request is valid and only lacks a login.
+        true => StatusCode::UNAUTHORIZED,
+        false if status.message().starts_with(ErrorKind::TooManyRequests.text()) => {
+            StatusCode::TOO_MANY_REQUESTS
+        }
+        false => StatusCode::from_u16(refusal.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+    };
+    let mut response = typed(code, "application/json", refusal.body());
+    let headers = response.headers_mut();
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}

@@ -1,0 +1,336 @@
+//! Who may see what: one function for all routes and ports.
+//!
+//! The rule is that **no listener shows a caller more than the client port would**. Figures for monitoring are public.
+//! Everything else needs a caller that the client port would accept:
+//!
+//! * If clients need a certificate on any of their URLs, the caller has presented one. The metrics port has the TLS
+//!   settings of the client port, so its handshake checks authorities, allowed names and revocations in the same way.
+//!   A client URL without TLS, usually for the machine itself, opens no other port.
+//! * If clients are served only on loopback addresses or Unix sockets, the caller has come that way too.
+//!
+//! That comes before a login, so other callers can't try passwords either. While authentication is on, *details* also
+//! need the role `root`. They are names of prefixes, keys and users, addresses, paths and flags.
+//!
+//! The exception is etcd's protocol between members, which carries all data. Only peer certificates protect it.
+
+use std::net::IpAddr;
+
+use serde::Serialize;
+use settings::{Config, Url};
+
+use super::Port;
+use super::routes::{ConsoleRoute, Route};
+
+/// What is known about the sender of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    pub port: Port,
+    pub distance: Distance,
+    /// Whether it has completed a TLS handshake, and so has a valid certificate if the port requires one.
+    pub has_tls: bool,
+    /// Whether the host name in the request is this server's: see [`crate::insight::host`].
+    pub is_host_known: bool,
+    pub login: Login,
+}
+
+/// How far away a caller is, or can be. The nearest comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Distance {
+    UnixSocket,
+    Loopback,
+    Network,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Login {
+    /// Authentication is off.
+    NoUsers,
+    Anonymous,
+    User,
+    /// A user with the role `root`.
+    Root,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// The port does not have the route.
+    NotFound,
+    Refuse(Denial),
+    WithoutDetails(Denial),
+    Serve,
+}
+
+/// Why a caller does not get something. The console has a text for each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Denial {
+    NeedsCertificate,
+    /// The client port is not reachable from where the caller is.
+    NeedsLocalCaller,
+    UnknownHost,
+    /// The console shows keys only to users, and authentication is off.
+    NeedsUsers,
+    NeedsLogin,
+    NeedsRoot,
+}
+
+/// Decides what a caller gets from a route.
+pub fn decide(config: &Config, route: Route, caller: Caller) -> Decision {
+    let all_or_nothing =
+        |check: Result<(), Denial>| check.map_or_else(Decision::Refuse, |()| Decision::Serve);
+    let client = check_client(config, caller);
+    let details = client.and(match caller.login {
+        Login::NoUsers | Login::Root => Ok(()),
+        Login::Anonymous => Err(Denial::NeedsLogin),
+        Login::User => Err(Denial::NeedsRoot),
+    });
+    let figures = details.map_or_else(Decision::WithoutDetails, |()| Decision::Serve);
+    match (route, caller.port) {
+        (Route::Version, Port::Client | Port::Peer)
+        | (Route::Health | Route::Checks, Port::Client | Port::Metrics)
+        | (Route::Gateway, Port::Client)
+        | (Route::Members, Port::Peer) => Decision::Serve,
+        (Route::Metrics, Port::Client | Port::Metrics) if config.public_prefix_metrics => Decision::Serve,
+        (Route::Metrics, Port::Client | Port::Metrics) | (Route::Insight, Port::Metrics) => figures,
+        (Route::Insight, Port::Client) => all_or_nothing(details),
+        // These need no login in etcd either.
+        (Route::Debug, Port::Client) => all_or_nothing(client),
+        (Route::Console(route), Port::Metrics) if config.console => match route {
+            ConsoleRoute::Page => Decision::Serve,
+            ConsoleRoute::State => figures,
+            ConsoleRoute::Login => all_or_nothing(client),
+            ConsoleRoute::Keys(_) => all_or_nothing(client.and(match caller.login {
+                Login::NoUsers => Err(Denial::NeedsUsers),
+                Login::Anonymous => Err(Denial::NeedsLogin),
+                Login::User | Login::Root => Ok(()),
+            })),
+        },
+        (Route::Report, Port::Peer) if caller.has_tls && config.peer_tls.settings.requires_certificate => {
+            Decision::Serve
+        }
+        (Route::Report, Port::Peer) => figures,
+        _ => Decision::NotFound,
+    }
+}
+
+/// Checks that the client port would accept this caller.
+fn check_client(config: &Config, caller: Caller) -> Result<(), Denial> {
+    // Without the gateway, a port of `--listen-client-http-urls` serves no keys, so it is like the metrics port.
+    let http_serves_keys = config.listen_client_http.is_empty() || config.grpc_gateway;
+    if caller.port == Port::Client && http_serves_keys {
+        return Ok(());
+    }
+    let http_urls = config.listen_client_http.iter().filter(|_| http_serves_keys);
+    let urls = config.listen_client.iter().chain(http_urls);
+    let has_certificate = caller.has_tls && caller.port != Port::Peer;
+    if requires_client_certificates(config) && !has_certificate {
+        Err(Denial::NeedsCertificate)
+    } else if urls
+        .map(Distance::served_by)
+        .all(|served| served < caller.distance)
+    {
+        Err(Denial::NeedsLocalCaller)
+    } else if caller.port != Port::Client && !caller.is_host_known {
+        Err(Denial::UnknownHost)
+    } else {
+        Ok(())
+    }
+}
+
+/// The flags for certificates have no effect if no client URL has TLS.
+fn requires_client_certificates(config: &Config) -> bool {
+    let mut urls = config.listen_client.iter().chain(&config.listen_client_http);
+    config.client_tls.settings.requires_certificate && urls.any(|url| url.scheme().is_tls())
+}
+
+/// Warns if other machines can avoid the certificates for clients by acting as a member.
+pub fn warn_about_open_peer_port(config: &Config) {
+    if let Some(url) = open_peer_url(config) {
+        tracing::warn!(
+            "peer-url" = url.as_str(),
+            cure = "use an https URL with --peer-client-cert-auth and --peer-trusted-ca-file",
+            "clients need a certificate, but whoever reaches the peer port can read all data without one"
+        );
+    }
+}
+
+fn open_peer_url(config: &Config) -> Option<&Url> {
+    let is_protected = |url: &Url| url.scheme().is_tls() && config.peer_tls.settings.requires_certificate;
+    let is_open = |url: &&Url| Distance::served_by(url) == Distance::Network && !is_protected(url);
+    let open = config.listen_peer.iter().find(is_open);
+    open.filter(|_| requires_client_certificates(config))
+}
+
+impl Distance {
+    /// `address` is `None` for a Unix socket.
+    pub fn of(address: Option<IpAddr>) -> Self {
+        match address {
+            None => Distance::UnixSocket,
+            Some(address) if address.to_canonical().is_loopback() => Distance::Loopback,
+            Some(_) => Distance::Network,
+        }
+    }
+
+    /// How far away the callers of a listener can be.
+    fn served_by(url: &Url) -> Self {
+        match url.ip() {
+            _ if url.scheme().is_unix() => Distance::UnixSocket,
+            Some(address) => Distance::of(Some(address)),
+            None if url.host().eq_ignore_ascii_case("localhost") => Distance::Loopback,
+            None => Distance::Network,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Decision::{NotFound, Refuse, Serve, WithoutDetails};
+    use super::Denial::{NeedsCertificate, NeedsLocalCaller, UnknownHost};
+    use super::*;
+    use crate::http::ROUTES;
+
+    const STRANGER: Caller = Caller {
+        port: Port::Metrics,
+        distance: Distance::Network,
+        has_tls: false,
+        is_host_known: true,
+        login: Login::NoUsers,
+    };
+
+    fn config(client_urls: &str, requires_certificate: bool) -> Config {
+        let mut config = Config {
+            listen_client: Url::parse_list(client_urls).unwrap(),
+            ..Config::default()
+        };
+        config.client_tls.settings.requires_certificate = requires_certificate;
+        config
+    }
+
+    #[test]
+    fn policy_requires_a_certificate_if_any_client_url_does() {
+        let with_tls = Caller {
+            has_tls: true,
+            ..STRANGER
+        };
+        for (urls, is_required, expected) in [
+            ("https://0.0.0.0:2379", true, WithoutDetails(NeedsCertificate)),
+            (
+                "http://127.0.0.1:2379,https://10.0.0.1:2379",
+                true,
+                WithoutDetails(NeedsCertificate),
+            ),
+            (
+                "unix:///run/etcd,https://10.0.0.1:2379",
+                true,
+                WithoutDetails(NeedsCertificate),
+            ),
+            ("https://0.0.0.0:2379", false, Serve),
+            ("http://0.0.0.0:2379", true, Serve),
+        ] {
+            let config = config(urls, is_required);
+            assert_eq!(decide(&config, Route::Metrics, STRANGER), expected, "{urls}");
+            assert_eq!(decide(&config, Route::Metrics, with_tls), Serve, "{urls}");
+        }
+    }
+
+    #[test]
+    fn policy_hides_details_from_callers_that_cannot_reach_the_client_port() {
+        let addresses = [None, Some("::ffff:127.0.0.1"), Some("10.0.0.7")];
+        let distances = addresses.map(|address| Distance::of(address.map(|text| text.parse().unwrap())));
+        let hidden = WithoutDetails(NeedsLocalCaller);
+        for (urls, expected) in [
+            ("unix:///run/etcd", [Serve, hidden, hidden]),
+            ("http://localhost:2379", [Serve, Serve, hidden]),
+            ("http://[::1]:2379,unix:///run/etcd", [Serve, Serve, hidden]),
+            ("http://127.0.0.1:2379,http://10.0.0.1:2379", [Serve; 3]),
+            ("http://[::]:2379", [Serve; 3]),
+        ] {
+            let config = config(urls, false);
+            let decisions =
+                distances.map(|distance| decide(&config, Route::Insight, Caller { distance, ..STRANGER }));
+            assert_eq!(decisions, expected, "{urls}");
+        }
+    }
+
+    #[test]
+    fn policy_treats_an_http_port_without_gateway_like_the_metrics_port() {
+        let mut config = config("https://0.0.0.0:2379", true);
+        config.listen_client_http = Url::parse_list("http://0.0.0.0:2382").unwrap();
+        let caller = Caller {
+            port: Port::Client,
+            ..STRANGER
+        };
+        let decisions = |config: &Config| {
+            [Route::Metrics, Route::Insight, Route::Debug].map(|route| decide(config, route, caller))
+        };
+        assert_eq!(decisions(&config), [Serve; 3]);
+        config.grpc_gateway = false;
+        let refused = Refuse(NeedsCertificate);
+        assert_eq!(
+            decisions(&config),
+            [WithoutDetails(NeedsCertificate), refused, refused]
+        );
+    }
+
+    #[test]
+    fn policy_does_not_take_tls_on_the_peer_port_for_a_certificate() {
+        let mut config = config("https://0.0.0.0:2379", true);
+        let caller = Caller {
+            port: Port::Peer,
+            has_tls: true,
+            ..STRANGER
+        };
+        assert_eq!(
+            decide(&config, Route::Report, caller),
+            WithoutDetails(NeedsCertificate)
+        );
+        config.peer_tls.settings.requires_certificate = true;
+        assert_eq!(decide(&config, Route::Report, caller), Serve);
+    }
+
+    #[test]
+    fn policy_flags_change_only_their_routes() {
+        let usual = config("http://0.0.0.0:2379", false);
+        let changed = Config {
+            console: false,
+            public_prefix_metrics: true,
+            ..usual.clone()
+        };
+        let caller = Caller {
+            is_host_known: false,
+            ..STRANGER
+        };
+        assert_eq!(
+            decide(&usual, Route::Metrics, caller),
+            WithoutDetails(UnknownHost)
+        );
+        for &(path, route) in ROUTES {
+            let expected = match route {
+                Route::Console(_) => NotFound,
+                Route::Metrics => Serve,
+                _ => decide(&usual, route, caller),
+            };
+            assert_eq!(decide(&changed, route, caller), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn open_peer_port_is_noticed_if_clients_need_certificates() {
+        for (url, clients, members, is_open) in [
+            ("http://10.0.0.1:2380", true, true, true),
+            ("https://10.0.0.1:2380", true, false, true),
+            ("https://10.0.0.1:2380", true, true, false),
+            ("http://127.0.0.1:2380", true, false, false),
+            ("http://10.0.0.1:2380", false, false, false),
+        ] {
+            let mut config = config("https://0.0.0.0:2379", clients);
+            config.listen_peer = Url::parse_list(url).unwrap();
+            config.peer_tls.settings.requires_certificate = members;
+            assert_eq!(
+                open_peer_url(&config).is_some(),
+                is_open,
+                "{url} {clients} {members}"
+            );
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! All paths that a member serves over HTTP.
+//!
+//! A path that is not in [`ROUTES`] is served on no port. [`decide`](super::decide) says on which ports a route exists,
+//! and who gets what there. A test of crate `etcd` requests every path of the table, and fails for one that it does not
+//! know.
+
+use super::DOWNGRADE_ENABLED;
+use crate::cluster::corruption::{HASH_KV_PATH, STATE_HASH_PATH};
+use crate::cluster::id_check::CONTACTS_PATH;
+use crate::cluster::nospace::STORE_SIZE_PATH;
+use crate::cluster::versions::OLDEST_PATH;
+use crate::insight::REPORT_PATH;
+
+/// The handler of a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    Version,
+    Health,
+    /// `/livez`, `/readyz` and their single checks.
+    Checks,
+    Metrics,
+    /// The command line, the state of raft, and profiles.
+    Debug,
+    /// The state of this member, for `etcdctl top` and for scripts.
+    Insight,
+    /// The client API as JSON. Like gRPC calls, its requests are authorized by their handlers.
+    Gateway,
+    Console(ConsoleRoute),
+    /// The state of this member, for the console of another.
+    Report,
+    /// Raft, and the requests of [`PeerEndpoints`](super::PeerEndpoints).
+    Members,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConsoleRoute {
+    /// The page and its files, which are the same for all members.
+    Page,
+    State,
+    Login,
+    Keys(KeysRoute),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeysRoute {
+    List,
+    Value,
+    History,
+    Changes,
+}
+
+/// The first matching path counts. One that ends with `*` matches all paths that begin like it.
+pub const ROUTES: &[(&str, Route)] = &[
+    ("/version", Route::Version),
+    ("/health", Route::Health),
+    ("/livez", Route::Checks),
+    ("/livez/*", Route::Checks),
+    ("/readyz", Route::Checks),
+    ("/readyz/*", Route::Checks),
+    ("/metrics", Route::Metrics),
+    ("/debug/vars", Route::Debug),
+    ("/debug/pprof/*", Route::Debug),
+    ("/keelson/insight", Route::Insight),
+    ("/v3/*", Route::Gateway),
+    ("/v3beta/*", Route::Gateway),
+    ("/console", Route::Console(ConsoleRoute::Page)),
+    ("/console/state", Route::Console(ConsoleRoute::State)),
+    ("/console/login", Route::Console(ConsoleRoute::Login)),
+    ("/console/keys", keys(KeysRoute::List)),
+    ("/console/key", keys(KeysRoute::Value)),
+    ("/console/history", keys(KeysRoute::History)),
+    ("/console/changes", keys(KeysRoute::Changes)),
+    ("/console/*", Route::Console(ConsoleRoute::Page)),
+    (REPORT_PATH, Route::Report),
+    ("/raft", Route::Members),
+    ("/raft/*", Route::Members),
+    ("/keelson/changes", Route::Members),
+    ("/members", Route::Members),
+    ("/members/promote/*", Route::Members),
+    ("/leases", Route::Members),
+    ("/leases/internal", Route::Members),
+    (DOWNGRADE_ENABLED, Route::Members),
+    (HASH_KV_PATH, Route::Members),
+    (STATE_HASH_PATH, Route::Members),
+    (OLDEST_PATH, Route::Members),
+    (CONTACTS_PATH, Route::Members),
+    (STORE_SIZE_PATH, Route::Members),
+];
+
+const fn keys(route: KeysRoute) -> Route {
+    Route::Console(ConsoleRoute::Keys(route))
+}
+
+impl Route {
+    pub fn of(path: &str) -> Option<Route> {
+        let matches = |pattern: &str| match pattern.strip_suffix('*') {
+            Some(beginning) => path.starts_with(beginning),
+            None => path == pattern,
+        };
+        let found = ROUTES.iter().find(|(pattern, _)| matches(pattern));
+        found.map(|(_, route)| *route)
+    }
+}
