@@ -21,7 +21,10 @@ const remember = (name, value) => {
 const remembered = (name) => {
   try { return localStorage.getItem(name); } catch { return null; }
 };
+// `{name, authorization}`, where the latter is the value of the header.
 let login = null;
+// The `KeyBrowser` of that user.
+let keys = null;
 
 // Numbers
 
@@ -247,12 +250,14 @@ const charts = [
 ];
 byId("charts").append(...charts.map((chart) => chart.figure));
 
-const DETAILS = { needs_login: "needsLogin", needs_root: "needsRoot", unknown_host: "unknownHost" };
+// The texts that say why details are hidden. For the first reasons, no login helps.
+const CLOSED = { needs_certificate: "needsCertificate", needs_local_caller: "needsLocalCaller", unknown_host: "unknownHost" };
+const DETAILS = { ...CLOSED, needs_login: "needsLogin", needs_root: "needsRoot" };
 
 // Keys
 
-async function requestAsUser(path, query, options = {}) {
-  const headers = { authorization: login.token };
+async function requestAs({ authorization }, path, query, options = {}) {
+  const headers = { authorization };
   const response = await fetch(`${path}?${new URLSearchParams(query)}`, { ...options, headers });
   const answer = await response.text();
   if (response.ok) return JSON.parse(answer);
@@ -271,9 +276,6 @@ function confirmChange(question, action) {
     dialog.addEventListener("close", () => resolve(dialog.returnValue === "yes"), { once: true });
   });
 }
-const keys = new KeyBrowser(byId("keys-browser"), requestAsUser, confirmChange);
-// The user whose keys are shown.
-let browsing = null;
 
 const isKeysView = () => location.hash === "#keys";
 
@@ -291,12 +293,9 @@ window.addEventListener("hashchange", showView);
 function showKeys() {
   byId("keys-browser").hidden = !login;
   byId("keys-note").hidden = Boolean(login);
-  byId("keys-note").textContent = state?.is_auth_enabled === false ? texts.keysNeedAuth : texts.keysNeedLogin;
-  keys.allowWrites(Boolean(state?.can_write));
-  if (browsing !== login) {
-    browsing = login;
-    if (login) keys.open();
-  }
+  const reason = CLOSED[state?.details] ?? (state?.is_auth_enabled === false ? "keysNeedAuth" : "keysNeedLogin");
+  byId("keys-note").textContent = texts[reason];
+  keys?.allowWrites(Boolean(state?.can_write));
 }
 
 function show() {
@@ -314,13 +313,11 @@ function show() {
     note.textContent = reason ? texts[reason] : "";
     note.nextElementSibling.hidden = Boolean(reason);
   }
-  if (!reason) {
-    showPrefixes();
-    showCallers();
-    showSlow();
-  }
+  showPrefixes();
+  showCallers();
+  showSlow();
   showKeys();
-  byId("login").hidden = !state.is_auth_enabled || state.details === "unknown_host";
+  byId("login").hidden = !state.is_auth_enabled || state.details in CLOSED;
   byId("login").textContent = login ? `${texts.logout} (${login.name})` : texts.login;
   byId("footer").textContent = texts.footer(state.cluster_id, state.member.version);
 }
@@ -328,18 +325,22 @@ function show() {
 // Requests
 
 async function refresh() {
-  const headers = login ? { authorization: login.token } : {};
+  const user = login;
+  const headers = user ? { authorization: user.authorization } : {};
   const since = history.at(-1)?.time ?? 0;
   try {
     const response = await fetch(`state?since=${since}`, { headers, signal: AbortSignal.timeout(10_000) });
-    if (response.status === 401 && login) {
+    const answer = await response.json();
+    // The user has changed meanwhile, and another request is on its way.
+    if (login !== user) return;
+    if (response.status === 401 && user) {
       // The token has expired.
-      login = null;
+      setLogin(null);
       return refresh();
     }
     if (!response.ok) throw new Error(response.statusText);
-    state = await response.json();
-    const isNew = (point) => point.time > since;
+    state = answer;
+    const isNew = (point) => point.time > (history.at(-1)?.time ?? 0);
     history = [...history, ...state.history.filter(isNew)].filter((point) => point.time > state.time - HOUR_SECS);
     lostSince = null;
   } catch {
@@ -353,7 +354,10 @@ async function keepRefreshing() {
   clearTimeout(timer);
   if (document.hidden) return;
   await refresh();
-  if (login && isKeysView()) await keys.refresh();
+  if (hasLeader()) {
+    await replacePassword();
+    if (isKeysView()) await keys?.refresh();
+  }
   clearTimeout(timer);
   timer = setTimeout(keepRefreshing, REFRESH_MS);
 }
@@ -363,9 +367,49 @@ document.addEventListener("visibilitychange", keepRefreshing);
 
 const encode = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)));
 
+const hasLeader = () => Boolean(state?.member.leader);
+
+/** Changes the user, and removes from the page everything that the last one was shown. */
+function setLogin(user) {
+  login = user;
+  keys = null;
+  byId("keys-browser").replaceChildren();
+  byId("confirm-dialog").close();
+  byId("confirm-question").textContent = "";
+  byId("login-form").reset();
+  if (user) {
+    keys = new KeyBrowser(byId("keys-browser"), (...request) => requestAs(user, ...request), confirmChange);
+    keys.setTexts(texts);
+    keys.load(null);
+  } else {
+    state = { ...state, details: "needs_login", findings: [], prefixes: [], callers: [], slow: [] };
+  }
+  show();
+}
+
+/**
+ * Checks a header with name and password, and returns the header for further requests. A token needs a quorum. Without
+ * one, the password itself is used, because that is when operators need the details most.
+ */
+async function authenticate(authorization) {
+  const headers = { authorization };
+  const response = await (hasLeader() ? fetch("login", { method: "POST", headers }) : fetch("state", { headers }));
+  const result = await response.json().catch(() => ({ message: response.statusText }));
+  if (!response.ok) throw new Error(response.status === 401 ? texts.wrongLogin : texts.loginFailed(result.message));
+  return result.token ?? authorization;
+}
+
+/** Exchanges the password for a token, if the user has logged in without a quorum. */
+async function replacePassword() {
+  const user = login;
+  if (!user?.authorization.startsWith("Basic ")) return;
+  const authorization = await authenticate(user.authorization).catch(() => null);
+  if (authorization && login === user) setLogin({ ...user, authorization });
+}
+
 byId("login").addEventListener("click", () => {
   if (login) {
-    login = null;
+    setLogin(null);
     keepRefreshing();
     return;
   }
@@ -380,12 +424,7 @@ byId("login-form").addEventListener("submit", async (event) => {
   const [name, password] = [byId("login-name").value, byId("login-password").value];
   const error = byId("login-error");
   try {
-    const headers = { authorization: `Basic ${encode(`${name}:${password}`)}` };
-    const response = await fetch("login", { method: "POST", headers });
-    const result = await response.json().catch(() => ({ message: response.statusText }));
-    if (!response.ok) throw new Error(response.status === 401 ? texts.wrongLogin : texts.loginFailed(result.message));
-    login = { name, token: result.token };
-    byId("login-password").value = "";
+    setLogin({ name, authorization: await authenticate(`Basic ${encode(`${name}:${password}`)}`) });
     byId("login-dialog").close();
     keepRefreshing();
   } catch (failure) {
@@ -401,7 +440,7 @@ function setLanguage(language) {
   document.documentElement.lang = language;
   for (const target of document.querySelectorAll("[data-text]")) target.textContent = texts[target.dataset.text];
   byId("language").textContent = texts.other;
-  keys.setTexts(texts);
+  keys?.setTexts(texts);
   setTheme(document.documentElement.dataset.theme);
   show();
 }

@@ -1,9 +1,10 @@
 // Keys and values, for users who have logged in. The server returns only what their roles permit.
 
 import { element } from "./charts.js";
-import { describe } from "./values.js";
+import { describe, exactText, lineEnd } from "./values.js";
 
 const CHANGES_SHOWN = 50;
+const KEY_NOT_FOUND = "etcdserver: key not found";
 
 const toBytes = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 const toBase64 = (bytes) => btoa(String.fromCharCode(...bytes));
@@ -12,19 +13,16 @@ const encode = (text) => new TextEncoder().encode(text);
 
 /** A name as text. Bytes that are not valid UTF-8 become `\xNN`. */
 export function nameText(bytes) {
-  try {
-    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
-  } catch {
-    return Array.from(bytes, (byte) => (
-      byte >= 32 && byte < 127 ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`
-    )).join("");
-  }
+  return exactText(bytes) ?? Array.from(bytes, (byte) => (
+    byte >= 32 && byte < 127 ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`
+  )).join("");
 }
 
+/** What one user sees of the keys. A login begins with a new one, so nothing remains of the user before. */
 export class KeyBrowser {
   /** `request` fetches JSON from a path of the console as the user. `confirm` asks a question, and names the action. */
   constructor(root, request, confirm) {
-    Object.assign(this, { root, request, confirm, canWrite: false, prefix: new Uint8Array(), key: null, revision: 0, format: null, changes: [] });
+    Object.assign(this, { root, request, confirm, canWrite: false, prefix: new Uint8Array(), key: null, since: 0, format: null, changes: [] });
     this.path = element("nav", { className: "path" });
     this.newKey = element("button", { type: "button", hidden: true });
     this.newKey.addEventListener("click", () => this.create());
@@ -34,12 +32,13 @@ export class KeyBrowser {
     this.detail = element("div", { className: "detail" });
     this.live = element("ul", { className: "changes" });
     this.liveTitle = element("h3");
+    this.partial = element("p", { className: "muted", hidden: true });
     this.error = element("p", { className: "warning", hidden: true });
     this.error.setAttribute("role", "alert");
-    root.append(
+    root.replaceChildren(
       element("div", { className: "above" }, this.path, this.newKey), this.error,
       element("div", { className: "browser" }, element("div", {}, this.list, this.more), this.detail),
-      this.liveTitle, this.live,
+      this.liveTitle, this.partial, this.live,
     );
   }
 
@@ -54,6 +53,7 @@ export class KeyBrowser {
     this.more.textContent = texts.more;
     this.newKey.textContent = texts.newKey;
     this.liveTitle.textContent = texts.changes;
+    this.partial.textContent = texts.partialChanges;
     this.showPath();
     this.showChanges();
     // What the user is writing stays.
@@ -68,13 +68,6 @@ export class KeyBrowser {
     }
     this.isEditing = false;
     this.detail.replaceChildren(element("p", { className: "muted" }, this.texts.selectKey));
-  }
-
-  /** Forgets everything of the last user, and begins at the top. */
-  async open() {
-    Object.assign(this, { changes: [], since: 0, value: null });
-    this.showDetail();
-    await this.enter(new Uint8Array());
   }
 
   /** Shows the error if something fails, until something of the same kind succeeds. */
@@ -131,12 +124,15 @@ export class KeyBrowser {
 
   async select(key, revision = 0) {
     await this.attempt(async () => {
-      this.key = key;
-      this.value = await this.request("key", { key: toBase64(key), revision });
-      this.history = await this.request("history", { key: toBase64(key) });
-      this.format = null;
+      Object.assign(this, await this.read(key, revision), { format: null });
       this.showValue();
     });
+  }
+
+  /** A key, its value and its history. They replace the shown ones together, or the buttons would change another key. */
+  async read(key, revision) {
+    const value = await this.request("key", { key: toBase64(key), revision });
+    return { key, value, history: await this.request("history", { key: toBase64(key) }) };
   }
 
   showValue() {
@@ -171,8 +167,10 @@ export class KeyBrowser {
     // An older version can't be changed.
     if (this.canWrite && value.mod_revision === this.history[0]?.revision) {
       const edit = element("button", { type: "button" }, texts.edit);
-      // Other bytes than text would be lost in the editor.
-      edit.hidden = !described.isText;
+      // Other bytes than text would be lost in the editor, and so would the difference between line ends.
+      const hasMixedLines = described.isText && !lineEnd(described.formats.text());
+      edit.hidden = !described.isText || hasMixedLines;
+      if (hasMixedLines) this.detail.append(element("p", { className: "muted" }, texts.mixedLineEnds));
       edit.addEventListener("click", () => this.edit(described.formats.text()));
       const remove = element("button", { type: "button" }, texts.remove);
       remove.addEventListener("click", () => this.write("DELETE", texts.askDelete(nameText(this.key)), texts.remove, null));
@@ -184,9 +182,11 @@ export class KeyBrowser {
     const editor = element("textarea", { value: text, rows: 14, spellcheck: false });
     editor.setAttribute("aria-label", nameText(this.key));
     const save = element("button", { type: "button", className: "primary" }, this.texts.save);
-    save.addEventListener("click", () => (
-      this.write("PUT", this.texts.askWrite(nameText(this.key)), this.texts.change, editor.value)
-    ));
+    save.addEventListener("click", () => {
+      // The editor turns every line end into LF.
+      const value = editor.value.replaceAll("\n", lineEnd(text));
+      this.write("PUT", this.texts.askWrite(nameText(this.key)), this.texts.change, value);
+    });
     const cancel = this.cancelButton();
     this.isEditing = true;
     this.detail.replaceChildren(
@@ -209,8 +209,8 @@ export class KeyBrowser {
   create() {
     const { texts } = this;
     const prefix = nameText(this.prefix);
-    // Other bytes than text can't be typed.
-    const isText = encode(prefix).length === this.prefix.length;
+    // Line ends and other bytes than text can't be typed.
+    const isText = exactText(this.prefix) !== null && !/[\r\n]/.test(prefix);
     const name = element("input", { value: isText ? prefix : "", required: true, autocapitalize: "off", spellcheck: false });
     name.setAttribute("autocomplete", "off");
     const value = element("textarea", { rows: 10, spellcheck: false });
@@ -247,9 +247,10 @@ export class KeyBrowser {
 
   /** Changes the selected key after the user has confirmed it, unless somebody else has changed it meanwhile. */
   async write(method, question, action, body) {
+    // The value may be reloaded while the question is open.
+    const query = { key: toBase64(this.key), revision: this.value.mod_revision };
     if (!await this.confirm(question, action)) return;
     await this.attempt(async () => {
-      const query = { key: toBase64(this.key), revision: this.value.mod_revision };
       const { is_written: isWritten } = await this.request("key", query, { method, body });
       if (!isWritten) throw new Error(this.texts.changedMeanwhile);
       if (method === "PUT") {
@@ -264,23 +265,33 @@ export class KeyBrowser {
 
   /** Shows what has changed since the last call, and reloads the selected key if it has. */
   async refresh() {
-    if (!this.since) return;
     await this.attempt(async () => {
-      const news = await this.request("changes", { prefix: toBase64(this.prefix), since: this.since }).catch((failure) => {
-        // The history since then was compacted.
-        this.since = 0;
-        throw failure;
-      });
+      const { since } = this;
+      const news = await this.request("changes", { prefix: toBase64(this.prefix), since });
+      // Another call has been faster.
+      if (this.since !== since) return;
       this.since = news.revision;
-      if (!news.changes.length) return;
+      if (!news.changes.length && !news.is_partial) return;
+      this.partial.hidden &&= !news.is_partial;
       const time = new Date().toLocaleTimeString(this.texts.tag);
       this.changes = [...news.changes.reverse().map((change) => ({ ...change, time })), ...this.changes];
       this.changes.length = Math.min(this.changes.length, CHANGES_SHOWN);
       this.showChanges();
-      const selected = this.key && toBase64(this.key);
-      const isNewest = this.value?.mod_revision === this.history?.[0]?.revision;
-      if (isNewest && !this.isEditing && news.changes.some((change) => change.key === selected && !change.is_deletion)) await this.select(this.key);
+      if (news.is_partial || news.changes.some((change) => change.key === this.value?.key)) await this.reload();
     }, true);
+  }
+
+  /** Shows the current value of the selected key, unless the user is editing or has chosen an older version. */
+  async reload() {
+    const { key, value } = this;
+    if (!value || this.isEditing || value.mod_revision !== this.history[0]?.revision) return;
+    const current = await this.read(key, 0).catch((failure) => {
+      if (failure.message !== KEY_NOT_FOUND) throw failure;
+      return { value: null };
+    });
+    if (this.value !== value || this.isEditing || current.value?.mod_revision === value.mod_revision) return;
+    Object.assign(this, current, { format: null });
+    this.showDetail();
   }
 
   showChanges() {

@@ -5,7 +5,45 @@ const KUBERNETES = [0x6b, 0x38, 0x73, 0x00];
 /** More bytes than that are not shown in hexadecimal. */
 const HEX_BYTES_MAX = 64 * 1024;
 
-const asText = (bytes) => new TextDecoder().decode(bytes);
+// By default, a decoder removes a byte order mark.
+const asText = (bytes) => new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
+
+/** The text of these bytes, or `null` if they are not valid UTF-8. */
+export function exactText(bytes) {
+  try {
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+  } catch {
+    return null;
+  }
+}
+
+/** What all lines of a text end with, or `null` if they differ. */
+export function lineEnd(text) {
+  const [first = "\n", other] = new Set(text.match(/\r\n|\r|\n/g));
+  return other ? null : first;
+}
+
+/** Deeper levels of JSON are not indented further, so that the text does not grow with the square of their number. */
+const INDENT_LEVELS_MAX = 32;
+
+/** Indents valid JSON. Only white space changes: parsing would round numbers, and drop or reorder members. */
+function indented(json) {
+  let depth = 0;
+  const newLine = () => `\n${"  ".repeat(Math.min(depth, INDENT_LEVELS_MAX))}`;
+  return json.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === "{" || token === "[") {
+      depth += 1;
+      return token + newLine();
+    }
+    if (token === "}" || token === "]") {
+      depth -= 1;
+      return newLine() + token;
+    }
+    if (token === ",") return token + newLine();
+    if (token === ":") return ": ";
+    return token.startsWith('"') ? token : token.replace(/\s/g, "");
+  });
+}
 
 /** The fields of a protobuf message with bytes, by their numbers; the first of each. */
 function fields(bytes) {
@@ -65,12 +103,8 @@ function hexadecimal(bytes) {
 /** `isText` says whether it is valid UTF-8, `kind` names a Kubernetes object, `formats` are the possible ones, and `best` is the one to begin with. */
 export function describe(bytes) {
   const formats = { text: () => asText(bytes), hex: () => hexadecimal(bytes) };
-  let text = null;
-  try {
-    text = new TextDecoder("utf-8", { fatal: true }).decode(bytes);
-  } catch {
-    return { kind: kubernetesKind(bytes), formats, best: "hex" };
-  }
+  const text = exactText(bytes);
+  if (text === null) return { kind: kubernetesKind(bytes), formats, best: "hex" };
   let json = null;
   try {
     json = JSON.parse(text);
@@ -82,7 +116,7 @@ export function describe(bytes) {
   return {
     isText: true,
     kind: kind && apiVersion ? objectName(kind, apiVersion, metadata?.namespace, metadata?.name) : null,
-    formats: { json: () => JSON.stringify(json, null, 2), ...formats },
+    formats: { json: () => indented(text), ...formats },
     best: "json",
   };
 }

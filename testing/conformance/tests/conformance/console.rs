@@ -4,6 +4,8 @@
 
 mod findings;
 mod new_key;
+mod no_quorum;
+mod stored_values;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -38,6 +40,15 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("changes_keys_only_with_its_flag", changed_keys),
         Trial::new("creates_keys_by_keyboard", new_key::created_by_keyboard),
         Trial::new("hides_details_from_unknown_hosts", unknown_hosts),
+        Trial::new(
+            "shows_live_changes_after_many_at_once",
+            stored_values::many_changes,
+        ),
+        Trial::new("shows_json_as_it_is_stored", stored_values::exact_json),
+        Trial::new("saves_the_line_ends_that_are_stored", stored_values::line_ends),
+        Trial::new("logout_clears_the_page", stored_values::logout),
+        Trial::new("details_and_metrics_need_no_quorum", no_quorum::details),
+        Trial::new("login_needs_no_quorum", no_quorum::login),
         Trial::new("pictures", pictures),
     ]
 }

@@ -1,0 +1,79 @@
+//! Nothing that diagnoses needs a quorum, also while authentication is on.
+
+use conformance::browser::Browser;
+use conformance::cluster::Cluster;
+use conformance::cluster::network::Network;
+use conformance::trial::{self, TrialError};
+use testkit::server::Server;
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+use tokio::net::TcpStream;
+
+use super::{click, console, enable_auth, log_in, shows, url};
+
+/// `root:rootpw`.
+const ROOT: &str = "Basic cm9vdDpyb290cHc=";
+
+/// Starts three members with users, and kills all but the first.
+async fn without_quorum(tools: &Tools) -> Result<Cluster, TrialError> {
+    let flags = ["--bcrypt-cost=4".to_owned()];
+    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    enable_auth(tools, cluster.server(0)).await?;
+    let shows = async |login: &str, text: &str| expect(cluster.server(0), "/metrics", login, text).await;
+    eventually("the prefix is counted", async || shows(ROOT, "/app/").await).await?;
+    cluster.kill(1);
+    cluster.kill(2);
+    let is_leaderless =
+        async || expect(cluster.server(0), "/metrics", "", "\netcd_server_has_leader 0").await;
+    eventually("the leader is lost", is_leaderless).await?;
+    Ok(cluster)
+}
+
+/// Checks that the response of the metrics port contains a text.
+async fn expect(server: &Server, path: &str, login: &str, text: &str) -> Result<(), String> {
+    let at = console(server);
+    let stream = TcpStream::connect(at).await.map_err(|error| error.to_string())?;
+    let headers = match login {
+        "" => String::new(),
+        login => format!("Authorization: {login}\r\n"),
+    };
+    let response = http::exchange(stream, at, "GET", path, &headers, "").await;
+    let response = response.map_err(|error| error.to_string())?;
+    match String::from_utf8_lossy(&response.body).contains(text) {
+        true => Ok(()),
+        false => Err(format!("{path} ({}) lacks {text:?}", response.status)),
+    }
+}
+
+pub fn details(tools: &Tools) -> Result<(), TrialError> {
+    trial::runtime()?.block_on(async {
+        let cluster = without_quorum(tools).await?;
+        for path in ["/metrics", "/keelson/insight", "/console/state"] {
+            expect(cluster.server(0), path, ROOT, "/app/").await?;
+        }
+        // A token from a log entry that this member does not have.
+        let token = "abcdefghijklmnop.1000000";
+        expect(
+            cluster.server(0),
+            "/console/state",
+            token,
+            r#""details":"needs_login""#,
+        )
+        .await?;
+        Ok(())
+    })
+}
+
+pub fn login(tools: &Tools) -> Result<(), TrialError> {
+    trial::runtime()?.block_on(async {
+        let browser = Browser::start().await?;
+        let mut cluster = without_quorum(tools).await?;
+        browser.open(&url(console(cluster.server(0)))).await?;
+        log_in(&browser, "root", "rootpw").await?;
+        browser.wait_for(&shows("/app/config/")).await?;
+        cluster.spawn(1).await?;
+        browser.run("location.hash = '#keys'").await?;
+        click(&browser, ".entries button", "/other/").await?;
+        Ok(())
+    })
+}
