@@ -178,7 +178,7 @@ impl Pages {
 
     async fn cluster_metrics(&self) -> Response<Body> {
         match timeout(SCRAPE_TIMEOUT, self.scrape()).await.ok().flatten() {
-            Some(text) => page(StatusCode::OK, METRICS_TYPE, text),
+            Some(text) => page(StatusCode::OK, METRICS_TYPE, without_prefixes(&text)),
             None => page(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 PLAIN,
@@ -202,6 +202,15 @@ impl Pages {
             (_, false) => get(Box::new(socket), &target).await,
         }
     }
+}
+
+/// Removes the metrics by prefix. The member shows these parts of keys to the proxy, which has a certificate, but not
+/// to everybody who can reach the proxy's port for metrics.
+fn without_prefixes(metrics: &str) -> String {
+    let lines = metrics.split_inclusive('\n');
+    lines
+        .filter(|line| !line.starts_with("keelson_prefix_"))
+        .collect()
 }
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -309,6 +309,25 @@ async fn grpc_proxy_shares_one_watcher_among_many(program: &Path) {
 }
 
 #[tokio::test]
+async fn grpc_proxy_does_not_forward_metrics_by_prefix() {
+    let server = Server::start(ours(), &[]).await.unwrap();
+    let client = start(config(&server)).await;
+    client.put(put("/canary/1", "")).await.unwrap();
+    let is_counted = async || {
+        let metrics = page(server.address(), "/metrics").await;
+        metrics.contains("/canary/").then_some(()).ok_or(String::new())
+    };
+    testkit::eventually("the prefix is counted", is_counted)
+        .await
+        .unwrap();
+    let metrics = page(client.endpoints()[0].parse().unwrap(), "/metrics").await;
+    assert!(
+        metrics.contains("\netcd_server_has_leader 1") && !metrics.contains("/canary/"),
+        "{metrics}"
+    );
+}
+
+#[tokio::test]
 async fn grpc_proxy_slow_watcher_misses_no_events() {
     const CHANGES: usize = 600;
     let server = Server::start(ours(), &[]).await.unwrap();
