@@ -132,6 +132,21 @@ mod tests {
     }
 
     #[test]
+    fn token_in_use_outlasts_more_logins_than_the_limit() {
+        // A script logs in for each command, ten times a second, and tokens last a week.
+        let mut tokens = Tokens::new(7 * 24 * 3_600_000);
+        assign(&mut tokens, "service", "alice", 0);
+        for number in 1..=TOKENS_MAX as u64 + 1 {
+            assign(&mut tokens, &number.to_string(), "script", number * 100);
+            if number % 36_000 == 0 {
+                assert!(tokens.resolve("service", number * 100).is_some());
+            }
+        }
+        assert_eq!(tokens.tokens.len(), TOKENS_MAX);
+        assert!(tokens.tokens.contains_key("service") && !tokens.tokens.contains_key("1"));
+    }
+
+    #[test]
     fn tokens_are_revoked_per_user() {
         let mut tokens = Tokens::new(10_000);
         assign(&mut tokens, "a.1", "alice", 0);
