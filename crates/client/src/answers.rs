@@ -1,5 +1,7 @@
 //! Calls whose response is a stream of messages.
 
+use std::time::Instant;
+
 use http::uri::PathAndQuery;
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeStreamResponse, SnapshotRequest, SnapshotResponse};
@@ -114,6 +116,7 @@ where
     }
 
     async fn first(&mut self) -> Result<Option<A>, Error> {
+        let deadline = self.client.timeout.map(|timeout| Instant::now() + timeout);
         let mut attempt = 0;
         loop {
             let generation = self.client.token_generation();
@@ -126,7 +129,7 @@ where
             };
             attempt += 1;
             self.client
-                .recover(self.path, failure, Retry::Always, attempt, generation)
+                .recover(self.path, failure, Retry::Always, attempt, generation, deadline)
                 .await?;
         }
     }

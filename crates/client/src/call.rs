@@ -3,9 +3,11 @@
 //! Whether a failed attempt is repeated depends on what is known about it:
 //!
 //! * The request has certainly not reached a server: every call is repeated (mostly in [`crate::channel`]).
-//! * The server reports that it is unavailable, or the connection broke: the call is repeated if it only
-//!   reads or may be carried out twice. Other writes are not repeated, because the first attempt may have
-//!   been carried out.
+//! * The server reports that it is unavailable or a timeout, the connection broke, or a load balancer
+//!   ended the call: it is repeated if it only reads or may be carried out twice. Other writes are not
+//!   repeated, because the first attempt may have been carried out.
+//! * The member is a learner, or the endpoint is a web server that refuses the call: every call is repeated if
+//!   there is another endpoint.
 //! * The member knows no leader, and the client requires one: every call is repeated.
 //! * The token is no longer valid: the call is repeated with a new one.
 //!
@@ -115,7 +117,7 @@ impl Client {
                 Err(failure) => failure,
             };
             attempt += 1;
-            self.recover(path, failure, retry, attempt, token_generation)
+            self.recover(path, failure, retry, attempt, token_generation, deadline)
                 .await?;
         }
     }
@@ -129,13 +131,19 @@ impl Client {
         retry: Retry,
         attempt: u32,
         token_generation: u64,
+        deadline: Option<Instant>,
     ) -> Result<(), Error> {
         let next = self.next(&failure, retry, attempt);
         let error = Error::from(failure);
         warn!(method = path, attempt, %error, "call failed");
+        // An attempt that the deadline interrupts would replace this error by one that names no cause.
+        let needed = self.core.config.retry_wait.saturating_mul(2);
+        let is_late =
+            deadline.is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) < needed);
         match next {
             _ if attempt >= self.core.config.max_attempts => return Err(error),
             Next::GiveUp => return Err(error),
+            Next::Retry if is_late => return Err(error),
             Next::RenewToken => self.renew_token(token_generation).await?,
             Next::Retry => {}
         }
@@ -163,9 +171,7 @@ impl Client {
     fn next(&self, failure: &Failure, retry: Retry, attempt: u32) -> Next {
         let retry_if = |may| if may { Next::Retry } else { Next::GiveUp };
         match failure {
-            Failure::Lost(Lost {
-                is_not_etcd: true, ..
-            }) => retry_if(self.core.channel.len() > 1),
+            Failure::Lost(lost) if lost.is_not_etcd && self.core.channel.len() == 1 => Next::GiveUp,
             Failure::Lost(Lost { is_unprocessed, .. }) => retry_if(*is_unprocessed || retry == Retry::Always),
             Failure::Status(status) if self.may_renew(status.message()) => Next::RenewToken,
             // The call has not begun. Another member may know a leader, or this one may know one soon.

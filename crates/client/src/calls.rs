@@ -39,8 +39,9 @@ calls! {
     /// Discards the history before a revision.
     compact(CompactionRequest) -> CompactionResponse = "etcdserverpb.KV/Compact", call IfUnsent;
 
-    /// Creates a lease.
-    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = "etcdserverpb.Lease/LeaseGrant", call Always;
+    /// Creates a lease. If the server chooses the ID, the call is repeated like a read: a lease of an earlier
+    /// attempt is known to no client, has no keys, and expires.
+    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse = "etcdserverpb.Lease/LeaseGrant", call_grant Always;
     /// Revokes a lease, which deletes its keys.
     lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse = "etcdserverpb.Lease/LeaseRevoke", call Always;
     /// Returns how long a lease still lives, and its keys if requested.
@@ -142,6 +143,18 @@ impl Client {
         let mut response: A = self.call(path, request, retry).await?;
         response.remove_prefix(namespace);
         Ok(response)
+    }
+
+    /// Grants a lease. A request with an ID is not repeated, because it would be refused as a duplicate of
+    /// itself.
+    async fn call_grant(
+        &self,
+        path: &'static str,
+        request: LeaseGrantRequest,
+        retry: Retry,
+    ) -> Result<LeaseGrantResponse, Error> {
+        let retry = if request.id == 0 { retry } else { Retry::IfUnsent };
+        self.call(path, request, retry).await
     }
 
     /// Carries out a transaction that has the same effect when it is repeated.

@@ -7,14 +7,14 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use futures_util::future::{BoxFuture, select_all};
 use http::header::CONTENT_TYPE;
 use http::uri::{PathAndQuery, Scheme};
-use http::{Request, Response, StatusCode, Uri};
+use http::{HeaderMap, Request, Response, StatusCode, Uri};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
 use tokio::sync::watch;
@@ -163,14 +163,27 @@ impl Channel {
             let (subchannel, sender) = self.ready().await;
             subchannel.set_target(&mut request);
             match SendRequest::clone(&sender).try_send_request(request).await {
-                Ok(response) if is_not_etcd(&response) => return Err(subchannel.not_etcd(response.status())),
-                Ok(response) => return Ok(response.map(|body| ResponseBody { body, subchannel })),
+                Ok(response) if !is_grpc(&response) => return Err(subchannel.not_grpc(response.status())),
+                Ok(response) => {
+                    let has_status = has_status(response.headers());
+                    return Ok(response.map(|body| ResponseBody {
+                        body,
+                        subchannel,
+                        has_status,
+                    }));
+                }
                 Err(mut error) => match error.take_message() {
                     Some(unsent) => {
                         subchannel.retire(&sender);
                         request = unsent;
                     }
-                    None => return Err(subchannel.lost(&error.into_error())),
+                    None => {
+                        let error = error.into_error();
+                        return Err(Lost {
+                            is_unprocessed: is_unprocessed(&error),
+                            ..subchannel.lost(last_source(&error))
+                        });
+                    }
                 },
             }
         }
@@ -276,21 +289,31 @@ impl Subchannel {
         *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
     }
 
-    fn lost(&self, error: &hyper::Error) -> Lost {
+    /// The failure of a call that may have been carried out.
+    fn lost(&self, cause: String) -> Lost {
         Lost {
             endpoint: self.endpoint.to_string(),
-            cause: last_source(error),
-            is_unprocessed: is_unprocessed(error),
+            cause,
+            is_unprocessed: false,
             is_not_etcd: false,
         }
     }
 
-    fn not_etcd(&self, status: StatusCode) -> Lost {
+    /// The failure of a call whose response is plain HTTP.
+    ///
+    /// A load balancer reports a server that is down, slow or busy in this way, possibly after it has passed the
+    /// call on. Any other status comes from a web server that is not etcd, such as a peer port or a metrics
+    /// port. Only its refusals prove that the call had no effect.
+    fn not_grpc(&self, status: StatusCode) -> Lost {
+        let is_temporary = status.is_server_error()
+            || matches!(
+                status,
+                StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS
+            );
         Lost {
-            endpoint: self.endpoint.to_string(),
-            cause: format!("it responded with {status}"),
-            is_unprocessed: true,
-            is_not_etcd: true,
+            is_unprocessed: !is_temporary && !status.is_success(),
+            is_not_etcd: !is_temporary,
+            ..self.lost(format!("it responded with {status}"))
         }
     }
 }
@@ -303,13 +326,15 @@ impl Drop for Subchannel {
     }
 }
 
-/// Whether the response is not one of gRPC but comes from a web server that does not know the path, such as a
-/// peer port or a metrics port. Server errors do not count, because a proxy sends them when it has lost its
-/// server.
-fn is_not_etcd(response: &Response<Incoming>) -> bool {
+/// Whether the response is one of gRPC. Load balancers may put a status of gRPC into any response.
+fn is_grpc(response: &Response<Incoming>) -> bool {
     let kind = response.headers().get(CONTENT_TYPE);
-    let is_grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    !is_grpc && !response.status().is_server_error()
+    let has_messages = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    has_status(response.headers()) || has_messages && response.status() == StatusCode::OK
+}
+
+fn has_status(headers: &HeaderMap) -> bool {
+    headers.contains_key("grpc-status")
 }
 
 /// Whether the server has reported that it did not begin with the call: it refused the stream or was shutting
@@ -330,7 +355,8 @@ fn is_unprocessed(error: &hyper::Error) -> bool {
 async fn keep_connected(endpoint: Endpoint, state: watch::Sender<State>, dialer: Arc<Dialer>) {
     let mut failures = 0;
     loop {
-        match dialer.dial(&endpoint).await {
+        let overdue = |cause| drop(state.send_replace(State::Down(Some(cause))));
+        match dialer.dial(&endpoint, overdue).await {
             Ok(connection) => {
                 let begin = Instant::now();
                 debug!(%endpoint, "connected");
@@ -380,10 +406,13 @@ fn pause(failures: u32, chance: &mut Rng) -> Duration {
         .mul_f64(0.8 + 0.4 * chance.f64())
 }
 
-/// The body of a response. It keeps the subchannel on which it arrives.
+/// The body of a response. It keeps the subchannel on which it arrives. If it ends without a status, as an
+/// idle stream does at a load balancer, that counts as a lost connection.
 pub struct ResponseBody {
     body: Incoming,
     subchannel: Arc<Subchannel>,
+    /// Whether gRPC's status has arrived, in the headers or in the trailers.
+    has_status: bool,
 }
 
 impl HttpBody for ResponseBody {
@@ -394,12 +423,21 @@ impl HttpBody for ResponseBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Self::Data>, Lost>>> {
-        let frame = Pin::new(&mut self.body).poll_frame(context);
-        frame.map(|frame| frame.map(|frame| frame.map_err(|error| self.subchannel.lost(&error))))
+        let cut = || "the response ended without a status".to_owned();
+        Poll::Ready(match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            Some(Ok(frame)) if frame.is_data() => Some(Ok(frame)),
+            Some(Ok(frame)) if frame.trailers_ref().is_some_and(has_status) => {
+                self.has_status = true;
+                Some(Ok(frame))
+            }
+            Some(Err(error)) => Some(Err(self.subchannel.lost(last_source(&error)))),
+            _ if self.has_status => None,
+            _ => Some(Err(self.subchannel.lost(cut()))),
+        })
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.has_status && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -429,7 +467,7 @@ mod tests {
             task: parking_lot::Mutex::new(None),
         };
         let channel = Channel(Arc::new(Shared {
-            dialer: Arc::new(dialer(HttpProxy::default(), &Config::default()).unwrap()),
+            dialer: Arc::new(dialer(HttpProxy::default(), &Config::default(), &[]).unwrap()),
             subchannels: watch::Sender::new([Arc::new(subchannel)].into()),
             next_index: AtomicUsize::new(0),
         }));

@@ -25,9 +25,11 @@ pub struct Config {
     pub server_name: Option<String>,
     /// The user to authenticate as, if the cluster requires authentication.
     pub user: Option<User>,
-    /// The timeout of a connection, and that of the login. Zero means no limit.
+    /// The timeout of the login, and the time after which an endpoint counts as unreachable. The attempt to
+    /// connect continues for 20 seconds in all. Zero means no limit.
     pub dial_timeout: Duration,
     /// The timeout of a call, including its retries. There is none by default. It does not apply to streams.
+    /// If it leaves no time for another attempt, the call fails with the error of the last one.
     pub call_timeout: Option<Duration>,
     /// How long a connection may be silent before the client sends a ping. It sends none by default. The
     /// minimum is ten seconds, because servers take frequent pings for an attack.

@@ -2,8 +2,9 @@
 //! can do about it.
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -21,19 +22,21 @@ use tonic::body::Body;
 use crate::HttpProxy;
 use crate::config::KEEP_ALIVE_TIMEOUT;
 use crate::endpoint::{Address, Endpoint};
-use crate::error::Cause;
+use crate::error::{Cause, SILENT_SERVER};
 
 pub type SendRequest = http2::SendRequest<Body>;
 
 /// Opens connections with these settings.
 pub struct Dialer {
-    pub tls: tls::Client,
+    /// `None` stands for the default settings, which are loaded only when they are needed: reading the
+    /// authorities of the system takes longer than a whole command without TLS.
+    pub tls: Option<tls::Client>,
     /// The name that certificates must have, unless it is that of the endpoint.
     pub server_name: Option<String>,
     /// Whether the client has a certificate.
     pub has_identity: bool,
     pub http_proxy: HttpProxy,
-    /// The time for one connection. Zero means no limit.
+    /// The time after which a connection is reported as failed. Zero means no limit.
     pub timeout: Duration,
     pub keep_alive_interval: Option<Duration>,
     pub keep_alive_timeout: Duration,
@@ -56,6 +59,10 @@ const CONNECTION_WINDOW: u32 = 8 << 20;
 /// for attackers, and close the connection.
 const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
+/// How long an attempt to connect continues at least, even if it has been reported as failed. With a short
+/// timeout, no attempt would ever succeed over a slow link. This is gRPC's minimum.
+const ATTEMPT_MIN: Duration = Duration::from_secs(20);
+
 /// The timeout of a second connection, which only explains why the first one failed.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -63,25 +70,39 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00";
 
 impl Dialer {
-    /// Connects, and waits until the server has sent its first bytes of HTTP/2.
-    pub async fn dial(&self, endpoint: &Endpoint) -> Result<Connection, Cause> {
-        let connected = within(self.timeout, self.connect(endpoint)).await;
-        connected.unwrap_or(Err(Cause::Timeout))
+    /// Connects, and waits until the server has sent its first bytes of HTTP/2. If the attempt continues after
+    /// the timeout, `overdue` is called with the cause.
+    pub async fn dial(&self, endpoint: &Endpoint, overdue: impl FnOnce(Cause)) -> Result<Connection, Cause> {
+        let is_accepted = AtomicBool::new(false);
+        let cause = || match is_accepted.load(Ordering::Relaxed) {
+            true => Cause::Io(SILENT_SERVER.into()),
+            false => Cause::Timeout,
+        };
+        let mut attempt = pin!(async {
+            let socket = self.open_socket(&endpoint.address).await?;
+            is_accepted.store(true, Ordering::Relaxed);
+            self.handshake(endpoint, socket).await
+        });
+        if let Some(connected) = within(self.timeout, &mut attempt).await {
+            return connected;
+        }
+        overdue(cause());
+        let connected = timeout(ATTEMPT_MIN.saturating_sub(self.timeout), attempt).await;
+        connected.unwrap_or_else(|_| Err(cause()))
     }
 
-    async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, Cause> {
-        let socket = self.open_socket(&endpoint.address).await?;
+    async fn handshake(&self, endpoint: &Endpoint, socket: Box<dyn Socket>) -> Result<Connection, Cause> {
         match endpoint.is_secure {
             false => match self.start_http2(socket).await {
                 Err(Cause::NotGrpc(_)) if self.speaks_tls(endpoint).await => Err(Cause::TlsServer),
                 started => started,
             },
             true => {
-                let secured = self.tls.connect(self.server_name(endpoint), socket).await;
+                let secured = self.start_tls(endpoint, socket).await;
                 match secured.map_err(|error| self.tls_cause(&error)) {
                     Err(Cause::Io(_)) if self.speaks_plain_http(endpoint).await => Err(Cause::PlainServer),
                     Err(cause) => Err(cause),
-                    Ok(secured) => match self.start_http2(Box::new(secured)).await {
+                    Ok(secured) => match self.start_http2(secured).await {
                         Err(cause @ Cause::NotGrpc(_)) => {
                             Err(self.certificate_refusal(endpoint).await.unwrap_or(cause))
                         }
@@ -92,8 +113,13 @@ impl Dialer {
         }
     }
 
-    fn server_name<'a>(&'a self, endpoint: &'a Endpoint) -> &'a str {
-        self.server_name.as_deref().unwrap_or(&endpoint.server_name)
+    async fn start_tls(&self, endpoint: &Endpoint, socket: Box<dyn Socket>) -> io::Result<Box<dyn Socket>> {
+        let tls = match &self.tls {
+            Some(tls) => tls.clone(),
+            None => tls::Client::new(&tls::Settings::default(), tls::HTTP2).map_err(io::Error::other)?,
+        };
+        let name = self.server_name.as_deref().unwrap_or(&endpoint.server_name);
+        Ok(Box::new(tls.connect(name, socket).await?))
     }
 
     async fn start_http2(&self, socket: Box<dyn Socket>) -> Result<Connection, Cause> {
@@ -194,7 +220,7 @@ impl Dialer {
     async fn certificate_refusal(&self, endpoint: &Endpoint) -> Option<Cause> {
         let diagnosis = async {
             let socket = self.open_socket(&endpoint.address).await.ok()?;
-            let read = match self.tls.connect(self.server_name(endpoint), socket).await {
+            let read = match self.start_tls(endpoint, socket).await {
                 Ok(mut secured) => secured.read_u8().await,
                 Err(error) => Err(error),
             };
@@ -208,7 +234,7 @@ impl Dialer {
     async fn speaks_tls(&self, endpoint: &Endpoint) -> bool {
         let diagnosis = async {
             let socket = self.open_socket(&endpoint.address).await.ok()?;
-            Some(match self.tls.connect(self.server_name(endpoint), socket).await {
+            Some(match self.start_tls(endpoint, socket).await {
                 Ok(_) => true,
                 Err(error) => is_tls(&error) && !matches!(self.tls_cause(&error), Cause::PlainServer),
             })

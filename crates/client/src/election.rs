@@ -68,7 +68,7 @@ impl Office {
     /// Proclaims another value, without a new election.
     pub async fn proclaim(&mut self, value: impl Into<Bytes>) -> Result<(), Error> {
         let proclaim = proclaim(self.key.clone(), self.revision, self.lease, value.into());
-        let response = self.client.repeatable_txn(proclaim).await?;
+        let response = self.client.txn(proclaim).await?;
         if !response.succeeded {
             return Err(Error::NotElected);
         }

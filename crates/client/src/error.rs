@@ -19,7 +19,8 @@ pub enum Error {
     /// No member could be reached, so nothing has been sent.
     #[error("{0}")]
     Unreachable(Unreachable),
-    /// The connection broke before the response arrived. It is unknown whether the call was carried out.
+    /// The connection broke before the response arrived, or a load balancer ended the call. It is unknown
+    /// whether the call was carried out.
     #[error("connection to {endpoint} is lost: {cause}")]
     Lost {
         /// The member that received the request.
@@ -136,9 +137,21 @@ pub enum Cause {
     /// The connection was not established in time.
     #[error("connection timed out")]
     Timeout,
-    /// An error of the operating system, or of the HTTP proxy through which the server is reached.
+    /// An error of the operating system or of the HTTP proxy through which the server is reached, or a
+    /// [silent server](Cause::is_silent_server).
     #[error("{0}")]
     Io(String),
+}
+
+/// The text of [`Cause::Io`] for a silent server.
+pub const SILENT_SERVER: &str = "the port accepts connections, but the server does not respond";
+
+impl Cause {
+    /// Whether the port has accepted the connection, but the handshake was not completed in time. A server is
+    /// silent like this while it starts, and when it hangs.
+    pub fn is_silent_server(&self) -> bool {
+        matches!(self, Cause::Io(why) if why == SILENT_SERVER)
+    }
 }
 
 /// A failed connection, as the transport reports it to the retries. It is wrapped in tonic's errors on the
@@ -194,11 +207,14 @@ impl From<Failure> for Error {
                 endpoint,
                 cause,
                 is_not_etcd: true,
-                ..
-            }) => Error::Unreachable(Unreachable {
-                endpoint,
-                cause: Cause::NotGrpc(cause),
-            }),
+                is_unprocessed,
+            }) => match (is_unprocessed, Cause::NotGrpc(cause)) {
+                (true, cause) => Error::Unreachable(Unreachable { endpoint, cause }),
+                (false, cause) => Error::Lost {
+                    endpoint,
+                    cause: cause.to_string(),
+                },
+            },
             Failure::Lost(Lost { endpoint, cause, .. }) => Error::Lost { endpoint, cause },
             Failure::Status(status) => Error::Server {
                 code: status.code(),
@@ -234,7 +250,7 @@ impl Error {
     }
 
     /// Whether the call may succeed later or at another member: none was reached, or the cluster has no
-    /// leader at the moment.
+    /// leader at the moment. A write that failed like this may have taken effect.
     pub fn is_transient(&self) -> bool {
         match self {
             Error::Server { code, .. } => matches!(code, Code::Unavailable | Code::Internal),

@@ -118,8 +118,8 @@ impl Client {
 
     /// Like [`Client::connect`], for members that are reached through an HTTP proxy.
     pub async fn connect_through(http_proxy: HttpProxy, config: Config) -> Result<Self, Error> {
-        let dialer = dialer(http_proxy, &config)?;
         let endpoints = endpoints(&config.endpoints, config.tls.is_some())?;
+        let dialer = dialer(http_proxy, &config, &endpoints)?;
         let identity = Identity::new(config.user.clone())?;
         let client = Client {
             timeout: config.call_timeout,
@@ -288,11 +288,14 @@ impl Core {
     }
 }
 
-fn dialer(http_proxy: HttpProxy, config: &Config) -> Result<Dialer, Error> {
+fn dialer(http_proxy: HttpProxy, config: &Config, endpoints: &[Endpoint]) -> Result<Dialer, Error> {
     let settings = config.tls.clone().unwrap_or_default();
-    let tls = tls::Client::new(&settings, tls::HTTP2).map_err(|error| Error::Config(error.to_string()))?;
+    let needs_tls = config.tls.is_some() || endpoints.iter().any(|endpoint| endpoint.is_secure);
+    let tls = needs_tls.then(|| tls::Client::new(&settings, tls::HTTP2));
     Ok(Dialer {
-        tls,
+        tls: tls
+            .transpose()
+            .map_err(|error| Error::Config(error.to_string()))?,
         server_name: config.server_name.clone(),
         has_identity: settings.client_identity.is_some() || settings.identity.is_some(),
         timeout: config.dial_timeout,

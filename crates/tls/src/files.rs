@@ -103,7 +103,12 @@ impl Contents {
                 return Ok(CertifiedKey::new(sort_chain(certificates, place), key));
             }
         }
-        Err(TlsError::Mismatch(identity.clone()))
+        Err(
+            match certificates.iter().find_map(|der| Certificate::read(der).err()) {
+                Some(cause) => unusable(&identity.cert, cause.to_string()),
+                None => TlsError::Mismatch(identity.clone()),
+            },
+        )
     }
 
     /// The trusted certificates in a file. Damaged blocks are skipped, but a certificate that can't be parsed

@@ -162,3 +162,58 @@ async fn connection_failure_names_an_expired_certificate(program: &Path) {
         "{found:?}"
     );
 }
+
+#[tokio::test]
+async fn silent_server_is_reported_and_its_connection_is_used_later() {
+    let server = Server::start(ours(), &[]).await.unwrap();
+    // This port accepts one connection, and passes it on only after the failure has been reported.
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let config = Config {
+        dial_timeout: Duration::from_secs(1),
+        ..Config::new([listener.local_addr().unwrap().to_string()])
+    };
+    let client = Client::connect(config).await.unwrap();
+    let (mut near, _) = listener.accept().await.unwrap();
+    let cause = client.reached().await.unwrap_err().cause;
+    assert!(cause.is_silent_server(), "{cause:?}");
+    let mut far = tokio::net::TcpStream::connect(server.address()).await.unwrap();
+    tokio::select! {
+        ended = tokio::io::copy_bidirectional(&mut near, &mut far) => panic!("{ended:?}"),
+        response = client.range(crate::common::get("a")) => assert_eq!(response.unwrap().count, 0),
+    }
+}
+
+/// A certificate whose extended key usage is not a sequence.
+const MALFORMED: &str = "\
+-----BEGIN CERTIFICATE-----
+MIHTMIGGoAMCAQICAQEwBQYDK2VwMAwxCjAIBgNVBAMMAXgwHhcNMjYxMjI2MTkx
+ODE2WhcNMjcwMTI1MTkxODE2WjAMMQowCAYDVQQDDAF4MCowBQYDK2VwAyEAaH9B
+CXIhl48IPbFc1LD+lkjC9xr/0V2AJCBMkD5MkZmjDTALMAkGA1UdJQQCAQIwBQYD
+K2VwA0EAHOd1kX7rtTNzAEFjW7uvvLx+E04szD/uGLEa1WWVPhfBm3fGAK7fACC5
+pyt9e87V96C0SgI3hXrOKvbQVoRXCQ==
+-----END CERTIFICATE-----
+";
+
+#[tokio::test]
+async fn malformed_client_certificate_is_not_blamed_on_its_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut pair = Authority::new("good")
+        .unwrap()
+        .sign(&Template::new("client", 2))
+        .unwrap();
+    pair.cert = MALFORMED.into();
+    pair.write(directory.path(), "client").unwrap();
+    let tls = Settings {
+        client_identity: Some(identity(directory.path(), "client")),
+        ..Settings::default()
+    };
+    let config = Config {
+        tls: Some(tls),
+        ..Config::new(["127.0.0.1:1"])
+    };
+    let error = Client::connect(config).await.unwrap_err().to_string();
+    assert!(
+        error.contains("client.pem") && error.contains("malformed certificate"),
+        "{error}"
+    );
+}

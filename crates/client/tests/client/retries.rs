@@ -16,10 +16,11 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use proto::etcdserverpb::LeaseGrantRequest;
 use tokio::net::TcpListener;
 use tonic::Code;
 
-use crate::common::{get, put};
+use crate::common::{get, put, watch};
 
 /// How a mock member handles a call.
 #[derive(Clone, Copy)]
@@ -32,6 +33,10 @@ enum Behavior {
     Fails(Code, &'static str),
     /// Breaks the connection during the call.
     Disconnects,
+    /// Responds with a web page, as a load balancer does.
+    Page(u16),
+    /// Sends these bytes of a response, and ends it without a status.
+    Cuts(&'static [u8]),
 }
 
 const UNAVAILABLE: Behavior = Behavior::Fails(Code::Unavailable, "etcdserver: request timed out");
@@ -72,6 +77,13 @@ fn respond(behavior: Behavior) -> io::Result<Response<BoxBody<Bytes, Infallible>
     let number = |code: Code| HeaderValue::from(code as i32);
     let mut response = match behavior {
         Behavior::Disconnects => return Err(io::ErrorKind::ConnectionReset.into()),
+        Behavior::Page(status) => {
+            let page = Response::builder()
+                .status(status)
+                .header("content-type", "text/html");
+            return Ok(page.body(Full::from("<html>no server</html>").boxed()).unwrap());
+        }
+        Behavior::Cuts(bytes) => Response::new(Full::from(bytes).boxed()),
         Behavior::Fails(code, message) => {
             let mut response = Response::new(Empty::new().boxed());
             response.headers_mut().insert("grpc-status", number(code));
@@ -120,6 +132,93 @@ async fn retries_repeat_reads_but_not_writes() {
             _ => assert_eq!(refusal.server_message(), Some("etcdserver: request timed out")),
         }
     }
+}
+
+/// How load balancers end calls that they may have passed on.
+const BALANCER_FAILURES: [Behavior; 9] = [
+    Behavior::Page(408),
+    Behavior::Page(429),
+    Behavior::Page(500),
+    Behavior::Page(502),
+    Behavior::Page(503),
+    Behavior::Page(504),
+    Behavior::Cuts(&[]),
+    Behavior::Cuts(&[0, 0, 0, 0, 4, 0x0a]),
+    Behavior::Cuts(&[0; 5]),
+];
+
+#[tokio::test]
+async fn load_balancer_failure_repeats_a_read() {
+    for behavior in BALANCER_FAILURES {
+        let balancer = Member::with(&[behavior; 2]).await;
+        client(&[&balancer]).await.range(get("a")).await.unwrap();
+        assert_eq!(balancer.calls(), 3);
+    }
+}
+
+#[tokio::test]
+async fn load_balancer_failure_does_not_repeat_a_write() {
+    for behavior in BALANCER_FAILURES.into_iter().chain([Behavior::Page(200)]) {
+        let (balancer, other) = (Member::with(&[behavior]).await, Member::with(&[]).await);
+        let error = client(&[&balancer, &other]).await.put(put("a", "1")).await;
+        assert!(matches!(error, Err(Error::Lost { .. })), "{error:?}");
+        assert_eq!((balancer.calls(), other.calls()), (1, 0));
+    }
+}
+
+#[tokio::test]
+async fn load_balancer_failure_does_not_end_a_watch() {
+    let failures = [Behavior::Cuts(&[]), Behavior::Page(503), Behavior::Cuts(&[0, 0])];
+    let denied = Behavior::Fails(Code::PermissionDenied, "etcdserver: permission denied");
+    let balancer = Member::with(&[&failures[..], &[denied]].concat()).await;
+    let end = client(&[&balancer]).await.watch(watch("a")).await.unwrap_err();
+    assert_eq!(end.server_message(), Some("etcdserver: permission denied"));
+}
+
+#[tokio::test]
+async fn retries_send_a_write_that_a_web_server_refused_elsewhere() {
+    let (web, member) = (
+        Member::with(&[Behavior::Page(404)]).await,
+        Member::with(&[]).await,
+    );
+    client(&[&web, &member]).await.put(put("a", "1")).await.unwrap();
+    assert_eq!((web.calls(), member.calls()), (1, 1));
+}
+
+/// Members of etcd return this code also for writes that are committed later.
+#[tokio::test]
+async fn retries_do_not_repeat_a_write_after_deadline_exceeded() {
+    let member = Member::with(&[Behavior::Fails(
+        Code::DeadlineExceeded,
+        "context deadline exceeded",
+    )])
+    .await;
+    client(&[&member]).await.put(put("a", "1")).await.unwrap_err();
+    assert_eq!(member.calls(), 1);
+}
+
+#[tokio::test]
+async fn retries_repeat_a_lease_grant_only_without_an_id() {
+    for (id, calls) in [(0, 2), (7, 1)] {
+        let member = Member::with(&[UNAVAILABLE]).await;
+        let granted = client(&[&member])
+            .await
+            .lease_grant(LeaseGrantRequest { ttl: 5, id })
+            .await;
+        assert_eq!((granted.is_ok(), member.calls()), (id == 0, calls));
+    }
+}
+
+#[tokio::test]
+async fn retries_end_with_the_last_error_if_the_timeout_permits_no_more() {
+    let member = Member::with(&[UNAVAILABLE]).await;
+    let client = Client::connect(Config {
+        call_timeout: Some(Duration::from_secs(60)),
+        retry_wait: Duration::from_secs(60),
+        ..Config::new([&member.endpoint])
+    });
+    let refusal = client.await.unwrap().range(get("a")).await.unwrap_err();
+    assert_eq!(refusal.server_message(), Some("etcdserver: request timed out"));
 }
 
 #[tokio::test]
