@@ -7,11 +7,12 @@
 //! * a switch may be given as `--flag=false`, the value of a flag may begin with a dash, and the last of
 //!   several flags wins ([`with_go_flags`]).
 //!
-//! [`parse`] applies all of them. [`completion`] makes completion scripts for shells, and [`surface`]
+//! [`parse`] applies all of them. [`surplus`] handles arguments that a command does not need. [`completion`] makes completion scripts for shells, and [`surface`]
 //! compares a command tree with a table of the expected commands and flags, for tests.
 
 pub mod completion;
 pub mod surface;
+pub mod surplus;
 
 use std::ffi::OsString;
 

@@ -40,7 +40,7 @@ pub enum MaintainError {
     NoDatabase(PathBuf),
     #[error("target version {0:?} not supported. Minimal \"3.5\"")]
     TooOld(String),
-    #[error("target version {0:?} is not known to this release")]
+    #[error("target version {0:?} is not known to this release; --force sets it anyway")]
     TooNew(String),
     /// The directory has Keelson's own layout.
     #[error(
@@ -82,15 +82,15 @@ pub fn defrag(data_dir: &Path, mut report: impl FnMut(u64, u64)) -> Result<Outco
     }
 }
 
-/// Changes the storage version to that of release `target`. Unless `force` is set, this fails if the log has
-/// entries that `target` does not know.
+/// Changes the storage version to that of release `target`. Unless `force` is set, this fails if `target`
+/// is newer than this release, or if the log has entries that `target` does not know.
 pub fn migrate(data_dir: &Path, target: Version, force: bool) -> Result<Outcome, MaintainError> {
     let name = || target.major_minor();
     let minor = (target.major, target.minor);
     if minor < TARGET_MIN {
         return Err(MaintainError::TooOld(name()));
     }
-    if minor > (state_machine::NEWEST.major, state_machine::NEWEST.minor) {
+    if !force && minor > (state_machine::NEWEST.major, state_machine::NEWEST.minor) {
         return Err(MaintainError::TooNew(name()));
     }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);

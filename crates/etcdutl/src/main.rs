@@ -13,13 +13,14 @@ mod progress;
 mod recover;
 
 use std::fmt::Display;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
 use arguments::{Arguments, Command, Layout, Restore, Snapshot};
-use clap::CommandFactory;
 use clap::error::{ContextKind, ErrorKind};
+use clap::{CommandFactory, FromArgMatches};
 use data_dir::convert::{Version, to_bolt, to_first_native, to_native};
 use data_dir::maintain::{self, MaintainError};
 use data_dir::restore::{RestoreError, restore};
@@ -124,7 +125,7 @@ fn restore_failure(error: &RestoreError) -> Failure {
 
 fn main() -> ExitCode {
     log::Log::start();
-    let arguments = match cobra::parse::<Arguments>(&ADDED, std::env::args_os()) {
+    let arguments = match parse() {
         Ok(arguments) => arguments,
         Err(error)
             if matches!(
@@ -146,9 +147,22 @@ fn main() -> ExitCode {
     }
 }
 
+/// Reads the command line, and warns of arguments that are ignored.
+fn parse() -> Result<Arguments, clap::Error> {
+    let tree = cobra::surplus::accept(cobra::with_go_flags(Arguments::command()), &ADDED);
+    let matches = cobra::matches(tree, &ADDED, std::env::args_os())?;
+    for warning in cobra::surplus::warnings(&matches) {
+        eprintln!("etcdutl: {warning}");
+    }
+    Arguments::from_arg_matches(&matches)
+}
+
 fn failed(failure: &Failure) -> ExitCode {
-    eprintln!("Error: {}", failure.text);
-    failure.advice.iter().for_each(|advice| eprintln!("  {advice}"));
+    eprintln!("Error: {}", failure.text.replace('\r', "\\r"));
+    let line_end = cobra::surplus::line_end_advice(&Vec::from_iter(std::env::args_os()));
+    for advice in failure.advice.into_iter().chain(line_end) {
+        eprintln!("  {advice}");
+    }
     ExitCode::from(failure.status)
 }
 
@@ -286,8 +300,10 @@ fn one_file(mut files: Vec<PathBuf>, error: Failure) -> Result<PathBuf, Failure>
     }
 }
 
-/// Checks that a file exists. As in etcd, the error names the operation that was about to follow.
+/// Checks that a file exists, and is not a stream. As in etcd, the error names the operation that was about to
+/// follow.
 fn check_exists(file: &Path, operation: &str) -> Result<(), Failure> {
+    check_no_stream(file)?;
     let failed = |why: &dyn Display| {
         let text = format!("{operation} {}: {why}", file.display());
         Err(Failure::new(1, text))
@@ -296,6 +312,22 @@ fn check_exists(file: &Path, operation: &str) -> Result<(), Failure> {
         Ok(true) => Ok(()),
         Ok(false) => failed(&"no such file or directory"),
         Err(error) => failed(&error),
+    }
+}
+
+/// Refuses standard input and other streams, which would look like empty files.
+fn check_no_stream(file: &Path) -> Result<(), Failure> {
+    let is_stream = match file.metadata().map(|metadata| metadata.file_type()) {
+        Ok(kind) => kind.is_fifo() || kind.is_socket() || kind.is_char_device(),
+        Err(_) => file == Path::new("-"),
+    };
+    match is_stream {
+        true => Err(
+            Failure::new(1, format!("{} is not a regular file", file.display())).advice(Some(
+                "A backup is not read in order, so it can't come from a pipe. Write it to a file first.",
+            )),
+        ),
+        false => Ok(()),
     }
 }
 

@@ -61,6 +61,10 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
             "Otherwise watches and caches of the old cluster would not notice that writes are missing.",
         )));
     }
+    flags
+        .sources
+        .iter()
+        .try_for_each(|source| crate::check_no_stream(source))?;
     let initial_cluster = parse_initial_cluster(&flags.initial_cluster).map_err(initial_cluster_failure)?;
     let advertise_peer =
         Url::parse_list(&flags.initial_advertise_peer_urls).map_err(initial_cluster_failure)?;

@@ -395,9 +395,14 @@ fn etcdutl_defragments_and_migrates_data_of_etcd(tools: &Tools) -> Result<(), St
     let own = version()?;
     run(&etcdutl, &["migrate", &directory, "--target-version=3.6"])?;
     equal("version", &version()?, &"3.6.0".to_owned())?;
+    run(
+        &etcdutl,
+        &["migrate", &directory, "--target-version=3.8", "--force"],
+    )?;
+    equal("forced version", &version()?, &"3.8.0".to_owned())?;
     run(&etcdutl, &["migrate", &directory, "--target-version=3.5"])?;
     equal("version", &version()?, &own)?;
-    for wrong in ["3.4", "3.5.1", "x"] {
+    for wrong in ["3.4", "3.8", "3.5.1", "x"] {
         let flag = format!("--target-version={wrong}");
         equal(
             &flag,

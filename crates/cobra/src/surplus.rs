@@ -1,0 +1,58 @@
+//! Arguments that a command does not need.
+//!
+//! In cobra, a command without arguments ignores any that it gets. Scripts rely on that without knowing: they
+//! pass an empty `"$FLAGS"`, write `--cluster true`, or end their lines with a carriage return.
+
+use std::ffi::OsString;
+
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+
+const ID: &str = "surplus";
+
+/// Makes the commands that have no arguments accept any, except those in `added`, which etcd's tool lacks.
+pub fn accept(command: Command, added: &[&str]) -> Command {
+    if command.has_subcommands() {
+        return command.mut_subcommands(|below| match added.contains(&below.get_name()) {
+            true => below,
+            false => accept(below, &[]),
+        });
+    }
+    if command.get_positionals().next().is_some() {
+        return command;
+    }
+    let surplus = Arg::new(ID).action(ArgAction::Append).hide(true);
+    command.arg(surplus.value_parser(value_parser!(OsString)))
+}
+
+/// A warning for each argument that is ignored because of [`accept`], unless it is blank.
+pub fn warnings(mut matches: &ArgMatches) -> Vec<String> {
+    while let Some((_, below)) = matches.subcommand() {
+        matches = below;
+    }
+    let surplus = matches.try_get_many::<OsString>(ID).ok().flatten();
+    let visible = surplus.into_iter().flatten().filter(|word| !is_blank(word));
+    visible.map(warning).collect()
+}
+
+/// The warning for an ignored argument. It does not show just any word, which may be part of a password.
+pub fn warning(word: &OsString) -> String {
+    match word.to_str().map(str::trim) {
+        Some(word @ ("true" | "false")) => {
+            format!("the argument {word} is ignored: a switch takes its value after =, as in --flag={word}")
+        }
+        _ => "an argument is ignored: this command takes only flags".to_owned(),
+    }
+}
+
+/// Whether a word is empty or has only white space.
+pub fn is_blank(word: &OsString) -> bool {
+    word.as_encoded_bytes().trim_ascii().is_empty()
+}
+
+/// Advice for a failed command whose last word ends with a character that error messages do not show.
+pub fn line_end_advice(words: &[OsString]) -> Option<&'static str> {
+    let has_return = words.last()?.as_encoded_bytes().ends_with(b"\r");
+    has_return.then_some(
+        "The command line ends with a carriage return. Convert the script's line endings from CRLF to LF.",
+    )
+}
