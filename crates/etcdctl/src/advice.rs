@@ -2,11 +2,14 @@
 //!
 //! Messages of a server are printed unchanged, since scripts look for them. If no endpoint can be connected,
 //! etcd's own tool prints the same text after a timeout, whatever the cause; here the message names the
-//! cause, and is printed as soon as the cause is certain.
+//! cause as well.
 
-use client::{Cause, Client, Error, Unreachable};
+use client::{Cause, Error, Unreachable};
 
 use crate::failure::{Failure, Status};
+
+const NO_LEADER: &str = "The cluster is electing a leader, or has no quorum. `etcdctl endpoint status --cluster` \
+                         shows which members can be reached.";
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
@@ -16,6 +19,14 @@ impl From<Error> for Failure {
                 "The endpoint is connected but did not respond in time: the cluster may have no leader, or \
                  be overloaded. Check it with `etcdctl endpoint status --cluster`, or set a longer \
                  --command-timeout.",
+            ),
+            // Calls are repeated while there is no leader, so the timeout has ended this one.
+            Error::Server { message, .. } if message == "etcdserver: no leader" => {
+                Failure::new(Status::Error, format!("{message} (context deadline exceeded)"))
+                    .advice(NO_LEADER)
+            }
+            lost @ Error::Lost { .. } => Failure::new(Status::Error, lost).advice(
+                "If the command changes something, check whether it has taken effect before you repeat it.",
             ),
             other => {
                 let text = other.to_string();
@@ -41,14 +52,6 @@ pub fn with_creation_status<T>(made: Result<T, Error>) -> Result<T, Failure> {
             ..error.into()
         }
     })
-}
-
-/// Waits until one of the client's endpoints is connected. Fails if connecting to each of them has failed.
-pub async fn wait_for_connection(client: Client) -> Result<Client, Failure> {
-    match client.reached().await {
-        Ok(()) => Ok(client),
-        Err(why) => Err(connection_failure(&why)),
-    }
 }
 
 /// Rewrites a failure for the cluster that `make-mirror` writes to, whose flags have names of their own.
@@ -83,6 +86,9 @@ pub fn cause_text(why: &Unreachable) -> String {
     let endpoint = &why.endpoint;
     match &why.cause {
         Cause::Refused => format!("{endpoint} refused the connection"),
+        silent if silent.is_silent_server() => {
+            format!("{endpoint} accepts connections, but does not respond")
+        }
         Cause::UnknownName { name, reason } => format!("{endpoint}: unknown host {name} ({reason})"),
         Cause::PlainServer => format!("{endpoint} does not use TLS, but the client does"),
         Cause::TlsServer => format!("{endpoint} requires TLS, but the client does not use it"),
@@ -100,12 +106,25 @@ pub fn cause_text(why: &Unreachable) -> String {
     }
 }
 
-fn connection_failure(why: &Unreachable) -> Failure {
+/// The failure for an endpoint that could not be connected in time.
+pub fn connection_failure(why: &Unreachable) -> Failure {
     let advice = match &why.cause {
         Cause::Refused => "Is etcd running there? Set its address with --endpoints.",
         Cause::UnknownName { .. } => "Is the name in --endpoints spelled right?",
         Cause::Io(why) if why.contains("through the proxy") => {
             "HTTPS_PROXY sets this proxy. To connect without it, add the endpoint's host to NO_PROXY."
+        }
+        silent if silent.is_silent_server() => {
+            "The server may be starting, waiting for other members, or hanging: see its log."
+        }
+        Cause::NotTrusted(why) if why.contains("incompatible key usage") => {
+            "The server needs a certificate whose extended key usage, and that of its CAs, includes serverAuth."
+        }
+        Cause::NotTrusted(why) if why.contains("insecure algorithm") => {
+            "Signatures with SHA-1 or MD5 are not accepted: issue the certificate again with SHA-256."
+        }
+        Cause::NotTrusted(why) if why.contains("BadEncoding") => {
+            "The server's certificate can't be parsed: check it with `openssl x509 -text`, and issue it again."
         }
         Cause::PlainServer => "Use http:// in --endpoints, and omit --cacert, --cert and --key.",
         Cause::TlsServer => "Use https:// in --endpoints, and set --cacert to the CA of its certificate.",
@@ -116,7 +135,10 @@ fn connection_failure(why: &Unreachable) -> Failure {
         Cause::NotValidNow(_) => "Renew the certificate, or check the clocks of server and client.",
         Cause::WrongName(_) => "Use a name in --endpoints that is in the certificate.",
         Cause::CertificateRequired(_) => "Provide one with --cert and --key.",
-        Cause::CertificateRefused(_) => "Is it signed by a CA that the server trusts, and still valid?",
+        Cause::CertificateRefused(_) => {
+            "It must be valid now, be signed by a CA that the server trusts and not with SHA-1, and permit \
+             clientAuth if it has an extended key usage. The server's log has the reason."
+        }
         Cause::Handshake(_) => "Are --cacert, --cert and --key those of this cluster?",
         Cause::NotGrpc(_) => {
             "Is this the client port (2379), and not the peer port (2380) or one for metrics?"
@@ -174,10 +196,7 @@ fn advice_for_server_error(message: &str) -> Option<&'static str> {
              members with --endpoints. Save this member's data with `etcdctl get --prefix '' \
              --consistency=s`, then replace it."
         }
-        "no leader" | "not leader" | "leader changed" => {
-            "The cluster is electing a leader, or has no quorum. `etcdctl endpoint status --cluster` shows \
-             which members can be reached."
-        }
+        "not leader" | "leader changed" => NO_LEADER,
         "user name is empty" => "Authentication is enabled: log in with --user=name:password.",
         "authentication failed, invalid user ID or password" => "Are --user and --password right?",
         "permission denied" => {
@@ -215,6 +234,28 @@ mod tests {
             shown(Error::Deadline(Some(why))),
             "Error: 127.0.0.1:2379 refused the connection (context deadline exceeded)\n  Is etcd running there? Set its address with --endpoints.\n"
         );
+    }
+
+    #[test]
+    fn certificate_advice_fits_the_reason() {
+        for (why, advice) in [
+            (
+                "x509: certificate specifies an incompatible key usage",
+                "serverAuth",
+            ),
+            (
+                "x509: cannot verify signature: insecure algorithm SHA1-RSA",
+                "SHA-256",
+            ),
+            ("tls: invalid peer certificate: BadEncoding", "can't be parsed"),
+            ("x509: certificate signed by unknown authority", "--cacert"),
+        ] {
+            let failure = connection_failure(&Unreachable {
+                endpoint: "a:1".into(),
+                cause: Cause::NotTrusted(why.into()),
+            });
+            assert!(failure.advice.unwrap().contains(advice), "{why}");
+        }
     }
 
     #[test]

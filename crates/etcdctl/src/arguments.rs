@@ -37,10 +37,10 @@ pub struct Global {
     /// Print keys, values and IDs in hexadecimal.
     #[arg(long, global = true)]
     pub hex: bool,
-    /// Timeout for connecting.
+    /// Timeout for the login, and the least time to wait for a connection unless --command-timeout is set.
     #[arg(long, global = true, default_value = "2s", value_parser = crate::parse::duration)]
     pub dial_timeout: std::time::Duration,
-    /// Timeout for short commands, not counting the connection.
+    /// Timeout for the connection, and then for each request of a short command.
     #[arg(long, global = true, default_value = "5s", value_parser = crate::parse::duration)]
     pub command_timeout: std::time::Duration,
     /// Idle time after which a ping is sent to the server.
@@ -505,7 +505,7 @@ pub struct Defrag {
 
 #[derive(Debug, Subcommand)]
 pub enum Snapshot {
-    /// Saves a member's database to a file: save <file>
+    /// Saves a member's database to a file, or with - to standard output: save <file>
     Save(Arguments),
     /// Moved: `etcdutl snapshot status`
     Status(Arguments),

@@ -69,7 +69,8 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.text.is_empty() {
-            writeln!(f, "Error: {}", self.text)?;
+            // A carriage return would hide what precedes it.
+            writeln!(f, "Error: {}", self.text.replace('\r', "\\r"))?;
         }
         self.advice
             .iter()

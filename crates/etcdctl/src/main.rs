@@ -27,6 +27,10 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprint!("{failure}");
+            let line_end = cobra::surplus::line_end_advice(&Vec::from_iter(std::env::args_os()));
+            if let Some(advice) = line_end.filter(|_| !failure.text.is_empty()) {
+                eprintln!("  {advice}");
+            }
             ExitCode::from(failure.status)
         }
     }
@@ -34,7 +38,8 @@ fn main() -> ExitCode {
 
 fn try_main() -> Result<(), Failure> {
     let words = std::env::args_os();
-    let (line, given) = match parse::parse(words, |name| std::env::var(name).ok())? {
+    let mut warn = |warning: String| eprintln!("etcdctl: {warning}");
+    let (line, given) = match parse::parse(words, |name| std::env::var(name).ok(), &mut warn)? {
         Parsed::Print(text) => return run::context::print(text.as_bytes()),
         Parsed::Run(line, given) => (*line, given),
     };
@@ -43,7 +48,7 @@ fn try_main() -> Result<(), Failure> {
     }
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for name in parse::unknown_variables(names) {
-        eprintln!("etcdctl: unrecognized environment variable {name}");
+        warn(format!("unrecognized environment variable {name}"));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::new(Status::Error, error))?;

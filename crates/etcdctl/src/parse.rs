@@ -9,9 +9,10 @@ use std::time::Duration;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, Command, CommandFactory, FromArgMatches};
+use cobra::surplus;
 use types::go;
 
-use crate::arguments::CommandLine;
+use crate::arguments::{Command as Chosen, CommandLine, Get, Group, Put, Role, Watch};
 use crate::failure::{Failure, Status};
 
 /// Variables that begin with `ETCDCTL_` but do not set a flag.
@@ -37,21 +38,26 @@ pub enum Parsed {
 /// The global flags that were set on the command line or by a variable, so that they are not at their
 /// default.
 #[derive(Clone, Debug, Default)]
-pub struct GivenFlags(Vec<String>);
+pub struct GivenFlags {
+    names: Vec<String>,
+    /// Whether the list of endpoints had an empty entry, which has been removed.
+    pub has_empty_endpoint: bool,
+}
 
 impl GivenFlags {
     pub fn has(&self, flag: &str) -> bool {
-        self.0.iter().any(|given| given == flag)
+        self.names.iter().any(|given| given == flag)
     }
 }
 
-/// Reads a command line. `variable` looks up an environment variable.
+/// Reads a command line. `variable` looks up an environment variable, and `warn` reports what is ignored.
 pub fn parse(
     words: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<String>,
+    warn: &mut dyn FnMut(String),
 ) -> Result<Parsed, Failure> {
     let words: Vec<_> = words.into_iter().collect();
-    let (command, from_variables) = with_variables(command(), variable);
+    let (command, from_variables) = with_variables(surplus::accept(command(), &ADDED), variable, warn);
     let matches = match cobra::matches(command, &ADDED, words.clone()) {
         Ok(matches) => matches,
         Err(error) => return handle_clap_error(&error, &words),
@@ -63,22 +69,82 @@ pub fn parse(
     let globals = CommandLine::command();
     let globals = globals.get_arguments().map(|arg| arg.get_id().to_string());
     let given = globals.filter(|flag| is_on_command_line(flag) || from_variables.contains(flag));
-    let given = GivenFlags(given.collect());
     let line = CommandLine::from_arg_matches(&matches);
     let mut line = line.map_err(|error| Failure::new(Status::Error, error))?;
-    line.global.endpoints = client::written_endpoints(&line.global.endpoints);
+    surplus::warnings(&matches).into_iter().for_each(&mut *warn);
+    remove_surplus(&mut line.command, &words, warn);
+    let endpoints = client::written_endpoints(&line.global.endpoints);
+    let given = GivenFlags {
+        names: given.collect(),
+        has_empty_endpoint: endpoints.len() < line.global.endpoints.len(),
+    };
+    line.global.endpoints = endpoints;
     Ok(Parsed::Run(Box::new(line), given))
 }
 
+/// Removes arguments beyond the last one that a command takes, where etcd's etcdctl ignores them: blank ones,
+/// and a boolean that was meant for the switch before it. Others stay and are refused, because they are
+/// probably the rest of a key or value without quotes.
+fn remove_surplus(command: &mut Chosen, line: &[OsString], warn: &mut dyn FnMut(String)) {
+    let (words, max) = match command {
+        Chosen::Get(Get { words, .. })
+        | Chosen::Put(Put { words, .. })
+        | Chosen::Watch(Watch { words, .. }) => (words, 2),
+        Chosen::Role(Group { command }) => match command {
+            Role::GrantPermission(permission) => (&mut permission.words, 4),
+            Role::RevokePermission(permission) => (&mut permission.words, 3),
+            _ => return,
+        },
+        _ => return,
+    };
+    let is_switch = |word: &OsString| {
+        word.to_str()
+            .is_some_and(|word| word.starts_with("--") && !word.contains('='))
+    };
+    let is_for_switch = |word: &OsString| {
+        (word == "true" || word == "false")
+            && line
+                .windows(2)
+                .any(|pair| is_switch(&pair[0]) && pair[1] == *word)
+    };
+    while let Some(last) = words.get(max..).and_then(<[_]>::last) {
+        match last {
+            last if surplus::is_blank(last) => {}
+            last if is_for_switch(last) => warn(surplus::warning(last)),
+            _ => return,
+        }
+        words.pop();
+    }
+}
+
 /// Makes the values of environment variables the defaults of their flags. Also returns the names of these
-/// flags.
-fn with_variables(command: Command, variable: impl Fn(&str) -> Option<String>) -> (Command, Vec<String>) {
+/// flags. As in etcd, an invalid value is no error, and turns a switch off.
+fn with_variables(
+    command: Command,
+    variable: impl Fn(&str) -> Option<String>,
+    warn: &mut dyn FnMut(String),
+) -> (Command, Vec<String>) {
     let mut found = Vec::new();
     let command = command.mut_args(|arg| {
-        let value = variable(&variable_of(arg.get_id().as_str()));
-        let Some(value) = value.filter(|value| !value.is_empty()) else {
+        let name = variable_of(arg.get_id().as_str());
+        let Some(value) = variable(&name).filter(|value| !value.is_empty()) else {
             return arg;
         };
+        if let Err(why) = check_value(&arg, &value) {
+            let arg = match arg.is_require_equals_set() {
+                true => arg.default_value("false"),
+                false => arg,
+            };
+            let used = arg
+                .get_default_values()
+                .first()
+                .map(|used| used.to_string_lossy());
+            warn(format!(
+                "invalid value {value:?} for {name} ({why}); using {}",
+                used.unwrap_or_default()
+            ));
+            return arg;
+        }
         found.push(arg.get_id().to_string());
         match arg.get_value_delimiter() {
             Some(delimiter) => {
@@ -88,6 +154,15 @@ fn with_variables(command: Command, variable: impl Fn(&str) -> Option<String>) -
         }
     });
     (command, found)
+}
+
+/// Checks that a flag accepts a value.
+fn check_value(flag: &Arg, value: &str) -> Result<(), String> {
+    let alone = Command::new("etcdctl").arg(flag.clone());
+    let word = format!("--{}={value}", flag.get_long().unwrap_or_default());
+    let checked = alone.try_get_matches_from(["etcdctl", word.as_str()]);
+    let why = |error: clap::Error| std::error::Error::source(&error).map(ToString::to_string);
+    checked.map(drop).map_err(|error| why(error).unwrap_or_default())
 }
 
 fn given_twice(flag: &str) -> Failure {
@@ -236,14 +311,22 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::arguments::{Command as Chosen, Group, Lease};
+    use crate::arguments::Lease;
 
     fn parsed(words: &str, variables: &[(&str, &str)]) -> Result<Parsed, Failure> {
+        with_warnings(words, variables).0
+    }
+
+    fn with_warnings(words: &str, variables: &[(&str, &str)]) -> (Result<Parsed, Failure>, Vec<String>) {
         let look = |name: &str| {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        parse(words.split(' ').map(OsString::from), look)
+        let mut warnings = Vec::new();
+        let parsed = parse(words.split(' ').map(OsString::from), look, &mut |warning| {
+            warnings.push(warning)
+        });
+        (parsed, warnings)
     }
 
     fn line_of(words: &str, variables: &[(&str, &str)]) -> (CommandLine, GivenFlags) {
@@ -343,7 +426,7 @@ mod tests {
                 .chain(words)
                 .map(OsString::from)
                 .collect::<Vec<_>>();
-            match parse(words, |_| None) {
+            match parse(words, |_| None, &mut drop) {
                 Ok(Parsed::Run(line, _)) => Some(format!("{line:?}")),
                 _ => None,
             }
@@ -419,6 +502,53 @@ mod tests {
         let both = parsed("etcdctl get k --endpoints=c", &variables).unwrap_err();
         assert_eq!(both.status, 1);
         assert!(both.text.contains("--endpoints") && both.text.contains("ETCDCTL_ENDPOINTS"));
+    }
+
+    #[test]
+    fn invalid_variable_is_named_and_ignored() {
+        let variables = [
+            ("ETCDCTL_DIAL_TIMEOUT", "3"),
+            ("ETCDCTL_INSECURE_TRANSPORT", "no"),
+        ];
+        let (line, given) = line_of("etcdctl get k", &variables);
+        assert_eq!(line.global.dial_timeout, Duration::from_secs(2));
+        assert!(!line.global.insecure_transport && !given.has("dial_timeout"));
+        let (_, warnings) = with_warnings("etcdctl get k", &variables);
+        assert!(
+            warnings[0].starts_with("invalid value \"3\" for ETCDCTL_DIAL_TIMEOUT ("),
+            "{warnings:?}"
+        );
+        assert!(warnings[0].ends_with("; using 2s") && warnings[1].ends_with("; using false"));
+    }
+
+    #[test]
+    fn surplus_arguments_are_ignored_where_etcd_ignores_them() {
+        for (words, without, warnings) in [
+            ("endpoint health --cluster true", "endpoint health --cluster", 1),
+            ("endpoint status ", "endpoint status", 0),
+            (" member list \r", "member list", 0),
+            ("defrag now", "defrag", 1),
+            ("version \r", "version", 0),
+            ("put k v  \r", "put k v", 0),
+            ("put k v --prev-kv true", "put k v --prev-kv", 1),
+            ("get a b ", "get a b", 0),
+            (
+                "role grant-permission r read a b ",
+                "role grant-permission r read a b",
+                0,
+            ),
+        ] {
+            let [words, without] = [words, without].map(|words| format!("etcdctl {words}"));
+            let shown = |words: &str| format!("{:?}", line_of(words, &[]).0);
+            assert_eq!(shown(&words), shown(&without));
+            assert_eq!(with_warnings(&words, &[]).1.len(), warnings, "{words}");
+        }
+        for (words, count) in [("etcdctl put k is true", 3), ("etcdctl put k ", 2)] {
+            let Chosen::Put(put) = line_of(words, &[]).0.command else {
+                panic!("{words}")
+            };
+            assert_eq!(put.words.len(), count, "{words}");
+        }
     }
 
     #[test]

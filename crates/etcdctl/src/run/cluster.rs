@@ -227,7 +227,10 @@ fn to_result(failed: Option<Failure>) -> Result<(), Failure> {
 /// The endpoints of `--endpoints`, or with `all_members` those of all members.
 async fn endpoints(context: &Context, all_members: bool) -> Result<Vec<String>, Failure> {
     if !all_members {
-        return context.endpoints().await;
+        let mut endpoints = context.endpoints().await?;
+        // An empty entry fails, as in etcd: it may stand for a member that would otherwise not be checked.
+        endpoints.extend(context.has_empty_endpoint().then(String::new));
+        return Ok(endpoints);
     }
     // Any member can list the others. A serializable request also works while there is no leader.
     let client = context.connect_without_leader().await?;

@@ -3,21 +3,23 @@
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use client::{Client, Config, HttpProxy, User};
+use client::{Client, Config, User};
 
-use crate::advice;
 use crate::arguments::Global;
 use crate::failure::{Failure, Status};
 use crate::output::{Format, Output, Style};
 use crate::parse::{GivenFlags, HELP};
+use crate::run::connection::{self, Wait};
 use crate::run::{prompt, shell, srv};
 
 pub struct Context {
     pub global: Global,
     pub style: Style,
     given: GivenFlags,
+    typed_password: OnceLock<String>,
 }
 
 /// The TLS files and the user for one cluster, from its flags. `make-mirror` connects to two clusters, and
@@ -33,6 +35,8 @@ pub struct Credentials<'a> {
     pub password: &'a str,
     /// The prompt for the password if none is given.
     pub prompt: &'static str,
+    /// The response to the prompt, which is shown only once, however many clients a command needs.
+    pub typed_password: &'a OnceLock<String>,
     /// The name that server certificates have to be for, if it is not that of the endpoint.
     pub server_name: Option<String>,
 }
@@ -57,7 +61,12 @@ impl Context {
                 )));
             }
         }
-        Ok(Self { global, style, given })
+        Ok(Self {
+            global,
+            style,
+            given,
+            typed_password: OnceLock::new(),
+        })
     }
 
     /// Prints the result of a command.
@@ -74,7 +83,7 @@ impl Context {
         self.style.format == Format::Simple
     }
 
-    /// A client whose calls end after `--command-timeout`, and soon if there is no leader.
+    /// A client whose calls end after `--command-timeout`, and are repeated while there is no leader.
     pub async fn connect(&self) -> Result<Client, Failure> {
         Ok(self.connect_without_leader().await?.requiring_leader())
     }
@@ -85,10 +94,30 @@ impl Context {
         self.connect_to(endpoints, true).await
     }
 
-    /// A client whose calls have no time limit, unless `--command-timeout` was given.
+    /// A client whose calls have no time limit, unless `--command-timeout` was given. Then it waits for a
+    /// server that is down only for that long, too.
     pub async fn connect_for_long_job(&self) -> Result<Client, Failure> {
+        self.connect_for_long_job_within(Duration::MAX).await
+    }
+
+    /// Like [`connect_for_long_job`](Self::connect_for_long_job), but by default it waits for a server that is
+    /// down only for `while_down`.
+    pub async fn connect_for_long_job_within(&self, while_down: Duration) -> Result<Client, Failure> {
         let endpoints = self.endpoints().await?;
-        self.connect_to(endpoints, self.given.has("command_timeout"))
+        self.connect_for_long_job_as(&self.credentials(), endpoints, while_down)
+            .await
+    }
+
+    /// Like [`connect_for_long_job_within`](Self::connect_for_long_job_within), for any cluster.
+    pub async fn connect_for_long_job_as(
+        &self,
+        credentials: &Credentials<'_>,
+        endpoints: Vec<String>,
+        while_down: Duration,
+    ) -> Result<Client, Failure> {
+        let has_timeout = self.long_job_timeout().is_some();
+        let while_down = if has_timeout { Duration::ZERO } else { while_down };
+        self.open(self.config(endpoints, has_timeout, credentials)?, while_down)
             .await
     }
 
@@ -100,20 +129,25 @@ impl Context {
 
     /// A client for these endpoints. With `has_timeout`, its calls end after `--command-timeout`.
     pub async fn connect_to(&self, endpoints: Vec<String>, has_timeout: bool) -> Result<Client, Failure> {
-        self.connect_as(&self.credentials(), endpoints, has_timeout).await
+        if endpoints == [""] {
+            return Err(Failure::new(Status::Error, "--endpoints has an empty entry"));
+        }
+        let config = self.config(endpoints, has_timeout, &self.credentials())?;
+        self.open(config, Duration::ZERO).await
     }
 
-    /// Like [`connect_to`](Self::connect_to), with other credentials, for example those for another cluster.
-    pub async fn connect_as(
-        &self,
-        credentials: &Credentials<'_>,
-        endpoints: Vec<String>,
-        has_timeout: bool,
-    ) -> Result<Client, Failure> {
-        let config = self.config(endpoints, has_timeout, credentials)?;
-        let proxy = HttpProxy::from_variables(|name| std::env::var(name).ok());
-        let client = Client::connect_through(proxy, config).await;
-        advice::wait_for_connection(advice::with_creation_status(client)?).await
+    /// Creates a client, and waits until it is connected: for `--command-timeout` if that was given, else for
+    /// the longer of the two timeouts. A server that is down gets at least `while_down`.
+    async fn open(&self, config: Config, while_down: Duration) -> Result<Client, Failure> {
+        let longer = self.global.command_timeout.max(self.global.dial_timeout);
+        let usual = self.long_job_timeout().unwrap_or(longer);
+        let while_down = while_down.max(usual);
+        connection::open(config, Wait { usual, while_down }).await
+    }
+
+    /// Whether `--endpoints` had an empty entry, as from a variable that is not set.
+    pub fn has_empty_endpoint(&self) -> bool {
+        self.given.has_empty_endpoint
     }
 
     /// The endpoints from the SRV records of `--discovery-srv`, or from `--endpoints` if there are none.
@@ -160,6 +194,7 @@ impl Context {
             user: &self.global.user,
             password: &self.global.password,
             prompt: "Password: ",
+            typed_password: &self.typed_password,
             server_name: self.discovery_server_name(),
         }
     }
@@ -187,6 +222,12 @@ impl Context {
                 timeout => timeout,
             },
             call_timeout: has_timeout.then_some(global.command_timeout),
+            // A cluster without a leader gets the whole timeout to elect one.
+            max_attempts: if has_timeout {
+                u32::MAX
+            } else {
+                defaults.max_attempts
+            },
             keep_alive_interval: Some(global.keepalive_time).filter(|time| !time.is_zero()),
             keep_alive_timeout: global.keepalive_timeout,
             max_send_bytes: bytes(global.max_request_bytes, defaults.max_send_bytes),
@@ -233,13 +274,21 @@ impl Credentials<'_> {
         let (name, password) = match self.user.split_once(':') {
             _ if !self.password.is_empty() => (self.user, self.password.to_owned()),
             Some((name, password)) => (name, password.to_owned()),
-            None => (self.user, prompt::password(self.prompt).map_err(no_password)?),
+            None => (self.user, self.prompt_once()?),
         };
         // A user without a password can't log in.
         Ok((!password.is_empty()).then(|| User::Password {
             name: name.to_owned(),
             password,
         }))
+    }
+
+    fn prompt_once(&self) -> Result<String, Failure> {
+        if let Some(password) = self.typed_password.get() {
+            return Ok(password.clone());
+        }
+        let password = prompt::password(self.prompt).map_err(no_password)?;
+        Ok(self.typed_password.get_or_init(|| password).clone())
     }
 }
 
@@ -255,6 +304,14 @@ pub fn print(bytes: &[u8]) -> Result<(), Failure> {
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Failure::silent(0)),
         written => Ok(written?),
+    }
+}
+
+/// Prints a line that scripts search for in the log of etcd's etcdctl. A terminal does not show it.
+pub fn print_log_line(level: &str, message: &str, (name, value): (&str, &str)) {
+    if !io::stderr().is_terminal() {
+        let value = serde_json::Value::from(value);
+        eprintln!(r#"{{"level":"{level}","msg":"{message}","{name}":{value}}}"#);
     }
 }
 
@@ -289,6 +346,10 @@ pub fn one_argument<'a>(words: &'a [OsString], message: &str) -> Result<&'a OsSt
 pub fn wrong_argument_count(words: &[OsString], max: usize, message: &str) -> Failure {
     let failure = Failure::arguments(message);
     match words.len() > max {
+        true if words.iter().any(cobra::surplus::is_blank) => failure.advice(format!(
+            "There are {} arguments, but the maximum is {max}. One of them is empty: is it a variable in quotes?",
+            words.len()
+        )),
         true => failure.advice(format!(
             "There are {} arguments, but the maximum is {max}. Quote arguments that contain spaces: 'two words'.",
             words.len()
@@ -307,6 +368,9 @@ pub fn unknown_value(flag: &str, text: impl std::fmt::Display) -> Failure {
 pub fn no_arguments(words: &[OsString], message: &str) -> Result<(), Failure> {
     match words.is_empty() {
         true => Ok(()),
+        false if words.iter().any(cobra::surplus::is_blank) => {
+            Err(Failure::arguments(message).advice("An argument is empty: is it a variable in quotes?"))
+        }
         false => Err(Failure::arguments(message)),
     }
 }

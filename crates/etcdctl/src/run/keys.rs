@@ -239,7 +239,7 @@ pub async fn compaction(context: &Context, compaction: &Compaction) -> Result<()
         )
     })?;
     let client = match compaction.physical {
-        true => context.connect_for_long_job().await?,
+        true => context.connect_for_long_job_within(Duration::ZERO).await?,
         false => context.connect().await?,
     };
     let request = CompactionRequest {

@@ -73,11 +73,12 @@ async fn keep_alive(context: &Context, words: &[OsString], once: bool) -> Result
         words,
         "lease keep-alive command needs lease ID as argument",
     )?)?;
-    let client = context.connect_without_leader().await?;
     if once {
+        let client = context.connect_without_leader().await?;
         let response = client.keep_alive_once(id).await.map_err(connection_failure)?;
         return context.show(&Output::KeepAlive(response));
     }
+    let client = context.connect_for_long_job().await?;
     let mut kept = client.keep_alive(id).await.map_err(connection_failure)?;
     loop {
         match kept.next().await {

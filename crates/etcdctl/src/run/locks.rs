@@ -1,7 +1,9 @@
 //! The commands `lock` and `elect`. Both hold a lease, which is kept alive as long as the command runs.
 
 use std::ffi::OsString;
+use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
+use std::process::Stdio;
 
 use ::bytes::Bytes;
 use client::{Client, Session};
@@ -16,6 +18,9 @@ use crate::output::Output;
 
 /// The TTL of a candidate's lease.
 const ELECTION_TTL_SECS: i64 = 60;
+
+/// The exit status of `lock` if a signal has ended its command.
+const STATUS_AFTER_SIGNAL: u8 = 255;
 
 pub async fn lock(context: &Context, lock: &Lock) -> Result<(), Failure> {
     let [name, command @ ..] = &lock.words[..] else {
@@ -73,11 +78,13 @@ async fn hold_lock(
     }
 }
 
-/// Runs a command while the lock is held, and exits with its status.
+/// Runs a command while the lock is held, and exits with its status. As in etcd, the command has no standard
+/// input, which may be that of a loop around etcdctl.
 async fn execute(session: &Session, command: &[OsString], key: &Bytes, revision: i64) -> Result<(), Failure> {
     let mut process = Command::new(&command[0]);
     let process = process
         .args(&command[1..])
+        .stdin(Stdio::null())
         .env("ETCD_LOCK_KEY", String::from_utf8_lossy(key).as_ref())
         .env("ETCD_LOCK_REV", revision.to_string());
     let mut running = pin!(process.status());
@@ -89,14 +96,24 @@ async fn execute(session: &Session, command: &[OsString], key: &Bytes, revision:
         }
     };
     let unable = |error| Failure::new(Status::Error, format!("cannot run {:?}: {error}", command[0]));
-    match ended.map_err(unable)?.code() {
+    let ended = ended.map_err(unable)?;
+    match ended.code() {
         Some(0) if was_lost => Err(lost()),
         Some(0) => Ok(()),
         Some(code) => Err(Failure {
             status: u8::try_from(code).unwrap_or(1),
             ..Failure::new(Status::Error, format!("exit status {code}"))
         }),
-        None => Err(Failure::new(Status::Error, "the command was ended by a signal")),
+        None => {
+            let signal = ended.signal().unwrap_or_default();
+            Err(Failure {
+                status: STATUS_AFTER_SIGNAL,
+                ..Failure::new(
+                    Status::Error,
+                    format!("the command was ended by a signal ({signal})"),
+                )
+            })
+        }
     }
 }
 

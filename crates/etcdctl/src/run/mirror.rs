@@ -2,6 +2,7 @@
 //! later change.
 
 use std::collections::HashSet;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use client::Client;
@@ -44,11 +45,14 @@ pub async fn run(context: &Context, mirror: MakeMirror) -> Result<(), Failure> {
         user: &mirror.dest_user,
         password: &mirror.dest_password,
         prompt: "Destination Password: ",
+        typed_password: &OnceLock::new(),
         server_name: None,
     };
-    let destination = context.connect_as(&credentials, vec![destination], true).await;
+    let destination = context
+        .connect_for_long_job_as(&credentials, vec![destination], Duration::MAX)
+        .await;
     let destination = destination.map_err(advice::for_destination)?;
-    let source = context.connect_without_leader().await?;
+    let source = context.connect_for_long_job().await?;
     let dest_prefix = match (mirror.no_dest_prefix, mirror.dest_prefix.as_str()) {
         (false, "") => mirror.prefix.clone(),
         (_, dest_prefix) => dest_prefix.to_owned(),
@@ -114,7 +118,7 @@ impl Mirror {
         while let Some(page) = pages.next().await? {
             let ops: Vec<_> = page.kvs.into_iter().map(|pair| self.put(pair)).collect();
             for group in split_into_txns(ops, self.ops_max) {
-                self.send_txn(group).await?;
+                self.send_in_parts(group).await?;
                 progress.set_done(self.copied);
             }
         }
@@ -133,22 +137,35 @@ impl Mirror {
                 })
             });
             for group in split_into_txns(ops.collect(), self.ops_max) {
-                self.send_txn(group).await?;
+                self.send_txn(group).await.map_err(destination_failure)?;
             }
         }
         Ok(())
     }
 
-    async fn send_txn(&mut self, success: Vec<RequestOp>) -> Result<(), Failure> {
-        self.copied += success.len() as u64;
+    /// Sends operations that need not be atomic, in smaller transactions if the destination has lower limits.
+    async fn send_in_parts(&mut self, mut ops: Vec<RequestOp>) -> Result<(), Failure> {
+        let mut count = ops.len();
+        while !ops.is_empty() {
+            count = count.min(ops.len());
+            match self.send_txn(ops[..count].to_vec()).await {
+                Ok(()) => drop(ops.drain(..count)),
+                Err(error) if count > 1 && is_too_large(&error) => count /= 2,
+                Err(error) => return Err(destination_failure(error)),
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_txn(&mut self, success: Vec<RequestOp>) -> Result<(), client::Error> {
+        let count = success.len() as u64;
         let request = TxnRequest {
             success,
             ..Default::default()
         };
-        let copied = self.destination.txn(request).await;
-        copied
-            .map(drop)
-            .map_err(|error| advice::for_destination(error.into()))
+        self.destination.txn(request).await?;
+        self.copied += count;
+        Ok(())
     }
 
     fn put(&self, pair: KeyValue) -> RequestOp {
@@ -174,6 +191,21 @@ impl Mirror {
         ]
         .concat()
     }
+}
+
+fn destination_failure(error: client::Error) -> Failure {
+    advice::for_destination(error.into())
+}
+
+/// Whether a transaction was refused for its size or its number of operations.
+fn is_too_large(error: &client::Error) -> bool {
+    let text = error.to_string();
+    let refusals = [
+        "too many operations in txn request",
+        "request is too large",
+        "message larger than max",
+    ];
+    refusals.iter().any(|refusal| text.contains(refusal))
 }
 
 /// The last event of each key, in reverse order. A transaction of ours may change a key only once, but the

@@ -3,6 +3,7 @@
 mod browse;
 mod check;
 mod cluster;
+mod connection;
 pub mod context;
 mod doctor;
 mod http;

@@ -34,8 +34,12 @@ fn read_from_pipe(prompt: &str) -> io::Result<String> {
 }
 
 fn read_from_terminal(prompt: &str) -> io::Result<String> {
-    let mut terminal = OpenOptions::new().read(true).write(true).open("/dev/tty")?;
-    terminal.write_all(prompt.as_bytes())?;
+    let mut terminal = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    // A process that a tool has started at a pseudoterminal may have no controlling terminal.
+    let mut screen: Box<dyn Write> = match OpenOptions::new().write(true).open("/dev/tty") {
+        Ok(screen) => Box::new(screen),
+        Err(_) => Box::new(io::stderr()),
+    };
     let before = tcgetattr(&terminal)?;
     let interrupt = before.special_codes[SpecialCodeIndex::VINTR];
     let mut without_echo: Termios = before.clone();
@@ -45,10 +49,13 @@ fn read_from_terminal(prompt: &str) -> io::Result<String> {
         .local_modes
         .remove(LocalModes::ECHO | LocalModes::ISIG);
     without_echo.special_codes[SpecialCodeIndex::VEOL] = interrupt;
-    tcsetattr(&terminal, OptionalActions::Flush, &without_echo)?;
-    let line = read_line(&mut terminal);
-    tcsetattr(&terminal, OptionalActions::Flush, &before)?;
-    terminal.write_all(b"\n")?;
+    // Input is not discarded, because scripts send the password before the prompt.
+    tcsetattr(&terminal, OptionalActions::Now, &without_echo)?;
+    let line = screen
+        .write_all(prompt.as_bytes())
+        .and_then(|()| read_line(&mut terminal));
+    tcsetattr(&terminal, OptionalActions::Now, &before)?;
+    screen.write_all(b"\n")?;
     let line = line?;
     if line.contains(&interrupt) {
         kill_process(getpid(), Signal::INT)?;

@@ -1,12 +1,16 @@
 //! The `snapshot` commands. A backup is a file with a member's database, followed by its SHA-256.
 
 use std::fs::{File, OpenOptions, remove_file, rename};
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use client::Client;
 use sha2::{Digest, Sha256};
+use tokio::task::spawn_blocking;
 
 use super::context::{self, Context, one_argument};
 use super::progress::{Progress, Unit};
@@ -15,6 +19,10 @@ use crate::failure::{Failure, Status};
 
 /// Length of the SHA-256 at the end of a backup.
 const CHECKSUM_BYTES: usize = 32;
+
+/// How long a backup waits by default for a server that is down. That covers a restart. etcd's etcdctl waits
+/// without end, so that a job that runs regularly never reports its failure.
+const SERVER_WAIT: Duration = Duration::from_secs(60);
 
 pub async fn run(context: &Context, snapshot: Snapshot) -> Result<(), Failure> {
     match snapshot {
@@ -33,12 +41,8 @@ fn moved(command: &str) -> Failure {
 }
 
 async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
-    if path.is_dir() {
-        return Err(
-            interrupted(format!("{} is a directory", path.display())).advice("Give the path of a new file.")
-        );
-    }
-    let client = context.connect_for_long_job().await?;
+    let target = Target::of(path)?;
+    let client = context.connect_for_long_job_within(SERVER_WAIT).await?;
     let endpoints = client.endpoints();
     if endpoints.len() != 1 {
         let text = format!(
@@ -47,37 +51,108 @@ async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
         );
         return Err(Failure::new(Status::Interrupted, text).advice("Choose one with --endpoints."));
     }
-    let limit = context.long_job_timeout();
-    let part = with_suffix(path, ".part");
-    let saving = async {
-        match limit {
-            Some(limit) => tokio::time::timeout(limit, receive(&client, &part))
-                .await
-                .unwrap_or_else(|_| Err(interrupted("context deadline exceeded"))),
-            None => receive(&client, &part).await,
-        }
-    };
-    let version = match saving.await {
-        Ok(version) => version,
-        Err(failure) => {
+    let limit = context.long_job_timeout().unwrap_or(Duration::MAX);
+    let received = tokio::time::timeout(limit, receive(&client, &target)).await;
+    let received = received.unwrap_or_else(|_| Err(interrupted("context deadline exceeded")));
+    if let Target::File { part } = &target {
+        match received {
+            Ok(_) => rename(part, path).map_err(|error| write_failure(path, &error))?,
             // An incomplete backup is useless.
-            let _ = remove_file(&part);
-            return Err(failure);
+            Err(_) => drop(remove_file(part)),
         }
-    };
-    rename(&part, path).map_err(|error| write_failure(path, &error))?;
+    }
+    let version = received?;
+    context::print_log_line("info", "saved", ("path", &path.to_string_lossy()));
     let mut text = format!("Snapshot saved at {}\n", path.display());
     if !version.is_empty() {
         text += &format!("Server version {version}\n");
     }
-    context::print(text.as_bytes())
+    match target {
+        Target::Stdout => eprint!("{text}"),
+        _ => context::print(text.as_bytes())?,
+    }
+    Ok(())
+}
+
+/// Where a backup is written.
+#[derive(Clone)]
+enum Target {
+    /// A temporary file, which gets its name when the backup is complete.
+    File { part: PathBuf },
+    /// A FIFO or a device, which must not be replaced.
+    Special(PathBuf),
+    /// Standard output: `-`, or a path such as `/dev/stdout`.
+    Stdout,
+}
+
+impl Target {
+    fn of(path: &Path) -> Result<Self, Failure> {
+        let stdout = stdout().and_then(|stdout| stdout.metadata());
+        // A regular file that standard output is redirected to is still replaced as a whole.
+        let is_stdout = |found: &std::fs::Metadata| {
+            let is_same = stdout
+                .as_ref()
+                .is_ok_and(|it| (it.dev(), it.ino()) == (found.dev(), found.ino()));
+            is_same && (path.is_symlink() || found.file_type().is_fifo())
+        };
+        let target = match path.metadata() {
+            _ if path == Path::new("-") => Target::Stdout,
+            Ok(found) if is_stdout(&found) => Target::Stdout,
+            Ok(found) if found.is_dir() => {
+                let failure = interrupted(format!("{} is a directory", path.display()));
+                return Err(failure.advice("Give the path of a new file."));
+            }
+            Ok(found) if !found.is_file() => Target::Special(path.to_owned()),
+            _ if path.as_os_str().is_empty() => return Err(interrupted("the name of the file is empty")),
+            _ => Target::File {
+                part: with_suffix(path, ".part"),
+            },
+        };
+        match target {
+            Target::Stdout if io::stdout().is_terminal() => Err(interrupted("standard output is a terminal")
+                .advice("Redirect it, or give the path of a file.")),
+            target => Ok(target),
+        }
+    }
+
+    fn open(&self) -> io::Result<File> {
+        let mut options = OpenOptions::new();
+        match self {
+            Target::File { part } => options
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(part),
+            Target::Special(path) => options.write(true).open(path),
+            Target::Stdout => stdout(),
+        }
+    }
+
+    fn failure(&self, error: &io::Error) -> Failure {
+        match self {
+            Target::File { part } => write_failure(part, error),
+            Target::Special(path) => interrupted(format!("cannot write {}: {error}", path.display())),
+            Target::Stdout => interrupted(format!("cannot write to standard output: {error}")),
+        }
+    }
+}
+
+/// Standard output without a buffer.
+fn stdout() -> io::Result<File> {
+    io::stdout().as_fd().try_clone_to_owned().map(File::from)
+}
+
+/// Runs `work` on another thread, so that the connection and the timeout are served while a pipe is full.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    spawn_blocking(work).await?
 }
 
 fn interrupted(text: impl std::fmt::Display) -> Failure {
     Failure::new(Status::Interrupted, text)
 }
 
-fn write_failure(path: &Path, error: &std::io::Error) -> Failure {
+fn write_failure(path: &Path, error: &io::Error) -> Failure {
     let failure = interrupted(format!("cannot write {}: {error}", path.display()));
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => failure.advice(
@@ -93,32 +168,23 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Writes the backup to `part` and checks its SHA-256. Returns the version of the server.
-async fn receive(client: &Client, part: &Path) -> Result<String, Failure> {
+/// Writes the backup to `target` and checks its SHA-256. Returns the version of the server.
+async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
     let broken = |error: client::Error| Failure {
         status: Status::Interrupted as u8,
         ..error.into()
     };
-    let mut file: Option<File> = None;
+    let write = |error: io::Error| target.failure(&error);
+    let to_open = target.clone();
+    let file = Arc::new(blocking(move || to_open.open()).await.map_err(write)?);
     let mut sum = Checksum::default();
     let mut progress: Option<Progress> = None;
     let (mut received, mut version) = (0, String::new());
     let mut pieces = client.snapshot();
-    let write = |error: std::io::Error| write_failure(part, &error);
     while let Some(piece) = pieces.next().await {
         let piece = piece.map_err(broken)?;
-        if file.is_none() {
-            let options = OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(part);
-            file = Some(options.map_err(write)?);
-        }
-        if let Some(file) = &mut file {
-            file.write_all(&piece.blob).map_err(write)?;
-        }
+        let (file, blob) = (file.clone(), piece.blob.clone());
+        blocking(move || (&*file).write_all(&blob)).await.map_err(write)?;
         received += piece.blob.len() as u64;
         let total = received + piece.remaining_bytes;
         progress
@@ -133,7 +199,11 @@ async fn receive(client: &Client, part: &Path) -> Result<String, Failure> {
             "the backup is damaged: wrong SHA-256 after {received} bytes"
         )));
     }
-    file.iter().try_for_each(File::sync_all).map_err(write)?;
+    match file.sync_all() {
+        // Pipes and most devices have nothing to sync.
+        Err(error) if error.kind() == ErrorKind::InvalidInput && !matches!(target, Target::File { .. }) => {}
+        synced => synced.map_err(write)?,
+    }
     Ok(version)
 }
 

@@ -14,7 +14,7 @@ use crate::parse;
 
 pub async fn run(context: &Context, txn: &Txn) -> Result<(), Failure> {
     context::no_arguments(&txn.words, "txn command does not accept argument")?;
-    let client = context.connect().await?;
+    let client = context.connect_without_leader().await?;
     let mut input = std::io::stdin().lock();
     let request = TxnRequest {
         compare: paragraph(&mut input, prompt(txn, "compares:"), compare)?,
@@ -30,6 +30,17 @@ pub async fn run(context: &Context, txn: &Txn) -> Result<(), Failure> {
         )?,
     };
     drop(input);
+    let is_serializable =
+        |op: &RequestOp| matches!(&op.request, Some(Request::RequestRange(get)) if get.serializable);
+    let client = match request
+        .success
+        .iter()
+        .chain(&request.failure)
+        .all(is_serializable)
+    {
+        true => client,
+        false => client.requiring_leader(),
+    };
     let response = client.txn(request).await?;
     context.show(&Output::Txn(response))
 }

@@ -31,7 +31,7 @@ pub async fn run(context: Context, watch: Watch) -> Result<(), Failure> {
         )));
     }
     let request = request(&watch, &default_words)?;
-    let client = context.connect().await?.requiring_leader();
+    let client = context.connect_for_long_job().await?.requiring_leader();
     let watcher = client.watch(request).await;
     let mut watcher = match watcher {
         Ok(watcher) => watcher,
@@ -196,7 +196,7 @@ const WAITING_MAX: usize = 64;
 
 /// Reads watches from standard input until it ends, and prints the responses of all of them as they arrive.
 async fn interactive(context: Context, default_words: Vec<OsString>) -> Result<(), Failure> {
-    let client = context.connect().await?.requiring_leader();
+    let client = context.connect_for_long_job().await?.requiring_leader();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let (events, mut shown) = mpsc::channel(WAITING_MAX);
     // The progress of the client covers all its watches, so it is enough to request it from the latest one.

@@ -46,6 +46,18 @@ fn interrupted_password_prompt_restores_echo() {
 }
 
 #[test]
+fn password_may_be_sent_before_the_prompt_and_without_a_controlling_terminal() {
+    let (mut controller, tty) = terminal();
+    controller.write_all(b"secret\n").unwrap();
+    let mut command = std::process::Command::new("setsid");
+    command.args(["--wait", env!("CARGO_BIN_EXE_etcdctl")]);
+    command.args(["--user=root", "--endpoints=127.0.0.1:1", "get", "a"]);
+    let output = command.stdin(tty).output().unwrap();
+    // The password is read, and then the connection is refused.
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+}
+
+#[test]
 fn password_prompt_does_not_echo() {
     let (mut controller, tty) = terminal();
     let mut child = start_at_prompt(&mut controller, &tty);

@@ -16,7 +16,7 @@ use crate::terminal::{self, terminal};
 const CHECKS_MAX: usize = 3000;
 
 /// Starts a Keelson server. Also returns the runtime that it needs, and the flag for its endpoint.
-fn server() -> (Runtime, Server, String) {
+pub fn server() -> (Runtime, Server, String) {
     started(tools::ours())
 }
 
@@ -27,13 +27,13 @@ fn started(program: &Path) -> (Runtime, Server, String) {
     (runtime, server, endpoint)
 }
 
-fn etcdctl(endpoint: &str, words: &[&str]) -> Command {
+pub fn etcdctl(endpoint: &str, words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
     command.arg(endpoint).args(words);
     command
 }
 
-fn output(endpoint: &str, words: &[&str]) -> Output {
+pub fn output(endpoint: &str, words: &[&str]) -> Output {
     etcdctl(endpoint, words).output().unwrap()
 }
 
@@ -97,6 +97,92 @@ fn lock_reports_loss_while_command_runs() {
     assert_eq!(failed.status.code(), Some(7));
 }
 
+#[test]
+fn lock_command_has_no_standard_input() {
+    let (_runtime, _server, endpoint) = server();
+    let output = with_input(etcdctl(&endpoint, &["lock", "l", "--", "cat"]), b"of the loop\n");
+    assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b""[..]));
+}
+
+#[test]
+fn lock_exits_with_255_if_a_signal_ends_its_command() {
+    let (_runtime, _server, endpoint) = server();
+    let ended = output(&endpoint, &["lock", "l", "--", "sh", "-c", "kill -KILL $$"]);
+    assert_eq!(ended.status.code(), Some(255), "{ended:?}");
+}
+
+#[test]
+fn password_is_read_once_for_all_endpoints() {
+    let (_runtime, server, endpoint) = server();
+    for words in [&["user", "add", "root:pw"][..], &["auth", "enable"]] {
+        assert!(output(&endpoint, words).status.success());
+    }
+    let two = format!("{endpoint},http://{}", server.endpoint());
+    for words in [
+        &["endpoint", "health"][..],
+        &["endpoint", "status", "--cluster"],
+        &["defrag"],
+    ] {
+        let mut command = etcdctl(&two, words);
+        command.args(["--user=root", "--dial-timeout=60s"]);
+        let output = with_input(command, b"pw\n");
+        let prompts = String::from_utf8_lossy(&output.stdout)
+            .matches("Password:")
+            .count();
+        assert!(output.status.success() && prompts == 1, "{output:?}");
+    }
+}
+
+#[test]
+fn empty_member_argument_changes_no_member() {
+    let (_runtime, _server, endpoint) = server();
+    let add = [
+        "member",
+        "add",
+        "two",
+        "--learner",
+        "--peer-urls=http://127.0.0.1:1",
+    ];
+    assert!(output(&endpoint, &add).status.success());
+    let before = stdout(&endpoint, &["member", "list"]);
+    for words in [
+        &["member", "remove", ""][..],
+        &["member", "update", "", "--peer-urls=http://127.0.0.1:2"],
+        &["member", "promote", ""],
+        &["member", "replace", ""],
+        &["move-leader", ""],
+    ] {
+        assert_eq!(output(&endpoint, words).status.code(), Some(128), "{words:?}");
+    }
+    assert_eq!(stdout(&endpoint, &["member", "list"]), before);
+}
+
+#[test]
+fn empty_endpoint_fails_only_commands_for_each_endpoint() {
+    let (_runtime, _server, endpoint) = server();
+    let with_empty = format!("{endpoint},");
+    assert!(output(&with_empty, &["get", "a"]).status.success());
+    let health = output(&with_empty, &["endpoint", "health"]);
+    assert_eq!(health.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&health.stdout).contains("is healthy"));
+    assert!(String::from_utf8_lossy(&health.stderr).contains("empty entry"));
+}
+
+#[test]
+fn carriage_return_in_a_command_line_is_named() {
+    let output = output("--endpoints=127.0.0.1:1", &["endpoint", "health", "--cluster\r"]);
+    let text = String::from_utf8(output.stderr).unwrap();
+    assert!(text.contains("CRLF") && !text.contains('\r'), "{text}");
+}
+
+/// Runs a command with a pipe as its standard input.
+pub fn with_input(mut command: Command, input: &[u8]) -> Output {
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(input).unwrap();
+    drop(writer);
+    command.stdin(reader).output().unwrap()
+}
+
 /// Kills the process when the test ends.
 struct Mirror(Child);
 
@@ -105,6 +191,23 @@ impl Drop for Mirror {
         // It may have ended by itself.
         let _ = self.0.kill();
         let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn mirror_copies_to_a_destination_with_lower_limits() {
+    let (runtime, _from, from) = server();
+    let flags = ["--max-txn-ops=2".to_owned()];
+    let to_server = runtime.block_on(Server::start(tools::ours(), &flags)).unwrap();
+    let to = format!("--endpoints={}", to_server.endpoint());
+    for key in ["a", "b", "c", "d", "e", "f", "g"] {
+        assert!(output(&from, &["put", key, "1"]).status.success());
+    }
+    let mirror = etcdctl(&from, &["make-mirror", &to_server.endpoint()]).spawn();
+    let mut mirror = Mirror(mirror.unwrap());
+    let all = |endpoint: &str| stdout(endpoint, &["get", "", "--prefix"]);
+    while all(&to) != all(&from) {
+        assert_eq!(mirror.0.try_wait().unwrap(), None);
     }
 }
 

@@ -1,0 +1,98 @@
+//! Waits for the first connection of a command.
+//!
+//! Scripts start a server and use it in the next line, so a command waits as long as etcd's etcdctl does. If a
+//! user is watching, or the wait is long, the cause is printed meanwhile.
+
+use std::io::{IsTerminal, stderr};
+use std::time::Duration;
+
+use client::{Cause, Client, Config, Error, HttpProxy, Unreachable};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::context::print_log_line;
+use crate::advice::{connection_failure, with_creation_status};
+use crate::failure::{Failure, Status};
+
+/// How often the client is checked while it connects in the background.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long a command waits for a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Wait {
+    /// The limit for any cause.
+    pub usual: Duration,
+    /// The limit while the server may be down or starting. It is not shorter than `usual`.
+    pub while_down: Duration,
+}
+
+/// Creates a client, and waits until one of its endpoints is connected.
+pub async fn open(config: Config, wait: Wait) -> Result<Client, Failure> {
+    let proxy = HttpProxy::from_variables(|name| std::env::var(name).ok());
+    let created = Client::connect_through(proxy, config).await;
+    if let Err(Error::Deadline(Some(why))) = &created {
+        log_refusal(why);
+    }
+    let client = with_creation_status(created)?;
+    wait_for(&client, wait).await?;
+    Ok(client)
+}
+
+async fn wait_for(client: &Client, wait: Wait) -> Result<(), Failure> {
+    let began = Instant::now();
+    let mut is_reported = false;
+    loop {
+        let why = match timeout(wait.while_down.saturating_sub(began.elapsed()), client.reached()).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(why)) => why,
+            // The first attempt for some endpoint has not ended yet.
+            Err(_) => return Err(first_failure(client).await),
+        };
+        let limit = if may_be_down(&why.cause) {
+            wait.while_down
+        } else {
+            wait.usual
+        };
+        let waited = began.elapsed();
+        if waited >= limit {
+            log_refusal(&why);
+            return Err(connection_failure(&why));
+        }
+        if !is_reported && (stderr().is_terminal() || waited >= wait.usual) {
+            eprintln!("etcdctl: {why}; still trying");
+            is_reported = true;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// The failure of an endpoint whose cause is known by now, or else a timeout.
+async fn first_failure(client: &Client) -> Failure {
+    let endpoints = client.endpoints();
+    for alone in endpoints.iter().filter_map(|endpoint| client.at(endpoint).ok()) {
+        if let Ok(Err(why)) = timeout(Duration::ZERO, alone.reached()).await {
+            log_refusal(&why);
+            return connection_failure(&why);
+        }
+    }
+    let text = format!(
+        "{} does not respond (context deadline exceeded)",
+        endpoints.join(",")
+    );
+    Failure::new(Status::Error, text)
+        .advice("Is the server running? A longer --command-timeout may show the cause.")
+}
+
+/// Scripts tell a server that is down from other failures by the words `connection refused`.
+fn log_refusal(why: &Unreachable) {
+    if why.cause == Cause::Refused {
+        print_log_line("warn", "cannot connect", ("error", &why.to_string()));
+    }
+}
+
+/// Whether a server that is down or starting causes this, directly or behind a forwarded port.
+fn may_be_down(cause: &Cause) -> bool {
+    matches!(
+        cause,
+        Cause::Refused | Cause::UnknownName { .. } | Cause::NotGrpc(_) | Cause::Timeout | Cause::Io(_)
+    )
+}

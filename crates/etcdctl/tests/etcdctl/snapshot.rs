@@ -1,0 +1,75 @@
+//! Tests of backups that go to, or come from, something else than a regular file.
+
+#![allow(clippy::disallowed_methods, reason = "it starts programs")]
+
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, symlink};
+use std::process::Command;
+
+use rustix::fs::{CWD, Mode, mkfifoat};
+use sha2::{Digest, Sha256};
+use testkit::tools;
+
+use crate::servers::{etcdctl, output, server, with_input};
+
+/// Whether the bytes end with the SHA-256 of those before it.
+fn is_backup(bytes: &[u8]) -> bool {
+    let split = bytes.split_last_chunk::<32>();
+    split.is_some_and(|(database, sum)| Sha256::digest(database)[..] == sum[..])
+}
+
+#[test]
+fn snapshot_save_writes_to_standard_output() {
+    let (_runtime, server, endpoint) = server();
+    // This is what /dev/stdout is, but a fault can't replace that of the machine.
+    symlink("/proc/self/fd/1", server.directory().join("stdout")).unwrap();
+    for path in ["-", "stdout"] {
+        let mut save = etcdctl(&endpoint, &["snapshot", "save", path]);
+        let output = save.current_dir(server.directory()).output().unwrap();
+        assert!(output.status.success() && is_backup(&output.stdout), "{path}");
+
+        let file = server.directory().join("redirected");
+        let status = save.stdout(fs::File::create(&file).unwrap()).status();
+        assert!(
+            status.unwrap().success() && is_backup(&fs::read(file).unwrap()),
+            "{path}"
+        );
+    }
+}
+
+#[test]
+fn snapshot_save_writes_into_a_fifo() {
+    let (_runtime, server, endpoint) = server();
+    let fifo = server.directory().join("fifo");
+    mkfifoat(CWD, &fifo, Mode::RWXU).unwrap();
+    let reader = std::thread::spawn({
+        let fifo = fifo.clone();
+        move || fs::read(fifo).unwrap()
+    });
+    let output = output(&endpoint, &["snapshot", "save", fifo.to_str().unwrap()]);
+    assert!(output.status.success() && fifo.metadata().unwrap().file_type().is_fifo());
+    assert!(String::from_utf8_lossy(&output.stderr).contains(r#""msg":"saved""#));
+    assert!(is_backup(&reader.join().unwrap()));
+}
+
+#[test]
+fn backup_in_a_pipe_is_not_called_truncated() {
+    let directory = tempfile::tempdir().unwrap();
+    for words in [
+        &["snapshot", "status"][..],
+        &["snapshot", "restore"],
+        &["hashkv"],
+        &["recover"],
+    ] {
+        for path in ["/dev/stdin", "-"] {
+            let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
+            etcdutl.args(words).arg(path).current_dir(&directory);
+            let output = with_input(etcdutl, b"a backup");
+            let text = String::from_utf8(output.stderr).unwrap();
+            assert!(
+                output.status.code() == Some(1) && text.contains("from a pipe"),
+                "{text}"
+            );
+        }
+    }
+}
