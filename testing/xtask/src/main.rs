@@ -15,6 +15,7 @@ cargo xtask reference [FOLDER]   fetch the etcd to compare with (into target/ref
 cargo xtask compare              the tests that need that etcd: it is fetched, and shares clusters with ours or is compared
 cargo xtask dist                 what is handed out, laid out by how it is used (into target/dist)
 cargo xtask clients              clients of other makes against ours (needs the registries of their languages)
+cargo xtask balancers            only its last part: etcdctl and Go's client behind HAProxy and nginx
 cargo xtask fuzz [SECONDS]       fuzzes the HTTP/2 connection (for 600 seconds)
 cargo xtask deploy               deploy/ on its platforms: image, packages, Prometheus (installs their tools, as root)
 cargo xtask nightly [ROUNDS]     the long form of the crash and fault tests (10 rounds of every fault)";
@@ -26,7 +27,8 @@ fn main() -> ExitCode {
         Some("reference") => reference(words.next().map(PathBuf::from)),
         Some("compare") => compare(),
         Some("dist") => dist(),
-        Some("clients") => clients(),
+        Some("clients") => clients("run"),
+        Some("balancers") => clients("balancers"),
         Some("fuzz") => fuzz(&words.next().unwrap_or_else(|| "600".to_owned())),
         Some("deploy") => deploy(),
         Some("nightly") => nightly(&words.next().unwrap_or_else(|| "10".to_owned())),
@@ -84,12 +86,14 @@ fn dist() -> ExitCode {
 
 /// Tests clients by other authors with the server that is built here. This is a script, because it mostly
 /// runs package managers.
-fn clients() -> ExitCode {
+fn clients(script: &str) -> ExitCode {
     let home = Path::new(env!("CARGO_MANIFEST_DIR"));
     let target = home.join("../../target");
-    let build = Command::new("cargo").args(["build", "-p", "etcd"]).status();
+    let build = Command::new("cargo")
+        .args(["build", "-p", "etcd", "-p", "etcdctl"])
+        .status();
     let run = || {
-        Command::new(home.join("clients/run"))
+        Command::new(home.join("clients").join(script))
             .args([target.join("debug/etcd"), target.join("clients")])
             .status()
     };
