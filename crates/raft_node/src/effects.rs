@@ -7,6 +7,7 @@ use types::{ErrorKind, Index, MemberId, Term};
 
 use crate::disk_comparison::Handover;
 use crate::lost_proposals::LostProposals;
+use crate::stall::Stall;
 
 /// Identifies a pending read: a linearizable read that waits for its read index. Chosen by the caller, and
 /// returned in [`Effects::reads`].
@@ -148,6 +149,8 @@ pub struct Status {
     /// The leader of this term, if known.
     pub leader: Option<MemberId>,
     pub role: Role,
+    /// The last index in this member's log.
+    pub last: Index,
     /// The last index known to be committed.
     pub committed: Index,
     /// The last index applied.
@@ -158,6 +161,8 @@ pub struct Status {
     pub lone_leader: bool,
     /// When the current leader became known, in the driver's time; `None` before the first one.
     pub leader_since_ms: Option<u64>,
+    /// Set while writes do not complete because a disk hangs.
+    pub stall: Option<Stall>,
 }
 
 impl Status {

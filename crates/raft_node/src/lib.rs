@@ -69,8 +69,10 @@ mod effects;
 mod lost_proposals;
 mod node;
 mod reads;
+mod stall;
 
 pub use disk_comparison::{DiskComparisonConfig, Handover};
 pub use effects::{Effects, Input, Lessor, Payload, Proposal, ReadId, ReadOutcome, Status, TransferId};
 pub use lost_proposals::LostProposals;
 pub use node::{BACKLOG_MAX, Config, RaftNode, URGENT_BACKLOG_MAX};
+pub use stall::Stall;

@@ -12,6 +12,7 @@ use crate::disk_comparison::{DiskComparison, DiskComparisonConfig, Handover};
 use crate::effects::{Effects, Input, Lessor, Payload, Proposal, ReadId, Status, TransferId};
 use crate::lost_proposals::LeaderProposals;
 use crate::reads::Reads;
+use crate::stall::{StallDetector, Waits};
 
 /// Committed entries that are not yet applied, at most. Beyond it, proposals are refused with
 /// `TooManyRequests`. The value is etcd's.
@@ -94,6 +95,7 @@ pub struct RaftNode {
     /// Numbers of the appends that are not yet durable, with the time when they were handed out.
     appending: VecDeque<(u64, u64)>,
     disk_comparison: Option<DiskComparison>,
+    stalls: StallDetector,
     leader_proposals: LeaderProposals,
     leadership: Leadership,
     leader_since_ms: Option<u64>,
@@ -113,6 +115,7 @@ impl RaftNode {
         let leadership = raft.status().leadership;
         Ok(RaftNode {
             disk_comparison: config.disk_comparison.map(DiskComparison::new),
+            stalls: StallDetector::default(),
             leader_proposals: LeaderProposals::default(),
             config,
             raft,
@@ -186,6 +189,7 @@ impl RaftNode {
             || self.reads.can_send_request() && self.raft.status().leadership.leader.is_some()
             || self.awaits_promotion()
             || self.status().lone_leader != self.published.lone_leader
+            || self.stalls.stall() != self.published.stall
             || !self.pending_effects.reads.is_empty()
             || !self.pending_effects.refused.is_empty()
             || !self.pending_effects.transfers.is_empty()
@@ -247,10 +251,12 @@ impl RaftNode {
             term: raft.leadership.term,
             leader: raft.leadership.leader,
             role: raft.leadership.role,
+            last: raft.last,
             committed: raft.committed,
             applied: raft.applied,
             lone_leader: leads && self.raft.is_lone_voter() && self.raft.has_applied_in_term(),
             leader_since_ms: self.leader_since_ms,
+            stall: self.stalls.stall(),
         }
     }
 
@@ -283,6 +289,7 @@ impl RaftNode {
     fn tick(&mut self) {
         self.raft.tick();
         self.hand_over_if_disk_is_slow();
+        self.detect_stall();
         let now_ms = self.now_ms;
         self.reads
             .tick(&mut self.raft, now_ms, &mut self.pending_effects.reads);
@@ -303,6 +310,17 @@ impl RaftNode {
                 .transfers
                 .push((transfer.id, Err(ErrorKind::LeaderTransferTimeout)));
         }
+    }
+
+    fn detect_stall(&mut self) {
+        let raft = self.raft.status();
+        let is_committing = raft.leadership.role == Role::Leader && raft.last > raft.committed;
+        let waits = Waits {
+            appending_since_ms: self.appending.front().map(|(_, since_ms)| *since_ms),
+            committing_after: is_committing.then_some(raft.committed),
+        };
+        self.stalls
+            .tick(self.now_ms, self.config.request_timeout_ms, waits);
     }
 
     /// Queues a proposal for the next batch, or refuses it.

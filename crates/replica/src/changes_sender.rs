@@ -70,6 +70,8 @@ pub async fn send(
                 exchange(&sender, end.await?).await?;
                 sender.finish();
                 tracing::info!("remote-peer-id" = %to, bytes, "sent changes instead of a database");
+                // Tools wait for etcd's line.
+                tracing::info!("remote-peer-id" = %to, bytes, "sent database snapshot");
                 return Ok(());
             };
             let after = source.position();

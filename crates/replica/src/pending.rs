@@ -171,6 +171,8 @@ impl PendingRequests {
     }
 
     /// Fails the proposals for which `error` returns one. It gets the time when each began. Returns their number.
+    ///
+    /// Raft may have taken them, so the error must be one of [`ErrorKind::UNKNOWN_OUTCOME`].
     pub fn fail(&self, error: impl Fn(RequestId, u64) -> Option<ErrorKind>) -> u64 {
         // A copy, because `error` may take other locks.
         let all: Vec<_> = self
@@ -179,7 +181,11 @@ impl PendingRequests {
             .iter()
             .map(|(id, pending)| (*id, pending.began_ms))
             .collect();
-        let failure = |(id, began_ms)| Some((id, Err(error(id, began_ms)?)));
+        let failure = |(id, began_ms)| {
+            let error = error(id, began_ms)?;
+            debug_assert!(ErrorKind::UNKNOWN_OUTCOME.contains(&error), "{error}");
+            Some((id, Err(error)))
+        };
         let failed: Vec<_> = all.into_iter().filter_map(failure).collect();
         let count = failed.len() as u64;
         self.complete(failed);

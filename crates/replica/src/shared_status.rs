@@ -7,6 +7,7 @@ use std::time::Duration;
 use auth::Auth;
 use parking_lot::RwLock;
 use proto::etcdserverpb::{AlarmMember, Member};
+use raft_node::Stall;
 use state_machine::{ClusterVersion, Downgrade, Membership};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -18,6 +19,7 @@ use crate::request_time::LoopTimes;
 pub struct SharedStatus {
     term: AtomicU64,
     leader: AtomicU64,
+    last: AtomicU64,
     committed: AtomicU64,
     applied: AtomicU64,
     logged_bytes: AtomicU64,
@@ -28,6 +30,7 @@ pub struct SharedStatus {
     contradicted: AtomicBool,
     /// Milliseconds plus one. 0 until there is a leader.
     leader_since: AtomicU64,
+    stall: RwLock<Option<Stall>>,
     replicated: RwLock<Arc<Replicated>>,
     has_alarms: AtomicBool,
     auth: RwLock<Arc<Auth>>,
@@ -59,6 +62,8 @@ pub struct Replicated {
 pub struct RaftStatus {
     pub term: Term,
     pub leader: Option<MemberId>,
+    /// The index of the last entry in this member's log.
+    pub last: Index,
     /// The index of the last committed entry.
     pub committed: Index,
     pub leads: bool,
@@ -78,6 +83,7 @@ impl SharedStatus {
         self.lone_leader.store(raft.lone_leader, Ordering::SeqCst);
         self.leads.store(raft.leads, Ordering::Release);
         self.term.store(raft.term, Ordering::Release);
+        self.last.store(raft.last, Ordering::Release);
         self.committed.store(raft.committed, Ordering::Release);
         self.learner.store(raft.learner, Ordering::Release);
         self.contradicted.store(raft.contradicted, Ordering::Release);
@@ -94,6 +100,7 @@ impl SharedStatus {
         RaftStatus {
             term: self.term.load(Ordering::Acquire),
             leader: (leader != 0).then_some(MemberId(leader)),
+            last: self.last.load(Ordering::Acquire),
             committed: self.committed.load(Ordering::Acquire),
             leads: self.leads.load(Ordering::Acquire),
             lone_leader: self.lone_leader.load(Ordering::SeqCst),
@@ -101,6 +108,15 @@ impl SharedStatus {
             contradicted: self.contradicted.load(Ordering::Acquire),
             leader_since_ms: self.leader_since.load(Ordering::Acquire).checked_sub(1),
         }
+    }
+
+    pub fn set_stall(&self, stall: Option<Stall>) {
+        *self.stall.write() = stall;
+    }
+
+    /// Set while writes do not complete because a disk hangs.
+    pub fn stall(&self) -> Option<Stall> {
+        *self.stall.read()
     }
 
     pub fn set_applied(&self, index: Index) {
@@ -136,6 +152,18 @@ impl SharedStatus {
         loop {
             let changed = self.applied_changed.notified();
             if self.applied() >= index {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits until every entry that is in the log now is applied, or was replaced by those of a new leader.
+    pub async fn wait_log_applied(&self) {
+        let last = self.raft().last;
+        loop {
+            let changed = self.applied_changed.notified();
+            if self.applied() >= last.min(self.raft().last) {
                 return;
             }
             changed.await;
@@ -249,6 +277,28 @@ impl SharedStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn wait_log_applied_ignores_later_and_replaced_entries() {
+        for (last_later, applied) in [(20, 9), (7, 7)] {
+            let status = SharedStatus::default();
+            let set_last = |last| {
+                status.set_raft(RaftStatus {
+                    last,
+                    ..RaftStatus::default()
+                });
+            };
+            set_last(9);
+            let mut waiting = std::pin::pin!(status.wait_log_applied());
+            let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+            assert!(waiting.as_mut().poll(&mut context).is_pending());
+            set_last(last_later);
+            status.set_applied(applied - 1);
+            assert!(waiting.as_mut().poll(&mut context).is_pending());
+            status.set_applied(applied);
+            assert!(waiting.as_mut().poll(&mut context).is_ready());
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn wait_leaderless_starts_again_with_each_leader() {

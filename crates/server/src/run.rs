@@ -84,10 +84,10 @@ pub fn check(config: &Config) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Runs a server until `stop` resolves or it fails. Calls `ready` when it serves clients.
+/// Runs a server until `stop` resolves or it fails. Calls `ready` when it has caught up and serves clients.
 ///
 /// Ports are bound before data is touched. Metrics and health are served early, clients only once the member
-/// has a leader and has published its client URLs to the cluster. If it replaces one that has lost its data, it
+/// has published its client URLs to the cluster and has caught up. If it replaces one that has lost its data, it
 /// also has to be a voter first.
 pub async fn run(
     config: Config,
@@ -272,15 +272,25 @@ async fn run_member(
         tracer: tracer.clone(),
     };
     let serve = async {
-        tasks::publish(replica.clone()).await;
-        replacement::promote(node.clone()).await;
-        ports.serve_clients(
-            &mut listeners,
-            Services::new(node),
-            endpoints(Port::Client),
-            telemetry.clone(),
-            &config,
-        );
+        let mut serve_clients = || {
+            let (services, endpoints) = (Services::new(node), endpoints(Port::Client));
+            ports.serve_clients(&mut listeners, services, endpoints, telemetry.clone(), &config);
+        };
+        let catch_up = async {
+            tasks::publish(replica.clone()).await;
+            replacement::promote(node.clone()).await;
+        };
+        let let_operators_read = async {
+            tasks::wait_for_contradiction(replica).await;
+            serve_clients();
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = catch_up => {}
+            () = let_operators_read => {}
+        }
+        tracing::info!("ready to serve client requests");
+        serve_clients();
         ready.take().into_iter().for_each(|ready| ready());
         std::future::pending::<()>().await
     };

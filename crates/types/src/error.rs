@@ -123,8 +123,8 @@ pub enum ErrorKind {
     TooManyRequests,
     /// The client cancelled its request while it was being handled.
     ContextCanceled,
-    /// The deadline passed while the request was being handled, or a proposal was dropped because there is no
-    /// leader.
+    /// A proposal has waited for a leader in vain, and raft never took it. Go's client repeats every call that
+    /// ends with this code.
     ContextDeadlineExceeded,
     /// Raft refused the proposal.
     ProposalDropped,
@@ -153,9 +153,24 @@ pub enum ErrorKind {
     /// This member's log and its leader's contradict each other, so it follows no leader. Other members can
     /// respond.
     LogsContradict,
+    /// This member has met one with another history, and its own may have been founded by mistake.
+    TwoHistories,
+    /// For health checks: a write to this member's raft log does not end.
+    LogStalled,
+    /// For health checks: this member leads, and no quorum acknowledges its entries.
+    CommitStalled,
 }
 
 impl ErrorKind {
+    /// The errors after which a write may have taken effect, or may still do so. After any other error it has
+    /// not, and never will. `docs/write-errors.md` is the table for users.
+    pub const UNKNOWN_OUTCOME: [ErrorKind; 4] = [
+        ErrorKind::Timeout,
+        ErrorKind::TimeoutDueToLeaderFail,
+        ErrorKind::TimeoutDueToConnectionLost,
+        ErrorKind::Stopped,
+    ];
+
     /// The code and the text that a client receives.
     pub fn parts(self) -> (Code, &'static str) {
         use ErrorKind::*;
@@ -326,6 +341,18 @@ impl ErrorKind {
                 Code::Unavailable,
                 "etcdserver: the log of this member contradicts that of its leader",
             ),
+            TwoHistories => (
+                Code::Unavailable,
+                "etcdserver: another member has a different history of this cluster",
+            ),
+            LogStalled => (
+                Code::Unavailable,
+                "etcdserver: the disk of this member does not finish writing the raft log",
+            ),
+            CommitStalled => (
+                Code::Unavailable,
+                "etcdserver: no quorum of the members finishes writing the raft log",
+            ),
         }
     }
 
@@ -346,3 +373,17 @@ impl fmt::Display for ErrorKind {
 }
 
 impl std::error::Error for ErrorKind {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Clients repeat a write after `DeadlineExceeded`, `Canceled` and errors about their token, but not after
+    /// `Unavailable`.
+    #[test]
+    fn write_with_unknown_outcome_has_a_code_that_clients_do_not_repeat() {
+        for error in ErrorKind::UNKNOWN_OUTCOME {
+            assert_eq!(error.code(), Code::Unavailable, "{error}");
+        }
+    }
+}

@@ -49,6 +49,8 @@ pub enum Call {
 pub enum Outcome {
     /// There was no response, or an error after which the write may have been done.
     Unknown,
+    /// There was an error after which the write must not be done.
+    Failed,
     /// The write was done at this revision.
     Written(i64),
     /// All keys at this revision. This is the response to a read, and to a write that was refused.
@@ -66,7 +68,7 @@ pub struct Counts {
     /// Writes whose guard did not hold.
     pub refused: usize,
     pub read: usize,
-    /// Operations without a response.
+    /// Operations without a response, or with an error.
     pub unknown: usize,
 }
 
@@ -83,7 +85,7 @@ pub fn check(
     for operation in operations {
         *match (&operation.call, &operation.outcome) {
             (_, Outcome::Written(_)) => &mut counts.written,
-            (_, Outcome::Unknown) => &mut counts.unknown,
+            (_, Outcome::Unknown | Outcome::Failed) => &mut counts.unknown,
             (Call::Read, Outcome::Seen(..)) => &mut counts.read,
             (Call::Write { .. }, Outcome::Seen(..)) => &mut counts.refused,
         } += 1;
@@ -167,7 +169,7 @@ fn check_write(operation: &Operation, revision: i64, done: &Change, keys: &Keys)
         Outcome::Written(answered) if answered != revision => {
             wrong("a write has another revision than its answer")
         }
-        Outcome::Seen(..) => wrong("a refused write was done"),
+        Outcome::Seen(..) | Outcome::Failed => wrong("a refused write was done"),
         _ => Ok(()),
     }
 }
@@ -330,6 +332,12 @@ mod tests {
         assert!(half.contains("not whole"), "{half}");
         let strange = error_after(|_, history| drop(history.insert(9, change(&[("a", Some("9"))]))));
         assert!(strange.contains("nobody wrote"), "{strange}");
+    }
+
+    #[test]
+    fn check_finds_writes_that_were_done_despite_a_definite_error() {
+        let done = error_after(|operations, _| operations[1].outcome = Outcome::Failed);
+        assert!(done.contains("a refused write was done"), "{done}");
     }
 
     #[test]

@@ -5,6 +5,10 @@
 //! with a new value, until it succeeds. The client fails only if this takes longer than
 //! [`OPERATION_TIMEOUT`].
 //!
+//! One more client writes as Go's `clientv3` does. Its deadline is later than the server's request timeout, and it
+//! sends the same write again after the errors that `clientv3` repeats. No write may take effect twice, nor after
+//! an error that rules that out.
+//!
 //! If the cluster has authentication enabled, clients and watchers log in as [`USER`], each with its own
 //! token.
 //!
@@ -65,6 +69,17 @@ const KEYS: usize = 6;
 /// The timeout of one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The deadline of the client that repeats writes. Two request timeouts of a server fit into it.
+const REPEATING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Errors after which a write has no effect, as `docs/write-errors.md` promises.
+const NO_EFFECT: [&str; 4] = [
+    "etcdserver: no leader",
+    "etcdserver: too many requests",
+    "etcdserver: rpc not supported for learner",
+    "etcdserver: the log of this member contradicts that of its leader",
+];
+
 /// The timeout of an operation with all its attempts. An election takes a second or two, but much more on a
 /// busy machine.
 pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(180);
@@ -98,6 +113,8 @@ struct Shared {
     /// The addresses for clients of all members.
     members: Mutex<Vec<SocketAddr>>,
     acknowledged: watch::Sender<usize>,
+    /// The number of writes that a server has ended after its request timeout.
+    timed_out: watch::Sender<usize>,
     stopping: watch::Sender<bool>,
     /// Watchers end when they have seen this revision.
     last: watch::Sender<i64>,
@@ -115,16 +132,18 @@ impl Load {
             begin: Instant::now(),
             members: Mutex::new(members.to_vec()),
             acknowledged: watch::Sender::default(),
+            timed_out: watch::Sender::default(),
             stopping: watch::Sender::default(),
             last: watch::Sender::new(i64::MAX),
             seen: (0..WATCHERS).map(|_| AtomicI64::new(0)).collect(),
             longest: Mutex::default(),
             errors: Mutex::default(),
         });
-        let clients = (0..CLIENTS).map(|number| {
+        let clients = (0..=CLIENTS).map(|number| {
             let client = Client {
                 shared: shared.clone(),
                 number,
+                repeats: number == CLIENTS,
                 at: number,
                 count: 0,
                 user: user(),
@@ -144,13 +163,12 @@ impl Load {
 
     /// Waits for this number of further writes.
     pub async fn wait_for_writes(&self, writes: usize) -> Result<(), String> {
-        let mut acknowledged = self.shared.acknowledged.subscribe();
-        let wanted = *acknowledged.borrow() + writes;
-        let enough = acknowledged.wait_for(|count| *count >= wanted);
-        match timeout(OPERATION_TIMEOUT, enough).await {
-            Ok(_) => Ok(()),
-            Err(_) => Err(format!("no {writes} writes in {} s", OPERATION_TIMEOUT.as_secs())),
-        }
+        wait_for_more(&self.shared.acknowledged, writes, "writes").await
+    }
+
+    /// Waits until a server has ended a further write after its request timeout.
+    pub async fn wait_for_timeout(&self) -> Result<(), String> {
+        wait_for_more(&self.shared.timed_out, 1, "timeouts").await
     }
 
     /// Adds a member for clients to call.
@@ -200,6 +218,15 @@ impl Load {
             longest: *lock(&self.shared.longest),
             revision,
         })
+    }
+}
+
+async fn wait_for_more(counter: &watch::Sender<usize>, more: usize, what: &str) -> Result<(), String> {
+    let mut counter = counter.subscribe();
+    let wanted = *counter.borrow() + more;
+    match timeout(OPERATION_TIMEOUT, counter.wait_for(|count| *count >= wanted)).await {
+        Ok(_) => Ok(()),
+        Err(_) => Err(format!("no {more} {what} in {} s", OPERATION_TIMEOUT.as_secs())),
     }
 }
 
@@ -270,6 +297,8 @@ impl Shared {
 struct Client {
     shared: Arc<Shared>,
     number: usize,
+    /// Whether it repeats writes as `clientv3` does.
+    repeats: bool,
     /// The member that it calls, as a turn for [`Shared::member`].
     at: usize,
     count: usize,
@@ -284,11 +313,13 @@ impl Client {
     async fn work(mut self) -> Vec<Operation> {
         let mut operations = Vec::new();
         while !*self.shared.stopping.borrow() {
-            let (begin, kind) = (Instant::now(), self.random.random_range(0..4));
+            // A repetition shows best in a write without a guard.
+            let kinds = if self.repeats { 2..4 } else { 0..4 };
+            let (begin, kind) = (Instant::now(), self.random.random_range(kinds));
             loop {
                 let call = self.call(kind);
                 let operation = self.make(call).await;
-                let answered = operation.outcome != Outcome::Unknown;
+                let answered = !matches!(operation.outcome, Outcome::Unknown | Outcome::Failed);
                 operations.push(operation);
                 if answered {
                     break;
@@ -329,13 +360,15 @@ impl Client {
     }
 
     async fn make(&mut self, call: Call) -> Operation {
-        let member = self.shared.member(self.at);
-        let channel = self.channels.entry(member).or_insert_with(|| channel(member));
         let begin = self.shared.now();
-        let result = timeout(ATTEMPT_TIMEOUT, attempt(&self.user, channel.clone(), &call)).await;
+        let result = match self.repeats {
+            true => timeout(REPEATING_TIMEOUT, self.repeat(&call)).await,
+            false => timeout(ATTEMPT_TIMEOUT, self.attempt(&call, ATTEMPT_TIMEOUT)).await,
+        };
         let end = self.shared.now();
         let outcome = match result {
             Ok(Ok(outcome)) => outcome,
+            Ok(Err(status)) if NO_EFFECT.contains(&status.message()) => Outcome::Failed,
             Ok(Err(status)) => {
                 if is_unexpected(&status) {
                     self.shared
@@ -359,6 +392,30 @@ impl Client {
             outcome,
         }
     }
+
+    async fn attempt(&mut self, call: &Call, timeout: Duration) -> Result<Outcome, Status> {
+        let member = self.shared.member(self.at);
+        let channel = self.channels.entry(member).or_insert_with(|| channel(member));
+        attempt(&self.user, channel.clone(), call, timeout).await
+    }
+
+    /// Sends a call again as long as a server ends it with a code that `clientv3` repeats.
+    async fn repeat(&mut self, call: &Call) -> Result<Outcome, Status> {
+        loop {
+            // The server's deadline for the call is never before that of the client.
+            let status = match self.attempt(call, 2 * REPEATING_TIMEOUT).await {
+                Err(status) if status.source().is_none() => status,
+                other => return other,
+            };
+            let is_repeated = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled);
+            if is_repeated || status.message().starts_with("etcdserver: request timed out") {
+                self.shared.timed_out.send_modify(|count| *count += 1);
+            }
+            if !is_repeated {
+                return Err(status);
+            }
+        }
+    }
 }
 
 /// Whether no fault explains the error.
@@ -375,15 +432,15 @@ fn is_unexpected(status: &Status) -> bool {
     status.source().is_none() && refused.contains(&status.code())
 }
 
-async fn attempt(user: &User, member: Channel, call: &Call) -> Result<Outcome, Status> {
+async fn attempt(user: &User, member: Channel, call: &Call, timeout: Duration) -> Result<Outcome, Status> {
     let read = || RangeRequest {
         key: PREFIX.into(),
         range_end: "load0".into(),
         ..RangeRequest::default()
     };
     let Call::Write { change, guard } = call else {
-        let range = user.call(member, read(), async |at, mut request| {
-            request.set_timeout(ATTEMPT_TIMEOUT);
+        let range = user.call(member, read(), async move |at, mut request| {
+            request.set_timeout(timeout);
             KvClient::new(at).range(request).await
         });
         let response = range.await?.into_inner();
@@ -403,8 +460,8 @@ async fn attempt(user: &User, member: Channel, call: &Call) -> Result<Outcome, S
             request: Some(Op::RequestRange(read())),
         }],
     };
-    let txn = user.call(member, request, async |at, mut request| {
-        request.set_timeout(ATTEMPT_TIMEOUT);
+    let txn = user.call(member, request, async move |at, mut request| {
+        request.set_timeout(timeout);
         KvClient::new(at).txn(request).await
     });
     let response = txn.await?.into_inner();

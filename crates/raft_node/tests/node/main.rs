@@ -814,3 +814,52 @@ fn lone_leader_with_a_hanging_disk_keeps_its_leadership() {
     cluster.ticks(1);
     assert_eq!(cluster.times_applied(leader, 1), 1);
 }
+
+#[test]
+fn stall_is_reported_while_the_own_disk_hangs() {
+    let (mut cluster, leader) = Cluster::with_leader(1, 0);
+    cluster.at(leader).disk_stopped = true;
+    cluster.ticks(100);
+    assert_eq!(cluster.at(leader).last_status.stall, None, "nothing is written");
+    cluster.propose(leader, 1);
+    cluster.ticks(60);
+    assert_eq!(
+        cluster.at(leader).last_status.stall,
+        None,
+        "no write has timed out"
+    );
+    cluster.ticks(15);
+    assert_eq!(
+        cluster.at(leader).last_status.stall,
+        Some(raft_node::Stall::OwnLog)
+    );
+    cluster.at(leader).disk_stopped = false;
+    cluster.ticks(2);
+    assert_eq!(cluster.at(leader).last_status.stall, None);
+}
+
+#[test]
+fn stall_is_reported_by_a_leader_while_the_disks_of_a_majority_hang() {
+    let (mut cluster, leader) = Cluster::with_leader(3, 0);
+    let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    cluster.at(followers[0]).disk_stopped = true;
+    for number in 1..100 {
+        cluster.propose(leader, number);
+        cluster.tick();
+    }
+    assert_eq!(
+        cluster.at(leader).last_status.stall,
+        None,
+        "a quorum still writes"
+    );
+    cluster.at(followers[1]).disk_stopped = true;
+    cluster.propose(leader, 100);
+    cluster.ticks(75);
+    assert_eq!(
+        cluster.at(leader).last_status.stall,
+        Some(raft_node::Stall::Quorum)
+    );
+    cluster.at(followers[1]).disk_stopped = false;
+    cluster.ticks(2);
+    assert_eq!(cluster.at(leader).last_status.stall, None);
+}

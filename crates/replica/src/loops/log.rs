@@ -36,6 +36,9 @@ const COMMIT_DELAY: Duration = Duration::from_millis(10);
 /// A slower sync is logged. The same limit as in etcd.
 const SLOW_FSYNC: Duration = Duration::from_secs(1);
 
+/// Old snapshot files are removed this long after a new one, as in etcd, whose tools read them meanwhile.
+const PURGE_DELAY: Duration = Duration::from_secs(30);
+
 pub enum LogWrite {
     /// Write this, and report it to the raft loop.
     Append(Append),
@@ -75,20 +78,26 @@ fn warn_of_slow_disk(took: Duration) {
     }
 }
 
-fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
-    a.into_iter().chain(b).min()
-}
-
 impl LogLoop {
     /// Runs until the queue is closed.
     pub fn run(mut self) {
         let mut writes = Vec::new();
         let mut is_segment_requested = true;
         let mut write_deadline = None;
-        while self.queue.drain(
-            &mut writes,
-            earliest(write_deadline, self.raft.release_gathered()),
-        ) {
+        // When to remove old snapshot files, and the last snapshot.
+        let mut purge: Option<(Instant, raftpb::SnapshotMetadata)> = None;
+        loop {
+            let purge_at = purge.as_ref().map(|(at, _)| *at);
+            let deadlines = [write_deadline, self.raft.release_gathered(), purge_at];
+            if !self
+                .queue
+                .drain(&mut writes, deadlines.into_iter().flatten().min())
+            {
+                break;
+            }
+            if let Some((_, snapshot)) = purge.take_if(|(at, _)| *at <= Instant::now()) {
+                self.remove_old_snapshots(&snapshot);
+            }
             if writes.is_empty() && write_deadline.is_none() {
                 continue;
             }
@@ -145,7 +154,9 @@ impl LogLoop {
                 false => {}
             }
             if let Some(snapshot) = snapshot {
-                self.remove_old_files(&snapshot);
+                self.remove_old_segments(&snapshot);
+                let at = purge.map_or(started + PURGE_DELAY, |(at, _)| at);
+                purge = Some((at, snapshot));
             }
         }
         if let Err(error) = self.sync(Instant::now()) {
@@ -176,9 +187,9 @@ impl LogLoop {
         Ok(())
     }
 
-    /// Removes log segments and snapshot files that this snapshot makes unnecessary. The record of the
+    /// Removes log segments that this snapshot makes unnecessary. The record of the
     /// snapshot has to be durable: otherwise a member that crashes could have nothing to start from.
-    fn remove_old_files(&mut self, snapshot: &raftpb::SnapshotMetadata) {
+    fn remove_old_segments(&mut self, snapshot: &raftpb::SnapshotMetadata) {
         match self.wal.release_to(snapshot.index) {
             Ok(0) => {}
             Ok(_) => self.maintenance.push_unbounded(MaintenanceTask::FreeLogFiles),
@@ -190,6 +201,10 @@ impl LogLoop {
         if std::mem::take(&mut self.has_received_snapshot) {
             failpoint::hit("raftAfterWALRelease");
         }
+    }
+
+    /// Removes the oldest snapshot files before this one, whose record has to be durable.
+    fn remove_old_snapshots(&self, snapshot: &raftpb::SnapshotMetadata) {
         if let Some(kept) = self.snaps_max
             && let Err(error) = self.snaps.purge(snapshot, kept)
         {

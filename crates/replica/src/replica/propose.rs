@@ -26,6 +26,10 @@ use crate::request_time::TimeSpent;
 /// A proposal may time out this much too late, so that one pass over the pending ones finds many.
 const EXPIRY_DELAY: Duration = Duration::from_millis(10);
 
+/// Without a leader, proposals time out this many ticks later. By then the raft node has refused those that it
+/// never passed to raft, with an error after which clients may repeat them.
+const LEADERLESS_DELAY_TICKS: u32 = 3;
+
 thread_local! {
     /// For the data of entries. The log drops them in the order in which they were proposed.
     static ARENA: RefCell<Arena> = RefCell::default();
@@ -225,9 +229,12 @@ impl Replica {
 
     /// Fails the proposals that get no result in time, and never returns. One timer for all costs less than one for each.
     pub async fn expire_proposals(self) {
-        let timeout_ms = self.request_timeout().as_millis() as u64;
         loop {
-            let now_ms = self.now_ms();
+            let timeout = match self.leader() {
+                Some(_) => self.request_timeout(),
+                None => self.request_timeout() + self.config.tick * LEADERLESS_DELAY_TICKS,
+            };
+            let (timeout_ms, now_ms) = (timeout.as_millis() as u64, self.now_ms());
             let failed = self
                 .pending
                 .fail(|_, began_ms| (began_ms + timeout_ms < now_ms).then(|| self.timeout_error(began_ms)));
@@ -237,12 +244,9 @@ impl Replica {
         }
     }
 
-    /// The error for a request that got no result in time.
+    /// The error for a request that got no result in time. It may be in a log, even if there is no leader now.
     fn timeout_error(&self, started_ms: u64) -> ErrorKind {
         let raft = self.status.raft();
-        if raft.leader.is_none() {
-            return ErrorKind::ContextDeadlineExceeded;
-        }
         let status = raft_node::Status {
             leader: raft.leader,
             leader_since_ms: raft.leader_since_ms,

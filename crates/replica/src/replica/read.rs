@@ -61,10 +61,15 @@ impl Replica {
         index.map_err(|_| ErrorKind::Stopped)?
     }
 
-    /// The read that health checks do. It succeeds if a range request would.
+    /// The read that health checks do. It succeeds if a range request would. A linearizable one also waits for the
+    /// writes in progress, because a read index needs no disk. The caller sets a timeout.
     pub async fn probe(&self, linearizable: bool) -> Result<(), ErrorKind> {
         if linearizable {
+            if let Some(stall) = self.status.stall() {
+                return Err(stall.into());
+            }
             self.read_barrier().await?;
+            self.status.wait_log_applied().await;
         }
         let first_key = RangeOptions {
             limit: 1,

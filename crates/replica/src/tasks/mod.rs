@@ -21,7 +21,8 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
 /// Time that a removed member keeps running.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 
-/// Publishes the name and the client URLs of this member, unless the cluster knows them.
+/// Publishes the name and the client URLs of this member, unless the cluster knows them. Returns when this member
+/// has applied everything that was committed before.
 pub async fn publish(replica: Replica) {
     failpoint::hit_async("beforePublishing").await;
     let client_urls: Vec<String> = replica
@@ -35,15 +36,14 @@ pub async fn publish(replica: Replica) {
         name: replica.config.name.clone().into(),
         client_urls: client_urls.clone(),
     };
-    loop {
-        let known = replica.status.replicated().members.iter().any(|member| {
+    let is_known = || {
+        replica.status.replicated().members.iter().any(|member| {
             member.id == replica.id.0
                 && member.name == replica.config.name
                 && member.client_ur_ls == client_urls
-        });
-        if known {
-            break;
-        }
+        })
+    };
+    loop {
         let set = ClusterMemberAttrSetRequest {
             member_id: replica.id.0,
             member_attributes: Some(attributes.clone()),
@@ -52,8 +52,13 @@ pub async fn publish(replica: Replica) {
             cluster_member_attr_set: Some(set),
             ..Default::default()
         };
-        match replica.propose(request).await {
-            Ok(_) => break,
+        let published = match is_known() {
+            true => replica.read_barrier().await.map(|()| is_known()),
+            false => replica.propose(request).await.map(|_| true),
+        };
+        match published {
+            Ok(true) => break,
+            Ok(false) | Err(ErrorKind::LeaderChanged) => {}
             Err(ErrorKind::Stopped) => return,
             Err(error) => {
                 tracing::warn!(error = %error, "failed to publish local member to cluster through raft");
@@ -67,6 +72,25 @@ pub async fn publish(replica: Replica) {
         "publish-timeout" = %types::go::duration(replica.request_timeout()),
         "published local member to cluster through raft"
     );
+}
+
+/// Waits until the log of this member has contradicted its leader's for a whole request timeout. Such a member does
+/// not catch up, and may have the only copy of a write.
+pub async fn wait_for_contradiction(replica: &Replica) {
+    let mut was_contradicted = false;
+    loop {
+        let is_contradicted = replica.status.raft().contradicted;
+        if is_contradicted && was_contradicted {
+            return;
+        }
+        was_contradicted = is_contradicted;
+        let pause = if is_contradicted {
+            replica.request_timeout()
+        } else {
+            PUBLISH_PAUSE
+        };
+        tokio::time::sleep(pause).await;
+    }
 }
 
 /// Waits until this member is removed from its cluster, and then a little longer, so that the other members

@@ -236,7 +236,6 @@ impl Ports {
         let gateway = config
             .grpc_gateway
             .then(|| Gateway::new(Metered::new(services.clone(), telemetry.clone()), config));
-        tracing::info!("ready to serve client requests");
         for listener in take(&mut listeners.client) {
             let router = Router::grpc(services.clone(), endpoints_beside_grpc.clone(), telemetry.clone());
             let router = router.with_gateway(gateway.clone());

@@ -87,6 +87,11 @@ impl maintenance_server::Maintenance for Maintenance {
         if raft.contradicted {
             errors.push(ErrorKind::LogsContradict.text().to_owned());
         }
+        errors.extend(
+            node.status
+                .stall()
+                .map(|stall| ErrorKind::from(stall).to_string()),
+        );
         errors.extend(replicated.alarms.iter().map(alarm_text));
         let progress = node.received.progress(node.mvcc.current());
         errors.extend(progress.map(|progress| format!("receiving missing changes: {progress}")));

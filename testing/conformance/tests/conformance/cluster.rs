@@ -21,6 +21,7 @@ use self::faults::{ALL_FAULTS, Fault, Members, NetworkKind, SOME_FAULTS};
 
 pub mod faults;
 mod full_store;
+mod health;
 mod kept_data;
 mod lagging_peers;
 mod lease_holder;
@@ -80,6 +81,17 @@ fn default_trials() -> Vec<Trial> {
     ] {
         trials.push(change_users_during_snapshots(name, snapshot_count));
     }
+    let ours = Members {
+        ours: 3,
+        has_auth: false,
+    };
+    trials.push(run_with_faults(
+        "write_that_times_out_without_a_leader_is_applied_once",
+        Relays,
+        ours,
+        |_| Ok(vec![Fault::LoseQuorum]),
+    ));
+    trials.extend(health::trials());
     trials.push(fill_store("full_store_opens_again_by_itself", 3));
     trials.push(fill_store("full_store_with_two_etcd_members_opens_again", 1));
     trials.push(slow_down_disk("leader_with_slow_disk_hands_over", 3));

@@ -10,7 +10,7 @@ use metrics::Metrics;
 use parking_lot::Mutex;
 use proto::raftpb::{Message, MessageType};
 use raft_node::{
-    Effects, Handover, Input, Lessor as LessorRole, LostProposals, Proposal, RaftNode, ReadId, Status,
+    Effects, Handover, Input, Lessor as LessorRole, LostProposals, Proposal, RaftNode, ReadId, Stall, Status,
     TransferId,
 };
 use settings::Config;
@@ -383,6 +383,7 @@ impl Driver {
         self.outputs.status.set_raft(RaftStatus {
             term: status.term,
             leader: status.leader,
+            last: status.last,
             committed: status.committed,
             leads,
             lone_leader: status.lone_leader,
@@ -393,6 +394,10 @@ impl Driver {
             }),
             leader_since_ms: status.leader_since_ms,
         });
+        if status.stall != self.status.stall {
+            self.outputs.status.set_stall(status.stall);
+            log_stall(self.id, status.stall);
+        }
         let metrics = &self.outputs.metrics;
         metrics
             .server_proposals_committed_total
@@ -417,6 +422,20 @@ impl Driver {
             );
         }
         self.status = status;
+    }
+}
+
+fn log_stall(id: MemberId, stall: Option<Stall>) {
+    match stall {
+        Some(Stall::OwnLog) => tracing::warn!(
+            "local-member-id" = %id,
+            "a write to the raft log does not finish; this member completes no writes until its disk responds"
+        ),
+        Some(Stall::Quorum) => tracing::warn!(
+            "local-member-id" = %id,
+            "the other members respond, but no quorum writes the raft log; check their disks"
+        ),
+        None => tracing::info!("local-member-id" = %id, "this member no longer waits for a disk"),
     }
 }
 

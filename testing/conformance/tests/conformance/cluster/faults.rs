@@ -1,6 +1,6 @@
 //! A cluster of three members under load, with one fault after the other.
 //!
-//! Each fault affects only a minority, so clients have to make progress while it lasts. After it, the cluster
+//! Clients have to make progress while a fault affects only a minority. After each fault, the cluster
 //! has to be complete again. In the end, the load is checked (see [`conformance::load`]), and all members
 //! must have the same hash.
 
@@ -27,6 +27,8 @@ pub enum Fault {
     KillFollower,
     /// Kills the leader with SIGKILL, and starts it again.
     KillLeader,
+    /// Kills all followers until a write has timed out in the leader's log. It is committed when they are back.
+    LoseQuorum,
     /// Stops the leader with SIGTERM, and starts it again.
     RestartLeader,
     /// Freezes a follower for a while.
@@ -65,9 +67,10 @@ pub enum Fault {
     LostDisks,
 }
 
-pub const ALL_FAULTS: [Fault; 19] = [
+pub const ALL_FAULTS: [Fault; 20] = [
     Fault::KillFollower,
     Fault::KillLeader,
+    Fault::LoseQuorum,
     Fault::RestartLeader,
     Fault::FreezeFollower,
     Fault::FreezeLeader,
@@ -232,6 +235,15 @@ impl Run<'_> {
         match fault {
             Fault::KillFollower => self.kill(follower).await?,
             Fault::KillLeader => self.kill(leader).await?,
+            Fault::LoseQuorum => {
+                let followers = self.others(leader);
+                followers.iter().for_each(|number| self.cluster.kill(*number));
+                self.load.wait_for_timeout().await?;
+                // One after the other, so that only the member with the longest log can be elected.
+                for number in followers {
+                    self.cluster.launch(number).await?;
+                }
+            }
             Fault::RestartLeader => {
                 self.cluster.stop(leader).await?;
                 self.check_progress(leader).await?;

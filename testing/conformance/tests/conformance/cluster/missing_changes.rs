@@ -11,10 +11,10 @@ use conformance::grpc_client::channel;
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
-use testkit::eventually;
 use testkit::metrics::Scrape;
 use testkit::pods::{mix, pod};
 use testkit::tools::Tools;
+use testkit::{eventually, http};
 
 /// The log keeps only a few entries before its last snapshot.
 const FLAGS: [&str; 2] = ["--snapshot-count=5", "--experimental-snapshot-catchup-entries=5"];
@@ -35,15 +35,12 @@ pub async fn send_to_ours(tools: &Tools) -> Result<(), String> {
     cluster.delay(0, stopped, DELAY)?;
     cluster.spawn(stopped).await?;
     let progress = eventually("the member reports its progress", async || {
-        let status = cluster
-            .status(stopped)
-            .await
-            .map_err(|status| status.to_string())?;
-        let progress = status.errors.iter().find_map(|error| {
-            let progress = error.strip_prefix("receiving missing changes: ")?;
-            progress.split_once(" % (")?.0.parse::<u64>().ok()
-        });
-        progress.ok_or_else(|| format!("{:?}", status.errors))
+        let ports = cluster.server(stopped).ports;
+        let health = http::request(ports.at(ports.metrics), "GET", "/health", "").await;
+        let health = String::from_utf8_lossy(&health.map_err(|error| error.to_string())?.body).into_owned();
+        let progress = health.split_once("receiving missing changes: ");
+        let percent = progress.and_then(|(_, progress)| progress.split_once(" % (")?.0.parse::<u64>().ok());
+        percent.ok_or(health)
     })
     .await?;
     cluster.kill(stopped);

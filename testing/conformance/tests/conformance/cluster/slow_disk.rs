@@ -10,6 +10,7 @@ use conformance::cluster::network::Network;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::*;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
+use tempfile::TempDir;
 use testkit::binaries::write_script;
 use testkit::eventually;
 use testkit::tools::Tools;
@@ -20,16 +21,11 @@ const HANDED_OVER: &str = "the disk of this member is slow; transferring the lea
 
 /// Slows down the disk of the leader among three members, `binaries`. The first one is ours.
 pub async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
-    let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let delays = directory.path().join("delays");
-    let slow = with_adjustable_disk(&tools.ours, &delays)?;
-    let binaries = [&*slow, binaries[1], binaries[2]];
-    // For writing and reading, so that neither this nor the member waits for the other.
-    let delays = File::options().read(true).write(true).open(&delays);
-    let mut delays = delays.map_err(|error| error.to_string())?;
+    let slow = AdjustableDisk::new(tools)?;
+    let binaries = [&*slow.binary, binaries[1], binaries[2]];
     let cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
     cluster.move_leader(0).await?;
-    writeln!(delays, "{DELAY_MS}").map_err(|error| error.to_string())?;
+    slow.set_delay(DELAY_MS)?;
     let written = Cell::new(0);
     eventually("the leader hands over", async || {
         written.set(written.get() + 1);
@@ -77,12 +73,34 @@ async fn put(cluster: &Cluster, number: i64) -> Result<(), String> {
     .await
 }
 
-/// Makes a command that starts our server as `etcd demo` does: it reads the delay of syncs, in milliseconds, from the
-/// pipe `delays`.
-fn with_adjustable_disk(ours: &Path, delays: &Path) -> Result<PathBuf, String> {
-    mknodat(CWD, delays, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).map_err(|error| error.to_string())?;
-    let (ours, pipe) = (ours.display(), delays.display());
-    let path = delays.with_file_name("etcd");
-    write_script(&path, &format!("exec '{ours}' demo-member \"$@\" <'{pipe}'"))?;
-    Ok(path)
+/// A command that starts our server as `etcd demo` does: it reads the delay of syncs from a pipe.
+pub struct AdjustableDisk {
+    pub binary: PathBuf,
+    delays: File,
+    _directory: TempDir,
+}
+
+impl AdjustableDisk {
+    pub fn new(tools: &Tools) -> Result<Self, String> {
+        let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+        let (binary, pipe) = (directory.path().join("etcd"), directory.path().join("delays"));
+        mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).map_err(|error| error.to_string())?;
+        let command = format!(
+            "exec '{}' demo-member \"$@\" <'{}'",
+            tools.ours.display(),
+            pipe.display()
+        );
+        write_script(&binary, &command)?;
+        // For writing and reading, so that neither this nor the member waits for the other.
+        let delays = File::options().read(true).write(true).open(&pipe);
+        Ok(AdjustableDisk {
+            binary,
+            delays: delays.map_err(|error| error.to_string())?,
+            _directory: directory,
+        })
+    }
+
+    pub fn set_delay(&self, delay_ms: u32) -> Result<(), String> {
+        writeln!(&self.delays, "{delay_ms}").map_err(|error| error.to_string())
+    }
 }

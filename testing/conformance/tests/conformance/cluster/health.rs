@@ -1,0 +1,113 @@
+//! Ready means caught up, and healthy means that writes complete.
+
+use std::path::Path;
+use std::time::Duration;
+
+use conformance::cluster::Cluster;
+use conformance::cluster::network::Network;
+use conformance::trial::{self, Trial};
+use grpc::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::{PutRequest, RangeRequest};
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+
+use super::slow_disk::AdjustableDisk;
+
+pub fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new(
+            "restarted_member_serves_clients_only_when_it_has_caught_up",
+            |tools| trial::runtime()?.block_on(restart_lagging_member(tools)),
+        ),
+        Trial::new("health_fails_while_the_log_of_a_single_member_hangs", |tools| {
+            trial::runtime()?.block_on(hang_disks(tools, 0, 1))
+        }),
+        Trial::new("health_fails_while_the_logs_of_two_followers_hang", |tools| {
+            trial::runtime()?.block_on(hang_disks(tools, 1, 2))
+        }),
+    ]
+}
+
+async fn restart_lagging_member(tools: &Tools) -> Result<(), String> {
+    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
+    cluster.move_leader(0).await?;
+    cluster.stop(2).await?;
+    let mut written = 0;
+    for _ in 0..20 {
+        written = eventually("a write succeeds", async || put(&cluster, 200_000).await).await?;
+    }
+    // The first message tells the member its leader. The missing entries take several more.
+    cluster.delay(0, 2, Duration::from_millis(200))?;
+    cluster.spawn(2).await?;
+    let served = eventually("the member serves clients", async || {
+        let range = RangeRequest {
+            key: "key".into(),
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        let found = cluster.call(2, range, async |at, range| KvClient::new(at).range(range).await);
+        let found = found.await.map_err(|status| status.to_string())?;
+        Ok(found.header.unwrap_or_default().revision)
+    });
+    match served.await? {
+        revision if revision >= written => Ok(()),
+        revision => Err(format!("it serves revision {revision} of {written}")),
+    }
+}
+
+/// Starts members with working disks, of which the first one leads, and members whose disks then hang.
+async fn hang_disks(tools: &Tools, working: usize, hanging: usize) -> Result<(), String> {
+    let disks: Result<Vec<_>, _> = (0..hanging).map(|_| AdjustableDisk::new(tools)).collect();
+    let disks = disks?;
+    let mut binaries: Vec<&Path> = vec![&tools.ours; working];
+    binaries.extend(disks.iter().map(|disk| &*disk.binary));
+    // The leader must keep its leadership on a busy machine.
+    let flags = ["--election-timeout=2000".to_owned()];
+    let cluster = Cluster::start(Network::relayed()?, &binaries, &flags).await?;
+    cluster.move_leader(0).await?;
+    disks.iter().try_for_each(|disk| disk.set_delay(u32::MAX))?;
+    eventually("a write fails", async || match put(&cluster, 1).await {
+        Ok(revision) => Err(format!("revision {revision} is written")),
+        Err(_) => Ok(()),
+    })
+    .await?;
+    let (warning, reason) = match working {
+        0 => (
+            "a write to the raft log does not finish",
+            "the disk of this member",
+        ),
+        _ => ("no quorum writes the raft log", "no quorum of the members"),
+    };
+    eventually("the leader warns", async || {
+        match cluster.server(0).has_logged(warning) {
+            true => Ok(()),
+            false => Err(cluster.server(0).log_end()),
+        }
+    })
+    .await?;
+    for (path, status, text) in [
+        ("/health", "503", reason),
+        ("/readyz", "503", reason),
+        ("/livez", "200", "ok"),
+    ] {
+        let response = http::request(cluster.address(0), "GET", path, "").await;
+        let response = response.map_err(|error| error.to_string())?;
+        let body = String::from_utf8_lossy(&response.body);
+        if !response.status.starts_with(status) || !body.contains(text) {
+            return Err(format!("{path}: {} {body}", response.status));
+        }
+    }
+    Ok(())
+}
+
+/// Writes a value of this length through the first member, and returns the revision.
+async fn put(cluster: &Cluster, len: usize) -> Result<i64, String> {
+    let put = PutRequest {
+        key: "key".into(),
+        value: vec![b'v'; len].into(),
+        ..PutRequest::default()
+    };
+    let written = cluster.call(0, put, async |at, put| KvClient::new(at).put(put).await);
+    let written = written.await.map_err(|status| status.to_string())?;
+    Ok(written.header.unwrap_or_default().revision)
+}
