@@ -35,6 +35,7 @@ use types::{ClusterId, MemberId};
 use crate::cluster::id_check::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
 use crate::cluster::member_client::MemberClient;
 use crate::cluster::{replacement, versions};
+use crate::waiting::Waiting;
 
 pub use discovery::service::JoinError;
 
@@ -119,20 +120,24 @@ fn other_members(bootstrap: &Bootstrap) -> Vec<etcdserverpb::Member> {
 pub async fn begin(
     config: &Config,
     client: &peer::Client,
+    waiting: &Waiting,
     refusal: Option<Refusal>,
 ) -> Result<Bootstrap, BootstrapError> {
+    waiting.set("this member has no data, and looks for the other members");
     match (&config.discovery, config.initial_cluster_state) {
-        (None, ClusterState::New) => found_cluster(config, client, refusal).await,
-        (None, ClusterState::Existing) => join_cluster(config, client).await,
+        (None, ClusterState::New) => found_cluster(config, client, waiting, refusal).await,
+        (None, ClusterState::Existing) => join_cluster(config, client, waiting).await,
         (Some(Discovery::Srv { domain, service_name }), state) => {
             let config = &with_members(config, look_up_members(config, domain, service_name).await?);
             match state {
-                ClusterState::New => Ok(without_names(found_cluster(config, client, refusal).await?)),
-                ClusterState::Existing => join_cluster(config, client).await,
+                ClusterState::New => Ok(without_names(
+                    found_cluster(config, client, waiting, refusal).await?,
+                )),
+                ClusterState::Existing => join_cluster(config, client, waiting).await,
             }
         }
         (Some(Discovery::Service(settings)), ClusterState::New) => {
-            let alone = found_cluster(config, client, None).await?;
+            let alone = found_cluster(config, client, waiting, None).await?;
             let own = show_cluster(&config.initial_cluster);
             let members = discovery::service::join(settings, alone.id, &own).await?;
             let config = with_members(config, parse_registrations(&members)?);
@@ -199,12 +204,13 @@ fn parse_registrations(members: &[String]) -> Result<InitialCluster, BootstrapEr
 async fn found_cluster(
     config: &Config,
     client: &peer::Client,
+    waiting: &Waiting,
     refusal: Option<Refusal>,
 ) -> Result<Bootstrap, BootstrapError> {
     config.check_initial_cluster()?;
     let bootstrap = founder_bootstrap(config);
     let urls = other_peer_urls(config);
-    if let Some(resumed) = replacement::resume(config, client, &urls).await {
+    if let Some(resumed) = replacement::resume(config, client, waiting, &urls).await {
         return check_versions(client, resumed).await;
     }
     let refusal = match refusal {
@@ -219,7 +225,7 @@ async fn found_cluster(
     match refusal {
         None => Ok(bootstrap),
         Some(refusal) => {
-            let replaced = replacement::replace(config, client, &urls, refusal).await?;
+            let replaced = replacement::replace(config, client, waiting, &urls, refusal).await?;
             check_versions(client, replaced).await
         }
     }
@@ -263,13 +269,17 @@ pub fn founder_bootstrap(config: &Config) -> Bootstrap {
 }
 
 /// The bootstrap of a member that was added to a running cluster.
-async fn join_cluster(config: &Config, client: &peer::Client) -> Result<Bootstrap, BootstrapError> {
+async fn join_cluster(
+    config: &Config,
+    client: &peer::Client,
+    waiting: &Waiting,
+) -> Result<Bootstrap, BootstrapError> {
     config.check_initial_cluster()?;
     let urls = other_peer_urls(config);
     if urls.is_empty() {
         return Err(BootstrapError::NoOtherMember);
     }
-    if let Some(resumed) = replacement::resume(config, client, &urls).await {
+    if let Some(resumed) = replacement::resume(config, client, waiting, &urls).await {
         return check_versions(client, resumed).await;
     }
     // Once this member is added to a cluster of one, there is no quorum until it runs, so no report can be up
@@ -290,7 +300,7 @@ async fn join_cluster(config: &Config, client: &peer::Client) -> Result<Bootstra
     let knows = |report: &PeerReport| report.members.iter().any(|member| member.id == bootstrap.id);
     let reports: Vec<PeerReport> = reports.into_iter().filter(knows).collect();
     if let Err(refusal) = confirm(&unconfirmed(&bootstrap, config), &reports) {
-        bootstrap = replacement::replace(config, client, &urls, refusal).await?;
+        bootstrap = replacement::replace(config, client, waiting, &urls, refusal).await?;
     }
     check_versions(client, bootstrap).await
 }

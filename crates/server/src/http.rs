@@ -11,6 +11,7 @@
 //! The endpoints in this module read only the head of a request, never its body. One of the console is an exception.
 
 mod debug;
+mod early;
 mod health;
 mod login;
 mod peer_endpoints;
@@ -35,11 +36,13 @@ use types::{ClusterId, ErrorKind, MemberId};
 use crate::access::passwords::LoginError;
 use crate::listen::{ClientAddress, TlsClient};
 use crate::node::Node;
+use crate::waiting::CATCHING_UP;
 use crate::{console, insight};
 use metrics::{self, Metrics};
 use settings::{Config, VERSION};
 
 pub use debug::{RaftProgress, RaftStatus};
+pub use early::EarlyEndpoints;
 pub use peer_endpoints::{DOWNGRADE_ENABLED, PeerEndpoints};
 pub use policy::{Caller, Decision, Denial, Distance, Login, decide, warn_about_open_peer_port};
 use request_checks::RequestChecks;
@@ -66,6 +69,10 @@ pub trait MemberStatus: Clone + Send + Sync + 'static {
     /// The current leader, if this member knows one.
     fn leader(&self) -> Option<MemberId>;
     fn is_learner(&self) -> bool;
+    /// Why this member does not serve clients yet, unless it only lacks a leader.
+    fn waits_for(&self) -> Option<String> {
+        None
+    }
     /// Checks whether this member can serve a read now.
     fn probe(&self, linearizable: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send;
     /// The version on which the cluster has agreed.
@@ -111,6 +118,17 @@ impl MemberStatus for Node {
 
     fn is_learner(&self) -> bool {
         self.replica.is_learner()
+    }
+
+    fn waits_for(&self) -> Option<String> {
+        match (
+            self.waiting.reason()?,
+            self.received.progress(self.mvcc.current()),
+        ) {
+            (CATCHING_UP, _) if self.replica.leader().is_none() => None,
+            (_, Some(progress)) => Some(format!("receiving missing changes: {progress}")),
+            (reason, None) => Some(reason.to_owned()),
+        }
     }
 
     fn probe(&self, linearizable: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {

@@ -46,6 +46,7 @@ pub mod rpc;
 mod rpc_metrics;
 mod run;
 pub mod traces;
+pub mod waiting;
 pub mod write_coalescing;
 mod write_limit;
 

@@ -1,7 +1,7 @@
 //! Listeners and their connections.
 //!
 //! Sockets are bound early ([`Listeners::bind`]), so that a port in use is noticed before any data is
-//! changed. Metrics and health are served as soon as the member's threads run, long before it has a leader.
+//! changed. Metrics and health are served from then on.
 //! Clients are served once the member can handle their requests.
 //!
 //! ```text

@@ -16,6 +16,7 @@ use crate::insight::Insight;
 use crate::large_reads::LargeReads;
 use crate::response_memory::ResponseMemory;
 use crate::rpc::status;
+use crate::waiting::Waiting;
 use crate::write_limit::WriteLimit;
 
 /// This member, for request handlers. Cheap to clone.
@@ -30,6 +31,7 @@ pub struct Inner {
     pub large_reads: LargeReads,
     pub writes: WriteLimit,
     pub insight: Insight,
+    pub waiting: Waiting,
 }
 
 impl Deref for Node {
@@ -50,7 +52,7 @@ impl Deref for Inner {
 
 /// Checks that come first in most handlers.
 impl Node {
-    pub fn new(replica: Replica, tokens: TokenProvider, large_reads: LargeReads) -> Self {
+    pub fn new(replica: Replica, tokens: TokenProvider, large_reads: LargeReads, waiting: Waiting) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let passwords = Passwords::new(replica.config.bcrypt_cost, cores);
         let writes = WriteLimit::new(replica.request_timeout());
@@ -62,6 +64,7 @@ impl Node {
             large_reads,
             writes,
             insight: Insight::default(),
+            waiting,
         }))
     }
 

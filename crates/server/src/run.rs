@@ -15,7 +15,7 @@ use crate::cluster::id_check::{self, STARTING_TIMEOUT};
 use crate::cluster::member_client::MemberClient;
 use crate::cluster::{corruption, full_disk, learners, nospace, replacement, versions};
 use crate::confine::confine_if_enabled;
-use crate::http::{HttpEndpoints, PeerEndpoints, Port};
+use crate::http::{EarlyEndpoints, HttpEndpoints, PeerEndpoints, Port};
 use crate::insight;
 use crate::large_reads::{self, LargeReads};
 use crate::listen::{
@@ -26,6 +26,7 @@ use crate::node::Node;
 use crate::rpc::Services;
 use crate::rpc_metrics::Telemetry;
 use crate::traces::Tracer;
+use crate::waiting::{CATCHING_UP, OPENING, Waiting};
 use crate::write_coalescing;
 use data_dir::Storage;
 use metrics::Metrics;
@@ -148,6 +149,10 @@ async fn run_member(
     let cores = ConnectionRuntimes::per_core();
     let runtimes = ConnectionRuntimes::start(cores, large_reads::threads(cores));
     let runtimes = Arc::new(runtimes.map_err(RunError::Threads)?);
+    let waiting = Waiting::default();
+    let early = EarlyEndpoints::new(waiting.clone(), metrics.clone());
+    let metrics_ports = Ports::new(runtimes.clone(), Limits::new(&config));
+    metrics_ports.serve_metrics(&mut listeners, &Router::early(early.clone()));
     let large_reads = LargeReads::start(cores).map_err(RunError::Threads)?;
     let mut tracer = None;
     if let Some(settings) = &config.tracing {
@@ -177,11 +182,12 @@ async fn run_member(
             Storage::check_no_store(&disk::RealDisk, &data_dir).map_err(StartError::from)?;
             // This may take long if the member has to be replaced.
             tokio::select! {
-                bootstrap = bootstrap::begin(&config, &client, refusal) => Some(bootstrap?),
+                bootstrap = bootstrap::begin(&config, &client, &waiting, refusal) => Some(bootstrap?),
                 () = &mut stop => return Ok(End::Stopped),
             }
         }
     };
+    waiting.set(OPENING);
     let running = start(
         config.clone(),
         StartOptions {
@@ -195,7 +201,8 @@ async fn run_member(
         },
     )?;
     let replica = &running.replica;
-    let node = &Node::new(replica.clone(), tokens, large_reads);
+    let node = &Node::new(replica.clone(), tokens, large_reads, waiting.clone());
+    waiting.set(CATCHING_UP);
     for number in 0..runtimes.count() {
         runtimes.spawn_on(number, node.pending.clone().deliver_results(number));
         runtimes.spawn_on(number, write_coalescing::enable(node.pending.clone()));
@@ -210,6 +217,7 @@ async fn run_member(
     if let Some(founder) = founder
         && let Err(refusal) = id_check::check_once(node, founder, STARTING_TIMEOUT).await
     {
+        metrics_ports.stop().await;
         running.stop();
         return end_refused(&config, refusal);
     }
@@ -236,7 +244,7 @@ async fn run_member(
         endpoints: PeerEndpoints(node.clone()),
     };
     peer_ports.serve_peers(&mut listeners, &Router::peers(endpoints(Port::Peer), peer_routes));
-    ports.serve_metrics(&mut listeners, endpoints(Port::Metrics));
+    early.pass_to(endpoints(Port::Metrics));
     runtimes.spawn(versions::maintain_cluster_version(
         node.clone(),
         member_client.clone(),
@@ -273,6 +281,7 @@ async fn run_member(
     };
     let serve = async {
         let mut serve_clients = || {
+            waiting.end();
             let (services, endpoints) = (Services::new(node), endpoints(Port::Client));
             ports.serve_clients(&mut listeners, services, endpoints, telemetry.clone(), &config);
         };
@@ -315,7 +324,7 @@ async fn run_member(
         reason = running.failure.wait() => Some(RunError::Failed(reason)),
     };
     tracing::info!(name = %config.name, "data-dir" = %config.data_dir.display(), "closing etcd server");
-    ports.stop().await;
+    tokio::join!(ports.stop(), metrics_ports.stop());
     if let Some(tracer) = &tracer {
         // Spans that are not sent by then are lost.
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, tracer.flush()).await;

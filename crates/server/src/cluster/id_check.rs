@@ -20,6 +20,7 @@ use types::{ClusterId, MemberId};
 
 use crate::http::{self as endpoints, CLUSTER_ID, DOWNGRADE_ENABLED};
 use crate::node::Node;
+use crate::waiting::{CATCHING_UP, Reminder};
 use initial_cluster::{Url, has_peer_urls, peer_urls};
 use replica::id_check::{LocalData, PeerReport, Refusal, UnconfirmedMember, confirm};
 
@@ -39,8 +40,12 @@ pub const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Pause between rounds of requests.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
-/// Time after which the log says what this member is waiting for.
-const WARNING_DELAY: Duration = Duration::from_secs(5);
+
+const UNCONFIRMED_FOUNDER: &str = "no other member has confirmed the ID of this one; start the others, and open the \
+    peer ports between them. The log has each address and error";
+const UNCONFIRMED_URLS: &str = "the peer URLs of this member have changed, and no other member has confirmed its ID; \
+    start the others and run `etcdctl member update`. If all members have new addresses, stop them and run \
+    `etcdutl recover DIRECTORY... --data-dir=NEW`. The log has each address and error";
 
 /// The other members that a member has heard from.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -75,6 +80,14 @@ pub struct Reports {
     pub reports: Vec<PeerReport>,
     /// URLs without a usable response, and the errors.
     pub failures: Vec<(String, String)>,
+}
+
+impl Reports {
+    /// Each URL that has no report, with its error, for the log.
+    pub fn describe_failures(&self) -> String {
+        let failures = self.failures.iter().map(|(url, error)| format!("{url}: {error}"));
+        failures.collect::<Vec<_>>().join("; ")
+    }
 }
 
 impl ReportQuery<'_> {
@@ -166,15 +179,26 @@ pub fn contacts(node: &Node) -> Response<Bytes> {
 
 /// Requests reports once. If one of them confirms this member, the member takes part in raft from now on.
 pub async fn check_once(node: &Node, member: &UnconfirmedMember, timeout: Duration) -> Result<bool, Refusal> {
-    let reports = request_reports(node, member, timeout).await;
+    let reports = request_reports(node, member, timeout).await.reports;
     let is_confirmed = confirm(member, &reports)?;
-    if is_confirmed {
-        node.take_part();
+    match is_confirmed {
+        true => {
+            node.waiting.set(CATCHING_UP);
+            node.take_part();
+        }
+        false => node.waiting.set(cure(member)),
     }
     Ok(is_confirmed)
 }
 
-async fn request_reports(node: &Node, member: &UnconfirmedMember, timeout: Duration) -> Vec<PeerReport> {
+fn cure(member: &UnconfirmedMember) -> &'static str {
+    match member.data {
+        LocalData::UrlsChanged => UNCONFIRMED_URLS,
+        _ => UNCONFIRMED_FOUNDER,
+    }
+}
+
+async fn request_reports(node: &Node, member: &UnconfirmedMember, timeout: Duration) -> Reports {
     let replicated = node.status.replicated();
     let recorded = replicated.membership.get(member.id);
     let recorded_urls = recorded
@@ -195,19 +219,19 @@ async fn request_reports(node: &Node, member: &UnconfirmedMember, timeout: Durat
         wants_current: member.data == LocalData::UrlsChanged && urls.len() > 1,
     };
     urls.extend_from_slice(recorded_urls);
-    query.send(&urls).await.reports
+    query.send(&urls).await
 }
 
 /// Repeats the check until it has a result. Returns only if this member is refused.
 pub async fn wait_for_refusal(node: &Node, member: &UnconfirmedMember) -> Refusal {
-    let mut warn_at = Some(Instant::now() + WARNING_DELAY);
+    let mut reminder = Reminder::new(Instant::now());
     loop {
         match check_once(node, member, RUNNING_TIMEOUT).await {
             Ok(true) => return std::future::pending().await,
             Ok(false) => {}
             Err(refusal) => return refusal,
         }
-        if warn_at.take_if(|warn_at| *warn_at <= Instant::now()).is_some() {
+        if reminder.is_due(Instant::now()) {
             log_delay(member, &request_reports(node, member, RUNNING_TIMEOUT).await);
         }
         tokio::time::sleep(ROUND_PAUSE).await;
@@ -215,9 +239,9 @@ pub async fn wait_for_refusal(node: &Node, member: &UnconfirmedMember) -> Refusa
 }
 
 /// Logs why this member is not confirmed yet.
-fn log_delay(member: &UnconfirmedMember, reports: &[PeerReport]) {
+fn log_delay(member: &UnconfirmedMember, received: &Reports) {
     let is_other = |report: &&PeerReport| report.cluster_id != member.cluster_id;
-    match reports.iter().find(is_other) {
+    match received.reports.iter().find(is_other) {
         Some(other) => tracing::error!(
             "local-member-id" = %member.id,
             "cluster-id" = %member.cluster_id,
@@ -230,6 +254,8 @@ fn log_delay(member: &UnconfirmedMember, reports: &[PeerReport]) {
         ),
         None => tracing::warn!(
             "local-member-id" = %member.id,
+            error = received.describe_failures(),
+            cure = cure(member),
             "waiting for another member to confirm this member's ID"
         ),
     }

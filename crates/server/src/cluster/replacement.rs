@@ -28,6 +28,7 @@ use types::{ClusterId, ErrorKind, MemberId};
 
 use super::id_check::{ReportQuery, Reports};
 use crate::node::Node;
+use crate::waiting::{Reminder, Waiting};
 
 /// Timeout for each request to another member.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -82,13 +83,18 @@ impl Stored {
 }
 
 /// Continues a replacement that a previous process has begun. `None` if there is none.
-pub async fn resume(config: &Config, client: &peer::Client, urls: &[String]) -> Option<Bootstrap> {
+pub async fn resume(
+    config: &Config,
+    client: &peer::Client,
+    waiting: &Waiting,
+    urls: &[String],
+) -> Option<Bootstrap> {
     config.auto_replace_delay?;
     let Stored {
         cluster_id,
         replacement,
     } = Stored::load(config)?;
-    let mut driver = Driver::new(config, client, urls, replacement);
+    let mut driver = Driver::new(config, client, waiting, urls, replacement);
     driver.cluster_id = Some(ClusterId(cluster_id));
     driver.has_removed = true;
     driver.run().await.ok()
@@ -102,6 +108,7 @@ pub async fn resume(config: &Config, client: &peer::Client, urls: &[String]) -> 
 pub async fn replace(
     config: &Config,
     client: &peer::Client,
+    waiting: &Waiting,
     urls: &[String],
     refusal: Refusal,
 ) -> Result<Bootstrap, Refusal> {
@@ -134,7 +141,7 @@ pub async fn replace(
              does so first"
         );
     }
-    Driver::new(config, client, urls, replacement)
+    Driver::new(config, client, waiting, urls, replacement)
         .run()
         .await
         .map_err(|reason| Refusal { reason, ..refusal })
@@ -144,6 +151,7 @@ pub async fn replace(
 struct Driver<'a> {
     config: &'a Config,
     client: &'a peer::Client,
+    waiting: &'a Waiting,
     /// Peer URLs of the other members.
     urls: BTreeSet<String>,
     replacement: Replacement,
@@ -160,10 +168,17 @@ struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    fn new(config: &'a Config, client: &'a peer::Client, urls: &[String], replacement: Replacement) -> Self {
+    fn new(
+        config: &'a Config,
+        client: &'a peer::Client,
+        waiting: &'a Waiting,
+        urls: &[String],
+        replacement: Replacement,
+    ) -> Self {
         Driver {
             config,
             client,
+            waiting,
             urls: urls.iter().cloned().collect(),
             replacement,
             limits: limits(config),
@@ -177,12 +192,14 @@ impl<'a> Driver<'a> {
 
     /// Runs until this server has a new ID, or has to stay out for the returned reason.
     async fn run(mut self) -> Result<Bootstrap, Reason> {
+        let mut reminder = Reminder::new(Instant::now());
         loop {
-            let reports = self.query(&self.urls, true).await.reports;
+            let received = self.query(&self.urls, true).await;
+            let reports = &received.reports;
             match reports.iter().find(|report| self.is_usable(report)) {
                 Some(current) => {
                     let current = current.clone();
-                    if let Some(id) = self.step(&current, &reports).await? {
+                    if let Some(id) = self.step(&current, reports).await? {
                         return Ok(Bootstrap {
                             id,
                             cluster_id: current.cluster_id,
@@ -192,6 +209,17 @@ impl<'a> Driver<'a> {
                     }
                 }
                 None => self.log(&Step::Wait(Obstacle::NoQuorum)),
+            }
+            if let Some(Step::Wait(obstacle)) = self.logged
+                && obstacle != Obstacle::Delay
+                && reminder.is_due(Instant::now())
+            {
+                tracing::warn!(
+                    "lost-member-id" = %self.replacement.lost,
+                    error = received.describe_failures(),
+                    cure = advice(obstacle),
+                    "this member has lost its data, and cannot be replaced yet"
+                );
             }
             tokio::time::sleep(STEP_PAUSE).await;
         }
@@ -331,6 +359,7 @@ impl<'a> Driver<'a> {
         let (lost, new) = (self.replacement.lost, self.replacement.new.id);
         match step {
             Step::Wait(reason) => {
+                self.waiting.set(advice(*reason));
                 tracing::info!("lost-member-id" = %lost, %reason, "waiting before this member is replaced");
             }
             Step::Change(MemberChange::Remove(_)) => {
@@ -354,6 +383,29 @@ pub fn remove_new_data(config: &Config) -> std::io::Result<()> {
         disk::remove_dir_if_exists(&RealDisk, &directory)?;
     }
     Ok(())
+}
+
+/// What a member waits for, and what an operator can do about it.
+fn advice(obstacle: Obstacle) -> &'static str {
+    match obstacle {
+        Obstacle::Delay => {
+            "this member has lost its data, and is replaced after --auto-replace-delay; if the data still exists, \
+             stop the member and mount it"
+        }
+        Obstacle::LostIdIsUsed => {
+            "this member has no data, and another process runs under its ID; stop one of the two"
+        }
+        Obstacle::NoQuorum => {
+            "this member has lost its data, and the other voters have no quorum to replace it; start the other \
+             members. If a majority has lost its data, stop all and run `etcdutl recover DIRECTORY... \
+             --data-dir=NEW` with what is left. To begin with an empty cluster, move all data directories away"
+        }
+        Obstacle::TooManyLearners => {
+            "this member has lost its data, and the cluster has as many learners as it may have; promote one, or \
+             run `etcdctl member remove` for it"
+        }
+        Obstacle::CatchingUp => "this member replaces one that has lost its data, and is catching up",
+    }
 }
 
 fn limits(config: &Config) -> Limits {
@@ -386,6 +438,7 @@ pub async fn promote(node: Node) {
                 },
                 Step::Wait(reason) => {
                     if obstacle.replace(reason) != Some(reason) {
+                        node.waiting.set(advice(reason));
                         tracing::info!(%reason, "waiting before this member may vote and serve clients");
                     }
                 }

@@ -71,6 +71,18 @@ impl Query {
     }
 }
 
+/// The response of `/health` if clients can't be served.
+pub(super) fn unhealthy(reason: &str) -> HttpResponse {
+    let reason = serde_json::Value::from(reason);
+    let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
+    text(StatusCode::SERVICE_UNAVAILABLE, body)
+}
+
+/// The reason of a member that waits for something before it serves clients.
+pub(super) fn starting(waits_for: &str) -> String {
+    format!("STARTING: {waits_for}")
+}
+
 impl<M: MemberStatus> Inner<M> {
     pub(super) async fn health(&self, request: &Parts) -> HttpResponse {
         if request.method != Method::GET {
@@ -86,9 +98,7 @@ impl<M: MemberStatus> Inner<M> {
             Some(reason) => {
                 self.metrics.server_health_failures.inc();
                 tracing::warn!("status-code" = 503, reason = %reason, "serving /health false");
-                let reason = serde_json::Value::from(reason);
-                let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
-                text(StatusCode::SERVICE_UNAVAILABLE, body)
+                unhealthy(&reason)
             }
         }
     }
@@ -105,6 +115,9 @@ impl<M: MemberStatus> Inner<M> {
             });
         }
         let serializable = query.first("serializable") == Some("true");
+        if !serializable && let Some(waits_for) = self.member.waits_for() {
+            return Some(starting(&waits_for));
+        }
         if !serializable && self.member.leader().is_none() {
             return Some("RAFT NO LEADER".into());
         }
@@ -196,7 +209,10 @@ impl<M: MemberStatus> Inner<M> {
         let result = match check {
             Check::DataCorruption => self.check_corruption(),
             Check::SerializableRead => self.read(false).await.map_err(|error| error.to_string()),
-            Check::LinearizableRead => self.read(true).await.map_err(|error| error.to_string()),
+            Check::LinearizableRead => match self.member.waits_for() {
+                Some(waits_for) => Err(starting(&waits_for)),
+                None => self.read(true).await.map_err(|error| error.to_string()),
+            },
             Check::NonLearner if self.member.is_learner() => Err("not supported for learner".into()),
             Check::NonLearner => Ok(()),
         };

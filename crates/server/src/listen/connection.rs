@@ -189,12 +189,11 @@ impl Ports {
     }
 
     /// Serves metrics and health. This needs no leader.
-    pub fn serve_metrics<M: MemberStatus>(&self, listeners: &mut Listeners, endpoints: HttpEndpoints<M>) {
-        let router = Router::http(endpoints);
+    pub fn serve_metrics<M: MemberStatus>(&self, listeners: &mut Listeners, router: &Router<Services, M>) {
         self.serve_all(
             Port::Metrics,
             take(&mut listeners.metrics),
-            &router,
+            router,
             METRICS_CONNECTIONS_MAX,
         );
     }

@@ -19,7 +19,9 @@ use hyper::service::Service;
 
 use super::drain_on_drop::DrainOnDrop;
 use super::network_body::NetworkBody;
-use crate::http::{HttpEndpoints, HttpResponse, MemberStatus, PeerEndpoints, Route, not_found, text};
+use crate::http::{
+    EarlyEndpoints, HttpEndpoints, HttpResponse, MemberStatus, PeerEndpoints, Route, not_found, text,
+};
 use crate::json::{Gateway, JsonLinesBody};
 use crate::node::Node;
 use crate::rpc::Services;
@@ -102,6 +104,8 @@ pub struct Router<G, M = Node> {
     grpc: Option<Metered<G>>,
     gateway: Option<Gateway<G>>,
     endpoints: Option<HttpEndpoints<M>>,
+    /// Instead of `endpoints`, for a port that is served before the member has started.
+    early: Option<EarlyEndpoints<M>>,
     peers: Option<PeerRoutes>,
     /// `None` until the connection is known.
     client_timeouts: Option<ClientTimeouts>,
@@ -155,6 +159,19 @@ impl<M> Router<Services, M> {
             grpc: None,
             gateway: None,
             endpoints: Some(endpoints),
+            early: None,
+            peers: None,
+            client_timeouts: None,
+        }
+    }
+
+    /// Serves only HTTP endpoints, also before the member has started.
+    pub fn early(early: EarlyEndpoints<M>) -> Self {
+        Router {
+            grpc: None,
+            gateway: None,
+            endpoints: None,
+            early: Some(early),
             peers: None,
             client_timeouts: None,
         }
@@ -176,6 +193,7 @@ impl<G: GrpcService, M> Router<G, M> {
             grpc: Some(Metered::new(services, telemetry)),
             gateway: None,
             endpoints,
+            early: None,
             peers: None,
             client_timeouts: None,
         }
@@ -208,6 +226,7 @@ impl<G: GrpcService, M> Router<G, M> {
             grpc: None,
             gateway,
             endpoints: Some(endpoints),
+            early: None,
             peers: None,
             client_timeouts: None,
         }
@@ -250,9 +269,11 @@ impl<G: GrpcService, M: MemberStatus> Router<G, M> {
             return ResponseFuture::Http(Box::pin(peers.respond(request, client_timeouts)));
         }
         let (head, body) = request.map(DrainOnDrop::new).into_parts();
-        let Some(endpoints) = self.endpoints.clone() else {
+        let early = self.early.as_ref();
+        let Some(endpoints) = self.endpoints.clone().or_else(|| early?.started()) else {
+            let response = early.map_or_else(not_found, |early| early.respond(&head));
             return ResponseFuture::Http(Box::pin(async move {
-                with_timeout(not_found(), client_timeouts.as_ref())
+                with_timeout(response, client_timeouts.as_ref())
             }));
         };
         let is_for_gateway = is_gateway_path(head.uri.path());

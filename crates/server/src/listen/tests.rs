@@ -269,7 +269,7 @@ fn metrics_and_peer_ports_are_served_before_clients() {
     let peer_address = server.listeners.peer[0].address();
     let (metrics, peer) = (server.endpoints(Port::Metrics), server.endpoints(Port::Peer));
     let ports = server.ports.as_ref().unwrap();
-    ports.serve_metrics(&mut server.listeners, metrics);
+    ports.serve_metrics(&mut server.listeners, &Router::http(metrics));
     ports.serve_peers(&mut server.listeners, &Router::http(peer));
     let mut stream = TcpStream::connect(metrics_address).unwrap();
     assert!(get(&mut stream, "/livez", "").starts_with("HTTP/1.1 200"));
@@ -487,7 +487,7 @@ fn metrics_port_uses_client_tls() {
         .ports
         .as_ref()
         .unwrap()
-        .serve_metrics(&mut server.listeners, endpoints);
+        .serve_metrics(&mut server.listeners, &Router::http(endpoints));
     let (response, _) = get_over_tls(&address, tls::NO_ALPN, "/livez");
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     // The port accepts no requests without TLS.

@@ -208,6 +208,20 @@ pub async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]) -> Re
         }
     })
     .await?;
+    let metrics = members.0[LAST].ports.at(members.0[LAST].ports.metrics);
+    for (path, status, text) in [
+        ("/livez", "200", "ok"),
+        ("/health", "503", "`etcdutl recover "),
+        ("/readyz", "503", "the other voters have no quorum"),
+        ("/metrics", "200", "etcd_server_has_leader 0"),
+    ] {
+        let response = http::request(metrics, "GET", path, "").await;
+        let response = response.map_err(|error| format!("{path}: {error}"))?;
+        let body = String::from_utf8_lossy(&response.body);
+        if !response.status.starts_with(status) || !body.contains(text) {
+            return Err(format!("{path}: {} {body}", response.status));
+        }
+    }
     members.0[0].spawn()?;
     for server in &mut members.0 {
         server.ready().await?;

@@ -66,7 +66,7 @@ fn serve(server: &mut Server) -> [String; 4] {
     let peer = server.listeners.peer[0].address();
     let [client, http] = server.serve_clients_with(ReadingServices, 100);
     let ports = server.ports.as_ref().unwrap();
-    ports.serve_metrics(&mut server.listeners, metrics_endpoints);
+    ports.serve_metrics(&mut server.listeners, &Router::http(metrics_endpoints));
     ports.serve_peers(&mut server.listeners, &Router::http(peer_endpoints));
     [client, http, metrics, peer]
 }

@@ -1,0 +1,57 @@
+//! The port for monitoring while the member opens its data, or waits to be replaced.
+
+use std::sync::{Arc, OnceLock};
+
+use http::StatusCode;
+use http::request::Parts;
+use metrics::Metrics;
+
+use super::{HttpEndpoints, HttpResponse, Route, health, not_found, text, typed};
+use crate::node::Node;
+use crate::waiting::{CATCHING_UP, Waiting};
+
+/// Serves health and metrics until the member has started. It has nothing that is not public. Cheap to clone.
+#[derive(Clone)]
+pub struct EarlyEndpoints<M = Node> {
+    waiting: Waiting,
+    metrics: Arc<Metrics>,
+    started: Arc<OnceLock<HttpEndpoints<M>>>,
+}
+
+impl<M> EarlyEndpoints<M> {
+    pub fn new(waiting: Waiting, metrics: Arc<Metrics>) -> Self {
+        EarlyEndpoints {
+            waiting,
+            metrics,
+            started: Arc::default(),
+        }
+    }
+
+    /// Passes all further requests to the member. Only the first call has an effect.
+    pub fn pass_to(&self, endpoints: HttpEndpoints<M>) {
+        self.started.get_or_init(|| endpoints);
+    }
+
+    pub fn started(&self) -> Option<HttpEndpoints<M>> {
+        self.started.get().cloned()
+    }
+
+    pub fn respond(&self, request: &Parts) -> HttpResponse {
+        let path = request.uri.path();
+        let reason = health::starting(self.waiting.reason().unwrap_or(CATCHING_UP));
+        match Route::of(path) {
+            Some(Route::Health) => health::unhealthy(&reason),
+            // A restart would only begin the wait again.
+            Some(Route::Checks) if path.starts_with("/livez") => text(StatusCode::OK, "ok\n"),
+            Some(Route::Metrics) => typed(
+                StatusCode::OK,
+                metrics::CONTENT_TYPE,
+                self.metrics.encode_with(|_| {}),
+            ),
+            Some(Route::Checks | Route::Insight | Route::Console(_)) => {
+                text(StatusCode::SERVICE_UNAVAILABLE, reason + "\n")
+            }
+            _ => not_found(),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! What a member waits for before it serves clients.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// Time after which the log says what a member waits for, and at which it repeats that.
+const FIRST_REMINDER: Duration = Duration::from_secs(5);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
+
+pub const OPENING: &str = "the data directory is being opened";
+pub const CATCHING_UP: &str = "this member is catching up";
+
+/// The reason why clients are not served yet. Cheap to clone.
+///
+/// Anyone can read it in `/health`, so it is a fixed text. Addresses and errors belong in the log.
+#[derive(Clone)]
+pub struct Waiting(Arc<Mutex<Option<&'static str>>>);
+
+impl Default for Waiting {
+    fn default() -> Self {
+        Waiting(Arc::new(Mutex::new(Some(OPENING))))
+    }
+}
+
+impl Waiting {
+    pub fn set(&self, reason: &'static str) {
+        *self.0.lock() = Some(reason);
+    }
+
+    pub fn end(&self) {
+        *self.0.lock() = None;
+    }
+
+    pub fn reason(&self) -> Option<&'static str> {
+        *self.0.lock()
+    }
+}
+
+/// Decides when a long wait is logged.
+pub struct Reminder(Instant);
+
+impl Reminder {
+    pub fn new(now: Instant) -> Self {
+        Reminder(now + FIRST_REMINDER)
+    }
+
+    pub fn is_due(&mut self, now: Instant) -> bool {
+        let is_due = self.0 <= now;
+        if is_due {
+            self.0 = now + REMINDER_INTERVAL;
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reminder_is_due_after_a_short_wait_and_then_rarely() {
+        let start = Instant::now();
+        let mut reminder = Reminder::new(start);
+        let due = (0..70).filter(|secs| reminder.is_due(start + Duration::from_secs(*secs)));
+        assert_eq!(due.collect::<Vec<_>>(), [5, 35, 65]);
+    }
+}
