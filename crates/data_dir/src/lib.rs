@@ -18,6 +18,7 @@
 pub mod convert;
 mod force_new_cluster;
 mod go_data;
+mod history_files;
 mod install;
 pub mod maintain;
 mod open;
@@ -27,6 +28,7 @@ mod state;
 
 use std::path::{Path, PathBuf};
 
+pub use history_files::HistoryFiles;
 pub use install::{InstallError, Installer};
 pub use open::{Options, Storage, StorageError, founder_count};
 pub use state::{LoadStateError, LoadedState, StateOptions, count_keys, load_state};

@@ -15,6 +15,8 @@ pub(crate) const RAFT_TO: &str = "x-raft-to";
 const SERVER_FROM: &str = "x-server-from";
 const MIN_CLUSTER_VERSION: &str = "x-min-cluster-version";
 const PEER_URLS: &str = "x-peerurls";
+/// Describes the history of the sender. Members in Go ignore it.
+pub const HISTORY_HEADER: &str = "x-keelson-history";
 
 /// The oldest version that can be in a cluster with this one.
 const OLDEST: Version = Version(3, 0);
@@ -24,6 +26,11 @@ const UNVERSIONED: Version = Version(2, 0);
 
 pub(crate) const INCOMPATIBLE_VERSION: &str = "incompatible version";
 pub(crate) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
+/// The text of status 412 for a member with another history.
+pub const HISTORY_MISMATCH: &str = "this member has another history";
+
+/// The limit for the URLs that are taken from a request.
+const SENDER_URLS_MAX: usize = 16;
 
 /// A refusal is logged again after this time.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -146,7 +153,8 @@ pub(crate) fn sender(headers: &HeaderMap) -> Option<MemberId> {
 /// The URLs at which the sender of a request can be reached.
 pub(crate) fn sender_urls(headers: &HeaderMap) -> Vec<String> {
     let urls = text(headers, PEER_URLS).split(',');
-    urls.filter(|url| !url.is_empty()).map(str::to_owned).collect()
+    let urls = urls.filter(|url| !url.is_empty()).take(SENDER_URLS_MAX);
+    urls.map(str::to_owned).collect()
 }
 
 #[cfg(test)]

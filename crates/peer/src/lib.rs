@@ -29,6 +29,8 @@
 //! A member may be unknown to this one because it has just joined the cluster. Its stream requests are
 //! refused, but from then on messages for it are posted to the URLs that its requests contain.
 //!
+//! Members of Keelson also compare their histories in each request and response: see [`Incoming::admits`].
+//!
 //! A refused connection means that the peer's host is up, but no process listens there. If that happens after
 //! all of a peer's streams have ended, [`Incoming::peer_lost`] is called. Silence never causes this.
 //!
@@ -58,11 +60,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::Disk;
+use http::HeaderValue;
 use proto::raftpb::Message;
 use types::{ClusterId, MemberId};
 
 pub use changes::{ChangesError, ChangesReceived, ChangesSender};
 pub use client::{CallError, Client, Connector, Socket};
+pub use handshake::{HISTORY_HEADER, HISTORY_MISMATCH};
 pub use outbox::{QUEUE_BYTES, QUEUE_MESSAGES, URGENT_MESSAGES};
 pub use proposal::Proposer;
 pub use serve::ResponseBody;
@@ -125,6 +129,15 @@ pub trait Incoming: Send + Sync + 'static {
         Err(ChangesError::NeedsDatabase(
             "only databases are supported".to_owned(),
         ))
+    }
+    /// The value of [`HISTORY_HEADER`] for this member's requests and responses.
+    fn history(&self) -> Option<HeaderValue> {
+        None
+    }
+    /// Whether this member may exchange messages with one that has sent a request or a response. `history` is its
+    /// [`HISTORY_HEADER`].
+    fn admits(&self, _id: MemberId, _urls: Vec<String>, _history: Option<&HeaderValue>) -> bool {
+        true
     }
     /// Whether that member was removed from the cluster.
     fn is_removed(&self, id: MemberId) -> bool;

@@ -17,7 +17,7 @@ use types::MemberId;
 
 use crate::client::{CallError, Client};
 use crate::codec::Codec;
-use crate::handshake::{self, CLUSTER_ID};
+use crate::handshake::{self, CLUSTER_ID, HISTORY_HEADER};
 use crate::outbox::{Outbox, Pushed, is_urgent};
 use crate::{Config, Incoming, PeerMetrics};
 
@@ -47,6 +47,19 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// The headers for a request that is sent now.
+    pub fn headers(&self) -> HeaderMap {
+        let mut headers = self.request_headers.clone();
+        self.add_history(&mut headers);
+        headers
+    }
+
+    pub fn add_history(&self, headers: &mut HeaderMap) {
+        if let Some(history) = self.incoming.history() {
+            headers.insert(HISTORY_HEADER, history);
+        }
+    }
+
     /// Reports lost messages in a task, since the caller may hold locks that the receiver needs.
     pub fn report_unreachable(self: &Arc<Self>, id: MemberId) {
         let shared = Arc::clone(self);
@@ -168,6 +181,10 @@ impl Peer {
     pub fn url(&self) -> Option<String> {
         let urls = self.urls.lock();
         urls.all.get(urls.current).cloned()
+    }
+
+    pub fn urls(&self) -> Vec<String> {
+        self.urls.lock().all.clone()
     }
 
     pub fn url_count(&self) -> usize {
@@ -378,7 +395,7 @@ impl Peer {
         let mut request = Request::new(body);
         *request.method_mut() = http::Method::POST;
         *request.uri_mut() = http::Uri::from_static(path);
-        *request.headers_mut() = self.shared.request_headers.clone();
+        *request.headers_mut() = self.shared.headers();
         let content_type = HeaderValue::from_static(content_type);
         request.headers_mut().insert(header::CONTENT_TYPE, content_type);
         request

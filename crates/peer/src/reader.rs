@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::STREAM_TIMEOUT;
 use crate::client::{CallError, full_body};
 use crate::codec::{Codec, Decoder};
-use crate::handshake::RAFT_TO;
+use crate::handshake::{HISTORY_HEADER, RAFT_TO};
 use crate::peer::Peer;
 use crate::serve::{self, Rejection};
 
@@ -20,14 +20,13 @@ use crate::serve::{self, Rejection};
 const ERROR_TEXT_BYTES_MAX: usize = 64 << 10;
 /// The waits between attempts to connect, by the number of failures. After one failure the wait is still
 /// short: if the peer's process has ended, this has to be detected quickly so that another member can take
-/// over. The longest wait is a second, so that a restarted peer is found soon.
-const RETRY_DELAYS: [Duration; 6] = [
+/// over. The longest wait is short too, so that a peer that has lost its data hears of its cluster before it
+/// founds another.
+const RETRY_DELAYS: [Duration; 4] = [
     Duration::from_millis(10),
     Duration::from_millis(10),
     Duration::from_millis(100),
     Duration::from_millis(200),
-    Duration::from_millis(500),
-    Duration::from_millis(1000),
 ];
 
 /// Why a stream could not be opened.
@@ -111,7 +110,7 @@ async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incomi
     *request.uri_mut() = target
         .parse()
         .map_err(|_| ConnectError::Other("invalid path".to_owned()))?;
-    *request.headers_mut() = shared.request_headers.clone();
+    *request.headers_mut() = shared.headers();
     if let Ok(to) = HeaderValue::try_from(peer.id.to_string()) {
         request.headers_mut().insert(RAFT_TO, to);
     }
@@ -119,6 +118,12 @@ async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incomi
         .await
         .map_err(|_| CallError::TimedOut)??;
     let (head, body) = response.into_parts();
+    // Only a member of the same cluster sends the header.
+    if let history @ Some(_) = head.headers.get(HISTORY_HEADER)
+        && !shared.incoming.admits(peer.id, peer.urls(), history)
+    {
+        return Err(ConnectError::Other("the peer has another history".to_owned()));
+    }
     if head.status == StatusCode::OK {
         return Ok(body);
     }

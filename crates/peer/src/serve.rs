@@ -20,7 +20,7 @@ use types::MemberId;
 
 use crate::changes::{CHANGES_PATH, ChangesError};
 use crate::codec::{Codec, MAX_MESSAGE_BYTES, ReceiveBuffer};
-use crate::handshake::{self, CLUSTER_ID, RAFT_TO, SERVER_VERSION};
+use crate::handshake::{self, CLUSTER_ID, HISTORY_HEADER, HISTORY_MISMATCH, RAFT_TO, SERVER_VERSION};
 use crate::outbox::Stream;
 use crate::peer::Shared;
 use crate::snapshot::{self, snapshot_index};
@@ -170,8 +170,12 @@ impl Transport {
             return wrong_method(&method);
         }
         let logged = &self.shared.logged_refusals;
-        let mut response = match handshake::check(&self.shared.config, &head.headers, logged) {
+        let checked = handshake::check(&self.shared.config, &head.headers, logged);
+        let mut response = match checked {
             Err(reason) => error_response(StatusCode::PRECONDITION_FAILED, reason),
+            Ok(()) if !self.admits_sender(&head) => {
+                error_response(StatusCode::PRECONDITION_FAILED, HISTORY_MISMATCH)
+            }
             Ok(()) => match path {
                 "/raft" => self.handle_message(&head, body).await,
                 "/raft/snapshot" => self.handle_snapshot(&head, body).await,
@@ -180,7 +184,19 @@ impl Transport {
             },
         };
         self.add_identity_headers(&mut response);
+        if checked.is_ok() {
+            self.shared.add_history(response.headers_mut());
+        }
         response
+    }
+
+    fn admits_sender(&self, head: &Parts) -> bool {
+        handshake::sender(&head.headers).is_none_or(|id| {
+            let urls = handshake::sender_urls(&head.headers);
+            self.shared
+                .incoming
+                .admits(id, urls, head.headers.get(HISTORY_HEADER))
+        })
     }
 
     /// Adds the headers with this member's version and cluster.

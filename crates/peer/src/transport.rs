@@ -20,8 +20,6 @@ use crate::{Config, Incoming, Metrics, PeerMetrics, handshake, probe, reader, sn
 /// The limit for unknown members whose URLs are remembered. Fewer members join at the same time. Beyond the
 /// limit one of them is forgotten, and learned again from its next request.
 pub const MAX_REMOTES: usize = 64;
-/// The limit for the URLs of an unknown member.
-const MAX_REMOTE_URLS: usize = 16;
 
 /// Sends messages to other members and receives theirs. See the documentation of the crate.
 pub struct Transport {
@@ -172,8 +170,7 @@ impl Transport {
     }
 
     /// Remembers the URLs of an unknown member.
-    pub(crate) fn remember_urls(&self, id: MemberId, mut urls: Vec<String>) {
-        urls.truncate(MAX_REMOTE_URLS);
+    pub(crate) fn remember_urls(&self, id: MemberId, urls: Vec<String>) {
         if urls.is_empty() || self.peer(id).is_some() || self.shared.incoming.is_removed(id) {
             return;
         }

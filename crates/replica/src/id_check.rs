@@ -22,6 +22,7 @@
 use std::fmt;
 
 use state_machine::Member;
+use state_machine::history::Identity;
 use types::{ClusterId, MemberId};
 
 use settings::Config;
@@ -75,6 +76,8 @@ pub struct PeerReport {
     pub promised_by: Vec<MemberId>,
     /// Members that are connected to the reporting member. Go members do not report this.
     pub connected: Vec<MemberId>,
+    /// What the reporting member knows about its history. Go members and older releases do not report this.
+    pub history: Option<Identity>,
     /// The URL that the report comes from.
     pub url: String,
     /// Whether a majority had just confirmed that the reporting member is up to date.
@@ -153,13 +156,18 @@ impl PeerReport {
         let own = self
             .find(member.id)
             .filter(|_| is_same_cluster || member.data == LocalData::Empty);
+        let here = self.owner_of_urls.and_then(|id| self.find(id));
         match own {
             Some(own) if has_taken_part(own) => lost(own.id),
             Some(_) => Ok(true),
+            // The cluster may have been restored with another token, or founded by other members than the flags list.
+            None if member.data != LocalData::Restored && here.is_some_and(has_taken_part) => {
+                lost(here.map_or(member.id, |here| here.id))
+            }
             // A report lists all founders, unless the reporting member has just started and not read its log
             // yet.
             None if !is_same_cluster || !self.members.iter().any(has_published) => Ok(false),
-            None => match self.owner_of_urls.and_then(|id| self.find(id)) {
+            None => match here {
                 Some(here) if has_taken_part(here) => lost(here.id),
                 here => Err(Reason::Removed(here.map(|member| member.id))),
             },
@@ -354,14 +362,25 @@ mod tests {
     }
 
     #[test]
-    fn id_check_ignores_reports_of_other_clusters() {
+    fn id_check_finds_a_member_without_data_in_a_cluster_with_another_id() {
         let other = PeerReport {
             cluster_id: ClusterId(9),
-            ..report(vec![member(3, "http://c", true)])
+            ..report(vec![member(7, "http://c", true)])
         };
-        for data in [LocalData::New, LocalData::Restored] {
-            assert_eq!(verdict(data, std::slice::from_ref(&other)), Ok(false));
+        let reports = [other];
+        for data in [LocalData::Empty, LocalData::New] {
+            assert_eq!(verdict(data, &reports), Err(Reason::DataLost(MemberId(7))));
         }
+        assert_eq!(
+            verdict(LocalData::Restored, &reports),
+            Ok(false),
+            "it waits for the restore of the others"
+        );
+        let strangers = PeerReport {
+            cluster_id: ClusterId(9),
+            ..report(vec![member(7, "http://d", true)])
+        };
+        assert_eq!(verdict(LocalData::New, &[strangers]), Ok(false));
     }
 
     #[test]

@@ -14,6 +14,7 @@
 //!   use the disk.
 //! * [`prefix_counts`] counts keys, reads and writes by prefix, for operators.
 //! * [`id_check`] decides whether a member may take part in raft under the member ID in its data directory.
+//!   [`histories`] keeps members with another history out.
 
 // This crate uses clocks, threads and sockets.
 #![allow(clippy::disallowed_methods)]
@@ -22,6 +23,7 @@ mod changes_sender;
 pub mod compactions;
 mod disk_pace;
 mod gauges;
+pub mod histories;
 pub mod id_check;
 pub mod job_progress;
 pub mod loops;

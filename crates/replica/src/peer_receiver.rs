@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use disk::Disk;
+use http::HeaderValue;
 use parking_lot::{Mutex, RwLock};
 use peer::{ChangesError, ChangesReceived, Incoming, Refused};
 use proto::raftpb::{Message, MessageType};
@@ -14,12 +15,14 @@ use state_transfer::{Handled, Progress, Received, Refusal, encode_position};
 use store::Store;
 use types::MemberId;
 
+use crate::histories::Histories;
 use crate::loops::raft::{Command, RaftLoop};
 use crate::shared_status::SharedStatus;
 
 /// Receives messages from other members.
 pub struct PeerReceiver {
     status: Arc<SharedStatus>,
+    histories: Arc<Histories>,
     disk: Arc<dyn Disk>,
     /// The directory for databases that other members send.
     snapshot_dir: PathBuf,
@@ -36,6 +39,7 @@ pub struct PeerReceiver {
 impl PeerReceiver {
     pub fn new(
         status: Arc<SharedStatus>,
+        histories: Arc<Histories>,
         disk: Arc<dyn Disk>,
         snapshot_dir: PathBuf,
         received: Arc<Received>,
@@ -43,6 +47,7 @@ impl PeerReceiver {
     ) -> Self {
         PeerReceiver {
             status,
+            histories,
             disk,
             snapshot_dir,
             received,
@@ -169,6 +174,14 @@ impl Incoming for PeerReceiver {
             response: encode_position(position),
             completed_after: is_complete.then(|| began.elapsed()),
         })
+    }
+
+    fn history(&self) -> Option<HeaderValue> {
+        self.histories.header()
+    }
+
+    fn admits(&self, id: MemberId, urls: Vec<String>, history: Option<&HeaderValue>) -> bool {
+        self.histories.admit(id, urls, history)
     }
 
     fn is_removed(&self, id: MemberId) -> bool {

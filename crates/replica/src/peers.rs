@@ -135,6 +135,17 @@ impl Peers {
         }
     }
 
+    /// Closes the connections to these members, so that their histories are compared again.
+    pub fn reconnect(&self, ids: &[MemberId]) {
+        let known = self.known.lock();
+        for id in ids {
+            self.transport.remove_peer(*id);
+            if let Some(urls) = known.urls.get(id).filter(|_| known.takes_part) {
+                self.transport.add_peer(*id, urls);
+            }
+        }
+    }
+
     /// Connects to the other members, and passes their messages to the raft loop.
     pub fn take_part(&self, raft: &Arc<RaftLoop>) {
         self.receiver.pass_to(raft);

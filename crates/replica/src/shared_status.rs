@@ -24,6 +24,7 @@ pub struct SharedStatus {
     applied: AtomicU64,
     logged_bytes: AtomicU64,
     is_disk_full: AtomicBool,
+    is_halted: AtomicBool,
     leads: AtomicBool,
     lone_leader: AtomicBool,
     learner: AtomicBool,
@@ -145,6 +146,15 @@ impl SharedStatus {
     /// See [`state_machine::full_disk`].
     pub fn is_disk_full(&self) -> bool {
         self.is_disk_full.load(Ordering::Relaxed)
+    }
+
+    pub fn set_halted(&self, is_halted: bool) {
+        self.is_halted.store(is_halted, Ordering::SeqCst);
+    }
+
+    /// Whether this member refuses writes and linearizable reads because it has met another history.
+    pub fn is_halted(&self) -> bool {
+        self.is_halted.load(Ordering::SeqCst)
     }
 
     /// Waits until the entry at `index` is applied.

@@ -13,6 +13,7 @@ use mvcc::Head;
 use parking_lot::Mutex;
 use peer::Transport;
 use state_machine::Membership;
+use state_machine::history::{Identity, Origin};
 use state_machine::state_hash::StateHashes;
 use thiserror::Error;
 use tokio::runtime::Handle;
@@ -21,6 +22,7 @@ use types::{ClusterId, MemberId};
 use crate::compactions::Compactions;
 use crate::disk_pace::DiskMonitor;
 use crate::gauges::register_gauges;
+use crate::histories::{self, Histories};
 use crate::id_check::{LocalData, UnconfirmedMember};
 use crate::job_progress::JobProgress;
 use crate::loops::apply::{Applier, ApplyLoop, COMMITTED_MAX, Committed};
@@ -43,8 +45,8 @@ use crate::request_ids::{RequestIds, random_seed};
 use crate::shared_status::SharedStatus;
 use crate::snapshot_sender::SnapshotSender;
 use data_dir::{
-    DataDir, Installer, LoadStateError, LoadedState, StateOptions, Storage, StorageError, count_keys,
-    founder_count, load_state,
+    DataDir, HistoryFiles, Installer, LoadStateError, LoadedState, StateOptions, Storage, StorageError,
+    count_keys, founder_count, load_state,
 };
 use metrics::Metrics;
 use settings::{Config, GRPC_OVERHEAD_BYTES, Gate, VERSION};
@@ -176,13 +178,33 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
 
     register_gauges(&metrics, &mvcc, &store, &pending, &watches);
     metrics.set_id(id);
-    metrics
-        .debugging_mvcc_keys_total
-        .set(count_keys(&mvcc).map_err(LoadStateError::from)?);
+    let keys = count_keys(&mvcc).map_err(LoadStateError::from)?;
+    metrics.debugging_mvcc_keys_total.set(keys);
+
+    let files = HistoryFiles::new(disk.clone(), &dir);
+    let history = match (files.of_store(), founder_count(&restored)) {
+        (Some(history), _) => Identity::Known(history),
+        (None, None) => Identity::Unknown,
+        (None, Some(_)) if is_new(&restored, commit.revision) => Identity::Founding(Origin::Nothing),
+        (None, Some(_)) => Identity::Founding(Origin::Backup {
+            revision: commit.revision,
+            keys,
+        }),
+    };
+    let sources = histories::Sources {
+        files,
+        status: status.clone(),
+        mvcc: mvcc.clone(),
+        lessor: lessor.clone(),
+        metrics: metrics.clone(),
+        founds_alone: founder_count(&restored) == Some(1),
+    };
+    let histories = Arc::new(Histories::new(history, sources));
 
     let snap_dir = dir.snapshots();
     let receiver = Arc::new(PeerReceiver::new(
         status.clone(),
+        histories.clone(),
         disk.clone(),
         snap_dir.clone(),
         received.clone(),
@@ -247,6 +269,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         watches: watches.clone(),
         raft: raft.clone(),
         peers: peers.clone(),
+        histories: histories.clone(),
         maintenance: maintenance.clone(),
         compactions: compactions.clone(),
         installer: Installer {
@@ -330,6 +353,10 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         pending,
         raft,
         peers,
+        histories,
+        joined_members: bootstrap
+            .filter(|it| !it.is_new_cluster)
+            .map_or_else(Vec::new, |it| it.members),
         watches,
         metrics,
         prefix_counts,
@@ -396,8 +423,10 @@ fn peer_config(
     }
 }
 
-/// The revision of an empty store.
-const FIRST_REVISION: i64 = 1;
+/// Whether a log with only the founders begins a new cluster. `etcdutl snapshot restore` adds a snapshot after them.
+fn is_new(restored: &Restored, revision: i64) -> bool {
+    restored.snapshot.index == 0 && revision <= types::Revision::FIRST
+}
 
 /// Returns the kind of data in the data directory, if another member has to confirm the ID of this one.
 fn unconfirmed_data(
@@ -411,9 +440,8 @@ fn unconfirmed_data(
         return None;
     }
     if let Some(founders) = founder_count(restored) {
-        let data = match restored.snapshot.index == 0 && revision <= FIRST_REVISION {
+        let data = match is_new(restored, revision) {
             true => LocalData::New,
-            // `etcdutl snapshot restore` adds a snapshot after the founders.
             false => LocalData::Restored,
         };
         return (founders > 1).then_some(data);

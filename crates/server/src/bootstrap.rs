@@ -17,7 +17,7 @@
 //! A member that has data takes its IDs from its log, whatever the flags say.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dialer::Dns;
 use discovery::srv::{self, SrvError};
@@ -35,9 +35,15 @@ use types::{ClusterId, MemberId};
 use crate::cluster::id_check::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
 use crate::cluster::member_client::MemberClient;
 use crate::cluster::{replacement, versions};
-use crate::waiting::Waiting;
+use crate::waiting::{Reminder, Waiting};
 
 pub use discovery::service::JoinError;
+
+/// Pause between two attempts to reach a cluster that has connected to this member.
+const REJOIN_PAUSE: Duration = Duration::from_millis(500);
+
+const NO_RESPONSE: &str = "this member has no data, and the members of its cluster do not respond; start them, and \
+    open the peer ports between them. To found a new cluster instead, stop them and restart this member";
 
 /// Why a member without data can't start.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -68,6 +74,11 @@ pub enum BootstrapError {
     UnequalCount { listed: usize, running: usize },
     #[error("error validating peerURLs: no match found for existing member ({0}) in --initial-cluster")]
     NoMatch(String),
+    #[error(
+        "the cluster runs already at {0}, and has no member with the peer URLs of this one; add it with `etcdctl member \
+         add`, or stop that cluster"
+    )]
+    NotListed(String),
     #[error(transparent)]
     Srv(#[from] SrvError),
     #[error("failed to join discovery cluster ({0})")]
@@ -148,6 +159,37 @@ pub async fn begin(
     }
 }
 
+/// Determines the ID and members with which this member joins the cluster at `urls`, which its flags need not list.
+/// It has given up a cluster of its own for that one.
+///
+/// # Errors
+/// If that cluster has no member with this one's peer URLs, or has one that must not be replaced.
+pub async fn rejoin(
+    config: &Config,
+    client: &peer::Client,
+    waiting: &Waiting,
+    urls: &[String],
+) -> Result<Bootstrap, BootstrapError> {
+    waiting.set(NO_RESPONSE);
+    let mut reminder = Reminder::new(Instant::now());
+    loop {
+        let received = request_reports(config, client, urls, RUNNING_TIMEOUT, true).await;
+        if !received.reports.is_empty() {
+            let listed = find_by_own_urls(&received.reports);
+            let listed = listed.ok_or_else(|| BootstrapError::NotListed(urls.join(",")))?;
+            return join_as(config, client, waiting, urls, listed, received.reports).await;
+        }
+        if reminder.is_due(Instant::now()) {
+            tracing::warn!(
+                error = received.describe_failures(),
+                cure = NO_RESPONSE,
+                "failed to list the members of the cluster to join"
+            );
+        }
+        tokio::time::sleep(REJOIN_PAUSE).await;
+    }
+}
+
 /// Looks up the members in DNS.
 async fn look_up_members(
     config: &Config,
@@ -218,7 +260,7 @@ async fn found_cluster(
         // Usually no other member runs yet. `cluster::id_check` requests reports again before this member takes
         // part in raft.
         None => {
-            let received = request_reports(config, client, STARTING_TIMEOUT, false).await;
+            let received = request_reports(config, client, &urls, STARTING_TIMEOUT, false).await;
             confirm(&unconfirmed(&bootstrap, config), &received.reports).err()
         }
     };
@@ -231,10 +273,10 @@ async fn found_cluster(
     }
 }
 
-/// Requests reports from the other members in the initial cluster.
 async fn request_reports(
     config: &Config,
     client: &peer::Client,
+    urls: &[String],
     timeout: Duration,
     wants_current: bool,
 ) -> Reports {
@@ -246,7 +288,7 @@ async fn request_reports(
         timeout,
         wants_current,
     };
-    query.send(&other_peer_urls(config)).await
+    query.send(urls).await
 }
 
 fn other_peer_urls(config: &Config) -> Vec<String> {
@@ -285,7 +327,8 @@ async fn join_cluster(
     // Once this member is added to a cluster of one, there is no quorum until it runs, so no report can be up
     // to date.
     let wants_current = config.initial_cluster.len() > 2;
-    let Reports { reports, failures } = request_reports(config, client, RUNNING_TIMEOUT, wants_current).await;
+    let Reports { reports, failures } =
+        request_reports(config, client, &urls, RUNNING_TIMEOUT, wants_current).await;
     for (url, error) in failures {
         tracing::warn!(
             "remote-peer-url" = url,
@@ -296,11 +339,38 @@ async fn join_cluster(
     if reports.is_empty() {
         return Err(BootstrapError::NoResponse(urls.join(",")));
     }
-    let mut bootstrap = find_added_member(config, &most_current(&reports))?;
+    // The flags of a member that has lost its data list the members as they were when it joined.
+    let has_lost_data = |listed: &Bootstrap| confirm(&unconfirmed(listed, config), &reports).is_err();
+    let bootstrap = find_added_member(config, &most_current(&reports))
+        .or_else(|error| find_by_own_urls(&reports).filter(has_lost_data).ok_or(error))?;
+    join_as(config, client, waiting, &urls, bootstrap, reports).await
+}
+
+/// The bootstrap of the member that has this one's peer URLs.
+fn find_by_own_urls(reports: &[PeerReport]) -> Option<Bootstrap> {
+    most_current(reports).into_iter().find_map(|report| {
+        Some(Bootstrap {
+            id: report.owner_of_urls?,
+            cluster_id: report.cluster_id,
+            members: report.members,
+            is_new_cluster: false,
+        })
+    })
+}
+
+/// Returns `bootstrap`, or that of a new member if its ID has taken part before.
+async fn join_as(
+    config: &Config,
+    client: &peer::Client,
+    waiting: &Waiting,
+    urls: &[String],
+    mut bootstrap: Bootstrap,
+    reports: Vec<PeerReport>,
+) -> Result<Bootstrap, BootstrapError> {
     let knows = |report: &PeerReport| report.members.iter().any(|member| member.id == bootstrap.id);
     let reports: Vec<PeerReport> = reports.into_iter().filter(knows).collect();
     if let Err(refusal) = confirm(&unconfirmed(&bootstrap, config), &reports) {
-        bootstrap = replacement::replace(config, client, waiting, &urls, refusal).await?;
+        bootstrap = replacement::replace(config, client, waiting, urls, refusal).await?;
     }
     check_versions(client, bootstrap).await
 }

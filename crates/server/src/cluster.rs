@@ -4,6 +4,7 @@
 //! * [`leader_requests`] has operations that only the leader can carry out. Other members send them to the
 //!   leader.
 //! * [`id_check`] checks with other members whether this one may use its ID, before it takes part in raft.
+//! * [`history`] learns the identity of the cluster's history, and reports members that have another one.
 //! * [`replacement`] has this member replaced by a new one if it has lost its data.
 //! * [`versions`] maintains the cluster version, and lowers it for a downgrade.
 //! * [`corruption`] compares the data of all members.
@@ -15,6 +16,7 @@
 
 pub mod corruption;
 pub mod full_disk;
+pub mod history;
 pub mod id_check;
 pub mod leader_requests;
 pub mod learners;

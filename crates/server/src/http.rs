@@ -73,6 +73,10 @@ pub trait MemberStatus: Clone + Send + Sync + 'static {
     fn waits_for(&self) -> Option<String> {
         None
     }
+    /// Describes a member with another history that this one is in contact with.
+    fn other_history(&self) -> Option<String> {
+        None
+    }
     /// Checks whether this member can serve a read now.
     fn probe(&self, linearizable: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send;
     /// The version on which the cluster has agreed.
@@ -129,6 +133,10 @@ impl MemberStatus for Node {
             (_, Some(progress)) => Some(format!("receiving missing changes: {progress}")),
             (reason, None) => Some(reason.to_owned()),
         }
+    }
+
+    fn other_history(&self) -> Option<String> {
+        crate::cluster::history::notice(self)
     }
 
     fn probe(&self, linearizable: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {

@@ -13,7 +13,7 @@ use crate::access::jwt::JwtError;
 use crate::bootstrap::{self, BootstrapError};
 use crate::cluster::id_check::{self, STARTING_TIMEOUT};
 use crate::cluster::member_client::MemberClient;
-use crate::cluster::{corruption, full_disk, learners, nospace, replacement, versions};
+use crate::cluster::{corruption, full_disk, history, learners, nospace, replacement, versions};
 use crate::confine::confine_if_enabled;
 use crate::http::{EarlyEndpoints, HttpEndpoints, PeerEndpoints, Port};
 use crate::insight;
@@ -105,11 +105,11 @@ fn run_boxed<'a>(
     mut stop: Pin<Box<dyn Future<Output = ()> + 'a>>,
 ) -> Pin<Box<dyn Future<Output = Result<(), RunError>> + 'a>> {
     Box::pin(async move {
-        let (mut ready, mut refusal) = (Some(ready), None);
+        let (mut ready, mut restart) = (Some(ready), None);
         loop {
-            match run_member(config.clone(), refusal, &mut ready, &mut stop).await? {
+            match run_member(config.clone(), restart, &mut ready, &mut stop).await? {
                 End::Stopped => return Ok(()),
-                End::DataLost(refused) => refusal = Some(refused),
+                End::Restart(reason) => restart = Some(reason),
             }
         }
     })
@@ -118,14 +118,22 @@ fn run_boxed<'a>(
 /// The way in which a member has ended, if not with an error.
 enum End {
     Stopped,
+    Restart(Restart),
+}
+
+/// Why a member starts again in the same process.
+enum Restart {
     /// It founded a cluster in which it had taken part before it lost its data. Its new log is removed, so it can
-    /// start again and be replaced.
+    /// be replaced.
     DataLost(Refusal),
+    /// It founded a cluster that exists already at these peer URLs. Its data is moved aside, unless a write came
+    /// first.
+    Yielded(Vec<String>),
 }
 
 async fn run_member(
     mut config: Config,
-    refusal: Option<Refusal>,
+    restart: Option<Restart>,
     ready: &mut Option<Box<dyn FnOnce() + '_>>,
     mut stop: &mut Pin<Box<dyn Future<Output = ()> + '_>>,
 ) -> Result<End, RunError> {
@@ -141,7 +149,7 @@ async fn run_member(
     if config.pprof {
         diagnostics::set_profiler_directory(&config.member_dir());
     }
-    if refusal.is_none() {
+    if restart.is_none() {
         // Restrictions stay in force when a member starts again in the same process.
         confine_if_enabled(&config);
     }
@@ -181,8 +189,19 @@ async fn run_member(
         false => {
             Storage::check_no_store(&disk::RealDisk, &data_dir).map_err(StartError::from)?;
             // This may take long if the member has to be replaced.
+            let begin = async {
+                match restart {
+                    None => bootstrap::begin(&config, &client, &waiting, None).await,
+                    Some(Restart::DataLost(refusal)) => {
+                        bootstrap::begin(&config, &client, &waiting, Some(refusal)).await
+                    }
+                    Some(Restart::Yielded(urls)) => {
+                        bootstrap::rejoin(&config, &client, &waiting, &urls).await
+                    }
+                }
+            };
             tokio::select! {
-                bootstrap = bootstrap::begin(&config, &client, &waiting, refusal) => Some(bootstrap?),
+                bootstrap = begin => Some(bootstrap?),
                 () = &mut stop => return Ok(End::Stopped),
             }
         }
@@ -221,7 +240,7 @@ async fn run_member(
         running.stop();
         return end_refused(&config, refusal);
     }
-    let member_client = MemberClient::new(node.cluster_id, node.peers.client().clone());
+    let member_client = MemberClient::of(node);
     if has_data
         && config.gates.enabled(Gate::InitialCorruptCheck)
         && let Err(reason) = corruption::check_at_start(node, &member_client).await
@@ -301,6 +320,7 @@ async fn run_member(
         tracing::info!("ready to serve client requests");
         serve_clients();
         ready.take().into_iter().for_each(|ready| ready());
+        history::learn_identity(node).await;
         std::future::pending::<()>().await
     };
     let refused = async {
@@ -309,7 +329,7 @@ async fn run_member(
             None => std::future::pending().await,
         }
     };
-    let mut refusal = None;
+    let (mut refusal, mut yielded_to) = (None, None);
     let failed = tokio::select! {
         () = serve => None,
         () = stop => {
@@ -319,6 +339,10 @@ async fn run_member(
         () = tasks::wait_for_removal(replica.clone()) => None,
         refused = refused => {
             refusal = Some(refused);
+            None
+        }
+        urls = history::wait_to_yield(node) => {
+            yielded_to = Some(urls);
             None
         }
         reason = running.failure.wait() => Some(RunError::Failed(reason)),
@@ -335,6 +359,12 @@ async fn run_member(
     if let Some(refusal) = refusal {
         return end_refused(&config, refusal);
     }
+    if let Some(urls) = yielded_to {
+        if !node.histories.summary().is_written {
+            replacement::remove_new_data(&config).map_err(|error| RunError::Failed(error.to_string()))?;
+        }
+        return Ok(End::Restart(Restart::Yielded(urls)));
+    }
     failed.map_or(Ok(End::Stopped), Err)
 }
 
@@ -346,5 +376,5 @@ fn end_refused(config: &Config, refusal: Refusal) -> Result<End, RunError> {
         return Err(BootstrapError::from(refusal).into());
     }
     replacement::remove_new_data(config).map_err(|error| RunError::Failed(error.to_string()))?;
-    Ok(End::DataLost(refusal))
+    Ok(End::Restart(Restart::DataLost(refusal)))
 }

@@ -41,6 +41,7 @@ pub mod authorize;
 pub mod check;
 mod compare;
 pub mod full_disk;
+pub mod history;
 mod json;
 pub mod keys;
 mod leases;

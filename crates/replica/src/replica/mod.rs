@@ -15,12 +15,14 @@ use mvcc::Mvcc;
 use parking_lot::Mutex;
 use proto::etcdserverpb::{AlarmMember, ResponseHeader};
 use settings::Config;
+use state_machine::Member;
 use state_machine::full_disk::DiskSpace;
 use state_machine::quota::StoreSize;
 use state_machine::state_hash::StateHashes;
 use types::{ClusterId, ErrorKind, LeaseId, MemberId};
 
 use crate::compactions::Compactions;
+use crate::histories::Histories;
 use crate::job_progress::JobProgress;
 use crate::loops::raft::{Command, RaftLoop};
 use crate::loops::watch::WatchHandle;
@@ -58,6 +60,9 @@ pub struct Inner {
     /// For proposals and other commands to raft.
     pub raft: Arc<RaftLoop>,
     pub peers: Arc<Peers>,
+    pub histories: Arc<Histories>,
+    /// The members that the cluster reported, if this process has joined it.
+    pub joined_members: Vec<Member>,
     pub watches: WatchHandle,
     pub metrics: Arc<Metrics>,
     pub prefix_counts: Arc<PrefixCounts>,
@@ -154,6 +159,16 @@ impl Replica {
             free_bytes: self.store.free_bytes(),
             logged_bytes: self.status.logged_bytes(),
             appendable_bytes: self.log_preparer.appendable_bytes(),
+        }
+    }
+
+    /// The members of the cluster. A member that has joined knows them before its log does.
+    pub fn members(&self) -> Vec<Member> {
+        let membership = &self.status.replicated().membership;
+        let is_in_log = membership.get(self.id).is_some() || membership.is_removed(self.id);
+        match is_in_log || self.joined_members.is_empty() {
+            true => membership.members().cloned().collect(),
+            false => self.joined_members.clone(),
         }
     }
 

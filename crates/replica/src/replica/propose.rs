@@ -206,6 +206,9 @@ impl Replica {
         only_in: Option<Term>,
         began: Instant,
     ) -> Result<PendingProposal<'_>, ErrorKind> {
+        if self.status.is_halted() {
+            return Err(ErrorKind::TwoHistories);
+        }
         if self.status.raft().contradicted {
             // The other members would apply the entry, but this member would never learn the result.
             return Err(ErrorKind::LogsContradict);

@@ -16,6 +16,9 @@ const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 impl Replica {
     /// Waits until a read on this member sees every write that was acknowledged before the call.
     pub async fn read_barrier(&self) -> Result<(), ErrorKind> {
+        if self.status.is_halted() {
+            return Err(ErrorKind::TwoHistories);
+        }
         // As the only voter and leader, this member acknowledges a write only after applying it.
         let raft = self.status.raft();
         if raft.lone_leader {

@@ -4,13 +4,16 @@ mod compaction;
 mod leases;
 mod quota;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
+use state_machine::history::{History, Identity, Origin, Publication};
 use types::ErrorKind;
 
+use crate::pending::ProposalResult;
 use crate::replica::Replica;
+use crate::request_ids::random_seed;
 
 pub use self::compaction::compact;
 pub use self::leases::{checkpoint_all, checkpoint_leases, expire_leases, lease_checkpoints};
@@ -18,6 +21,9 @@ pub use self::quota::warn_before_full;
 
 /// Pause between two attempts to publish this member. An attempt may fail immediately.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
+/// Time for which the only founder of a cluster listens for others. It may be the first member of a cluster that has
+/// grown since, and have lost its data. Then the other members try to connect twice or more in this time.
+const LONE_FOUNDER_DELAY: Duration = Duration::from_millis(400);
 /// Time that a removed member keeps running.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 
@@ -25,41 +31,30 @@ const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 /// has applied everything that was committed before.
 pub async fn publish(replica: Replica) {
     failpoint::hit_async("beforePublishing").await;
-    let client_urls: Vec<String> = replica
-        .config
-        .advertise_client
-        .iter()
-        .map(|url| url.to_string())
-        .collect();
+    if replica.histories.is_founding_alone() {
+        tokio::time::sleep(LONE_FOUNDER_DELAY).await;
+    }
     replica.status.wait_leader().await;
-    let attributes = Attributes {
-        name: replica.config.name.clone().into(),
-        client_urls: client_urls.clone(),
-    };
+    let own = attributes(&replica);
     let is_known = || {
         replica.status.replicated().members.iter().any(|member| {
             member.id == replica.id.0
                 && member.name == replica.config.name
-                && member.client_ur_ls == client_urls
+                && member.client_ur_ls == own.client_urls
         })
     };
     loop {
-        let set = ClusterMemberAttrSetRequest {
-            member_id: replica.id.0,
-            member_attributes: Some(attributes.clone()),
-        };
-        let request = InternalRaftRequest {
-            cluster_member_attr_set: Some(set),
-            ..Default::default()
-        };
-        let published = match is_known() {
-            true => replica.read_barrier().await.map(|()| is_known()),
-            false => replica.propose(request).await.map(|_| true),
+        let published = match replica.histories.identity() {
+            Identity::Founding(origin) => propose_publication(&replica, Some(origin)).await.map(|_| true),
+            _ if is_known() => replica.read_barrier().await.map(|()| is_known()),
+            _ => propose_publication(&replica, None).await.map(|_| true),
         };
         match published {
             Ok(true) => break,
             Ok(false) | Err(ErrorKind::LeaderChanged) => {}
             Err(ErrorKind::Stopped) => return,
+            // The meeting is logged elsewhere.
+            Err(ErrorKind::TwoHistories) => tokio::time::sleep(PUBLISH_PAUSE).await,
             Err(error) => {
                 tracing::warn!(error = %error, "failed to publish local member to cluster through raft");
                 tokio::time::sleep(PUBLISH_PAUSE).await;
@@ -72,6 +67,36 @@ pub async fn publish(replica: Replica) {
         "publish-timeout" = %types::go::duration(replica.request_timeout()),
         "published local member to cluster through raft"
     );
+}
+
+/// Proposes the name and the client URLs of this member. With an origin, it also proposes a new identity for the
+/// history.
+pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> ProposalResult {
+    let set = ClusterMemberAttrSetRequest {
+        member_id: replica.id.0,
+        member_attributes: Some(attributes(replica)),
+    };
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let publication = Publication {
+        request: InternalRaftRequest {
+            cluster_member_attr_set: Some(set),
+            ..Default::default()
+        },
+        history: origin.map(|origin| History {
+            id: random_seed(),
+            founded_secs: now.as_secs(),
+            origin,
+        }),
+    };
+    replica.propose_as(auth::Identity::default(), publication).await
+}
+
+fn attributes(replica: &Replica) -> Attributes {
+    let urls = replica.config.advertise_client.iter();
+    Attributes {
+        name: replica.config.name.clone().into(),
+        client_urls: urls.map(ToString::to_string).collect(),
+    }
 }
 
 /// Waits until the log of this member has contradicted its leader's for a whole request timeout. Such a member does

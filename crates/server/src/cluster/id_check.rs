@@ -16,6 +16,7 @@ use futures_util::stream::FuturesUnordered;
 use http::{Method, Request, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 use state_machine::Member;
+use state_machine::history::Identity;
 use types::{ClusterId, MemberId};
 
 use crate::http::{self as endpoints, CLUSTER_ID, DOWNGRADE_ENABLED};
@@ -58,6 +59,8 @@ struct Contacts {
     /// Those that are connected now.
     #[serde(default)]
     connected: Vec<u64>,
+    /// `None` in older releases.
+    history: Option<Identity>,
 }
 
 /// Requests reports about this member from others.
@@ -135,6 +138,7 @@ impl ReportQuery<'_> {
             members,
             promised_by: to_ids(contacts.promised_by),
             connected: to_ids(contacts.connected),
+            history: contacts.history,
             url: url.to_owned(),
             is_current,
             is_at_recorded_url: self.recorded_urls.iter().any(|recorded| recorded == url),
@@ -169,6 +173,7 @@ pub fn contacts(node: &Node) -> Response<Bytes> {
         connected: members
             .filter(|id| node.peers.active_since(MemberId(*id)).is_some())
             .collect(),
+        history: Some(node.histories.identity()),
     };
     let body = serde_json::to_vec(&contacts).expect("numbers are JSON");
     endpoints::with_cluster_id(
@@ -179,7 +184,11 @@ pub fn contacts(node: &Node) -> Response<Bytes> {
 
 /// Requests reports once. If one of them confirms this member, the member takes part in raft from now on.
 pub async fn check_once(node: &Node, member: &UnconfirmedMember, timeout: Duration) -> Result<bool, Refusal> {
-    let reports = request_reports(node, member, timeout).await.reports;
+    let mut reports = request_reports(node, member, timeout).await.reports;
+    // A member of another history can refuse this one, but not confirm it.
+    confirm(member, &reports)?;
+    let own = node.histories.identity();
+    reports.retain(|report| !report.history.is_some_and(|other| other.differs_from(own)));
     let is_confirmed = confirm(member, &reports)?;
     match is_confirmed {
         true => {

@@ -266,12 +266,16 @@ async fn post_to_leader(
         if let Some(token) = token {
             request = request.header(http::header::AUTHORIZATION, token);
         }
+        if let Some(history) = node.histories.header() {
+            request = request.header(peer::HISTORY_HEADER, history);
+        }
         let request = request.body(body.clone()).map_err(|_| AttemptError::Temporary)?;
         let client = node.peers.client();
         match client
             .call(url, request, node.request_timeout(), RESPONSE_BYTES_MAX)
             .await
         {
+            Ok(response) if response.body().starts_with(peer::HISTORY_MISMATCH.as_bytes()) => {}
             Ok(response) => return Ok((response.status(), response.into_body())),
             Err(error) => tracing::debug!(url, error = %error, "the leader did not respond"),
         }

@@ -1,10 +1,13 @@
 //! Small requests to the peer ports of other members.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
-use peer::Client;
+use peer::{Client, HISTORY_HEADER, HISTORY_MISMATCH};
+use replica::Replica;
+use replica::histories::Histories;
 use types::ClusterId;
 
 use crate::http::CLUSTER_ID;
@@ -20,11 +23,25 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct MemberClient {
     cluster_id: ClusterId,
     client: Client,
+    /// The value of [`HISTORY_HEADER`] comes from here. `None` until this member has data.
+    histories: Option<Arc<Histories>>,
 }
 
 impl MemberClient {
     pub fn new(cluster_id: ClusterId, client: Client) -> Self {
-        MemberClient { cluster_id, client }
+        MemberClient {
+            cluster_id,
+            client,
+            histories: None,
+        }
+    }
+
+    /// The client of a running member. Members of another history refuse its requests.
+    pub fn of(replica: &Replica) -> Self {
+        MemberClient {
+            histories: Some(replica.histories.clone()),
+            ..MemberClient::new(replica.cluster_id, replica.peers.client().clone())
+        }
     }
 
     /// Sends a GET request to the member with these peer URLs. Tries them in order until one returns a
@@ -35,11 +52,14 @@ impl MemberClient {
     pub async fn get(&self, urls: &[String], path: &str, body: Bytes) -> Result<(StatusCode, Bytes), String> {
         let mut failure = "the member has no peer URL".to_owned();
         for url in urls {
-            let request = Request::get(path)
+            let mut request = Request::get(path)
                 .header("content-type", "application/json")
                 .header(CLUSTER_ID, self.cluster_id.to_string())
                 .body(body.clone())
                 .map_err(|error| error.to_string())?;
+            if let Some(history) = self.histories.as_ref().and_then(|histories| histories.header()) {
+                request.headers_mut().insert(HISTORY_HEADER, history);
+            }
             match self
                 .client
                 .call(url, request, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX)
@@ -47,6 +67,9 @@ impl MemberClient {
             {
                 Ok(response) if self.is_of_other_cluster(&response) => {
                     failure = format!("the server at {url} belongs to another cluster");
+                }
+                Ok(response) if response.body().starts_with(HISTORY_MISMATCH.as_bytes()) => {
+                    failure = format!("the server at {url} has another history");
                 }
                 Ok(response) => return Ok((response.status(), response.into_body())),
                 Err(error) => failure = error.to_string(),

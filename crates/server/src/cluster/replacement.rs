@@ -44,6 +44,9 @@ const ADDITIONS_MAX: u32 = 50;
 struct Stored {
     cluster_id: u64,
     replacement: Replacement,
+    /// Peer URLs of the other members. The flags of a cluster's first member have none.
+    #[serde(default)]
+    urls: BTreeSet<String>,
 }
 
 impl Stored {
@@ -93,10 +96,12 @@ pub async fn resume(
     let Stored {
         cluster_id,
         replacement,
+        urls: stored_urls,
     } = Stored::load(config)?;
     let mut driver = Driver::new(config, client, waiting, urls, replacement);
     driver.cluster_id = Some(ClusterId(cluster_id));
     driver.has_removed = true;
+    driver.urls.extend(stored_urls);
     driver.run().await.ok()
 }
 
@@ -196,7 +201,13 @@ impl<'a> Driver<'a> {
         loop {
             let received = self.query(&self.urls, true).await;
             let reports = &received.reports;
-            match reports.iter().find(|report| self.is_usable(report)) {
+            // With two histories, it is not known which one has lost this member.
+            let histories = || reports.iter().filter_map(|report| report.history);
+            let has_two_histories = histories().any(|one| histories().any(|other| one.differs_from(other)));
+            match reports
+                .iter()
+                .find(|report| self.is_usable(report) && !has_two_histories)
+            {
                 Some(current) => {
                     let current = current.clone();
                     if let Some(id) = self.step(&current, reports).await? {
@@ -318,6 +329,7 @@ impl<'a> Driver<'a> {
         let stored = Stored {
             cluster_id: current.cluster_id.0,
             replacement: self.replacement.clone(),
+            urls: self.urls.clone(),
         };
         if let Err(error) = stored.save(self.config) {
             let path = Stored::path(self.config);

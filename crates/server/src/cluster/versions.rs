@@ -261,7 +261,7 @@ pub fn oldest(node: &Node) -> Response<Bytes> {
 /// Whether all members support the cluster version `target`. Members in Go support their own version and the
 /// one below it.
 async fn all_support(node: &Node, target: Version) -> bool {
-    let client = MemberClient::new(node.cluster_id, node.peers.client().clone());
+    let client = MemberClient::of(node);
     let replicated = node.status.replicated();
     let others = replicated.members.iter().filter(|member| member.id != node.id.0);
     let oldest = others.map(|member| oldest_supported(&client, member));

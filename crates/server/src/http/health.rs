@@ -89,13 +89,27 @@ impl<M: MemberStatus> Inner<M> {
             tracing::warn!("status-code" = 405, "/health error");
             return method_not_allowed();
         }
-        match self.health_problem(&Query::of(request)).await {
+        let problem = self.health_problem(&Query::of(request)).await;
+        // A member that continues beside another history is healthy, but says so too.
+        let other_history = self.member.other_history();
+        let reason = problem
+            .iter()
+            .chain(&other_history)
+            .cloned()
+            .collect::<Vec<_>>()
+            .join("; ");
+        match problem {
             None => {
                 self.metrics.server_health_success.inc();
                 tracing::debug!("status-code" = 200, "/health OK");
-                typed(StatusCode::OK, PLAIN, "{\"health\":\"true\",\"reason\":\"\"}")
+                let reason = serde_json::Value::from(reason);
+                typed(
+                    StatusCode::OK,
+                    PLAIN,
+                    format!("{{\"health\":\"true\",\"reason\":{reason}}}"),
+                )
             }
-            Some(reason) => {
+            Some(_) => {
                 self.metrics.server_health_failures.inc();
                 tracing::warn!("status-code" = 503, reason = %reason, "serving /health false");
                 unhealthy(&reason)

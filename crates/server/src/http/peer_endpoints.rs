@@ -51,6 +51,13 @@ pub struct PeerEndpoints(pub Node);
 
 impl PeerEndpoints {
     pub async fn respond(&self, request: Request<Incoming>) -> HttpResponse {
+        if self
+            .0
+            .histories
+            .is_other(request.headers().get(peer::HISTORY_HEADER))
+        {
+            return text(StatusCode::PRECONDITION_FAILED, peer::HISTORY_MISMATCH);
+        }
         let path = request.uri().path().to_owned();
         match (path.as_str(), request.method()) {
             ("/members", &Method::GET) => self.with_cluster(self.members()),
@@ -94,9 +101,7 @@ impl PeerEndpoints {
     }
 
     fn members(&self) -> HttpResponse {
-        let replicated = self.0.status.replicated();
-        let members: Vec<_> = replicated.membership.members().collect();
-        let mut body = serde_json::to_vec(&members).unwrap_or_default();
+        let mut body = serde_json::to_vec(&self.0.members()).unwrap_or_default();
         body.push(b'\n');
         typed(StatusCode::OK, "application/json", body)
     }

@@ -43,7 +43,7 @@ pub async fn member_reports(node: &Node) -> Statuses {
     {
         return reports.clone();
     }
-    let client = MemberClient::new(node.cluster_id, node.peers.client().clone());
+    let client = MemberClient::of(node);
     let members = node.status.replicated().members.clone();
     let requests = members.iter().map(async |member| {
         let status = match member.id == node.id.0 {

@@ -97,7 +97,7 @@ fn binaries(tools: &Tools, ours: usize) -> [&Path; 3] {
 }
 
 /// The member whose data is lost.
-const LAST: usize = 2;
+pub const LAST: usize = 2;
 
 /// The damage to the data of the last member while it is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,9 +145,9 @@ pub async fn check_refusal_and_replacement(
     members.0[LAST].add_flag("--auto-replace-delay=0s".to_owned());
     match loss {
         DataLoss::Missing => {}
-        DataLoss::MissingAndExisting => members.join_existing(),
+        DataLoss::MissingAndExisting => members.join_existing_as(LAST),
         DataLoss::MissingAfterPowerFailure => members.0[..LAST].iter_mut().for_each(Server::kill),
-        DataLoss::RestoredOnOneMember => members.restore(tools, LAST, &backup)?,
+        DataLoss::RestoredOnOneMember => members.restore(tools, LAST, &backup, &[])?,
         DataLoss::CopyOfAnother => {
             members.0[0].stop().await?;
             copy(&members.0[0].data_dir(), &members.0[LAST].data_dir())?;
@@ -317,7 +317,7 @@ pub async fn check_restore_on_all_members(tools: &Tools, binaries: [&Path; 3]) -
     for number in 0..=LAST {
         members.0[number].kill();
         members.0[number].remove_data()?;
-        members.restore(tools, number, &backup)?;
+        members.restore(tools, number, &backup, &[])?;
     }
     members.0[0].spawn()?;
     members.0[1].spawn()?;
@@ -364,13 +364,13 @@ pub async fn check_restart_without_data(tools: &Tools, binaries: [&Path; 3]) -> 
 /// The last member loses its data again after it was added with a new ID, while it may still be a learner.
 pub async fn check_second_loss(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
     let mut members = Members::start(binaries).await?;
-    let first_id = members.id_of_last(tools).await?;
+    let first_id = members.id_of(tools, LAST).await?;
     members.0[LAST].kill();
     members.0[LAST].remove_data()?;
     members.0[LAST].add_flag("--auto-replace-delay=1ms".to_owned());
     members.0[LAST].spawn()?;
     eventually("the last member has a new ID", async || {
-        match members.id_of_last(tools).await? {
+        match members.id_of(tools, LAST).await? {
             id if id == first_id => Err(id),
             _ => Ok(()),
         }
@@ -434,15 +434,19 @@ pub async fn check_member_left_out_of_restore(tools: &Tools, binaries: [&Path; 3
     members.0.iter_mut().for_each(Server::kill);
     for number in 0..LAST {
         members.0[number].remove_data()?;
-        members.restore(&tools.with_our_tools(), number, &backup)?;
+        members.restore(&tools.with_our_tools(), number, &backup, &[])?;
         members.0[number].spawn()?;
     }
     members.0[0].ready().await?;
     members.etcdctl(tools, 0, &["put", "written", "kept"]).await?;
     members.0[LAST].spawn()?;
+    let report = match binaries[0] == tools.ours {
+        true => "two members have different histories",
+        false => "the raft logs of two members contradict each other",
+    };
     eventually(
         "the last member reports that its log is another one",
-        async || match members.0[LAST].has_logged("the raft logs of two members contradict each other") {
+        async || match members.0[LAST].has_logged(report) {
             true => Ok(()),
             false => Err(members.0[LAST].log_end()),
         },
@@ -471,7 +475,7 @@ pub async fn check_contradicting_logs(tools: &Tools) -> Result<(), String> {
     members.0[LAST].kill();
     members.0[LAST].remove_data()?;
     members.0[1].spawn()?;
-    members.join_existing();
+    members.join_existing_as(LAST);
     // The last member ends if the other one does not respond yet.
     let (second, last) = members.0[1..].split_at_mut(1);
     while last[0].launch().await.is_err() {}
@@ -496,10 +500,10 @@ pub async fn check_contradicting_logs(tools: &Tools) -> Result<(), String> {
 }
 
 /// Three members without relays between them.
-struct Members(Vec<Server>);
+pub struct Members(pub Vec<Server>);
 
 impl Members {
-    async fn start(binaries: [&Path; 3]) -> Result<Self, String> {
+    pub async fn start(binaries: [&Path; 3]) -> Result<Self, String> {
         let ports = binaries.map(|_| Ports::free());
         let named = ports.iter().enumerate();
         let all: Vec<String> = named
@@ -528,21 +532,21 @@ impl Members {
         all.collect::<Vec<_>>().join(",")
     }
 
-    /// Changes the flags of the last member for its next start, so that it joins an existing cluster.
-    fn join_existing(&mut self) {
+    /// Changes the flags of a member for its next start, so that it joins an existing cluster.
+    pub fn join_existing_as(&mut self, number: usize) {
         let member = MemberConfig {
             initial_cluster: self.initial_cluster(),
             joins: true,
-            ..MemberConfig::discovered(self.0[LAST].name(), self.0[LAST].ports)
+            ..MemberConfig::discovered(self.0[number].name(), self.0[number].ports)
         };
-        self.0[LAST].set_member(member);
+        self.0[number].set_member(member);
     }
 
-    async fn etcdctl(&self, tools: &Tools, number: usize, words: &[&str]) -> Result<String, String> {
+    pub async fn etcdctl(&self, tools: &Tools, number: usize, words: &[&str]) -> Result<String, String> {
         etcdctl(tools, self.0[number].address(), words).await
     }
 
-    fn restore(&self, tools: &Tools, number: usize, backup: &str) -> Result<(), String> {
+    pub fn restore(&self, tools: &Tools, number: usize, backup: &str, more: &[&str]) -> Result<(), String> {
         let server = &self.0[number];
         let flags = [
             format!("--data-dir={}", server.data_dir().display()),
@@ -552,12 +556,13 @@ impl Members {
         ];
         let mut words = vec!["snapshot", "restore", backup];
         words.extend(flags.iter().map(String::as_str));
+        words.extend(more);
         run(&tools.etcdutl, &words).map(drop)
     }
 
-    /// The ID that the cluster has for the last member.
-    async fn id_of_last(&self, tools: &Tools) -> Result<String, String> {
-        let url = self.0[LAST].peer_url();
+    /// The ID that the cluster has for a member.
+    pub async fn id_of(&self, tools: &Tools, number: usize) -> Result<String, String> {
+        let url = self.0[number].peer_url();
         let list = self.etcdctl(tools, 0, &["member", "list"]).await?;
         let line = list.lines().find(|line| line.contains(&url));
         let id = line.and_then(|line| line.split(", ").next());
@@ -567,7 +572,7 @@ impl Members {
     /// Removes the last member, and adds it again without data.
     async fn replace_last(&mut self, tools: &Tools) -> Result<(), String> {
         let (name, url) = (self.0[LAST].name().to_owned(), self.0[LAST].peer_url());
-        let id = self.id_of_last(tools).await?;
+        let id = self.id_of(tools, LAST).await?;
         // Until a new connection is some seconds old, the cluster refuses to remove members.
         eventually("the last member is removed", async || {
             self.etcdctl(tools, 0, &["member", "remove", &id]).await
@@ -581,7 +586,7 @@ impl Members {
         if self.0[LAST].data_dir().exists() {
             self.0[LAST].remove_data()?;
         }
-        self.join_existing();
+        self.join_existing_as(LAST);
         self.0[LAST].launch().await
     }
 }

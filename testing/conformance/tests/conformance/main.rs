@@ -16,6 +16,7 @@ mod crash;
 mod discovery;
 mod etcdctl;
 mod full_disk;
+mod histories;
 mod jwt;
 mod locks;
 mod lost_data;
@@ -44,6 +45,7 @@ fn main() -> ExitCode {
         ("discovery", discovery::trials()),
         ("etcdctl", etcdctl::trials()),
         ("full_disk", full_disk::trials()),
+        ("histories", histories::trials()),
         ("json_gateway", script::trials::of_directory("gateway")),
         ("jwt", jwt::trials()),
         ("locks", locks::trials()),

@@ -12,6 +12,7 @@ use metrics::{Histogram, Metrics};
 use mvcc::Head;
 use parking_lot::Mutex;
 use proto::raftpb::{ConfState, Entry, EntryType, Snapshot};
+use state_machine::history::{self, Identity};
 use state_machine::state_hash::StateHashes;
 use state_machine::{Applied, Effect, Machine};
 use store::Store;
@@ -20,6 +21,7 @@ use types::{Index, MemberId};
 
 use super::Committed;
 use crate::compactions::Compactions;
+use crate::histories::Histories;
 use crate::loops::Failure;
 use crate::loops::maintenance::MaintenanceTask;
 use crate::loops::raft::{Command, RaftLoop};
@@ -58,6 +60,7 @@ pub struct Applier {
     pub watches: WatchHandle,
     pub raft: Arc<RaftLoop>,
     pub peers: Arc<Peers>,
+    pub histories: Arc<Histories>,
     pub maintenance: Arc<Queue<MaintenanceTask>>,
     pub compactions: Arc<Compactions>,
     pub installer: Installer,
@@ -131,6 +134,7 @@ impl Applier {
         tracing::info!("snapshot-index" = index, "applySnapshot: opened snapshot backend");
         failpoint::hit("applyAfterOpenSnapshot");
         failpoint::hit("raftAfterApplySnap");
+        self.histories.update(Identity::after_snapshot);
         self.machine = machine;
         self.head = Head::new(self.head.mvcc().clone());
         // The new lessor is not primary. It becomes so only after this member has applied an entry of its own
@@ -266,6 +270,12 @@ impl Applier {
             Effect::Auth(tokens) => self.publish_auth_change(std::mem::take(tokens)),
             // Some permissions depend on the cluster version.
             Effect::ClusterVersion => self.publish_auth(),
+            Effect::Published(_) => {
+                if let Some(history) = entry.data.clone().and_then(history::of_entry) {
+                    let others = self.histories.update(|identity| identity.after_entry(history));
+                    self.peers.reconnect(&others);
+                }
+            }
             _ => {}
         }
         Ok(applied)

@@ -1,0 +1,53 @@
+//! The files with the identity of a member's history: one beside the store, and one beside the log.
+
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use disk::Disk;
+use state_machine::history::History;
+
+use crate::DataDir;
+
+const NAME: &str = "HISTORY";
+
+#[derive(Clone)]
+pub struct HistoryFiles {
+    disk: Arc<dyn Disk>,
+    of_store: PathBuf,
+    of_log: PathBuf,
+}
+
+impl HistoryFiles {
+    pub fn new(disk: Arc<dyn Disk>, dir: &DataDir) -> Self {
+        HistoryFiles {
+            disk,
+            of_store: dir.member().join("kv").join(NAME),
+            of_log: dir.wal().join(NAME),
+        }
+    }
+
+    pub fn of_store(&self) -> Option<History> {
+        read(&*self.disk, &self.of_store)
+    }
+
+    /// It may be left from an earlier log, if Go's files were copied over the directory.
+    pub fn of_log(&self) -> Option<History> {
+        read(&*self.disk, &self.of_log)
+    }
+
+    /// The log's file comes first: after a crash in between, the store has none, so the two never differ.
+    pub fn save(&self, history: &History) -> io::Result<()> {
+        let json = serde_json::to_vec(history)?;
+        for path in [&self.of_log, &self.of_store] {
+            disk::replace_file(&*self.disk, path, &[IoSlice::new(&json)])?;
+        }
+        Ok(())
+    }
+}
+
+/// A member whose file is missing or damaged learns the identity from the others again.
+fn read(disk: &dyn Disk, path: &Path) -> Option<History> {
+    let json: Vec<u8> = disk::read_file(&*disk.open(path).ok()?).ok()?;
+    serde_json::from_slice(&json).ok()
+}

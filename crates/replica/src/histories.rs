@@ -1,0 +1,219 @@
+//! The history of this member, and those of the members that it is in contact with.
+//! [`state_machine::history`] has the rules.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use data_dir::HistoryFiles;
+use http::HeaderValue;
+use lease::Lessor;
+use metrics::Metrics;
+use mvcc::Mvcc;
+use parking_lot::Mutex;
+use state_machine::history::{Identity, Origin, Reaction, Summary};
+use tokio::sync::Notify;
+use types::{MemberId, Revision};
+
+use crate::shared_status::SharedStatus;
+
+/// A meeting lasts this long after the last request or response. A running member sends several in a second.
+const MEETING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The limit for remembered contacts. Beyond it, the one that was silent longest is forgotten.
+const CONTACTS_MAX: usize = 64;
+
+pub struct Histories {
+    sources: Sources,
+    state: Mutex<State>,
+    met: Notify,
+}
+
+/// The parts of a member that describe its history.
+pub struct Sources {
+    pub files: HistoryFiles,
+    pub status: Arc<SharedStatus>,
+    pub mvcc: Arc<Mvcc>,
+    pub lessor: Arc<Mutex<Lessor>>,
+    pub metrics: Arc<Metrics>,
+    /// Whether this process began with a log that has it as the only founder.
+    pub founds_alone: bool,
+}
+
+struct State {
+    identity: Identity,
+    contacts: BTreeMap<MemberId, Contact>,
+}
+
+/// The last request or response of another member.
+#[derive(Clone, Debug)]
+pub struct Contact {
+    pub id: MemberId,
+    pub urls: Vec<String>,
+    /// `None` for a member in Go or of an older release.
+    pub summary: Option<Summary>,
+    at: Instant,
+}
+
+/// A contact with a member that has another history.
+#[derive(Clone, Debug)]
+pub struct Meeting {
+    pub own: Summary,
+    pub other: Contact,
+    pub reaction: Reaction,
+}
+
+impl Histories {
+    pub fn new(identity: Identity, sources: Sources) -> Self {
+        let contacts = BTreeMap::new();
+        Histories {
+            sources,
+            state: Mutex::new(State { identity, contacts }),
+            met: Notify::new(),
+        }
+    }
+
+    pub fn identity(&self) -> Identity {
+        self.state.lock().identity
+    }
+
+    /// Whether this member is founding a cluster of one, and has not served clients yet.
+    pub fn is_founding_alone(&self) -> bool {
+        self.sources.founds_alone && matches!(self.identity(), Identity::Founding(_))
+    }
+
+    pub fn summary(&self) -> Summary {
+        let (identity, sources) = (self.identity(), &self.sources);
+        let revision = sources.mvcc.current();
+        Summary {
+            identity,
+            revision,
+            keys: sources.metrics.debugging_mvcc_keys_total.get(),
+            is_written: revision > Revision::FIRST
+                || matches!(identity.origin(), Some(Origin::Backup { .. } | Origin::Earlier))
+                || sources.status.auth().revision() > auth::Auth::default().revision()
+                || !sources.lessor.lock().is_empty(),
+        }
+    }
+
+    /// The value of [`peer::HISTORY_HEADER`].
+    pub fn header(&self) -> Option<HeaderValue> {
+        HeaderValue::try_from(serde_json::to_string(&self.summary()).ok()?).ok()
+    }
+
+    /// Whether this value of [`peer::HISTORY_HEADER`] comes from another history.
+    pub fn is_other(&self, header: Option<&HeaderValue>) -> bool {
+        parse(header).is_some_and(|other| other.identity.differs_from(self.identity()))
+    }
+
+    /// Changes the identity, and stores one that has become known. Waits for the disk then. Returns the members whose
+    /// history turns out to be another one. Their connections have to be closed.
+    pub fn update(&self, change: impl FnOnce(Identity) -> Identity) -> Vec<MemberId> {
+        let mut state = self.state.lock();
+        let identity = change(state.identity);
+        if std::mem::replace(&mut state.identity, identity) == identity {
+            return Vec::new();
+        }
+        let differs = |contact: &&Contact| {
+            contact
+                .summary
+                .is_some_and(|other| other.identity.differs_from(identity))
+        };
+        let others = state
+            .contacts
+            .values()
+            .filter(differs)
+            .map(|contact| contact.id)
+            .collect();
+        drop(state);
+        if let Some(history) = identity.history() {
+            let id = format!("{:016x}", history.id);
+            match self.sources.files.save(&history) {
+                Ok(()) => tracing::info!("history-id" = id, "stored the identity of the cluster's history"),
+                Err(error) => tracing::warn!(
+                    "history-id" = id,
+                    %error,
+                    "cannot store the identity of the cluster's history; the next start asks the other members for it"
+                ),
+            }
+        }
+        others
+    }
+
+    /// Records a request or a response of another member. Returns whether it may have the same history.
+    pub fn admit(&self, id: MemberId, urls: Vec<String>, header: Option<&HeaderValue>) -> bool {
+        // A server that proposes its replacement has no URLs and no history.
+        if urls.is_empty() && header.is_none() {
+            return true;
+        }
+        let contact = Contact {
+            id,
+            urls,
+            summary: parse(header),
+            at: Instant::now(),
+        };
+        let has_other_history = self.has_other_history(&contact);
+        let mut state = self.state.lock();
+        state.contacts.insert(id, contact);
+        if state.contacts.len() > CONTACTS_MAX
+            && let Some(silent) = state
+                .contacts
+                .values()
+                .min_by_key(|contact| contact.at)
+                .map(|contact| contact.id)
+        {
+            state.contacts.remove(&silent);
+        }
+        drop(state);
+        if has_other_history {
+            self.react();
+            self.met.notify_one();
+        }
+        !has_other_history
+    }
+
+    fn has_other_history(&self, contact: &Contact) -> bool {
+        let status = &self.sources.status;
+        // The only voter has applied every change of the membership. Any other member may lag behind one.
+        let is_stranger = (self.is_founding_alone() || status.raft().lone_leader) && {
+            let membership = &status.replicated().membership;
+            membership.get(contact.id).is_none() && !membership.is_removed(contact.id)
+        };
+        is_stranger
+            || contact
+                .summary
+                .is_some_and(|other| other.identity.differs_from(self.identity()))
+    }
+
+    /// The members with another history that this one is in contact with.
+    pub fn meetings(&self) -> Vec<Meeting> {
+        let mut contacts: Vec<Contact> = self.state.lock().contacts.values().cloned().collect();
+        contacts.retain(|contact| contact.at.elapsed() < MEETING_TIMEOUT && self.has_other_history(contact));
+        let own = self.summary();
+        let meeting = |other: Contact| Meeting {
+            own,
+            reaction: own.reaction(other.summary.as_ref()),
+            other,
+        };
+        contacts.into_iter().map(meeting).collect()
+    }
+
+    /// Halts this member or lets it continue, as the current meetings require, and returns them.
+    pub fn react(&self) -> Vec<Meeting> {
+        let meetings = self.meetings();
+        let gives_way = meetings
+            .iter()
+            .any(|meeting| meeting.reaction != Reaction::Continue);
+        self.sources.status.set_halted(gives_way);
+        meetings
+    }
+
+    /// Waits until a member with another history has been refused.
+    pub async fn wait_for_meeting(&self) {
+        self.met.notified().await;
+    }
+}
+
+fn parse(header: Option<&HeaderValue>) -> Option<Summary> {
+    serde_json::from_slice(header?.as_bytes()).ok()
+}

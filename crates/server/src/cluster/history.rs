@@ -1,0 +1,155 @@
+//! Learns the identity of this member's history from the others, and reports members that have another one.
+//! [`state_machine::history`] has the rules.
+
+use std::time::{Duration, Instant};
+
+use replica::histories::Meeting;
+use replica::id_check::PeerReport;
+use replica::tasks;
+use state_machine::history::{self, History, Identity, Origin, Reaction, Summary};
+
+use super::id_check::{RUNNING_TIMEOUT, ReportQuery};
+use crate::node::Node;
+
+/// The first and the longest pause between two attempts to learn the identity. Beside Go members it may never exist.
+const LEARN_PAUSE_MIN: Duration = Duration::from_millis(500);
+const LEARN_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// How often a meeting is checked for its end, and how often it is logged.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+const CHOICES: &str = "Choose one history. Stop the members of the other, move their data directories away and start \
+    them again: they are replaced, or say which `etcdctl member add` they need. If the chosen history has no quorum, \
+    stop all members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data";
+
+/// Runs until this member knows the identity of its history. It must have caught up.
+pub async fn learn_identity(node: &Node) {
+    let mut pause = LEARN_PAUSE_MIN;
+    while node.histories.identity() == Identity::Unknown {
+        ask_members(node).await;
+        tokio::time::sleep(pause).await;
+        pause = (2 * pause).min(LEARN_PAUSE_MAX);
+    }
+}
+
+/// Adopts the identity that the other members have, or proposes one if none of them has any.
+async fn ask_members(node: &Node) {
+    if node.read_barrier().await.is_err() {
+        return;
+    }
+    let mut others = node.members();
+    others.retain(|member| member.id != node.id);
+    let urls: Vec<String> = others
+        .iter()
+        .flat_map(|member| member.peer_urls.clone())
+        .collect();
+    let query = ReportQuery {
+        client: node.peers.client(),
+        peer_urls: &node.config.advertise_peer,
+        recorded_urls: &[],
+        process: Some(node.process),
+        timeout: RUNNING_TIMEOUT,
+        wants_current: true,
+    };
+    let mut reports = query.send(&urls).await.reports;
+    let lists_this = |report: &PeerReport| report.members.iter().any(|member| member.id == node.id);
+    reports.retain(|report| report.is_current && report.cluster_id == node.cluster_id && lists_this(report));
+    let has_none = |urls: &[String]| {
+        let mut reports = reports.iter().filter(|report| urls.contains(&report.url));
+        reports.any(|report| report.history == Some(Identity::Unknown))
+    };
+    if let Some(history) = history::agreed(reports.iter().filter_map(|report| report.history)) {
+        let node = node.clone();
+        let adopt = move || {
+            let known = |identity: Identity| Identity::Known(identity.history().unwrap_or(history));
+            node.peers.reconnect(&node.histories.update(known));
+        };
+        // It fails only while the server stops.
+        let _ = concurrency::run_blocking(adopt).await;
+    } else if others.iter().all(|member| has_none(&member.peer_urls)) {
+        // After an error, the next attempt proposes it again.
+        let _ = tasks::propose_publication(node, Some(Origin::Earlier)).await;
+    }
+}
+
+/// Logs meetings with other histories, and lets this member continue after them. Returns only if this member has to
+/// yield, with the peer URLs of the members of the other history.
+pub async fn wait_to_yield(node: &Node) -> Vec<String> {
+    let mut log_at = Instant::now();
+    loop {
+        let meetings = node.histories.react();
+        let yields = |meeting: &&Meeting| meeting.reaction == Reaction::Yield;
+        if let Some(meeting) = meetings.iter().find(yields) {
+            tracing::warn!(
+                "remote-peer-id" = %meeting.other.id,
+                "remote-peer-urls" = meeting.other.urls.join(","),
+                "remote-history" = describe(meeting.other.summary.as_ref()),
+                "the cluster exists already; this member gives up the empty one that it has founded"
+            );
+            let yielding = meetings.iter().filter(yields);
+            return yielding.flat_map(|meeting| meeting.other.urls.clone()).collect();
+        }
+        if meetings.is_empty() {
+            node.histories.wait_for_meeting().await;
+            continue;
+        }
+        if log_at <= Instant::now() {
+            log_at = Instant::now() + LOG_INTERVAL;
+            meetings.iter().for_each(log_meeting);
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn log_meeting(meeting: &Meeting) {
+    tracing::error!(
+        "local-history" = describe(Some(&meeting.own)),
+        "remote-history" = describe(meeting.other.summary.as_ref()),
+        "remote-peer-id" = %meeting.other.id,
+        "remote-peer-urls" = meeting.other.urls.join(","),
+        "is-halted" = meeting.reaction != Reaction::Continue,
+        cure = CHOICES,
+        "two members have different histories of this cluster; neither is changed"
+    );
+}
+
+/// Describes a current meeting for `/health` and `endpoint status`, without addresses.
+pub fn notice(node: &Node) -> Option<String> {
+    let meeting = node.histories.meetings().into_iter().next()?;
+    Some(format!(
+        "TWO HISTORIES: this member has {}; member {} has {}. {CHOICES}",
+        describe(Some(&meeting.own)),
+        meeting.other.id,
+        describe(meeting.other.summary.as_ref()),
+    ))
+}
+
+fn describe(summary: Option<&Summary>) -> String {
+    let Some(Summary {
+        identity,
+        revision,
+        keys,
+        ..
+    }) = summary
+    else {
+        return "a history of Go etcd or of an older release".to_owned();
+    };
+    let time = |history: &History| {
+        let time = i64::try_from(history.founded_secs)
+            .ok()
+            .and_then(|secs| jiff::Timestamp::from_second(secs).ok());
+        time.unwrap_or_default()
+    };
+    let founded = match identity {
+        Identity::Unknown => "a history without an identity".to_owned(),
+        Identity::Founding(Origin::Backup { .. }) => "a restored backup that has not served yet".to_owned(),
+        Identity::Founding(_) => "a new history that has not served yet".to_owned(),
+        Identity::Known(history) => match history.origin {
+            Origin::Nothing => format!("a history founded at {}", time(history)),
+            Origin::Backup { .. } => format!("a history restored from a backup at {}", time(history)),
+            Origin::Earlier => format!("a history founded before {}", time(history)),
+        },
+    };
+    format!("{founded} (revision {revision}, keys: {keys})")
+}

@@ -1,0 +1,318 @@
+//! The identity of a history, and what a member does when it meets another one.
+//!
+//! Cluster and member IDs follow from flags, and raft compares logs only by index and term. So neither can tell a
+//! cluster from one that was founded again, or from its restored backup. `docs/formats/history.md` has the design.
+//!
+//! The identity is not part of the replicated state, because Go members would neither keep nor send it.
+
+use bytes::Bytes;
+use prost::Message;
+use proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use serde::{Deserialize, Serialize};
+use types::Arena;
+
+use crate::Proposable;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    /// A random number.
+    pub id: u64,
+    /// Seconds since 1970, by the clock of the member that drew the ID.
+    pub founded_secs: u64,
+    pub origin: Origin,
+}
+
+/// The state with which a history began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Origin {
+    Nothing,
+    Backup {
+        revision: i64,
+        keys: i64,
+    },
+    /// The history is older than its identity.
+    Earlier,
+}
+
+/// What a member knows about its history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Identity {
+    /// The member may have missed the entry with the identity, or there is none.
+    #[default]
+    Unknown,
+    /// The member has applied its history from the beginning, and no entry had an identity yet.
+    Founding(Origin),
+    Known(History),
+}
+
+impl Identity {
+    /// The identity after a log entry with this history is applied.
+    pub fn after_entry(self, history: History) -> Identity {
+        match self {
+            Identity::Founding(_) => Identity::Known(history),
+            // Several founders propose a history, and this member may have missed the first. But one of origin
+            // `Earlier` is proposed only if no member has any.
+            Identity::Unknown if history.origin == Origin::Earlier => Identity::Known(history),
+            Identity::Unknown | Identity::Known(_) => self,
+        }
+    }
+
+    /// The identity after a snapshot has replaced entries that this member never saw.
+    pub fn after_snapshot(self) -> Identity {
+        match self {
+            Identity::Founding(_) => Identity::Unknown,
+            Identity::Unknown | Identity::Known(_) => self,
+        }
+    }
+
+    /// Whether members with these identities certainly have different histories.
+    pub fn differs_from(self, other: Identity) -> bool {
+        match (self.history(), other.history()) {
+            (Some(own), Some(other)) => own.id != other.id,
+            _ => self
+                .origin()
+                .zip(other.origin())
+                .is_some_and(|(own, other)| own != other),
+        }
+    }
+
+    pub fn history(self) -> Option<History> {
+        match self {
+            Identity::Known(history) => Some(history),
+            Identity::Unknown | Identity::Founding(_) => None,
+        }
+    }
+
+    pub fn origin(self) -> Option<Origin> {
+        match self {
+            Identity::Unknown => None,
+            Identity::Founding(origin) | Identity::Known(History { origin, .. }) => Some(origin),
+        }
+    }
+
+    /// Sorts the oldest history first.
+    fn age_key(self) -> (u64, u64) {
+        match self {
+            Identity::Known(history) if history.origin != Origin::Earlier => {
+                (history.founded_secs, history.id)
+            }
+            Identity::Known(_) | Identity::Unknown => (0, 0),
+            Identity::Founding(_) => (u64::MAX, 0),
+        }
+    }
+}
+
+/// What a member reports to others about its history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    pub identity: Identity,
+    pub revision: i64,
+    pub keys: i64,
+    /// Whether it began with a backup, or has had a key, a lease or a change of users.
+    pub is_written: bool,
+}
+
+/// What a member does while it meets one with another history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reaction {
+    Continue,
+    /// Refuse writes and linearizable reads.
+    Halt,
+    /// Give up the own history, and join the other.
+    Yield,
+}
+
+impl Summary {
+    /// The reaction to another history. `other` is `None` for a member in Go or of an older release.
+    ///
+    /// Only a history that began empty can have been founded by mistake: a restore is an operator's order. Of two
+    /// histories, at most one gives way.
+    pub fn reaction(&self, other: Option<&Summary>) -> Reaction {
+        let (own, theirs) = (
+            self.identity,
+            other.map_or(Identity::Unknown, |other| other.identity),
+        );
+        if own.history().is_some() && own == theirs {
+            // The other member is a stranger because this one has an old copy of the membership.
+            return Reaction::Halt;
+        }
+        let is_other_written = other.is_none_or(|other| other.is_written);
+        let is_other_older = theirs.age_key() < own.age_key();
+        match own.origin() {
+            Some(Origin::Nothing) if !self.is_written && (is_other_written || is_other_older) => {
+                Reaction::Yield
+            }
+            Some(Origin::Nothing) if is_other_written && is_other_older => Reaction::Halt,
+            _ => Reaction::Continue,
+        }
+    }
+}
+
+/// The identity on which these members agree, for one that does not know it. `None` if none knows it, or they differ.
+pub fn agreed(identities: impl IntoIterator<Item = Identity>) -> Option<History> {
+    let mut known = identities.into_iter().filter_map(Identity::history);
+    let first = known.next()?;
+    known.all(|other| other == first).then_some(first)
+}
+
+/// A request that publishes a member, and perhaps proposes an identity for its history.
+pub struct Publication {
+    pub request: InternalRaftRequest,
+    pub history: Option<History>,
+}
+
+/// The part of an `InternalRaftRequest` that only Keelson reads. Protobuf reserves the field's number, so etcd will
+/// never use it.
+#[derive(Clone, PartialEq, Message)]
+struct Extension {
+    #[prost(bytes = "bytes", optional, tag = "19001")]
+    history: Option<Bytes>,
+}
+
+impl Proposable for Publication {
+    fn kind(&self) -> &'static str {
+        self.request.kind()
+    }
+
+    fn adds_data(&self) -> bool {
+        false
+    }
+
+    fn into_entry_data(self, header: RequestHeader, arena: &mut Arena) -> Bytes {
+        let request = self.request.into_entry_data(header, arena);
+        let history = self.history.and_then(|history| serde_json::to_vec(&history).ok());
+        let extension = Extension {
+            history: history.map(Bytes::from),
+        };
+        [&request[..], &extension.encode_to_vec()].concat().into()
+    }
+}
+
+/// The history in the data of an entry that publishes a member.
+pub fn of_entry(data: Bytes) -> Option<History> {
+    serde_json::from_slice(&Extension::decode(data).ok()?.history?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::membershippb::ClusterMemberAttrSetRequest;
+
+    use super::Identity::{Founding, Known, Unknown};
+    use super::Origin::{Earlier, Nothing};
+    use super::*;
+
+    const BACKUP: Origin = Origin::Backup { revision: 9, keys: 3 };
+
+    /// A history that was founded at the time `id`.
+    fn history(id: u64, origin: Origin) -> History {
+        History {
+            id,
+            founded_secs: id,
+            origin,
+        }
+    }
+
+    fn summary(identity: Identity, is_written: bool) -> Summary {
+        Summary {
+            identity,
+            revision: 1,
+            keys: 0,
+            is_written,
+        }
+    }
+
+    #[test]
+    fn history_of_the_first_entry_counts() {
+        let (first, second) = (history(1, Nothing), history(2, Nothing));
+        assert_eq!(
+            Founding(Nothing).after_entry(first).after_entry(second),
+            Known(first)
+        );
+        assert_eq!(Founding(Nothing).after_snapshot().after_entry(second), Unknown);
+        assert_eq!(Known(first).after_snapshot(), Known(first));
+        let drawn_later = history(3, Earlier);
+        assert_eq!(Unknown.after_entry(drawn_later), Known(drawn_later));
+        assert_eq!(Known(first).after_entry(drawn_later), Known(first));
+    }
+
+    #[test]
+    fn histories_differ_by_id_or_origin() {
+        let other_backup = Origin::Backup { revision: 8, keys: 3 };
+        for (one, other, differ) in [
+            (Known(history(1, Nothing)), Known(history(1, Nothing)), false),
+            (Known(history(1, Nothing)), Known(history(2, Nothing)), true),
+            (Known(history(1, BACKUP)), Known(history(2, BACKUP)), true),
+            (Known(history(1, Nothing)), Founding(Nothing), false),
+            (Known(history(1, BACKUP)), Founding(Nothing), true),
+            (Founding(BACKUP), Founding(BACKUP), false),
+            (Founding(BACKUP), Founding(other_backup), true),
+            (Known(history(1, BACKUP)), Unknown, false),
+            (Founding(Nothing), Unknown, false),
+        ] {
+            assert_eq!(one.differs_from(other), differ, "{one:?} {other:?}");
+            assert_eq!(other.differs_from(one), differ, "{other:?} {one:?}");
+        }
+    }
+
+    #[test]
+    fn history_that_was_founded_by_mistake_yields_or_halts() {
+        let real = summary(Known(history(5, Nothing)), true);
+        let again = |is_written| summary(Known(history(7, Nothing)), is_written);
+        for other in [Some(&real), None] {
+            assert_eq!(summary(Founding(Nothing), false).reaction(other), Reaction::Yield);
+            assert_eq!(again(false).reaction(other), Reaction::Yield);
+            assert_eq!(again(true).reaction(other), Reaction::Halt);
+            let restored = summary(Known(history(7, BACKUP)), true);
+            assert_eq!(restored.reaction(other), Reaction::Continue);
+        }
+        assert_eq!(real.reaction(Some(&again(true))), Reaction::Continue);
+        assert_eq!(real.reaction(Some(&real)), Reaction::Halt, "an old copy");
+    }
+
+    #[test]
+    fn at_most_one_of_two_histories_gives_way_and_never_with_its_data() {
+        let mut identities = vec![Unknown, Founding(Nothing), Founding(BACKUP)];
+        let origins = [Nothing, BACKUP, Earlier, Nothing, BACKUP, Earlier];
+        identities.extend((1..).zip(origins).map(|(id, origin)| Known(history(id, origin))));
+        let all = || {
+            identities
+                .iter()
+                .flat_map(|identity| [false, true].map(|written| summary(*identity, written)))
+        };
+        for (one, other) in all().flat_map(|one| all().map(move |other| (one, other))) {
+            if one.identity.differs_from(other.identity) {
+                let reactions = [one.reaction(Some(&other)), other.reaction(Some(&one))];
+                assert!(reactions.contains(&Reaction::Continue), "{one:?} {other:?}");
+                assert!(!(one.is_written && reactions[0] == Reaction::Yield), "{one:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn history_is_adopted_only_if_the_members_agree() {
+        let (one, other) = (history(1, Nothing), history(2, Nothing));
+        assert_eq!(agreed([Unknown, Known(one), Known(one)]), Some(one));
+        assert_eq!(agreed([Known(one), Known(other)]), None);
+        assert_eq!(agreed([Unknown, Founding(Nothing)]), None);
+    }
+
+    #[test]
+    fn history_in_an_entry_leaves_the_request_as_it_is() {
+        let request = InternalRaftRequest {
+            header: Some(RequestHeader::default()),
+            cluster_member_attr_set: Some(ClusterMemberAttrSetRequest::default()),
+            ..InternalRaftRequest::default()
+        };
+        for history in [None, Some(history(u64::MAX, BACKUP))] {
+            let publication = Publication {
+                request: request.clone(),
+                history,
+            };
+            let data = publication.into_entry_data(RequestHeader::default(), &mut Arena::default());
+            assert_eq!(InternalRaftRequest::decode(data.clone()), Ok(request.clone()));
+            assert_eq!(of_entry(data), history);
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Members with different histories of one cluster: neither is changed, and both say so.
+
+use std::path::Path;
+
+use conformance::trial::{self, Trial};
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+
+use crate::lost_data::{LAST, Members};
+
+const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
+
+pub fn trials() -> Vec<Trial> {
+    let mut trials = vec![
+        Trial::new("history_founded_again_halts_beside_the_older_one", |tools| {
+            trial::runtime()?.block_on(found_again(tools, true))
+        }),
+        Trial::new("history_founded_again_yields_if_it_is_empty", |tools| {
+            trial::runtime()?.block_on(found_again(tools, false))
+        }),
+        Trial::new(
+            "empty_founder_gets_the_backup_that_the_others_restored",
+            |tools| trial::runtime()?.block_on(restore_on_some(tools, 2, false)),
+        ),
+        Trial::new("members_that_join_get_the_backup_that_one_restored", |tools| {
+            trial::runtime()?.block_on(restore_on_some(tools, 1, true))
+        }),
+        Trial::new(
+            "member_of_a_cluster_restored_with_another_token_is_replaced",
+            |tools| trial::runtime()?.block_on(wipe_after_restore(tools)),
+        ),
+        Trial::new("history_gets_an_identity_after_an_upgrade", |tools| {
+            trial::runtime()?.block_on(draw_identity_later(tools))
+        }),
+    ];
+    for (beside, is_go) in [("ours", false), ("etcd", true)] {
+        for (which, wiped) in [("first", 0), ("second", 1)] {
+            let name = format!("{which}_member_of_a_grown_cluster_is_replaced_beside_{beside}");
+            let trial = Trial::new(name, move |tools| {
+                let others = if is_go { &tools.reference } else { &tools.ours };
+                trial::runtime()?.block_on(wipe_in_grown_cluster(tools, others, wiped))
+            });
+            trials.push(trial.with_etcd_if(is_go));
+        }
+    }
+    trials
+}
+
+/// Grows a cluster as kubeadm does, so that each member's flags list only those before it, and wipes one.
+async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> Result<(), String> {
+    let (mut members, mut listed) = (Members(Vec::new()), Vec::new());
+    for number in 0..=LAST {
+        let (name, ports) = (format!("m{}", number + 1), Ports::free());
+        listed.push(format!("{name}={}", ports.peer_url()));
+        let member = MemberConfig {
+            initial_cluster: listed.join(","),
+            joins: number > 0,
+            ..MemberConfig::discovered(&name, ports)
+        };
+        if number > 0 {
+            let urls = format!("--peer-urls={}", ports.peer_url());
+            eventually("a member is added", async || {
+                members.etcdctl(tools, 0, &["member", "add", &name, &urls]).await
+            })
+            .await?;
+        }
+        members.0.push(Server::new(others, &[], ports, member)?);
+        members.0[number].launch().await?;
+    }
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    let lost_id = members.id_of(tools, wiped).await?;
+    members.0[wiped].kill();
+    members.0[wiped].remove_data()?;
+    members.0[wiped].set_binary(&tools.ours);
+    members.0[wiped].add_flag(REPLACE_AT_ONCE.to_owned());
+    members.0[wiped].launch().await?;
+    // On a busy machine, the others may connect only after the member has begun to serve its empty store.
+    eventually("the member has the data", async || {
+        has_keys(tools, &members, wiped, "before\nkept\n").await
+    })
+    .await?;
+    match members.id_of(tools, wiped).await? == lost_id {
+        true => Err(format!("it has its old ID {lost_id}")),
+        false => Ok(()),
+    }
+}
+
+/// The first member is down while the others lose their data and found the cluster again.
+async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.etcdctl(tools, 0, &["put", "old", "1"]).await?;
+    members.0[0].stop().await?;
+    for server in &mut members.0[1..] {
+        server.kill();
+        server.remove_data()?;
+    }
+    members.0[1].spawn()?;
+    members.0[LAST].launch().await?;
+    if is_written {
+        for _ in 0..20 {
+            members.etcdctl(tools, LAST, &["put", "new", "1"]).await?;
+        }
+    }
+    members.0[0].spawn()?;
+    if is_written {
+        for server in &members.0 {
+            wait_for_health(
+                server,
+                &["\"false\"", "TWO HISTORIES", "revision 2,", "revision 21,"],
+            )
+            .await?;
+        }
+        match members.etcdctl(tools, LAST, &["put", "later", "1"]).await {
+            Err(error) if error.contains("a different history") => {}
+            other => return Err(format!("a write beside the older history: {other:?}")),
+        }
+    } else {
+        for server in &members.0[1..] {
+            wait_for_health(server, &["the other voters have no quorum", "etcdutl recover"]).await?;
+        }
+    }
+    members.0[0].stop().await?;
+    if is_written {
+        eventually("the younger history continues", async || {
+            has_keys(tools, &members, LAST, "new\n1\n").await
+        })
+        .await?;
+    }
+    members.0[1..].iter_mut().for_each(Server::kill);
+    members.0[0].add_flag("--force-new-cluster".to_owned());
+    members.0[0].launch().await?;
+    has_keys(tools, &members, 0, "old\n1\n").await
+}
+
+/// Restores a backup on the first members. The others start empty.
+async fn restore_on_some(tools: &Tools, restored: usize, others_join: bool) -> Result<(), String> {
+    let (mut members, backup) = back_up_and_wipe(tools).await?;
+    for number in 0..=LAST {
+        if number < restored {
+            members.restore(
+                &tools.with_our_tools(),
+                number,
+                &backup.path().display().to_string(),
+                &[],
+            )?;
+        } else if others_join {
+            members.join_existing_as(number);
+            // A member that joins ends if no other responds.
+            let first = members.0[0].ports;
+            eventually("the first member responds", async || {
+                let response = http::request(first.at(first.peer), "GET", "/members", "").await;
+                response.map_err(|error| error.to_string())
+            })
+            .await?;
+        }
+        members.0[number].spawn()?;
+    }
+    for number in 0..=LAST {
+        members.0[number].ready().await?;
+        has_keys(tools, &members, number, "saved\nkept\n").await?;
+    }
+    Ok(())
+}
+
+async fn wipe_after_restore(tools: &Tools) -> Result<(), String> {
+    let (mut members, backup) = back_up_and_wipe(tools).await?;
+    for number in 0..=LAST {
+        let (backup, token) = (
+            backup.path().display().to_string(),
+            "--initial-cluster-token=restored",
+        );
+        members.restore(&tools.with_our_tools(), number, &backup, &[token])?;
+        members.0[number].spawn()?;
+    }
+    for server in &mut members.0 {
+        server.ready().await?;
+    }
+    members.0[LAST].kill();
+    members.0[LAST].remove_data()?;
+    members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
+    members.0[LAST].launch().await?;
+    has_keys(tools, &members, LAST, "saved\nkept\n").await
+}
+
+async fn back_up_and_wipe(tools: &Tools) -> Result<(Members, tempfile::NamedTempFile), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
+    let backup = tempfile::NamedTempFile::new().map_err(|error| error.to_string())?;
+    let path = backup.path().display().to_string();
+    members.etcdctl(tools, 0, &["snapshot", "save", &path]).await?;
+    for server in &mut members.0 {
+        server.kill();
+        server.remove_data()?;
+    }
+    Ok((members, backup))
+}
+
+/// Removes the identity from all members, whose data then is that of an older release. Later one member lacks it.
+async fn draw_identity_later(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    let founded = wait_for_one_identity(&members).await?;
+    let mut identities = Vec::new();
+    for forgetting in [0..3, 0..1] {
+        for server in &mut members.0[forgetting.clone()] {
+            server.stop().await?;
+            for directory in ["member/kv", "member/wal"] {
+                let file = server.data_dir().join(directory).join("HISTORY");
+                std::fs::remove_file(file).map_err(|error| error.to_string())?;
+            }
+        }
+        for server in &mut members.0[forgetting] {
+            server.spawn()?;
+        }
+        identities.push(wait_for_one_identity(&members).await?);
+    }
+    match founded.contains("nothing") && identities[0].contains("earlier") && identities[0] == identities[1] {
+        true => Ok(()),
+        false => Err(format!("{founded}, then {identities:?}")),
+    }
+}
+
+async fn wait_for_one_identity(members: &Members) -> Result<String, String> {
+    eventually("all members have the same identity", async || {
+        let read = |server: &Server| std::fs::read_to_string(server.data_dir().join("member/kv/HISTORY"));
+        let files: Result<Vec<String>, _> = members.0.iter().map(read).collect();
+        let mut files = files.map_err(|error| error.to_string())?;
+        files.dedup();
+        match files.len() {
+            1 => Ok(files.remove(0)),
+            _ => Err(format!("{files:?}")),
+        }
+    })
+    .await
+}
+
+async fn wait_for_health(server: &Server, parts: &[&str]) -> Result<(), String> {
+    eventually("a member says why it does not serve", async || {
+        let health = http::request(server.ports.at(server.ports.metrics), "GET", "/health", "").await;
+        let health = String::from_utf8_lossy(&health.map_err(|error| error.to_string())?.body).into_owned();
+        match parts.iter().all(|part| health.contains(part)) {
+            true => Ok(()),
+            false => Err(format!("{}: {health}", server.name())),
+        }
+    })
+    .await
+}
+
+async fn has_keys(tools: &Tools, members: &Members, number: usize, expected: &str) -> Result<(), String> {
+    match members.etcdctl(tools, number, &["get", "", "--prefix"]).await? {
+        keys if keys == expected => Ok(()),
+        keys => Err(format!("member {number} has {keys:?}")),
+    }
+}
