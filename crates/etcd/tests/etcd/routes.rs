@@ -74,6 +74,9 @@ const KEY: &str = r#"{"key":"L2NhbmFyeS8x"}"#;
 /// The key's prefix as text and in Base64, its history, and a token.
 const SECRETS: [&str; 4] = ["/canary/", "L2NhbmFy", r#"[{"revision""#, r#""token""#];
 
+const ROOT: &str = r#"{"name":"root","password":"pw"}"#;
+const ANN: &str = r#"{"name":"ann","password":"pw"}"#;
+
 /// `root:pw` and `ann:pw`.
 const ROOT_PASSWORD: &str = "Basic cm9vdDpwdw==";
 const ANN_PASSWORD: &str = "Basic YW5uOnB3";
@@ -165,12 +168,11 @@ impl Member {
         serde_json::from_slice(&response.body).unwrap()
     }
 
-    /// Creates root, and ann who may read all keys. Returns their tokens.
-    async fn enable_auth(&self) -> [String; 2] {
-        let [root, ann] = ["root", "ann"].map(|name| format!(r#"{{"name":"{name}","password":"pw"}}"#));
+    /// Creates root, and ann who may read all keys.
+    async fn enable_auth(&self) {
         for (method, request) in [
-            ("user/add", root.as_str()),
-            ("user/add", ann.as_str()),
+            ("user/add", ROOT),
+            ("user/add", ANN),
             ("role/add", r#"{"name":"reader"}"#),
             (
                 "role/grant",
@@ -182,11 +184,11 @@ impl Member {
         ] {
             self.call(&format!("auth/{method}"), request).await;
         }
-        let token = async |user: &str| {
-            let response = self.call("auth/authenticate", user).await;
-            response["token"].as_str().unwrap().to_owned()
-        };
-        [token(&root).await, token(&ann).await]
+    }
+
+    async fn token(&self, user: &str) -> String {
+        let response = self.call("auth/authenticate", user).await;
+        response["token"].as_str().unwrap().to_owned()
     }
 
     /// Whether a response has one of [`SECRETS`], or the path of the data.
@@ -199,7 +201,8 @@ impl Member {
     /// Requests every path on every port, first without users and then with them.
     async fn check_all_routes(&self, requires_certificates: bool) {
         self.check_login(requires_certificates, None, "", false).await;
-        let [root_token, ann_token] = self.enable_auth().await;
+        self.enable_auth().await;
+        let (root_token, ann_token) = (self.token(ROOT).await, self.token(ANN).await);
         for (login, is_root) in [
             ("", false),
             (ANN_PASSWORD, false),
@@ -323,6 +326,23 @@ async fn routes_check_no_password_of_a_caller_without_a_certificate() {
                 "{target}"
             );
         }
+    }
+}
+
+#[tokio::test]
+async fn routes_take_no_password_if_the_client_port_creates_no_tokens() {
+    let member = Member::start(&["--auto-tls", "--peer-auto-tls", "--auth-token="]).await;
+    member.enable_auth().await;
+    let caller = Caller {
+        login: ROOT_PASSWORD,
+        ..MONITOR
+    };
+    for (path, _) in ROUTES {
+        let (method, target, ..) = expected(path);
+        assert!(
+            !member.has_secret(&member.send(caller, method, target, "").await),
+            "{target}"
+        );
     }
 }
 

@@ -73,10 +73,13 @@ async fn check_header(node: &Node, header: &str, request: &Parts) -> Result<Iden
     let revision = Auth(node.clone())
         .check_password(attempt, &name, password)
         .await?;
-    Ok(Identity {
+    let identity = Identity {
         user: name.into(),
         revision,
-    })
+    };
+    // If this member can't create tokens, a password is of no use on the client port, and so it is of none here.
+    node.tokens.token(&identity, String::new())?;
+    Ok(identity)
 }
 
 impl Node {
