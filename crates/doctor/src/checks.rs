@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::facts::{Alarm, Certificate, Facts, Member, Port};
 use crate::finding::{Finding, Gravity, Problem};
+use crate::flags::normalized;
 
 use Gravity::{Critical, Note, Warning};
 
@@ -81,6 +82,11 @@ fn voters(facts: &Facts) -> impl Iterator<Item = &Member> {
 }
 
 fn responses(facts: &Facts) -> Vec<Finding> {
+    if facts.is_partial {
+        let failure = |member: &Member| Some((member.label(), member.failure.clone()?));
+        let silent = facts.members.iter().filter_map(failure).collect();
+        return vec![Finding::new(Warning, Vec::new(), Problem::NoLogin { silent })];
+    }
     let responding = voters(facts).filter(|member| member.failure.is_none() && !member.name.is_empty());
     let (left, voters) = (responding.count(), voters(facts).count());
     let gravity = if left > voters / 2 { Warning } else { Critical };
@@ -268,7 +274,7 @@ fn learners(facts: &Facts) -> Vec<Finding> {
 
 fn member_count(facts: &Facts) -> Vec<Finding> {
     let voters = voters(facts).count();
-    match voters > 0 && voters.is_multiple_of(2) {
+    match !facts.is_partial && voters > 0 && voters.is_multiple_of(2) {
         true => vec![Finding::new(Warning, Vec::new(), Problem::EvenMembers { voters })],
         false => Vec::new(),
     }
@@ -362,7 +368,7 @@ fn is_unspecified(url: &str) -> bool {
 fn flags(facts: &Facts) -> Vec<Finding> {
     let known = facts.members.iter();
     let known: Vec<_> = known
-        .filter_map(|member| Some((member.label(), member.flags.as_ref()?)))
+        .filter_map(|member| Some((member.label(), normalized(member.flags.as_ref()?))))
         .collect();
     let names: BTreeSet<_> = known.iter().flat_map(|(_, flags)| flags.keys()).collect();
     let differing = names.into_iter().filter_map(|flag| {

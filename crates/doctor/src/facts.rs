@@ -12,6 +12,9 @@ pub struct Facts {
     /// The clock of the observer, in seconds since 1970.
     pub now_secs: i64,
     pub members: Vec<Member>,
+    /// Whether `members` has only what is found at the observer's endpoints, because it could not log in.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
     pub alarms: Vec<Alarm>,
     /// Whether a member runs on the observer's machine, so that what can't be reached from here can't be
     /// reached by this member either.
@@ -39,8 +42,7 @@ pub struct Member {
     /// Certificates that it presents in TLS handshakes, or has configured.
     pub certificates: Vec<Certificate>,
     pub clock: Option<Clock>,
-    /// The flags that should be the same for all members, as [`comparable_flags`](crate::comparable_flags)
-    /// returns them. `None` if the command line is not known.
+    /// The flags that should be the same for all members, as far as their values are known.
     pub flags: Option<BTreeMap<String, String>>,
     /// Its URLs to which the observer could not connect.
     pub unreachable_urls: Vec<UrlFailure>,
@@ -136,6 +138,20 @@ impl Member {
         match self.name.as_str() {
             "" => format!("{:x}", self.id),
             name => name.to_owned(),
+        }
+    }
+}
+
+impl Alarm {
+    /// Reads an entry of the errors in a member's status, such as `memberID:7 alarm:NOSPACE`. Unlike the call that
+    /// lists alarms, the status needs no leader.
+    pub fn from_status_error(error: &str) -> Option<Self> {
+        let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
+        let member = field("memberID:").map_or(Some(0), |id| id.parse().ok())?;
+        match field("alarm:")? {
+            "NOSPACE" => Some(Alarm::NoSpace { member }),
+            "CORRUPT" => Some(Alarm::Corrupt { member }),
+            _ => None,
         }
     }
 }

@@ -32,6 +32,10 @@ pub struct Finding {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Problem {
     NoLeader,
+    NoLogin {
+        /// The endpoints that do not respond, and why.
+        silent: Vec<(String, String)>,
+    },
     NoResponse {
         why: String,
         left: usize,
@@ -127,6 +131,7 @@ impl Finding {
 fn id(problem: &Problem) -> &'static str {
     match problem {
         Problem::NoLeader => "no-leader",
+        Problem::NoLogin { .. } => "no-login",
         Problem::NoResponse { .. } => "no-response",
         Problem::NeverStarted { .. } => "never-started",
         Problem::Lags { .. } => "lags",

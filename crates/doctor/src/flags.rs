@@ -1,6 +1,15 @@
-//! Flags of the server that have to be the same for all members, read from a member's command line.
+//! Flags of the server that have to be the same for all members.
+//!
+//! Keelson's members report the values that are in effect. Members of etcd show only their command line, so a flag
+//! that is not on it is unknown, unless their environment can be read too.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+use types::go;
+
+/// The quota of a member whose flag is 0.
+const QUOTA_DEFAULT: i64 = 2 << 30;
 
 /// Flags of which members need the same value, with etcd's default. Members with other values work, but elect
 /// leaders at different times, refuse different requests, or do not accept each other's tokens.
@@ -25,27 +34,76 @@ const COMPARED: [(&str, &str); 15] = [
 /// The value of `auth-token` may name key files; only its first part is compared.
 const TOKEN: &str = "auth-token";
 
-/// The flags that should be the same for all members, with their values on a member's command line or their
-/// defaults. `None` if the line does not show them, because the member is configured by a file or by
-/// variables.
-pub fn comparable_flags(command_line: &[String]) -> Option<BTreeMap<String, String>> {
-    let has_flags = command_line.iter().skip(1).any(|word| word.starts_with('-'));
-    if !has_flags || flag_value(command_line, "config-file").is_some() {
-        return None;
+/// The values of the flags that should be the same for all members, as far as a member's command line and its
+/// `variables`, if these are known, show them.
+pub fn comparable_flags(command_line: &[String], variables: Option<&[String]>) -> BTreeMap<String, String> {
+    let given = |flag: &str| setting(command_line, variables.unwrap_or_default(), flag);
+    if command_line.is_empty() || given("config-file").is_some() {
+        return BTreeMap::new();
     }
     let value = |(flag, default): (&str, &str)| {
-        let value = flag_value(command_line, flag).unwrap_or_else(|| default.to_owned());
+        let value = given(flag).or_else(|| variables.map(|_| default.to_owned()))?;
         let value = match flag {
             TOKEN => value.split(',').next().unwrap_or_default().to_owned(),
             _ => value,
         };
-        (flag.to_owned(), value)
+        Some((flag.to_owned(), value))
     };
-    Some(COMPARED.into_iter().map(value).collect())
+    COMPARED.into_iter().filter_map(value).collect()
+}
+
+/// The flags in a spelling that is equal if they mean the same. Flags that have no effect are left out.
+pub fn normalized(flags: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mode = flags.get("auto-compaction-mode").map(String::as_str);
+    let retention = flags
+        .get("auto-compaction-retention")
+        .and_then(|text| retention(text, mode));
+    let value = |flag: &str, text: &str| match (flag, text) {
+        ("auto-compaction-retention", _) => retention.clone(),
+        ("auto-compaction-mode", _) if retention.as_deref() == Some("0") => None,
+        ("tls-min-version", "") => Some("TLS1.2".to_owned()),
+        ("tls-max-version", "") => Some("TLS1.3".to_owned()),
+        ("quota-backend-bytes", _) => Some(match go::parse_int(text).ok()? {
+            0 => QUOTA_DEFAULT.to_string(),
+            bytes => bytes.max(-1).to_string(),
+        }),
+        _ if COMPARED.contains(&(flag, "true")) || COMPARED.contains(&(flag, "false")) => {
+            go::parse_bool(text).map(|on| on.to_string())
+        }
+        _ => Some(go::parse_int(text).map_or_else(|_| text.to_owned(), |number| number.to_string())),
+    };
+    let values = flags.iter();
+    values
+        .filter_map(|(flag, text)| Some((flag.clone(), value(flag, text)?)))
+        .collect()
+}
+
+/// `None` if the meaning is unknown: a number is one of hours or of revisions, depending on the mode.
+fn retention(text: &str, mode: Option<&str>) -> Option<String> {
+    let period = match (text.parse::<u32>(), mode) {
+        _ if text.is_empty() => Duration::ZERO,
+        (Ok(0), _) => Duration::ZERO,
+        (_, Some("revision")) => return Some(text.to_owned()),
+        (Ok(hours), mode) => mode.map(|_| Duration::from_secs(3600) * hours)?,
+        (Err(_), _) => go::parse_duration(text).ok()?,
+    };
+    Some(match period {
+        Duration::ZERO => "0".to_owned(),
+        period => go::duration(period).to_string(),
+    })
+}
+
+/// The value of a flag on a command line, or of its variable among `variables`, which have the form `NAME=value`.
+pub fn setting(command_line: &[String], variables: &[String], flag: &str) -> Option<String> {
+    let start = format!("ETCD_{}=", flag.to_uppercase().replace('-', "_"));
+    let variable = variables
+        .iter()
+        .find_map(|variable| variable.strip_prefix(&start));
+    flag_value(command_line, flag).or(variable.filter(|value| !value.is_empty()).map(str::to_owned))
 }
 
 /// The value of a flag on a command line: `--flag=value`, `--flag value`, or `--flag` alone for `true`.
-pub fn flag_value(command_line: &[String], flag: &str) -> Option<String> {
+fn flag_value(command_line: &[String], flag: &str) -> Option<String> {
     let mut found = None;
     let mut words = command_line.iter().skip(1).peekable();
     while let Some(word) = words.next() {
@@ -85,12 +143,34 @@ mod tests {
     }
 
     #[test]
-    fn flags_of_a_member_with_a_file_or_variables_are_unknown() {
-        assert_eq!(comparable_flags(&line("etcd --config-file=x.yml")), None);
-        assert_eq!(comparable_flags(&line("etcd")), None);
-        let flags = comparable_flags(&line("etcd --auth-token jwt,priv-key=/secret.pem --name a")).unwrap();
-        assert_eq!(flags["auth-token"], "jwt");
-        assert_eq!(flags["election-timeout"], "1000");
-        assert!(!flags.contains_key("name"));
+    fn flags_that_a_file_or_unknown_variables_may_set_are_unknown() {
+        assert!(comparable_flags(&line("etcd --config-file=x.yml --pre-vote"), None).is_empty());
+        assert!(comparable_flags(&line("etcd"), Some(&line("ETCD_CONFIG_FILE=x.yml"))).is_empty());
+        let command_line = line("etcd --auth-token jwt,priv-key=/secret.pem --name a");
+        let alone = comparable_flags(&command_line, None);
+        assert_eq!(alone, [("auth-token".into(), "jwt".into())].into());
+        let all = comparable_flags(&command_line, Some(&line("ETCD_MAX_TXN_OPS=500 ETCD_PRE_VOTE=")));
+        assert_eq!((&*all["max-txn-ops"], &*all["pre-vote"]), ("500", "true"));
+    }
+
+    #[test]
+    fn flags_that_mean_the_same_are_equal() {
+        let read = |flags: &str| normalized(&comparable_flags(&line(&format!("etcd {flags}")), Some(&[])));
+        for (one, other) in [
+            ("--quota-backend-bytes=2147483648", ""),
+            ("--quota-backend-bytes=-1", "--quota-backend-bytes=-2"),
+            ("--pre-vote=1 --max-txn-ops=0x80 --tls-min-version=TLS1.2", ""),
+            ("--auto-compaction-retention=1", "--auto-compaction-retention=60m"),
+            (
+                "--auto-compaction-mode=revision",
+                "--auto-compaction-retention=0s",
+            ),
+        ] {
+            assert_eq!(read(one), read(other));
+        }
+        assert_ne!(
+            read("--auto-compaction-retention=1"),
+            read("--auto-compaction-retention=1m")
+        );
     }
 }

@@ -29,5 +29,5 @@ pub use facts::{
     Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, Status, UrlFailure,
 };
 pub use finding::{Finding, Gravity, Problem};
-pub use flags::{comparable_flags, flag_value};
+pub use flags::{comparable_flags, setting};
 pub use texts::{Language, Text};

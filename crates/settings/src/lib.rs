@@ -5,6 +5,7 @@
 
 mod gates;
 mod name_set;
+mod shared;
 
 use std::net::IpAddr;
 use std::path::PathBuf;

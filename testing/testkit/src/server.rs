@@ -25,6 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub struct Server {
     binary: PathBuf,
     flags: Vec<String>,
+    variables: Vec<(String, String)>,
     directory: TempDir,
     /// The ports stay the same after a restart.
     pub ports: Ports,
@@ -97,11 +98,41 @@ impl Server {
         Ok(server)
     }
 
+    /// Starts the members `a` and `b` of a new cluster, which has no quorum without either. `prepare` may change
+    /// them before.
+    pub async fn start_pair(
+        binary: &Path,
+        prepare: impl FnOnce(&mut [Self; 2]),
+    ) -> Result<[Self; 2], String> {
+        let [a, b] = [("a", Ports::free()), ("b", Ports::free())];
+        let urls = [a, b].map(|(name, ports)| format!("{name}=http://{}", ports.at(ports.peer)));
+        let new = |(name, ports)| {
+            let member = MemberConfig {
+                initial_cluster: urls.join(","),
+                ..MemberConfig::discovered(name, ports)
+            };
+            Self::new(binary, &[], ports, member)
+        };
+        let mut servers = [new(a)?, new(b)?];
+        prepare(&mut servers);
+        servers.iter_mut().try_for_each(Self::spawn)?;
+        for server in &mut servers {
+            server.ready().await?;
+        }
+        Ok(servers)
+    }
+
+    /// Sets an environment variable for the next start.
+    pub fn set_variable(&mut self, name: &str, value: &str) {
+        self.variables.push((name.to_owned(), value.to_owned()));
+    }
+
     /// A server without data that is not started yet.
     pub fn new(binary: &Path, flags: &[String], ports: Ports, member: MemberConfig) -> Result<Self, String> {
         Ok(Self {
             binary: binary.to_owned(),
             flags: flags.to_vec(),
+            variables: Vec::new(),
             directory: tempfile::tempdir().map_err(|e| e.to_string())?,
             ports,
             member,
@@ -136,6 +167,7 @@ impl Server {
             .arg(format!("--initial-advertise-peer-urls={}", self.peer_url()))
             .arg(format!("--listen-metrics-urls=http://{metrics}"))
             .args(&self.flags)
+            .envs(self.variables.iter().cloned())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log)

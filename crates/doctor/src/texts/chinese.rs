@@ -2,7 +2,7 @@
 
 use types::print::size;
 
-use super::{certificate_flag, is_fragmented, pairs, span, url_flag};
+use super::{certificate_flag, is_fragmented, pairs, sentences, span, url_flag};
 use crate::facts::Port;
 use crate::finding::Problem;
 
@@ -14,6 +14,14 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             "運作中且能透過 2380 連接埠互通的成員未達多數。沒有 leader 就無法寫入，也無法線性一致讀取。"
                 .to_owned(),
             "啟動停止的成員，並在所有成員之間開放 2380 連接埠。".to_owned(),
+        ),
+        Problem::NoLogin { silent } => (
+            "只檢查了指定端點上的成員".to_owned(),
+            format!(
+                "列出成員需要登入，而登入需要 leader。{}",
+                sentences(silent, |endpoint, why| format!("{endpoint} 沒有回應：{why}。"))
+            ),
+            "請在 --endpoints 列出所有成員。".to_owned(),
         ),
         Problem::NoResponse { why, left, voters } => (
             format!("{member} 沒有回應"),
@@ -174,7 +182,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
         ),
         Problem::FlagDiffers { flag, values } => (
             format!("--{flag} 不一致：{}", pairs(values)),
-            "成員以不同的命令列啟動，因此行為不同。".to_owned(),
+            "成員以不同的設定啟動，因此行為不同。".to_owned(),
             format!("為所有成員設定相同的 --{flag}，並逐一重新啟動。"),
         ),
         Problem::DiskNearlyFull { path, free } => (

@@ -2,7 +2,7 @@
 
 use types::print::size;
 
-use super::{certificate_flag, is_fragmented, pairs, span, url_flag};
+use super::{certificate_flag, is_fragmented, pairs, sentences, span, url_flag};
 use crate::facts::Port;
 use crate::finding::Problem;
 
@@ -15,6 +15,16 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
              Without one there are no writes and no linearizable reads."
                 .to_owned(),
             "Start the members that are down, and open port 2380 between all of them.".to_owned(),
+        ),
+        Problem::NoLogin { silent } => (
+            "Only the members at the given endpoints were examined".to_owned(),
+            format!(
+                "The list of members needs a login, and a login needs a leader.{}",
+                sentences(silent, |endpoint, why| format!(
+                    " {endpoint} does not respond: {why}."
+                ))
+            ),
+            "Name all members in --endpoints.".to_owned(),
         ),
         Problem::NoResponse { why, left, voters } => (
             format!("{member} does not respond"),
@@ -209,7 +219,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
         ),
         Problem::FlagDiffers { flag, values } => (
             format!("--{flag} differs: {}", pairs(values)),
-            "The members were started with different command lines, so they behave \
+            "The members were started with different settings, so they behave \
              differently."
                 .to_owned(),
             format!("Set the same --{flag} for all members, and restart them one after the other."),

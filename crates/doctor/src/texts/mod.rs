@@ -55,6 +55,13 @@ fn pairs(values: &[(String, String)]) -> String {
     shown.collect::<Vec<_>>().join(", ")
 }
 
+fn sentences(pairs: &[(String, String)], sentence: impl Fn(&str, &str) -> String) -> String {
+    pairs
+        .iter()
+        .map(|(first, second)| sentence(first, second))
+        .collect()
+}
+
 /// Whether a defragmentation would free more than a fifth of a database.
 fn is_fragmented(used: u64, in_use: u64) -> bool {
     in_use < used / 5 * 4

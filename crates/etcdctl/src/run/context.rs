@@ -173,7 +173,7 @@ impl Context {
 
     /// The domain of `--discovery-srv`, which server certificates have to be for: a forged SRV record could
     /// name any host. `--insecure-discovery` switches this check off.
-    fn discovery_server_name(&self) -> Option<String> {
+    pub fn discovery_server_name(&self) -> Option<String> {
         let domain = &self.global.discovery_srv;
         (!domain.is_empty() && !self.global.insecure_discovery).then(|| domain.clone())
     }
@@ -181,6 +181,11 @@ impl Context {
     /// The TLS settings for this cluster, or `None` for plain text.
     pub fn tls(&self) -> Result<Option<tls::Settings>, Failure> {
         self.credentials().tls()
+    }
+
+    /// The user for this cluster, if one is given.
+    pub fn user(&self) -> Result<Option<User>, Failure> {
+        self.credentials().user()
     }
 
     fn credentials(&self) -> Credentials<'_> {

@@ -16,6 +16,9 @@ use tokio::time::timeout;
 
 use super::context::Context;
 
+/// The route at which Keelson's members report their state.
+pub const INSIGHT: &str = "/keelson/insight";
+
 /// Limit for a response. The metrics of a server take some hundred kilobytes.
 const BODY_BYTES_MAX: usize = 16 << 20;
 
@@ -26,7 +29,7 @@ pub struct Response {
     pub body: String,
 }
 
-/// Requests a path of the member at an endpoint. `token` is that of the user, if one is needed.
+/// Requests a path of the member at an endpoint. `token` is the header `Authorization`, if one is needed.
 pub async fn get(
     context: &Context,
     endpoint: &str,
@@ -57,20 +60,27 @@ async fn request(
     match is_secure {
         true => {
             let tls = tls::Client::new(&tls.unwrap_or_default(), tls::NO_ALPN).map_err(text)?;
-            let socket = tls.connect(&target.host, socket).await.map_err(text)?;
+            let name = context
+                .discovery_server_name()
+                .unwrap_or_else(|| target.host.clone());
+            let socket = tls.connect(&name, socket).await.map_err(text)?;
             exchange(socket, &target.address(), path, token).await
         }
         false => exchange(socket, &target.address(), path, token).await,
     }
 }
 
-/// Connects to a host, for at most `--dial-timeout`.
-pub async fn connect(context: &Context, target: &Target) -> Result<TcpStream, String> {
-    let max = match context.global.dial_timeout {
+/// The time limit for a step of connecting.
+pub fn dial_timeout(context: &Context) -> Duration {
+    match context.global.dial_timeout {
         Duration::ZERO => context.global.command_timeout,
         max => max,
-    };
-    match timeout(max, dialer::connect(&target.host, target.port)).await {
+    }
+}
+
+/// Connects to a host, for at most `--dial-timeout`.
+pub async fn connect(context: &Context, target: &Target) -> Result<TcpStream, String> {
+    match timeout(dial_timeout(context), dialer::connect(&target.host, target.port)).await {
         Ok(socket) => socket.map_err(|error| match error.kind() {
             // Without the number that the operating system has for it.
             ErrorKind::ConnectionRefused => "connection refused".to_owned(),

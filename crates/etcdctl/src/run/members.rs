@@ -18,8 +18,6 @@ pub struct FoundMember {
 #[derive(Clone)]
 pub struct Responding {
     pub endpoint: String,
-    /// A client of this member only.
-    pub client: Client,
     pub status: StatusResponse,
 }
 
@@ -32,9 +30,15 @@ pub async fn find(client: &Client) -> Result<Vec<FoundMember>, client::Error> {
     for response in responses.into_iter().flatten() {
         responding.entry(response.id()).or_insert(response);
     }
-    // Any member can list the others. A serializable request also works while there is no leader.
+    // Any voter can list the others, and one that has responded does not hang. A serializable request also works
+    // while there is no leader.
+    let voters = responding.values().filter(|member| !member.status.is_learner);
+    let lister = match voters.max_by_key(|member| member.status.raft_applied_index) {
+        Some(member) => client.at(&member.endpoint)?,
+        None => client.clone(),
+    };
     let request = MemberListRequest { linearizable: false };
-    let members = client.member_list(request).await?.members;
+    let members = lister.member_list(request).await?.members;
     let found = members.into_iter().map(|member| {
         let known = responding.remove(&member.id);
         find_one(client, member, known)
@@ -71,13 +75,12 @@ async fn call(client: &Client, endpoint: &str) -> Result<Responding, String> {
     let status = status.map_err(|error| format!("{endpoint}: {}", Failure::from(error).text))?;
     Ok(Responding {
         endpoint: endpoint.to_owned(),
-        client,
         status,
     })
 }
 
 impl Responding {
-    fn id(&self) -> u64 {
+    pub fn id(&self) -> u64 {
         self.status.header.map_or(0, |header| header.member_id)
     }
 }

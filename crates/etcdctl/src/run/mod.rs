@@ -22,6 +22,7 @@ mod replace_member;
 mod shell;
 mod snapshot;
 mod srv;
+mod survey;
 mod top;
 mod txn;
 mod users;

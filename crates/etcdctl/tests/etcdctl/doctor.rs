@@ -2,11 +2,15 @@
 
 #![allow(clippy::disallowed_methods, reason = "it starts programs")]
 
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
+use testkit::certificates::{Authority, Template};
+use testkit::ports::Ports;
 use testkit::server::Server;
-use testkit::tools;
+
+use testkit::{eventually, http, tools};
 use tokio::runtime::Runtime;
 
 const SECRET: &str = "correct horse battery staple";
@@ -47,4 +51,94 @@ fn doctor_finds_a_planted_fault_and_hides_values() {
     let bundle = std::fs::read_to_string(bundle).unwrap();
     assert!(bundle.contains("quota-nearly-full") && bundle.contains("etcd_mvcc_db_total_size_in_bytes"));
     assert!(!bundle.contains(SECRET));
+}
+
+fn pair(prepare: impl FnOnce(&mut [Server; 2])) -> [Server; 2] {
+    let started = Server::start_pair(tools::ours(), prepare);
+    Runtime::new().unwrap().block_on(started).unwrap()
+}
+
+fn printed(output: Output) -> String {
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+#[test]
+fn doctor_compares_the_settings_that_are_in_effect() {
+    let [a, _b] = pair(|[a, b]| {
+        a.add_flag("--quota-backend-bytes=8000000000".into());
+        a.add_flag("--auto-compaction-retention=1".into());
+        b.set_variable("ETCD_QUOTA_BACKEND_BYTES", "8000000000");
+        b.set_variable("ETCD_AUTO_COMPACTION_RETENTION", "60m");
+        b.set_variable("ETCD_MAX_TXN_OPS", "500");
+        b.set_variable("ETCD_EXPERIMENTAL_MAX_LEARNERS", "2");
+    });
+    let text = printed(etcdctl(&a, &["doctor"]));
+    assert!(text.contains("--max-txn-ops differs: a 128, b 500"), "{text}");
+    assert!(text.contains("--max-learners differs: a 1, b 2"), "{text}");
+    assert_eq!(text.matches(" differs: ").count(), 2, "{text}");
+}
+
+#[test]
+fn doctor_ends_while_a_member_with_tls_hangs() {
+    let [a, b] = pair(|[_, b]| {
+        let certificate = Authority::new("ca")
+            .unwrap()
+            .sign(&Template::new("b", 2))
+            .unwrap();
+        certificate.write(b.directory(), "b").unwrap();
+        let url = format!("https://127.0.0.1:{}", Ports::next());
+        b.add_flag(format!("--listen-client-urls=http://{},{url}", b.endpoint()));
+        b.add_flag(format!("--advertise-client-urls={url}"));
+        b.add_flag(format!("--cert-file={}/b.pem", b.directory().display()));
+        b.add_flag(format!("--key-file={}/b.key", b.directory().display()));
+    });
+    assert!(etcdctl(&b, &["put", "a", "1"]).status.success());
+    assert!(etcdctl(&a, &["get", "a"]).status.success());
+    b.freeze().unwrap();
+    let mut doctor = tokio::process::Command::new(env!("CARGO_BIN_EXE_etcdctl"));
+    doctor.args(["--endpoints", &a.endpoint(), "doctor"]);
+    doctor.stdin(Stdio::null()).kill_on_drop(true);
+    let ended = async { tokio::time::timeout(Duration::from_secs(120), doctor.output()).await };
+    let output = Runtime::new().unwrap().block_on(ended).expect("it ends");
+    let text = printed(output.unwrap());
+    assert!(text.contains("b does not respond"), "{text}");
+}
+
+#[test]
+fn doctor_and_top_need_no_quorum_to_log_in() {
+    let [a, mut b] = pair(|servers| {
+        for server in servers {
+            server.add_flag("--bcrypt-cost=4".into());
+            server.add_flag("--quota-backend-bytes=100000".into());
+        }
+    });
+    assert!(!etcdctl(&a, &["put", "a", &"x".repeat(110_000)]).status.success());
+    for words in [&["user", "add", "root:pw"][..], &["auth", "enable"]] {
+        assert!(etcdctl(&a, words).status.success());
+    }
+    // While there is a leader, a missing login is the user's mistake.
+    assert!(printed(etcdctl(&a, &["doctor"])).contains("user name is empty"));
+    b.kill();
+    let leaderless = eventually("no leader", async || {
+        let metrics = http::request(a.address(), "GET", "/metrics", "").await;
+        let metrics = metrics.map_err(|error| error.to_string())?.body;
+        let has_none = String::from_utf8_lossy(&metrics).contains("etcd_server_has_leader 0");
+        has_none.then_some(()).ok_or_else(String::new)
+    });
+    Runtime::new().unwrap().block_on(leaderless).unwrap();
+
+    let dead = format!("--endpoints={}", b.endpoint());
+    for user in ["--user=root:pw", "--user="] {
+        let output = etcdctl(&a, &[user, "doctor", "-w", "json"]);
+        assert_eq!(output.status.code(), Some(20), "{output:?}");
+        let text = printed(output);
+        for id in ["no-leader", "no-login", "alarm-nospace"] {
+            assert!(text.contains(&format!("\"{id}\"")), "{text}");
+        }
+        let text = printed(etcdctl(&a, &[user, &dead, "top", "--once"]));
+        assert!(
+            text.contains("no leader") && text.contains("No login: only --endpoints"),
+            "{text}"
+        );
+    }
 }

@@ -6,7 +6,7 @@ use client::{Client, Config, Error, User};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{CompactionRequest, WatchCreateRequest};
 use testkit::ports::Ports;
-use testkit::server::{MemberConfig, Server};
+use testkit::server::Server;
 use testkit::tools::ours;
 use tokio::time::timeout;
 use tonic::Code;
@@ -20,27 +20,9 @@ async fn heard<T>(waiting: impl Future<Output = T>) -> T {
     timeout(SILENT_AFTER, waiting).await.expect("the watch is silent")
 }
 
-async fn cluster_of_two() -> [Server; 2] {
-    let members = [("a", Ports::free()), ("b", Ports::free())];
-    let urls = members.map(|(name, ports)| format!("{name}=http://{}", ports.at(ports.peer)));
-    let mut servers = members.map(|(name, ports)| {
-        let member = MemberConfig {
-            initial_cluster: urls.join(","),
-            ..MemberConfig::discovered(name, ports)
-        };
-        let mut server = Server::new(ours(), &[], ports, member).unwrap();
-        server.spawn().unwrap();
-        server
-    });
-    for server in &mut servers {
-        server.ready().await.unwrap();
-    }
-    servers
-}
-
 #[tokio::test]
 async fn grpc_proxy_watch_ends_without_a_leader_only_if_it_requires_one() {
-    let [mut first, mut second] = cluster_of_two().await;
+    let [mut first, mut second] = Server::start_pair(ours(), |_| ()).await.unwrap();
     let patient = start(config(&first)).await;
     let strict = patient.requiring_leader();
     // Each kind of watcher is the first one of a key, and so opens its source.

@@ -68,6 +68,7 @@ pub fn find(node: &Node, statuses: &[(u64, MemberStatus)], shows_details: bool) 
         now_secs: now.as_secs() as i64,
         members,
         alarms: replicated.alarms.iter().filter_map(alarm).collect(),
+        is_partial: false,
         is_on_member: true,
         observer: Some(node.config.name.clone()),
         directories: directories.collect(),

@@ -83,7 +83,7 @@ pub struct MemberReport {
     pub open_files: Option<u64>,
     pub open_files_max: Option<u64>,
     pub directories: Vec<Directory>,
-    /// The flags that should be the same for all members: see [`doctor::comparable_flags`].
+    /// The flags that should be the same for all members: see [`settings::Config::shared_flags`].
     pub flags: Option<BTreeMap<String, String>>,
     /// Open connections of clients.
     pub connections: usize,
@@ -176,7 +176,7 @@ impl MemberReport {
             open_files,
             open_files_max,
             directories: disks::directories(&node.config),
-            flags: doctor::comparable_flags(&diagnostics::secrets::own_command_line()),
+            flags: Some(node.config.shared_flags()),
             connections: samples.connections(),
             watchers: node.watches.counts().watchers as u64,
             leases: node.lessor.lock().len() as u64,

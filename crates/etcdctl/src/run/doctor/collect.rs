@@ -1,21 +1,24 @@
 //! Collects the facts for a diagnosis: from each member by gRPC and HTTP, from its certificates, and from
-//! this machine if members run here.
+//! this machine if members run here. Every step has a deadline, and none needs a leader.
 
+use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use client::srv::Target;
 use doctor::metrics::Metrics;
 use doctor::{Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, Status, UrlFailure};
 use futures_util::future::join_all;
-use proto::etcdserverpb::{AlarmRequest, AlarmType, StatusResponse};
+use proto::etcdserverpb::StatusResponse;
 use serde::Deserialize;
+use tokio::time::timeout;
 use types::print::without_user;
 
 use super::machine;
 use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::http::{self, Response};
-use crate::run::members::{self, FoundMember, Responding};
+use crate::run::members::{FoundMember, Responding};
+use crate::run::survey::Survey;
 
 pub struct Collected {
     pub facts: Facts,
@@ -29,6 +32,8 @@ struct HttpFacts {
     metrics: String,
     clock: Option<Clock>,
     command_line: Vec<String>,
+    /// The values in effect, which Keelson's members report.
+    flags: Option<BTreeMap<String, String>>,
 }
 
 /// The part of `/debug/vars` that is used here.
@@ -37,59 +42,85 @@ struct DebugVars {
     cmdline: Vec<String>,
 }
 
+/// The part of a response from [`http::INSIGHT`] that is used here.
+#[derive(Deserialize)]
+struct Insight {
+    member: MemberInsight,
+}
+
+#[derive(Deserialize)]
+struct MemberInsight {
+    flags: Option<BTreeMap<String, String>>,
+}
+
 pub async fn collect(context: &Context) -> Result<Collected, Failure> {
-    let client = context.connect_without_leader().await?;
-    let found = members::find(&client).await?;
-    let alarms = async {
-        let alarms = client.alarm(AlarmRequest::default()).await;
-        // Without a leader there is no list; that is reported anyway.
-        alarms.map(|list| list.alarms).unwrap_or_default()
-    };
-    let members = join_all(found.into_iter().map(|found| member(context, found)));
-    let (alarms, members) = tokio::join!(alarms, members);
+    let mut survey = Survey::new(context);
+    let found = survey.members().await?;
+    let authorization = survey.authorization(&found);
     let mut collected = Collected {
         facts: Facts {
-            now_secs: unix_secs() as i64,
-            alarms: alarms
-                .iter()
-                .filter_map(|raised| match raised.alarm() {
-                    AlarmType::Nospace => Some(Alarm::NoSpace {
-                        member: raised.member_id,
-                    }),
-                    AlarmType::Corrupt => Some(Alarm::Corrupt {
-                        member: raised.member_id,
-                    }),
-                    AlarmType::None => None,
-                })
-                .collect(),
+            is_partial: found.is_partial,
+            alarms: alarms(&found.found),
             ..Default::default()
         },
         metrics: Vec::new(),
     };
-    let processes = machine::processes();
-    for (member, http) in members {
-        let here = processes
-            .iter()
-            .find(|process| process.is_running(&http.command_line));
-        collected.facts.is_on_member |= here.is_some();
-        let directories = here.map(machine::Process::directories).unwrap_or_default();
-        let of_member = |directory| Directory {
-            member: member.label(),
-            ..directory
-        };
+    let examine = async |found| {
+        let (member, http) = member(context, found, authorization.as_deref()).await;
+        let local = machine::examine(http.command_line.clone(), context.global.command_timeout).await;
+        (member, http, local)
+    };
+    for (mut member, http, local) in join_all(found.found.into_iter().map(examine)).await {
+        let variables = local.as_ref().and_then(|local| local.variables.as_deref());
+        let shown = || shown_flags(&http.command_line, variables, &member.measurements);
+        member.flags = http.flags.or_else(shown);
+        collected.facts.is_on_member |= local.is_some();
+        let directories = local.into_iter().flat_map(|local| local.directories);
         collected
             .facts
             .directories
-            .extend(directories.into_iter().map(of_member));
+            .extend(directories.map(|directory| Directory {
+                member: member.label(),
+                ..directory
+            }));
         collected.metrics.push((member.label(), http.metrics));
         collected.facts.members.push(member);
     }
+    collected.facts.now_secs = unix_secs() as i64;
     collected.facts.directories.dedup();
     collected.facts.members.sort_by_key(Member::label);
     Ok(collected)
 }
 
-async fn member(context: &Context, FoundMember { member, found }: FoundMember) -> (Member, HttpFacts) {
+/// The alarms that the member with the newest state knows.
+fn alarms(members: &[FoundMember]) -> Vec<Alarm> {
+    let responding = members.iter().filter_map(|member| member.found.as_ref().ok());
+    let newest = responding.max_by_key(|member| member.status.raft_applied_index);
+    let errors = newest.into_iter().flat_map(|member| &member.status.errors);
+    errors
+        .filter_map(|error| Alarm::from_status_error(error))
+        .collect()
+}
+
+/// The flags of a member that does not report them, as far as they can be seen.
+fn shown_flags(
+    command_line: &[String],
+    variables: Option<&[String]>,
+    measurements: &Measurements,
+) -> Option<BTreeMap<String, String>> {
+    let mut flags = doctor::comparable_flags(command_line, variables);
+    if let Some(quota) = measurements.quota.filter(|quota| *quota > 0) {
+        let flag = flags.entry("quota-backend-bytes".to_owned());
+        flag.or_insert_with(|| quota.to_string());
+    }
+    (!flags.is_empty()).then_some(flags)
+}
+
+async fn member(
+    context: &Context,
+    FoundMember { member, found }: FoundMember,
+    authorization: Option<&str>,
+) -> (Member, HttpFacts) {
     let hidden = |urls: &[String]| urls.iter().map(|url| without_user(url)).collect();
     let mut facts = Member {
         id: member.id,
@@ -103,7 +134,7 @@ async fn member(context: &Context, FoundMember { member, found }: FoundMember) -
     let peers = facts.peer_urls.iter().map(|url| (url, Port::Peer));
     let probes = join_all(clients.chain(peers).map(|(url, port)| probe(context, url, port)));
     let (http, probes) = match &found {
-        Ok(responding) => tokio::join!(http_facts(context, responding), probes),
+        Ok(responding) => tokio::join!(http_facts(context, responding, authorization), probes),
         Err(_) => (HttpFacts::default(), probes.await),
     };
     for probed in probes {
@@ -115,7 +146,6 @@ async fn member(context: &Context, FoundMember { member, found }: FoundMember) -
     facts.certificates.dedup();
     facts.measurements = Measurements::from_metrics(&Metrics::parse(&http.metrics));
     facts.clock = http.clock;
-    facts.flags = doctor::comparable_flags(&http.command_line);
     match found {
         Ok(responding) => facts.status = Some(status(responding.status)),
         Err(why) => facts.failure = Some(why),
@@ -137,21 +167,29 @@ fn status(status: StatusResponse) -> Status {
 }
 
 /// Reads the HTTP routes of a member. What it does not serve stays unknown.
-async fn http_facts(context: &Context, responding: &Responding) -> HttpFacts {
-    let get = async |path: &str| {
-        let response = http::get(context, &responding.endpoint, path, None).await.ok();
+async fn http_facts(context: &Context, responding: &Responding, authorization: Option<&str>) -> HttpFacts {
+    let get = async |path: &str, authorization: Option<&str>| {
+        let response = http::get(context, &responding.endpoint, path, authorization)
+            .await
+            .ok();
         response.filter(|response| response.status.is_success())
     };
     let sent = unix_secs();
     // The small response first, since the time that a response takes is the error of the clock.
-    let version = get("/version").await;
+    let version = get("/version", None).await;
     let clock = version.and_then(|response| clock(&response, sent, unix_secs()));
-    let (metrics, vars) = tokio::join!(get("/metrics"), get("/debug/vars"));
+    let (metrics, vars, insight) = tokio::join!(
+        get("/metrics", None),
+        get("/debug/vars", None),
+        get(http::INSIGHT, authorization)
+    );
+    let insight = insight.and_then(|response| serde_json::from_str::<Insight>(&response.body).ok());
     let vars = vars.and_then(|response| serde_json::from_str::<DebugVars>(&response.body).ok());
     HttpFacts {
         metrics: metrics.map(|response| response.body).unwrap_or_default(),
         clock,
         command_line: vars.map(|vars| vars.cmdline).unwrap_or_default(),
+        flags: insight.and_then(|insight| insight.member.flags),
     }
 }
 
@@ -186,7 +224,8 @@ async fn probe(context: &Context, url: &str, port: Port) -> Result<Vec<Certifica
         ..context.tls().ok().flatten().unwrap_or_default()
     };
     let tls = tls::Client::new(&settings, tls::NO_ALPN).map_err(|error| failure(error.to_string()))?;
-    let Ok(socket) = tls.connect(&target.host, socket).await else {
+    let handshake = timeout(http::dial_timeout(context), tls.connect(&target.host, socket)).await;
+    let Ok(socket) = handshake.map_err(|_| failure("the TLS handshake timed out".to_owned()))? else {
         return Ok(Vec::new());
     };
     let chain = socket.get_ref().1.peer_certificates().unwrap_or_default();

@@ -1,44 +1,72 @@
 //! The members that run on this machine, and the disks with their data.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, thread};
 
-use doctor::{Directory, flag_value};
+use doctor::{Directory, setting};
 use rustix::fs::statfs;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// What this machine shows of a member that runs on it.
+pub struct LocalMember {
+    /// Its environment, as `NAME=value`. That of another user's process can be read by root only.
+    pub variables: Option<Vec<String>>,
+    pub directories: Vec<Directory>,
+}
+
+/// Examines the member with this command line, if it runs on this machine.
+pub async fn examine(command_line: Vec<String>, limit: Duration) -> Option<LocalMember> {
+    let (done, result) = oneshot::channel();
+    let examine = move || {
+        let process = processes().find(|process| process.is_running(&command_line))?;
+        let variables = words(&process.proc.join("environ"));
+        Some(LocalMember {
+            directories: process.directories(variables.as_deref().unwrap_or_default()),
+            variables,
+        })
+    };
+    // Calls to a file system that hangs never return. The runtime would wait for one of its own threads.
+    let thread = thread::Builder::new().spawn(move || drop(done.send(examine())));
+    thread.ok()?;
+    timeout(limit, result).await.ok()?.ok()?
+}
 
 /// A process, which may be a member.
-pub struct Process {
+struct Process {
     /// Its directory in `/proc`.
     proc: PathBuf,
     command_line: Vec<String>,
 }
 
 /// The processes on this machine whose command line can be read.
-pub fn processes() -> Vec<Process> {
+fn processes() -> impl Iterator<Item = Process> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let read = |proc: PathBuf| {
-        let line = fs::read(proc.join("cmdline")).ok()?;
-        let words = line.strip_suffix(&[0])?.split(|byte| *byte == 0);
-        Some(Process {
-            proc,
-            command_line: words
-                .map(|word| String::from_utf8_lossy(word).into_owned())
-                .collect(),
-        })
-    };
-    entries.filter_map(|entry| read(entry.path())).collect()
+    entries.filter_map(|entry| {
+        let proc = entry.path();
+        let command_line = words(&proc.join("cmdline"))?;
+        Some(Process { proc, command_line })
+    })
+}
+
+/// Reads a file of texts that each end with a zero byte.
+fn words(file: &Path) -> Option<Vec<String>> {
+    let bytes = fs::read(file).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    Some(text.split_terminator('\0').map(str::to_owned).collect())
 }
 
 impl Process {
     /// Whether this is the process of a member with this command line.
-    pub fn is_running(&self, command_line: &[String]) -> bool {
+    fn is_running(&self, command_line: &[String]) -> bool {
         // A command line without flags doesn't identify a member: others may have been started with the same.
         command_line.len() > 1 && self.command_line == command_line
     }
 
     /// The file systems with the member's data. Those of other users and containers can be read by root only.
-    pub fn directories(&self) -> Vec<Directory> {
-        let flag = |name: &str| flag_value(&self.command_line, name).filter(|path| !path.is_empty());
+    fn directories(&self, variables: &[String]) -> Vec<Directory> {
+        let flag = |name: &str| setting(&self.command_line, variables, name).filter(|path| !path.is_empty());
         let name = flag("name").unwrap_or_else(|| "default".to_owned());
         let data = flag("data-dir").unwrap_or_else(|| format!("{name}.etcd"));
         let paths = [Some(data), flag("wal-dir")].into_iter().flatten();
@@ -73,15 +101,13 @@ mod tests {
         let own = std::env::args().collect::<Vec<_>>();
         let own = [own, vec!["--data-dir=.".to_owned()]].concat();
         let id = std::process::id().to_string();
-        let found = processes()
-            .into_iter()
-            .find(|process| process.proc.ends_with(&id));
+        let found = processes().find(|process| process.proc.ends_with(&id));
         let process = Process {
             command_line: own.clone(),
             ..found.expect("this process")
         };
         assert!(process.is_running(&own) && !process.is_running(&own[..1]));
-        let directories = process.directories();
+        let directories = process.directories(&[]);
         assert_eq!(directories.len(), 1);
         assert!(directories[0].total_bytes >= directories[0].free_bytes);
     }

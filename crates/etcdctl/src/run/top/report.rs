@@ -190,6 +190,8 @@ impl Report {
         for member in self.members.iter().filter(|member| member.failure.is_none()) {
             *votes.entry(&member.member.leader).or_default() += 1;
         }
+        // Members without a leader name none, or 0. That is also the ID of an endpoint that has never responded.
+        votes.retain(|id, _| !matches!(*id, "" | "0"));
         let (id, _) = votes.into_iter().max_by_key(|(_, count)| *count)?;
         self.members.iter().find(|member| member.member.id == id)
     }

@@ -3,11 +3,9 @@
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use client::Client;
 use doctor::metrics::Metrics;
 use futures_util::future::join_all;
 use hyper::StatusCode;
-use proto::etcdserverpb::RangeRequest;
 use tokio::time::{Instant, sleep_until};
 
 use super::insight::{Insight, MemberInsight};
@@ -15,16 +13,15 @@ use super::report::Report;
 use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::http;
-use crate::run::members::{self, FoundMember, Responding};
-
-/// The route of Keelson's members.
-const INSIGHT: &str = "/keelson/insight";
+use crate::run::members::{FoundMember, Responding};
+use crate::run::survey::{Members, Survey};
 
 /// Shorter intervals would make the requests for reports a load of their own.
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 // Why there are no prefixes, users and slow requests.
 const NEEDS_ROOT: &str = "More is shown to root only: --user=root";
+const NEEDS_LEADER: &str = "No login: only --endpoints are shown";
 const NEEDS_KEELSON: &str = "Members of etcd report no more than this";
 
 /// The metrics of a member of etcd, and when they were read.
@@ -32,7 +29,9 @@ type Reading = (Instant, Metrics);
 
 pub struct Sampler<'a> {
     context: &'a Context,
-    client: Client,
+    survey: Survey<'a>,
+    /// The members for the first report.
+    first: Option<Members>,
     interval: Duration,
     /// When the next report is due; none for the first one.
     due: Option<Instant>,
@@ -50,9 +49,12 @@ struct Sampled {
 
 impl<'a> Sampler<'a> {
     pub async fn new(context: &'a Context, interval: Duration) -> Result<Self, Failure> {
+        let mut survey = Survey::new(context);
         Ok(Self {
             context,
-            client: context.connect_without_leader().await?,
+            // A password prompt or an error appears before the screen is switched.
+            first: Some(survey.members().await?),
+            survey,
             interval: interval.max(INTERVAL_MIN),
             due: None,
             readings: HashMap::new(),
@@ -75,7 +77,12 @@ impl<'a> Sampler<'a> {
     }
 
     async fn sample(&mut self) -> Result<Report, Failure> {
-        let found = members::find(&self.client).await?;
+        let members = match self.first.take() {
+            Some(members) => members,
+            None => self.survey.members().await?,
+        };
+        let authorization = self.survey.authorization(&members);
+        let Members { found, is_partial } = members;
         let sampled = found.into_iter().map(async |FoundMember { member, found }| {
             let listed = MemberInsight {
                 id: format!("{:x}", member.id),
@@ -86,7 +93,10 @@ impl<'a> Sampler<'a> {
                 ..Default::default()
             };
             let sampled = match found {
-                Ok(responding) => self.member(member.id, responding).await,
+                Ok(responding) => {
+                    self.member(responding, authorization.as_deref(), is_partial)
+                        .await
+                }
                 Err(why) => Err(why),
             };
             (member.id, listed, sampled)
@@ -98,6 +108,7 @@ impl<'a> Sampler<'a> {
         };
         let has_accounts = is_any(|sampled| sampled.has_accounts);
         let hint = match is_any(|sampled| sampled.is_keelson) {
+            _ if is_partial => Some(NEEDS_LEADER),
             _ if has_accounts => None,
             true => Some(NEEDS_ROOT),
             false => Some(NEEDS_KEELSON),
@@ -118,22 +129,25 @@ impl<'a> Sampler<'a> {
         })
     }
 
-    async fn member(&self, id: u64, responding: Responding) -> Result<Sampled, String> {
-        let token = self.client.current_token();
+    async fn member(
+        &self,
+        responding: Responding,
+        authorization: Option<&str>,
+        is_partial: bool,
+    ) -> Result<Sampled, String> {
         let endpoint = &responding.endpoint;
-        let response = http::get(self.context, endpoint, INSIGHT, token.as_deref()).await?;
+        let response = http::get(self.context, endpoint, http::INSIGHT, authorization).await;
+        // A member of an earlier release checks a password only with a leader. Its metrics need neither.
+        let response = response.ok();
         // Without the role `root`, Keelson may refuse the route, while etcd does not have it.
-        let is_keelson = response.status != StatusCode::NOT_FOUND;
-        let insight = Some(response).filter(|response| response.status.is_success());
+        let is_keelson = response
+            .as_ref()
+            .is_none_or(|response| response.status != StatusCode::NOT_FOUND);
+        let insight = response.filter(|response| response.status.is_success());
         let insight = insight.and_then(|response| serde_json::from_str::<Insight>(&response.body).ok());
         let has_accounts = insight.as_ref().is_some_and(|insight| insight.prefixes.is_some());
-        if !has_accounts && token.is_some() {
-            // The token may have expired. A call that needs one makes the client get another.
-            let read = RangeRequest {
-                key: "health".into(),
-                ..Default::default()
-            };
-            let _ = responding.client.range(read).await;
+        if !has_accounts && !is_partial && responding.status.leader != 0 {
+            self.survey.refresh_token(endpoint).await;
         }
         if let Some(insight) = insight {
             return Ok(Sampled {
@@ -145,7 +159,7 @@ impl<'a> Sampler<'a> {
         }
         let metrics = http::get(self.context, endpoint, "/metrics", None).await?;
         let (now, metrics) = (Instant::now(), Metrics::parse(&metrics.body));
-        let earlier = self.readings.get(&id);
+        let earlier = self.readings.get(&responding.id());
         let earlier = earlier.map(|(read, earlier)| (earlier, now.duration_since(*read)));
         let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let insight = Insight::from_metrics(&responding.status, unix.as_secs_f64(), &metrics, earlier);

@@ -1,0 +1,173 @@
+//! Finds the members for `doctor` and `top`, even if nobody can log in.
+//!
+//! While authentication is on, the status and the list of members need a token, and a new token needs a leader.
+//! Without one, the members at the given endpoints are described by their metrics, which need no login.
+
+use std::collections::HashSet;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use client::{Client, User};
+use doctor::metrics::Metrics;
+use futures_util::future::join_all;
+use proto::etcdserverpb::{Member, RangeRequest, ResponseHeader, StatusResponse};
+use types::print::without_user;
+
+use super::context::Context;
+use super::http;
+use super::members::{self, FoundMember, Responding};
+use crate::failure::Failure;
+
+/// Stands for the leader of a follower, because its metrics do not say which member that is.
+const SOME_LEADER: u64 = u64::MAX;
+
+pub struct Survey<'a> {
+    context: &'a Context,
+    /// `None` until a login has succeeded.
+    client: Option<Client>,
+    /// Whether no endpoint had a leader last time, so that an attempt to log in would only wait for its timeout.
+    is_leaderless: bool,
+}
+
+pub struct Members {
+    pub found: Vec<FoundMember>,
+    /// Whether these are only the members at the given endpoints. They are named after the endpoints.
+    pub is_partial: bool,
+}
+
+impl<'a> Survey<'a> {
+    pub fn new(context: &'a Context) -> Self {
+        Self {
+            context,
+            client: None,
+            is_leaderless: false,
+        }
+    }
+
+    pub async fn members(&mut self) -> Result<Members, Failure> {
+        if self.is_leaderless
+            && let Some(members) = self.without_login().await
+            && self.is_leaderless
+        {
+            return Ok(members);
+        }
+        match self.listed().await {
+            Ok(found) => Ok(Members {
+                found,
+                is_partial: false,
+            }),
+            Err(failure) => self.without_login().await.ok_or(failure),
+        }
+    }
+
+    /// The header `Authorization` for HTTP routes. Keelson's members check a password there without a leader.
+    pub fn authorization(&self, members: &Members) -> Option<String> {
+        match self.context.user().ok()?? {
+            User::Password { name, password } if members.is_partial => {
+                Some(format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))))
+            }
+            User::Password { .. } => self.client.as_ref()?.current_token(),
+            User::Token(token) => Some(token),
+        }
+    }
+
+    /// Replaces the token if a member does not accept it any more: a call that needs one makes the client do that.
+    pub async fn refresh_token(&self, endpoint: &str) {
+        let read = RangeRequest {
+            key: "health".into(),
+            serializable: true,
+            ..Default::default()
+        };
+        let client = self
+            .client
+            .as_ref()
+            .filter(|client| client.current_token().is_some());
+        if let Some(Ok(client)) = client.map(|client| client.at(endpoint)) {
+            let _ = client.range(read).await;
+        }
+    }
+
+    async fn listed(&mut self) -> Result<Vec<FoundMember>, Failure> {
+        let client = match &self.client {
+            Some(client) => client,
+            None => self.client.insert(self.context.connect_without_leader().await?),
+        };
+        Ok(members::find(client).await?)
+    }
+
+    /// The members at the given endpoints, if one of them has no leader. Otherwise a failure has another cause.
+    async fn without_login(&mut self) -> Option<Members> {
+        let endpoints = self.context.endpoints().await.ok()?;
+        let mut found = join_all(endpoints.iter().map(|endpoint| describe(self.context, endpoint))).await;
+        let mut ids = HashSet::new();
+        found.retain(|member| {
+            member
+                .found
+                .as_ref()
+                .map_or(true, |member| ids.insert(member.id()))
+        });
+        let responding = found.iter().filter_map(|member| member.found.as_ref().ok());
+        let leaderless = responding.filter(|member| member.status.leader == 0).count();
+        self.is_leaderless = leaderless > 0 && leaderless == ids.len();
+        (leaderless > 0).then_some(Members {
+            found,
+            is_partial: true,
+        })
+    }
+}
+
+async fn describe(context: &Context, endpoint: &str) -> FoundMember {
+    let response = http::get(context, endpoint, "/metrics", None).await;
+    let found = response.and_then(|response| {
+        Ok(Responding {
+            endpoint: endpoint.to_owned(),
+            status: status(&Metrics::parse(&response.body)).ok_or("it serves no metrics of a member")?,
+        })
+    });
+    let url = without_user(endpoint);
+    let member = Member {
+        id: found.as_ref().map_or(0, Responding::id),
+        name: url
+            .split_once("://")
+            .map_or(&*url, |(_, address)| address)
+            .to_owned(),
+        is_learner: found.as_ref().is_ok_and(|member| member.status.is_learner),
+        ..Member::default()
+    };
+    FoundMember { member, found }
+}
+
+/// The status of a member, as far as its metrics show it.
+fn status(metrics: &Metrics) -> Option<StatusResponse> {
+    let number = |name: &str| metrics.value(name).unwrap_or_default();
+    let active = |name: &'static str| metrics.all(name).filter(|sample| sample.value > 0.0);
+    let hex = |id: &str| u64::from_str_radix(id, 16).ok();
+    let id = hex(active("etcd_server_id").next()?.label("server_id"))?;
+    let alarms = active("etcd_debugging_server_alarms").filter_map(|alarm| {
+        let (member, kind) = (hex(alarm.label("server_id"))?, alarm.label("alarm_type"));
+        Some(format!("memberID:{member} alarm:{kind}"))
+    });
+    let version = active("etcd_server_version").next();
+    Some(StatusResponse {
+        header: Some(ResponseHeader {
+            member_id: id,
+            revision: number("etcd_debugging_mvcc_current_revision") as i64,
+            ..ResponseHeader::default()
+        }),
+        version: version
+            .map_or("", |sample| sample.label("server_version"))
+            .to_owned(),
+        leader: match metrics.value("etcd_server_has_leader")? > 0.0 {
+            true if number("etcd_server_is_leader") > 0.0 => id,
+            true => SOME_LEADER,
+            false => 0,
+        },
+        is_learner: number("etcd_server_is_learner") > 0.0,
+        raft_index: number("etcd_server_proposals_committed_total") as u64,
+        raft_applied_index: number("etcd_server_proposals_applied_total") as u64,
+        db_size: number("etcd_mvcc_db_total_size_in_bytes") as i64,
+        db_size_in_use: number("etcd_mvcc_db_total_size_in_use_in_bytes") as i64,
+        errors: alarms.collect(),
+        ..StatusResponse::default()
+    })
+}
