@@ -101,6 +101,23 @@ impl Setting {
 }
 
 pub fn read(text: &str) -> Result<Document, Problem> {
+    read_yaml(text).map_err(|error| no_break_space(text).unwrap_or(error))
+}
+
+/// The problem of a file that was copied from a web page, if it has one. YAML takes such a space for a letter.
+fn no_break_space(text: &str) -> Option<Problem> {
+    let is_affected = |line: &str| {
+        let code = line.split('#').next().unwrap_or_default();
+        code.trim_ascii_start().starts_with('\u{a0}') || code.contains(":\u{a0}")
+    };
+    let line = text.lines().position(is_affected)? + 1;
+    Some(problem(
+        line,
+        "invalid YAML: it has a no-break space (U+00A0); type a normal one".into(),
+    ))
+}
+
+fn read_yaml(text: &str) -> Result<Document, Problem> {
     let (mut entries, mut loader) = (Vec::new(), Loader::default());
     match loader.load(text)? {
         Value::Group(members) => flatten("", members, &mut entries)?,
@@ -631,6 +648,10 @@ mod tests {
             (
                 "- a",
                 "line 1: the file contains no settings; write 'key: value' on each line",
+            ),
+            (
+                "# a\nname:\u{a0}a\ndata-dir: d",
+                "line 2: invalid YAML: it has a no-break space (U+00A0); type a normal one",
             ),
             ("? [a]\n: b", "line 1: a key must be text"),
         ] {
