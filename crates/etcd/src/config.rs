@@ -80,6 +80,8 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         // An explicitly empty list, as from a template without its value, does not mean a cluster of this
         // member alone.
         "" if settings.is_given("initial_cluster") => BTreeMap::new(),
+        // Nor does an empty name, as from a variable that is not set, found a cluster.
+        "" if flags.name.is_empty() && discovery.is_none() => BTreeMap::new(),
         "" => [(flags.name.clone(), advertise_peer.clone())].into(),
         // An invalid list matters only to a member without data: see `listed_members`.
         _ => listed_members(flags).unwrap_or_default(),

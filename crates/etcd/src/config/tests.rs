@@ -430,6 +430,11 @@ fn initial_cluster_set_to_empty_stays_empty() {
 }
 
 #[test]
+fn member_with_an_empty_name_founds_no_cluster() {
+    assert!(config(&["--name="]).check_initial_cluster().is_err());
+}
+
+#[test]
 fn flag_values_with_special_meaning_are_converted() {
     let config = config(&[
         "--quota-backend-bytes=-1",
