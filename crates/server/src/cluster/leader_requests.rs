@@ -297,6 +297,7 @@ mod tests {
     use crate::access::TokenProvider;
     use crate::bootstrap;
     use crate::large_reads::LargeReads;
+    use crate::waiting::Waiting;
 
     const LEASE: LeaseId = LeaseId(7);
 
@@ -307,7 +308,9 @@ mod tests {
             ..Config::default()
         };
         let client = peer::Client::new(None, Duration::from_secs(1));
-        let bootstrap = bootstrap::begin(&config, &client, None).await.unwrap();
+        let bootstrap = bootstrap::begin(&config, &client, &Waiting::default(), None)
+            .await
+            .unwrap();
         let options = StartOptions {
             metrics: Arc::new(Metrics::new(&config)),
             runtimes: 1,
@@ -346,7 +349,12 @@ mod tests {
         }
         assert!((1..600).contains(&left()));
         let tokens = TokenProvider::new(&replica.config).unwrap();
-        let node = Node::new(replica.clone(), tokens, LargeReads::start(1).unwrap());
+        let node = Node::new(
+            replica.clone(),
+            tokens,
+            LargeReads::start(1).unwrap(),
+            Waiting::default(),
+        );
         assert_eq!(renew_here(&node, LEASE).await, Ok(600));
         assert_eq!(left(), 0);
         running.stop();
