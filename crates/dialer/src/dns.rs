@@ -2,34 +2,16 @@
 
 mod exchange;
 mod message;
+mod servers;
+mod settings;
 
-use std::fs;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use concurrency::join_all;
 use futures_util::future::BoxFuture;
-use resolv_conf::Config;
 
-use self::exchange::exchange;
-use self::message::{Name, Query, Record, RecordType};
-use crate::dial::race;
+use self::message::{Name, Record, RecordType};
 use crate::{NameError, Problem, order, parse_address, source_address};
-
-/// The port of name servers.
-const PORT: u16 = 53;
-
-/// Further servers in `resolv.conf` are ignored, as other resolvers do.
-const SERVERS_MAX: usize = 3;
-
-/// The upper limits of the options `attempts` and `timeout`, as in the C library.
-const ATTEMPTS_MAX: u32 = 5;
-const TIMEOUT_SECS_MAX: u32 = 30;
-
-/// How long to wait for a server before the next one is queried too. The first response counts. Go and the C
-/// library wait for the whole timeout of five seconds, which is as long as a connection may take.
-const HEAD_START: Duration = Duration::from_secs(1);
 
 /// Top-level domains that the DNS does not have (RFC 6761, RFC 7686). They are not queried.
 const NOT_IN_DNS: [&str; 3] = ["invalid", "localhost", "onion"];
@@ -39,11 +21,19 @@ const NOT_IN_DNS: [&str; 3] = ["invalid", "localhost", "onion"];
 pub struct Dns {
     /// The text of a hosts file. Each line has an address and its names.
     hosts: String,
+    /// Whether the hosts file is only for names that the DNS does not have.
+    is_before_hosts: bool,
     /// The name servers, in the order in which they are queried.
     servers: Vec<SocketAddr>,
     /// The number of queries to each server, and the timeout of each query.
     attempts: usize,
     timeout: Duration,
+    /// How long a server is waited for before the next one is queried too.
+    head_start: Duration,
+    /// Whether all queries use TCP.
+    uses_tcp: bool,
+    /// Whether a query for IPv4 waits for the end of that for IPv6. Some firewalls lose one of two.
+    is_sequential: bool,
     /// The search list, and the number of dots from which on a name is first tried without it.
     search: Vec<String>,
     ndots: usize,
@@ -62,61 +52,17 @@ pub struct Service {
 }
 
 impl Dns {
-    /// The current settings of this machine.
-    pub fn system() -> Self {
-        let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-        let dns = Dns::new(read("/etc/hosts"), &read("/etc/resolv.conf"));
-        match dns.search.is_empty() {
-            // The default is the domain of the machine's own name, as in other resolvers.
-            true => Dns {
-                search: Config::new().get_system_domain().into_iter().collect(),
-                ..dns
-            },
-            false => dns,
-        }
-    }
-
-    /// The settings in these texts of `/etc/hosts` and `/etc/resolv.conf`. A missing file is the same as an
-    /// empty one. If no name server is listed, the one on this machine is used.
-    pub fn new(hosts: String, resolv: &str) -> Self {
-        // Lines with errors are ignored.
-        let (config, _) = Config::parse_with_errors(resolv.as_bytes());
-        let servers = config.get_nameservers_or_local().into_iter();
-        let search = config.get_last_search_or_domain();
-        let search = search.map(|domain| domain.trim_matches('.').to_owned());
-        Dns {
-            hosts,
-            servers: servers
-                .take(SERVERS_MAX)
-                .map(|server| SocketAddr::new(server.into(), PORT))
-                .collect(),
-            attempts: config.attempts.clamp(1, ATTEMPTS_MAX) as usize,
-            timeout: Duration::from_secs(config.timeout.clamp(1, TIMEOUT_SECS_MAX).into()),
-            search: search.filter(|domain| !domain.is_empty()).collect(),
-            ndots: config.ndots as usize,
-        }
-    }
-
-    /// Settings with a single name server, an empty hosts file and no search list.
-    pub fn at(server: SocketAddr) -> Self {
-        Dns {
-            servers: vec![server],
-            ..Dns::new(String::new(), "")
-        }
-    }
-
     /// Resolves a host as [`crate::addresses`] does.
     pub async fn addresses(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, NameError> {
         if let Some(address) = parse_address(host, port) {
             return Ok(vec![address]);
         }
         let mut found = self.in_hosts(host);
-        if found.is_empty() {
-            // Names below `localhost` stand for this machine too (RFC 6761).
-            found = match top_level_domain(host) == "localhost" {
-                true => vec![Ipv6Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()],
-                false => self.in_dns(host).await?,
-            };
+        // Names below `localhost` stand for this machine too (RFC 6761).
+        if found.is_empty() && top_level_domain(host) == "localhost" {
+            found = vec![Ipv6Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()];
+        } else if found.is_empty() || self.is_before_hosts && top_level_domain(host) != "localhost" {
+            found = or_else(self.in_dns(host).await, found)?;
         }
         order::sort(&mut found, source_address);
         Ok(found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
@@ -126,18 +72,21 @@ impl Dns {
     pub async fn names(&self, address: IpAddr) -> Result<Vec<String>, NameError> {
         let named = self.entries().filter(|(ip, _)| *ip == address);
         let names: Vec<_> = named.map(|(_, name)| without_dot(name)).collect();
-        if !names.is_empty() {
-            return Ok(names);
-        }
-        if address.is_loopback() {
+        if names.is_empty() && address.is_loopback() {
             return Ok(vec!["localhost".into()]);
         }
-        let records = self.look_up(&reverse_name(address), &[RecordType::Ptr]).await?;
+        if !names.is_empty() && !self.is_before_hosts {
+            return Ok(names);
+        }
+        let records = self.look_up(&reverse_name(address), &[RecordType::Ptr]).await;
         let name = |record| match record {
             Record::Name(name) => Some(name),
             _ => None,
         };
-        Ok(records.into_iter().filter_map(name).collect())
+        or_else(
+            records.map(|records| records.into_iter().filter_map(name).collect()),
+            names,
+        )
     }
 
     /// Looks up the servers of a service such as `_etcd-client._tcp.example.com`. Their order has no meaning.
@@ -220,45 +169,13 @@ impl Dns {
         names.insert(place, itself.clone());
         names.into_iter()
     }
+}
 
-    /// Queries the records of some types. If there are records of one type, errors of the others are ignored.
-    async fn records(&self, name: &Name, types: &[RecordType]) -> Result<Vec<Record>, Problem> {
-        let queries = types.iter().map(|record_type| self.query(name, *record_type));
-        let results = join_all(queries).await.into_iter();
-        let (found, failed): (Vec<_>, Vec<_>) = results.partition(Result::is_ok);
-        let records: Vec<_> = found.into_iter().flatten().flatten().collect();
-        match records.is_empty() {
-            false => Ok(records),
-            true => Err(failed
-                .into_iter()
-                .find_map(Result::err)
-                .unwrap_or(Problem::NoSuchHost)),
-        }
-    }
-
-    /// The records that the first server responds with, which may be none.
-    async fn query(&self, name: &Name, record_type: RecordType) -> Result<Vec<Record>, Problem> {
-        let servers = self.servers.repeat(self.attempts).into_iter();
-        let queries = servers.map(|server| self.query_server(server, name, record_type));
-        race(queries, HEAD_START)
-            .await
-            .unwrap_or(Err(Problem::NoResponse))
-    }
-
-    async fn query_server(
-        &self,
-        server: SocketAddr,
-        name: &Name,
-        record_type: RecordType,
-    ) -> Result<Vec<Record>, Problem> {
-        let says = |says: String| Problem::Server { server, says };
-        let id = getrandom::u32().map_err(|error| Problem::System(error.to_string()))?;
-        let query = Query::new(id as u16, name, record_type);
-        match exchange(server, &query, self.timeout).await {
-            Ok(response) => response.records.map_err(|error| says(error.to_string())),
-            Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(Problem::NoResponse),
-            Err(_) => Err(says("it cannot be reached".into())),
-        }
+/// What the DNS has, or else what the hosts file has.
+fn or_else<T>(in_dns: Result<Vec<T>, NameError>, in_hosts: Vec<T>) -> Result<Vec<T>, NameError> {
+    match in_dns {
+        Err(_) if !in_hosts.is_empty() => Ok(in_hosts),
+        in_dns => in_dns,
     }
 }
 

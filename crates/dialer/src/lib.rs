@@ -3,18 +3,17 @@
 //! The C library is not used. It would load the modules that the machine's `nsswitch.conf` names, which a
 //! static binary can't do. etcd does not use it either: its binaries are built without cgo, and contain Go's
 //! own resolver. This crate works like that resolver: [`Dns`] reads `/etc/hosts` and `/etc/resolv.conf`, and
-//! queries the name servers that are listed there. Both files are read for every name, which takes some
-//! microseconds. Changes therefore apply to the next connection, and there is no cache to invalidate.
+//! queries the name servers that are listed there. `/etc/nsswitch.conf` says which comes first. The files are read
+//! for every name, which takes some microseconds. Changes therefore apply to the next connection, and there is no
+//! cache to invalidate.
 //!
 //! The addresses of a host are sorted as in RFC 6724 (module `order`), with those last that this machine has
 //! no route to. Connections are attempted in this order, but alternate between IPv4 and IPv6, and each
 //! attempt has a head start on the next (RFC 8305). An address or a family whose packets are dropped
 //! therefore costs a fraction of a second, and not the whole timeout.
 //!
-//! Deliberately missing: `nsswitch.conf` and the sources that it may name (mDNS, LDAP, names of containers),
-//! since etcd lacks them too; a cache; name servers on link-local addresses; and options of `resolv.conf`
-//! other than `ndots`, `timeout` and `attempts`. Of these options, Go also has `rotate`, `use-vc`, `trust-ad`,
-//! `single-request` and `no-reload`.
+//! Deliberately missing: the other sources that `nsswitch.conf` may name (mDNS, LDAP, names of containers), since etcd
+//! lacks them too; a cache; and the options `rotate`, `trust-ad` and `no-reload` of `resolv.conf`, which change no result.
 
 // This crate reads files of the system and uses the network.
 #![allow(clippy::disallowed_methods)]

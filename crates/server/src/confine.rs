@@ -72,7 +72,7 @@ const KERNEL_STATISTICS: [&str; 2] = ["/proc", "/sys/fs/cgroup"];
 const LIBRARIES: [&str; 5] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64", "/usr/local/lib"];
 
 /// These are often links to directories of the software that manages the network.
-const RESOLVER_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
+const RESOLVER_FILES: [&str; 3] = ["/etc/resolv.conf", "/etc/hosts", "/etc/nsswitch.conf"];
 
 /// Environment variables with further paths of trusted authorities.
 const TRUST_VARIABLES: [&str; 2] = ["SSL_CERT_FILE", "SSL_CERT_DIR"];
@@ -196,7 +196,7 @@ impl AllowedPaths {
             .system
             .extend(SYSTEM_PATHS.iter().chain(&KERNEL_STATISTICS).map(PathBuf::from));
         for file in RESOLVER_FILES {
-            paths.system.extend(directories_of_file(Path::new(file)));
+            paths.system.extend(directories_of_resolver_file(Path::new(file)));
         }
         if config.pprof {
             // Profiles read the names of functions from the binary and its libraries.
@@ -319,6 +319,16 @@ fn directories_of_file(file: &Path) -> BTreeSet<PathBuf> {
     found
 }
 
+/// Like [`directories_of_file`]. A link may also lead into a directory that the network's manager creates only after
+/// this process has started. Rules need a directory that exists, so the nearest one above it is used, but not the root.
+fn directories_of_resolver_file(file: &Path) -> BTreeSet<PathBuf> {
+    let existing = |path: PathBuf| path.ancestors().find_map(|above| above.canonicalize().ok());
+    let directories = directories_of_file(file).into_iter().filter_map(existing);
+    directories
+        .filter(|directory| directory.parent().is_some())
+        .collect()
+}
+
 /// The parent of a directory, unless other software has directories there.
 fn private_parent(directory: &Path) -> Option<PathBuf> {
     let directory = directory.canonicalize().ok()?;
@@ -399,6 +409,24 @@ mod tests {
         // A link to itself.
         symlink("loop", root.join("loop")).unwrap();
         assert!(!relative("loop").is_empty());
+    }
+
+    #[test]
+    fn file_access_includes_resolver_directory_that_appears_later() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        create_file(&root, "a/etc/hosts");
+        create_file(&root, "run/systemd/other");
+        let link = root.join("a/etc/resolv.conf");
+        symlink("../../run/systemd/resolve/stub-resolv.conf", &link).unwrap();
+        let found = directories_of_resolver_file(&link);
+        assert_eq!(
+            found,
+            ["a", "a/etc", "run/systemd"].map(|name| root.join(name)).into()
+        );
+        let link = root.join("a/etc/elsewhere");
+        symlink("/no-such-directory/resolv.conf", &link).unwrap();
+        assert!(!directories_of_resolver_file(&link).contains(Path::new("/")));
     }
 
     #[test]

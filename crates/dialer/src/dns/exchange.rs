@@ -20,13 +20,20 @@ use tokio::time::timeout;
 use super::message::{Query, Response, ResponseError, UDP_BYTES_MAX};
 use crate::any_address;
 
-/// Queries a server by UDP, and then by TCP if the response is too long. `limit` applies to each of them.
-pub async fn exchange(server: SocketAddr, query: &Query, limit: Duration) -> io::Result<Response> {
-    let response = timeout(limit, by_udp(server, query)).await??;
-    match response.is_truncated {
-        true => timeout(limit, by_tcp(server, query)).await?,
-        false => Ok(response),
+/// Queries a server by UDP, and by TCP if the response is too long or `uses_tcp` is set. `limit` applies to each of them.
+pub async fn exchange(
+    server: SocketAddr,
+    query: &Query,
+    limit: Duration,
+    uses_tcp: bool,
+) -> io::Result<Response> {
+    if !uses_tcp {
+        let response = timeout(limit, by_udp(server, query)).await??;
+        if !response.is_truncated {
+            return Ok(response);
+        }
     }
+    timeout(limit, by_tcp(server, query)).await?
 }
 
 /// Ignores messages that are not responses to the query, since the right one may still arrive.

@@ -18,8 +18,7 @@
 //! converted (IDNA).
 //!
 //! Deliberately missing: a further query for an alias whose host is not in the response, and everything after
-//! the answers. Go looks there for extended response codes, which do not apply to such queries, and to
-//! recognize some servers that do not resolve names for others.
+//! the answers. Go looks there for extended response codes, which do not apply to such queries.
 
 #[cfg(test)]
 mod tests;
@@ -44,8 +43,10 @@ const NAME_PARTS_MAX: usize = 140;
 
 /// Flags in the header. Its last four bits are the response code.
 const IS_RESPONSE: u16 = 0x8000;
+const IS_AUTHORITATIVE: u16 = 0x0400;
 const IS_TRUNCATED: u16 = 0x0200;
 const RECURSION_DESIRED: u16 = 0x0100;
+const RECURSION_AVAILABLE: u16 = 0x0080;
 const RESPONSE_CODE: u16 = 0x000f;
 
 /// The response codes that are no errors: there may be records, or the name does not exist.
@@ -100,6 +101,9 @@ pub struct Response {
 pub enum ResponseError {
     #[error("the response is malformed")]
     Malformed,
+    /// The server neither has the zone nor resolves names for others.
+    #[error("lame referral")]
+    LameReferral,
     #[error("DNS error: error response: {}", code_text(*.0))]
     Code(u16),
 }
@@ -142,13 +146,15 @@ impl Query {
     /// Reads the response to this query. Returns `None` for any other message, which may be forged.
     pub fn read(&self, message: &[u8]) -> Option<Response> {
         let mut reader = Reader { message, at: 0 };
-        let [id, flags, questions, answers, _, _] = reader.numbers()?;
+        let [id, flags, questions, answers, _, additional] = reader.numbers()?;
         let question = reader.bytes(self.question.len())?;
         // Only names have letters, so the types and classes must be equal.
         let is_same = id == self.id && questions == 1 && question.eq_ignore_ascii_case(&self.question);
+        let may_know = flags & (IS_AUTHORITATIVE | RECURSION_AVAILABLE) != 0 || answers > 0 || additional > 0;
         (is_same && flags & IS_RESPONSE != 0).then(|| Response {
             is_truncated: flags & IS_TRUNCATED != 0,
             records: match flags & RESPONSE_CODE {
+                NO_ERROR if !may_know => Err(ResponseError::LameReferral),
                 NO_ERROR => reader
                     .records(answers, self.record_type)
                     .ok_or(ResponseError::Malformed),

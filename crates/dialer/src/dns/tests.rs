@@ -136,13 +136,57 @@ async fn lookup_tries_the_next_name_server_after_a_failure() {
         socket.local_addr().unwrap()
     };
     let silent = silent.local_addr().unwrap();
-    let dns = machine("", "", &[closed, silent, server.address]);
+    let dns = Dns {
+        head_start: Duration::from_millis(10),
+        ..machine(
+            "",
+            "options timeout:1 attempts:1",
+            &[closed, silent, server.address],
+        )
+    };
     assert_eq!(find(&dns, "m.example").await.unwrap(), ["127.0.0.1"]);
-    // The first server that responds is believed.
     assert_eq!(
         find(&dns, "gone.example").await.unwrap_err(),
         "lookup gone.example: no such host"
     );
+}
+
+#[tokio::test]
+async fn name_server_that_has_been_silent_is_queried_last() {
+    let server = name_server(vec![host("m.example.", ip(1))]).await;
+    let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    silent.set_nonblocking(true).unwrap();
+    let dns = Dns {
+        head_start: Duration::from_secs(1),
+        ..machine(
+            "",
+            "options attempts:1",
+            &[silent.local_addr().unwrap(), server.address],
+        )
+    };
+    for expected in [2, 0] {
+        assert_eq!(find(&dns, "m.example").await.unwrap(), ["127.0.0.1"]);
+        let queries = std::iter::from_fn(|| silent.recv(&mut [0; 512]).ok());
+        assert_eq!(queries.count(), expected);
+    }
+}
+
+#[tokio::test]
+async fn dns_has_precedence_if_nsswitch_says_so() {
+    let [one, two] = ["192.0.2.1", "192.0.2.2"].map(|ip| ip.parse::<IpAddr>().unwrap());
+    let server = name_server(vec![
+        host("m1.", ip(9)),
+        pointer("1.2.0.192.in-addr.arpa.", "dns.example."),
+    ])
+    .await;
+    let dns = Dns {
+        is_before_hosts: true,
+        ..machine("192.0.2.1 m1\n192.0.2.2 m2", "", &[server.address])
+    };
+    assert_eq!(find(&dns, "m1").await.unwrap(), ["127.0.0.9"]);
+    assert_eq!(find(&dns, "m2").await.unwrap(), ["192.0.2.2"]);
+    assert_eq!(dns.names(one).await.unwrap(), ["dns.example"]);
+    assert_eq!(dns.names(two).await.unwrap(), ["m2"]);
 }
 
 #[tokio::test]
@@ -215,8 +259,8 @@ fn resolv_conf_has_defaults_and_limits() {
     );
     assert_eq!((greedy.attempts, greedy.timeout), (5, Duration::from_secs(30)));
     assert_eq!(servers("search example.com"), ["127.0.0.1:53", "[::1]:53"]);
-    let four = "nameserver 10.0.0.1\nnameserver fe80::1%eth0\nnameserver x\nnameserver 10.0.0.2\nnameserver 10.0.0.3";
-    assert_eq!(servers(four), ["10.0.0.1:53", "[fe80::1]:53", "10.0.0.2:53"]);
+    let four = "nameserver 10.0.0.1\nnameserver fe80::1%lo # link\nnameserver x\nnameserver 10.0.0.2\nnameserver 10.0.0.3";
+    assert_eq!(servers(four), ["10.0.0.1:53", "[fe80::1%1]:53", "10.0.0.2:53"]);
 }
 
 #[tokio::test]

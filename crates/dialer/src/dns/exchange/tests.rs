@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use testkit::dns::{Record, alias, host, response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -187,6 +188,63 @@ async fn response_code_decides_whether_the_next_server_is_queried() {
         };
         assert_eq!(find(&Dns::at(server)).await, alone, "{code}");
         assert_eq!(find(&both).await, with_next, "{code}");
+    }
+}
+
+#[tokio::test]
+async fn server_that_does_not_recurse_is_skipped() {
+    let referring = server_with(0x8100, vec![]).await;
+    assert_eq!(find(&Dns::at(referring)).await, says(referring, "lame referral"));
+    let both = Dns {
+        servers: vec![
+            referring,
+            server_with(RESPONSE, vec![host("m.example.", HERE)]).await,
+        ],
+        ..Dns::at(referring)
+    };
+    assert_eq!(find(&both).await, Ok(vec![HERE]));
+}
+
+#[tokio::test]
+async fn slow_first_server_is_believed_rather_than_a_later_one_without_the_name() {
+    // The private server responds only after the public one has, and after the query was sent again.
+    let seen = Mutex::new(BTreeSet::new());
+    let private = name_server(
+        move |_, query| match seen.lock().unwrap().insert(query[2..].to_vec()) {
+            true => vec![],
+            false => vec![response(query, RESPONSE, &[host("m.example.", HERE)]).unwrap()],
+        },
+    );
+    let private = private.await;
+    let dns = Dns {
+        servers: vec![private, server_with(RESPONSE | 3, vec![]).await],
+        head_start: Duration::from_millis(1),
+        ..Dns::at(private)
+    };
+    assert_eq!(find(&dns).await, Ok(vec![HERE]));
+}
+
+#[tokio::test]
+async fn option_use_vc_sends_all_queries_by_tcp() {
+    let server = name_server(|client, query| {
+        let address = if matches!(client, Client::Tcp) {
+            HERE
+        } else {
+            ip(66)
+        };
+        vec![response(query, RESPONSE, &[host("m.example.", address)]).unwrap()]
+    });
+    let servers = vec![server.await];
+    for (options, expected) in [
+        ("use-vc", HERE),
+        ("edns0 tcp single-request", HERE),
+        ("edns0 # use-vc", ip(66)),
+    ] {
+        let dns = Dns {
+            servers: servers.clone(),
+            ..Dns::new(String::new(), &format!("options {options}"))
+        };
+        assert_eq!(find(&dns).await, Ok(vec![expected]), "{options}");
     }
 }
 

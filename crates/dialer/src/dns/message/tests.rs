@@ -98,7 +98,7 @@ impl Writer {
 /// The response to a query for `m.example.`
 fn response(record_type: RecordType, records: &[(String, Record)]) -> Vec<u8> {
     let counts = [1, records.len() as u16, 0, 0];
-    let header = [&[ID, IS_RESPONSE], &counts[..]].concat();
+    let header = [&[ID, IS_RESPONSE | RECURSION_AVAILABLE], &counts[..]].concat();
     let mut writer = Writer {
         message: header.into_iter().flat_map(u16::to_be_bytes).collect(),
         names: HashMap::new(),

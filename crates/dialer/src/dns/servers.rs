@@ -1,0 +1,136 @@
+//! Queries the name servers, and decides whose response counts.
+//!
+//! As in Go, that is the first server of the list that does not fail: often only this one has the private zone, and a
+//! public one follows it. But Go waits five seconds for a silent server in every lookup, which is longer than a member
+//! waits for a connection. So here the next server is queried too after [`HEAD_START`], or at once if the silence is
+//! known, and records from it count. That a name does not exist counts only when all servers before it have failed.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use concurrency::join_all;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout};
+
+use super::Dns;
+use super::exchange::exchange;
+use super::message::{Name, Query, Record, RecordType};
+use crate::Problem;
+use crate::dial::race;
+
+/// How long a server is waited for alone.
+pub const HEAD_START: Duration = Duration::from_secs(3);
+
+/// A query is sent again after this time, in case it was lost. A response to the first one still counts.
+const RESEND_DELAY: Duration = Duration::from_secs(1);
+
+/// A silent server gets its head start again after this time.
+const SILENCE_MEMORY: Duration = Duration::from_secs(60);
+
+/// The servers that have not responded since a query, with the time of that.
+static SILENT_SINCE: Mutex<BTreeMap<SocketAddr, Instant>> = Mutex::new(BTreeMap::new());
+
+fn silent_since() -> MutexGuard<'static, BTreeMap<SocketAddr, Instant>> {
+    let mut servers = SILENT_SINCE.lock().unwrap_or_else(PoisonError::into_inner);
+    servers.retain(|_, since| since.elapsed() < SILENCE_MEMORY);
+    servers
+}
+
+impl Dns {
+    /// The records of some types. There is at least one.
+    pub(super) async fn records(&self, name: &Name, types: &[RecordType]) -> Result<Vec<Record>, Problem> {
+        let mut unasked: Vec<_> = self.servers.iter().copied().enumerate().collect();
+        unasked.sort_by_cached_key(|(_, server)| self.is_silent(server));
+        let mut unasked = unasked.into_iter();
+        let mut problems = vec![None; self.servers.len()];
+        let mut running = FuturesUnordered::new();
+        loop {
+            if let Some((number, server)) = unasked.next() {
+                running.push(async move { (number, self.records_at(server, name, types).await) });
+            }
+            match timeout(self.head_start, running.next()).await {
+                Ok(Some((_, Ok(records)))) => return Ok(records),
+                Ok(Some((number, Err(problem)))) => problems[number] = Some(problem),
+                Ok(None) => {
+                    return Err(problems
+                        .into_iter()
+                        .flatten()
+                        .next()
+                        .unwrap_or(Problem::NoResponse));
+                }
+                Err(_) => {}
+            }
+            let mut in_order = problems.iter().map_while(Option::as_ref);
+            if in_order.any(|problem| *problem == Problem::NoSuchHost) {
+                return Err(Problem::NoSuchHost);
+            }
+        }
+    }
+
+    fn is_silent(&self, server: &SocketAddr) -> bool {
+        silent_since()
+            .get(server)
+            .is_some_and(|since| since.elapsed() >= self.head_start)
+    }
+
+    /// The records that one server has. If there are some of one type, errors for the others are ignored.
+    async fn records_at(
+        &self,
+        server: SocketAddr,
+        name: &Name,
+        types: &[RecordType],
+    ) -> Result<Vec<Record>, Problem> {
+        let mut results = Vec::new();
+        for together in types.chunks(if self.is_sequential { 1 } else { types.len() }) {
+            let queries = together
+                .iter()
+                .map(|record_type| self.query(server, name, *record_type));
+            results.extend(join_all(queries).await);
+        }
+        let records: Vec<_> = results.iter().flatten().flatten().cloned().collect();
+        match records.is_empty() {
+            false => Ok(records),
+            true => Err(results
+                .into_iter()
+                .find_map(Result::err)
+                .unwrap_or(Problem::NoSuchHost)),
+        }
+    }
+
+    /// The records that a server responds with, which may be none.
+    async fn query(
+        &self,
+        server: SocketAddr,
+        name: &Name,
+        record_type: RecordType,
+    ) -> Result<Vec<Record>, Problem> {
+        let attempts = (0..self.attempts).map(|_| self.query_once(server, name, record_type));
+        race(attempts, RESEND_DELAY)
+            .await
+            .unwrap_or(Err(Problem::NoResponse))
+    }
+
+    async fn query_once(
+        &self,
+        server: SocketAddr,
+        name: &Name,
+        record_type: RecordType,
+    ) -> Result<Vec<Record>, Problem> {
+        let says = |says: String| Problem::Server { server, says };
+        let id = getrandom::u32().map_err(|error| Problem::System(error.to_string()))?;
+        let query = Query::new(id as u16, name, record_type);
+        // Before the query, because most lookups are canceled before it times out.
+        silent_since().entry(server).or_insert_with(Instant::now);
+        let result = match exchange(server, &query, self.timeout, self.uses_tcp).await {
+            Ok(response) => response.records.map_err(|error| says(error.to_string())),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(Problem::NoResponse),
+            Err(_) => Err(says("it cannot be reached".into())),
+        };
+        silent_since().remove(&server);
+        result
+    }
+}

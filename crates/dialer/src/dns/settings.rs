@@ -1,0 +1,166 @@
+//! Reads the settings of the resolver from the files of the system.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use resolv_conf::Config;
+
+use super::Dns;
+use super::servers::HEAD_START;
+use crate::parse_address;
+
+/// The port of name servers.
+const PORT: u16 = 53;
+
+/// Further servers in `resolv.conf` are ignored, as other resolvers do.
+const SERVERS_MAX: usize = 3;
+
+/// The upper limits of the options `attempts` and `timeout`, as in the C library.
+const ATTEMPTS_MAX: u32 = 5;
+const TIMEOUT_SECS_MAX: u32 = 30;
+
+static HOSTS: SystemFile = SystemFile::new("/etc/hosts");
+static RESOLV: SystemFile = SystemFile::new("/etc/resolv.conf");
+static NSSWITCH: SystemFile = SystemFile::new("/etc/nsswitch.conf");
+
+impl Dns {
+    /// The current settings of this machine.
+    pub fn system() -> Self {
+        let mut dns = Dns::new(HOSTS.read(), &RESOLV.read());
+        dns.is_before_hosts = is_dns_first(&NSSWITCH.read());
+        if dns.search.is_empty() {
+            // The default is the domain of the machine's own name, as in other resolvers.
+            dns.search.extend(Config::new().get_system_domain());
+        }
+        dns
+    }
+
+    /// The settings in these texts of `/etc/hosts` and `/etc/resolv.conf`. A missing file is the same as an
+    /// empty one. If no name server is listed, the one on this machine is used.
+    pub fn new(hosts: String, resolv: &str) -> Self {
+        // Lines with errors are ignored.
+        let (config, _) = Config::parse_with_errors(resolv.as_bytes());
+        let search = config.get_last_search_or_domain();
+        let search = search.map(|domain| domain.trim_matches('.').to_owned());
+        // The library knows neither interfaces like `br-lan`, nor the BSD names of `use-vc`, which Go takes too.
+        let servers = values(resolv, "nameserver").filter_map(|mut words| parse_address(words.next()?, PORT));
+        let mut servers: Vec<_> = servers.take(SERVERS_MAX).collect();
+        if servers.is_empty() {
+            servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), PORT));
+            servers.push(SocketAddr::new(Ipv6Addr::LOCALHOST.into(), PORT));
+        }
+        let mut options = values(resolv, "options").flatten();
+        Dns {
+            hosts,
+            is_before_hosts: false,
+            servers,
+            attempts: config.attempts.clamp(1, ATTEMPTS_MAX) as usize,
+            timeout: Duration::from_secs(config.timeout.clamp(1, TIMEOUT_SECS_MAX).into()),
+            head_start: HEAD_START,
+            uses_tcp: options.any(|option| matches!(option, "use-vc" | "usevc" | "tcp")),
+            is_sequential: config.single_request || config.single_request_reopen,
+            search: search.filter(|domain| !domain.is_empty()).collect(),
+            ndots: config.ndots as usize,
+        }
+    }
+
+    /// Settings with a single name server, an empty hosts file and no search list.
+    pub fn at(server: SocketAddr) -> Self {
+        Dns {
+            servers: vec![server],
+            ..Dns::new(String::new(), "")
+        }
+    }
+}
+
+/// The other words of each line of `resolv.conf` that begins with this one.
+fn values<'a>(resolv: &'a str, keyword: &'a str) -> impl Iterator<Item = impl Iterator<Item = &'a str>> {
+    resolv.lines().filter_map(move |line| {
+        let mut words = line.split(['#', ';']).next()?.split_whitespace();
+        (words.next()? == keyword).then_some(words)
+    })
+}
+
+/// Whether this `nsswitch.conf` has the DNS before the hosts file. If it does not name the DNS, any other source, such as
+/// `resolve`, stands for it, as in Go.
+fn is_dns_first(nsswitch: &str) -> bool {
+    let lines = nsswitch
+        .lines()
+        .filter_map(|line| line.split('#').next()?.split_once(':'));
+    let sources = lines.filter(|(database, _)| database.trim() == "hosts");
+    let sources = sources.flat_map(|(_, sources)| {
+        sources.split(|letter: char| letter.is_whitespace() || matches!(letter, '[' | ']'))
+    });
+    let sources: Vec<_> = sources.filter(|source| !source.is_empty()).collect();
+    let position = |name| sources.iter().position(|source| *source == name);
+    !sources.is_empty() && position("files").is_none_or(|files| position("dns").unwrap_or(0) < files)
+}
+
+struct SystemFile {
+    path: &'static str,
+    /// Whether the last read has failed, which is in the log.
+    is_unreadable: AtomicBool,
+}
+
+impl SystemFile {
+    const fn new(path: &'static str) -> Self {
+        SystemFile {
+            path,
+            is_unreadable: AtomicBool::new(false),
+        }
+    }
+
+    /// A file that can't be read counts as empty. Unless it is just absent, that is logged once.
+    fn read(&self) -> String {
+        let content = fs::read(self.path);
+        let is_link = || fs::symlink_metadata(self.path).is_ok();
+        let error = content
+            .as_ref()
+            .err()
+            .filter(|error| error.kind() != ErrorKind::NotFound || is_link());
+        let was_unreadable = self.is_unreadable.swap(error.is_some(), Relaxed);
+        if let Some(error) = error.filter(|_| !was_unreadable) {
+            tracing::warn!(path = self.path, %error, "cannot read a file for name lookups");
+        }
+        String::from_utf8_lossy(&content.unwrap_or_default()).into_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nsswitch_decides_between_dns_and_hosts_file() {
+        for (nsswitch, expected) in [
+            ("", false),
+            ("hosts:", false),
+            ("passwd: dns files\n#hosts: dns\nhosts: files dns", false),
+            ("hosts:\tdns files # comment\r\n", true),
+            ("hosts: dns[!UNAVAIL=return]files", true),
+            ("hosts: dns", true),
+            (
+                "hosts: mymachines resolve [!UNAVAIL=return] files myhostname dns",
+                false,
+            ),
+            ("hosts: resolve files", true),
+            ("hosts: files resolve", false),
+        ] {
+            assert_eq!(is_dns_first(nsswitch), expected, "{nsswitch}");
+        }
+    }
+
+    #[test]
+    fn unreadable_resolver_file_is_told_from_an_absent_one() {
+        for (path, is_unreadable) in [("/", true), ("/no-such-file", false)] {
+            let file = SystemFile::new(path);
+            assert_eq!(
+                (file.read().len(), file.is_unreadable.into_inner()),
+                (0, is_unreadable)
+            );
+        }
+    }
+}
