@@ -239,8 +239,8 @@ struct DownstreamFlags {
     #[arg(long, default_value = "", hide_default_value = true, value_parser = max_version)]
     tls_max_version: Version,
     /// Cipher suites of TLS 1.2, separated by commas.
-    #[arg(long, value_delimiter = ',', value_parser = suite)]
-    listen_cipher_suites: Vec<Suite>,
+    #[arg(long, value_delimiter = ',')]
+    listen_cipher_suites: Vec<String>,
 }
 
 impl DownstreamFlags {
@@ -266,6 +266,9 @@ impl DownstreamFlags {
                 return Err(ProxyError::Invalid(problem.into()));
             }
         };
+        Suite::warn_of_unsafe("--listen-cipher-suites", &self.listen_cipher_suites);
+        let suites = Suite::parse_list(&self.listen_cipher_suites)
+            .map_err(|error| ProxyError::Invalid(error.to_string()))?;
         Ok(Some(tls::Settings {
             identity: Some(identity),
             trust: file(&self.trusted_ca_file).map_or(Trust::System, Trust::Authorities),
@@ -274,7 +277,7 @@ impl DownstreamFlags {
             protocols: Protocols {
                 min: self.tls_min_version,
                 max: self.tls_max_version,
-                suites: self.listen_cipher_suites.clone(),
+                suites,
             },
             ..tls::Settings::default()
         }))
@@ -315,10 +318,6 @@ fn max_version(text: &str) -> Result<Version, String> {
         "" => Ok(Version::Tls13),
         text => version(text),
     }
-}
-
-fn suite(name: &str) -> Result<Suite, String> {
-    Suite::parse(name).map_err(|error| error.to_string())
 }
 
 impl GrpcProxyFlags {
@@ -642,7 +641,7 @@ mod tests {
                     "--cert-file=c",
                     "--key-file=k",
                     "--tls-max-version=TLS1.2",
-                    "--listen-cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+                    "--listen-cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_RSA_WITH_AES_128_CBC_SHA",
                 ],
                 &|config| {
                     tls(config).protocols.max == Version::Tls12 && tls(config).protocols.suites.len() == 1

@@ -41,12 +41,12 @@ pub struct Suite(CipherSuite);
 pub enum SuiteError {
     #[error("unexpected TLS cipher suite {0:?}")]
     Unknown(String),
-    /// Go supports it although it is insecure. It is not supported here.
+    /// Go supports all of the list although they are insecure. They are not supported here.
     #[error(
-        "TLS cipher suite {0:?} is insecure and not supported; remove it from --cipher-suites (those with \
-         ECDHE and GCM or CHACHA20 are supported)"
+        "all TLS cipher suites of the list are insecure and not supported; add one with ECDHE and GCM or CHACHA20, \
+         such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
     )]
-    Unsafe(String),
+    AllUnsafe,
 }
 
 /// Cipher suites of TLS 1.3, which are always allowed. A list with no others disables TLS 1.2.
@@ -84,8 +84,33 @@ impl Suite {
         self.0.as_str().unwrap_or_default()
     }
 
+    /// Finds the cipher suites of a list, without the insecure ones. One must be left, because an empty list allows all.
+    pub fn parse_list(names: &[String]) -> Result<Vec<Self>, SuiteError> {
+        let safe = names.iter().filter(|name| !UNSAFE_NAMES.contains(&name.as_str()));
+        let suites = safe
+            .map(|name| Suite::parse(name))
+            .collect::<Result<Vec<_>, _>>()?;
+        match suites.is_empty() && !names.is_empty() {
+            true => Err(SuiteError::AllUnsafe),
+            false => Ok(suites),
+        }
+    }
+
+    /// Logs the names that [`parse_list`](Self::parse_list) leaves out, if there are any.
+    pub fn warn_of_unsafe(flag: &str, names: &[String]) {
+        let names = names.iter().map(String::as_str);
+        let ignored: Vec<_> = names.filter(|name| UNSAFE_NAMES.contains(name)).collect();
+        if !ignored.is_empty() {
+            tracing::warn!(
+                flag,
+                ignored = ignored.join(","),
+                "insecure cipher suites are not supported and are ignored"
+            );
+        }
+    }
+
     /// Finds a cipher suite by its name. For two of them the old names, without `_SHA256`, are accepted too.
-    pub fn parse(name: &str) -> Result<Self, SuiteError> {
+    fn parse(name: &str) -> Result<Self, SuiteError> {
         let whole = match name {
             "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305" | "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305" => {
                 format!("{name}_SHA256")
@@ -100,11 +125,10 @@ impl Suite {
             .filter(|suite| suite.tls13().is_none());
         let suites = older.map(SupportedCipherSuite::suite);
         let mut named = suites.filter(|suite| suite.as_str() == Some(&whole));
-        match named.next() {
-            Some(suite) => Ok(Suite(suite)),
-            None if UNSAFE_NAMES.contains(&name) => Err(SuiteError::Unsafe(name.to_owned())),
-            None => Err(SuiteError::Unknown(name.to_owned())),
-        }
+        named
+            .next()
+            .map(Suite)
+            .ok_or_else(|| SuiteError::Unknown(name.to_owned()))
     }
 }
 
@@ -138,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cipher_suites_have_go_names_and_insecure_ones_are_rejected() {
+    fn cipher_suites_have_go_names_and_insecure_ones_are_left_out() {
         for name in [
             "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
             "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
@@ -148,9 +172,12 @@ mod tests {
         ] {
             assert!(Suite::parse(name).is_ok(), "{name}");
         }
-        for name in UNSAFE_NAMES {
-            assert_eq!(Suite::parse(name), Err(SuiteError::Unsafe(name.into())));
-        }
+        let mut names = UNSAFE_NAMES.map(String::from).to_vec();
+        assert_eq!(Suite::parse_list(&names), Err(SuiteError::AllUnsafe));
+        let safe = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+        names.push(safe.into());
+        assert_eq!(Suite::parse_list(&names), Ok(vec![Suite::parse(safe).unwrap()]));
+        assert_eq!(Suite::parse_list(&[]), Ok(vec![]));
         let unknown = Suite::parse("TLS13_AES_128_GCM_SHA256").unwrap_err();
         assert_eq!(
             unknown.to_string(),

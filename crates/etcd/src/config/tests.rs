@@ -157,6 +157,11 @@ fn invalid_settings_have_etcds_error_messages() {
             &["--tls-min-version=TLS1.3", "--cipher-suites=x"],
             "cipher suites cannot be configured when only TLS1.3 is enabled",
         ),
+        (
+            &["--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA", "--auto-tls"],
+            "all TLS cipher suites of the list are insecure and not supported; add one with ECDHE and GCM or CHACHA20, \
+             such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+        ),
         (&["--cipher-suites=x"], "unexpected TLS cipher suite \"x\""),
         (
             &[
@@ -276,7 +281,7 @@ fn tls_flags_set_certificates_trust_and_versions() {
         "--peer-crl-file=r",
         "--peer-cert-allowed-cn=x,y",
         "--tls-max-version=TLS1.2",
-        "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+        "--cipher-suites=TLS_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
     ]);
     let (tls, pair) = (members.peer_tls, |cert: &str, key: &str| Identity {
         cert: cert.into(),

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use settings::{Allowed, Identity, Protocols, Suite, Tls, TlsSettings, Trust, Version};
+use settings::{Allowed, Identity, Protocols, Suite, SuiteError, Tls, TlsSettings, Trust, Version};
 
 use super::{Invalid, warn_adjusted};
 use crate::flags::Flags;
@@ -21,6 +21,7 @@ pub(super) fn check_tls(flags: &Flags) -> Result<(), Invalid> {
     if min == "TLS1.3" && !flags.cipher_suites.is_empty() {
         return Err(Invalid::TlsCiphers);
     }
+    Suite::warn_of_unsafe("--cipher-suites", &flags.cipher_suites);
     Ok(())
 }
 
@@ -113,8 +114,14 @@ fn protocols(flags: &Flags) -> Result<Protocols, Invalid> {
         "TLS1.3" => Version::Tls13,
         _ => otherwise,
     };
-    let suites = flags.cipher_suites.iter().map(|name| Suite::parse(name));
-    let suites = suites.collect::<Result<_, _>>().map_err(Invalid::TlsSuite)?;
+    let has_tls = flags.auto_tls
+        || flags.peer_auto_tls
+        || !flags.cert_file.is_empty()
+        || !flags.peer_cert_file.is_empty();
+    let suites = match Suite::parse_list(&flags.cipher_suites) {
+        Err(SuiteError::AllUnsafe) if !has_tls => Vec::new(),
+        suites => suites.map_err(Invalid::TlsSuite)?,
+    };
     Ok(Protocols {
         min: version(&flags.tls_min_version, Version::Tls12),
         max: version(&flags.tls_max_version, Version::Tls13),
