@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
@@ -20,7 +21,13 @@ use crate::{Alpn, Identity, Settings, TlsError, Trust};
 
 /// Opens TLS connections. Cheap to clone.
 #[derive(Clone)]
-pub struct Client(Arc<Reloading<ClientConfig>>);
+pub struct Client(Arc<Reloading<Loaded>>);
+
+struct Loaded {
+    config: Arc<ClientConfig>,
+    /// The same as in `config`.
+    verifier: ServerVerifier,
+}
 
 impl Client {
     /// A client that offers the protocols in `alpn`, and presents a certificate if the settings contain one.
@@ -37,7 +44,7 @@ impl Client {
         }
         files.extend(settings.trust.file().cloned());
         let settings = settings.clone();
-        let make = move |contents: &Contents| config(&settings, identity.as_ref(), alpn, contents);
+        let make = move |contents: &Contents| load(&settings, identity.as_ref(), alpn, contents);
         Reloading::new(files, Box::new(make)).map(|config| Client(Arc::new(config)))
     }
 
@@ -46,21 +53,35 @@ impl Client {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let no_name = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
-        let name = ServerName::try_from(host.to_owned()).map_err(no_name)?;
-        let config = self.0.current().await;
+        let loaded = self.0.current().await;
+        let (config, name) = match ServerName::try_from(host.to_owned()) {
+            Ok(name) => (Arc::clone(&loaded.config), name),
+            // rustls does not send a name like `etcd.1`, which the DNS and certificates may have. For an address it
+            // sends no name, and the verifier gets the host in another way.
+            Err(_) => {
+                let mut config = ClientConfig::clone(&loaded.config);
+                config
+                    .dangerous()
+                    .set_certificate_verifier(Arc::new(ServerVerifier {
+                        host: Some(host.to_owned()),
+                        ..loaded.verifier.clone()
+                    }));
+                (Arc::new(config), Ipv4Addr::UNSPECIFIED.into())
+            }
+        };
         with_reason(TlsConnector::from(config).connect(name, socket)).await
     }
 }
 
-fn config(
+fn load(
     settings: &Settings,
     identity: Option<&Identity>,
     alpn: Alpn,
     contents: &Contents,
-) -> Result<ClientConfig, TlsError> {
+) -> Result<Loaded, TlsError> {
     let provider = settings.protocols.provider();
-    let servers = ServerVerifier {
+    let verifier = ServerVerifier {
+        host: None,
         trust: match &settings.trust {
             Trust::Anyone => ServerTrust::Anyone,
             Trust::Authorities(file) => ServerTrust::Authorities(contents.authorities(file)?),
@@ -74,12 +95,15 @@ fn config(
         .with_protocol_versions(&settings.protocols.versions())
         .map_err(TlsError::NoProtocol)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(servers));
+        .with_custom_certificate_verifier(Arc::new(verifier.clone()));
     let mut config = match identity.transpose()? {
         None => builder.with_no_client_auth(),
         Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
     };
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     config.resumption = Resumption::disabled();
-    Ok(config)
+    Ok(Loaded {
+        config: Arc::new(config),
+        verifier,
+    })
 }

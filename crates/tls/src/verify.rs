@@ -184,7 +184,7 @@ impl ClientCertVerifier for ClientVerifier {
 }
 
 /// The rule for accepting servers' certificates.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum ServerTrust {
     /// All, but the server must have the certificate's key.
     Anyone,
@@ -194,8 +194,10 @@ pub enum ServerTrust {
 }
 
 /// Verifies the certificates of servers.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ServerVerifier {
+    /// The host that certificates must be valid for, if it is not the name that rustls knows.
+    pub host: Option<String>,
     pub trust: ServerTrust,
     pub allowed: Allowed,
     pub provider: Arc<CryptoProvider>,
@@ -215,10 +217,11 @@ impl ServerCertVerifier for ServerVerifier {
         };
         let (certificate, others) = read(certificate, others)?;
         let algorithms = &self.provider.signature_verification_algorithms;
-        let (host, seconds) = (name.to_str(), now.as_secs() as i64);
+        let host = self.host.as_ref().map_or_else(|| name.to_str(), Into::into);
+        let (name, seconds) = (self.host.is_none().then_some(name), now.as_secs() as i64);
         authorities
             .check(&certificate, &others, Purpose::Server(&host), seconds, algorithms)
-            .map_err(|refusal| rustls_error(refusal, now, Some(name)))?;
+            .map_err(|refusal| rustls_error(refusal, now, name))?;
         check_allowed(&self.allowed, &certificate)?;
         Ok(ServerCertVerified::assertion())
     }

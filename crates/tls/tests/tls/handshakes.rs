@@ -486,3 +486,47 @@ fn tls_errors_name_the_unusable_file() {
     let error = Client::new(&half, HTTP2).map(|_| ()).unwrap_err();
     assert!(matches!(error, TlsError::HalfClientIdentity(_)), "{error}");
 }
+
+#[tokio::test]
+async fn host_that_is_no_valid_server_name_is_verified_without_sending_it() {
+    let authority = Authority::new("ca");
+    let template = Template {
+        hosts: vec!["etcd.1".into(), "etcd-.example".into(), "0.0.0.0".into()],
+        ..Template::new("server", 1)
+    };
+    let pair = authority.signs.sign(&template).unwrap();
+    let identity = Identity {
+        cert: authority.write("server.pem", pair.cert),
+        key: authority.write("server.key", pair.key),
+    };
+    let server = Server::new(&Settings::default(), &identity, HTTP).unwrap();
+    let client = authority.client(None);
+    for (host, is_valid) in [
+        ("etcd.1", true),
+        ("etcd-.example", true),
+        ("etcd.2", false),
+        ("", false),
+    ] {
+        let (here, there) = duplex(1 << 16);
+        let (served, called) = tokio::join!(server.accept(here), client.connect(host, there));
+        assert_eq!((served.is_ok(), called.is_ok()), (is_valid, is_valid), "{host}");
+    }
+}
+
+#[tokio::test]
+async fn server_name_with_a_port_is_refused_with_the_reason() {
+    let authority = Authority::new("ca");
+    let (client, server) = (authority.client(None), authority.server(|_| ()));
+    let (mut here, there) = duplex(1 << 16);
+    let mut hello = Vec::with_capacity(1 << 16);
+    tokio::select! {
+        _ = client.connect("etcd-x2379", there) => panic!("no server responds"),
+        read = here.read_buf(&mut hello) => read.unwrap(),
+    };
+    let at = hello.windows(5).position(|text| text == b"x2379").unwrap();
+    hello[at] = b':';
+    let (here, mut there) = duplex(1 << 16);
+    there.write_all(&hello).await.unwrap();
+    let error = tls::describe(&server.accept(here).await.unwrap_err());
+    assert!(error.contains("(SNI)") && error.contains("no port"), "{error}");
+}
