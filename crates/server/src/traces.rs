@@ -10,10 +10,12 @@
 //!
 //! **Tracing never delays a request.** For a call that is not traced, only one header is read. A finished
 //! span goes into a bounded queue, from which the task in `export` sends it. If the queue is full, the span
-//! is dropped and counted. Spans that the collector does not accept are dropped and counted too.
+//! is dropped and counted. Spans that the collector does not accept, even after some
+//! attempts, are dropped and counted too.
 
 mod context;
 mod export;
+mod variables;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -34,6 +36,7 @@ use settings::Tracing;
 
 use context::Parent;
 pub use export::{Exporter, Flush};
+use variables::Variables;
 
 /// Size of the queue for the collector, which is that of etcd's exporter. Further spans are dropped.
 pub const SPANS_MAX: usize = 2048;
@@ -73,7 +76,8 @@ impl Tracer {
             queue,
             dropped: dropped.clone(),
         });
-        (tracer, Exporter::new(settings, items, dropped))
+        let variables = Variables::read(|name| std::env::var(name).ok());
+        (tracer, Exporter::new(settings, variables, items, dropped))
     }
 
     /// Sends all finished spans to the collector. Returns when that is done or has failed.

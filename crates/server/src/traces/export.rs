@@ -1,11 +1,12 @@
 //! Sends spans to the collector.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use http::Uri;
 use http::uri::PathAndQuery;
+use http::{HeaderMap, Uri};
 use peer::Connector;
 use proto::otlp::any_value::Value;
 use proto::otlp::{
@@ -13,18 +14,30 @@ use proto::otlp::{
     ScopeSpans, Span,
 };
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout, timeout_at};
-use tonic::Status;
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
 
-use super::{Item, attribute};
+use super::{Item, Variables, attribute};
 use settings::{Tracing, VERSION};
 
 /// Maximum size of a batch, and how long its first span waits for others. The values are those of etcd's
 /// exporter.
 const BATCH_MAX: usize = 512;
 const BATCH_DELAY: Duration = Duration::from_secs(5);
-/// Timeout for a batch. In the meantime, spans wait in the queue, and are dropped if it is full.
+/// Timeout for a batch, with all attempts. In the meantime, spans wait in the queue, and are dropped if it is full.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after the first failed attempt. Each further one is twice as long.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The codes after which OTLP lets an exporter send a batch again.
+const RETRIED_CODES: [Code; 6] = [
+    Code::Cancelled,
+    Code::DeadlineExceeded,
+    Code::Aborted,
+    Code::OutOfRange,
+    Code::Unavailable,
+    Code::DataLoss,
+];
 
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 const SCOPE: &str = "go.etcd.io/etcd";
@@ -37,25 +50,35 @@ pub struct Exporter {
     dropped: Arc<AtomicU64>,
     resource: Resource,
     origin: Uri,
+    headers: HeaderMap,
     client: peer::Client,
 }
 
 impl Exporter {
-    pub(super) fn new(settings: &Tracing, items: mpsc::Receiver<Item>, dropped: Arc<AtomicU64>) -> Self {
-        let attribute_if_set = |name, value: &String| {
-            (!value.is_empty()).then(|| attribute(name, Value::StringValue(value.clone())))
-        };
-        let attributes = [
-            attribute_if_set("service.name", &settings.service_name),
-            attribute_if_set("service.instance.id", &settings.instance_id),
+    pub(super) fn new(
+        settings: &Tracing,
+        variables: Variables,
+        items: mpsc::Receiver<Item>,
+        dropped: Arc<AtomicU64>,
+    ) -> Self {
+        let mut others = variables.resource_attributes;
+        let flags = [
+            ("service.name", &settings.service_name),
+            ("service.instance.id", &settings.instance_id),
         ];
+        let flags = flags.into_iter().filter(|(_, value)| !value.is_empty());
+        // Flags have precedence.
+        others.retain(|name, _| flags.clone().all(|(of_flag, _)| of_flag != name));
+        let attributes = flags.chain(others.iter().map(|(name, value)| (name.as_str(), value)));
+        let attributes = attributes.map(|(name, value)| attribute(name, Value::StringValue(value.clone())));
         Exporter {
             items,
             dropped,
             resource: Resource {
-                attributes: attributes.into_iter().flatten().collect(),
+                attributes: attributes.collect(),
             },
             origin: settings.collector.clone(),
+            headers: variables.headers,
             client: peer::Client::for_grpc(Connector::new(None, EXPORT_TIMEOUT), None, EXPORT_TIMEOUT),
         }
     }
@@ -105,8 +128,7 @@ impl Exporter {
             return;
         }
         let count = spans.len() as u64;
-        let sent = timeout(EXPORT_TIMEOUT, self.send(spans)).await;
-        let sent = sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("the collector does not respond")));
+        let sent = self.send_with_retries(spans).await;
         let rejected = match &sent {
             Ok(response) => response
                 .partial_success
@@ -122,6 +144,22 @@ impl Exporter {
                 dropped,
                 "failed to export traces"
             );
+        }
+    }
+
+    async fn send_with_retries(&self, spans: Vec<Span>) -> Result<ExportTraceServiceResponse, Status> {
+        let (deadline, mut pause) = (Instant::now() + EXPORT_TIMEOUT, RETRY_PAUSE);
+        // An error with a source is not from the collector, but from the connection to it.
+        let is_transient = |error: &Status| RETRIED_CODES.contains(&error.code()) || error.source().is_some();
+        loop {
+            match timeout_at(deadline, self.send(spans.clone())).await {
+                Ok(Err(error)) if is_transient(&error) && Instant::now() + pause < deadline => {
+                    sleep(pause).await
+                }
+                Ok(sent) => return sent,
+                Err(_) => return Err(Status::deadline_exceeded("the collector does not respond")),
+            }
+            pause *= 2;
         }
     }
 
@@ -143,7 +181,70 @@ impl Exporter {
         grpc.ready().await.map_err(not_ready)?;
         let codec = tonic_prost::ProstCodec::<ExportTraceServiceRequest, _>::default();
         let path = PathAndQuery::from_static(EXPORT);
-        let response = grpc.unary(tonic::Request::new(request), path, codec).await?;
+        let mut request = tonic::Request::new(request);
+        *request.metadata_mut() = MetadataMap::from_headers(self.headers.clone());
+        let response = grpc.unary(request, path, codec).await?;
         Ok(response.into_inner())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use http_body_util::BodyExt;
+    use hyper::body::Incoming;
+    use hyper::service::service_fn;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use prost::Message;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn trace_export_has_the_otel_variables_and_is_repeated_after_transient_errors() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let settings = Tracing {
+            collector: Tracing::collector_at(&listener.local_addr().unwrap().to_string()).unwrap(),
+            service_name: "flag".into(),
+            ..Tracing::default()
+        };
+        let variables = Variables::read(|_| Some("service.name=variable,team=a".into()));
+        let exporter = Exporter::new(&settings, variables, mpsc::channel(1).1, Arc::default());
+        let attempts = Arc::new(AtomicU64::new(0));
+        let counter = Arc::clone(&attempts);
+        let collector = service_fn(move |request: http::Request<Incoming>| {
+            let code = match counter.fetch_add(1, Relaxed) {
+                0 => Code::Unavailable,
+                _ => Code::InvalidArgument,
+            };
+            async move {
+                let team = request.headers()["team"].clone();
+                let body = request.into_body().collect().await.unwrap().to_bytes();
+                let mut export = ExportTraceServiceRequest::decode(&body[5..]).unwrap();
+                let attributes = export.resource_spans.remove(0).resource.unwrap().attributes;
+                let expected = [("service.name", "flag"), ("team", "a")];
+                assert_eq!(
+                    attributes,
+                    expected.map(|(name, value)| attribute(name, Value::StringValue(value.into())))
+                );
+                Ok::<_, Infallible>(
+                    Status::new(code, team.to_str().unwrap()).into_http::<tonic::body::Body>(),
+                )
+            }
+        });
+        concurrency::spawn(async move {
+            // The first connection breaks.
+            drop(listener.accept().await);
+            let socket = TokioIo::new(listener.accept().await.unwrap().0);
+            let http2 = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            let _ = http2.serve_connection(socket, collector).await;
+        });
+        let error = exporter
+            .send_with_retries(vec![Span::default()])
+            .await
+            .unwrap_err();
+        assert_eq!((error.code(), error.message()), (Code::InvalidArgument, "a"));
+        assert_eq!(attempts.load(Relaxed), 2);
     }
 }
