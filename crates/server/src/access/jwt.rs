@@ -88,14 +88,15 @@ struct Header {
     typ: String,
 }
 
-/// A token's claims. Numbers may have a fraction, because JSON written by JavaScript may contain one.
+/// A token's claims. Numbers are written as integers, as by etcd. Those that are read may have a fraction, because JSON
+/// written by JavaScript may contain one.
 #[derive(Serialize, Deserialize)]
-struct Claims {
+struct Claims<N> {
     #[serde(skip_serializing_if = "Option::is_none")]
-    exp: Option<f64>,
+    exp: Option<N>,
     #[serde(skip_serializing)]
-    nbf: Option<f64>,
-    revision: f64,
+    nbf: Option<N>,
+    revision: N,
     username: String,
 }
 
@@ -303,9 +304,9 @@ impl Jwt {
             typ: "JWT".into(),
         };
         let claims = Claims {
-            exp: Some((now + self.ttl).as_secs() as f64),
+            exp: Some((now + self.ttl).as_secs()),
             nbf: None,
-            revision: identity.revision as f64,
+            revision: identity.revision,
             username: String::from_utf8_lossy(&identity.user).into_owned(),
         };
         let mut token = format!("{}.{}", part(&header)?, part(&claims)?);
@@ -324,7 +325,7 @@ impl Jwt {
         if header.alg != self.method || !self.key.verify(signed.as_bytes(), &signature) {
             return None;
         }
-        let claims: Claims = read_part(claims)?;
+        let claims: Claims<f64> = read_part(claims)?;
         let now = now.as_secs_f64();
         let is_good = claims.exp.is_none_or(|end| now < end) && claims.nbf.is_none_or(|start| start <= now);
         is_good.then_some(Identity {
@@ -401,6 +402,8 @@ mod tests {
     fn check_token_lifetime(jwt: &Jwt, token: &str) {
         let method = &jwt.method;
         assert_eq!(jwt.verify(token, NOW), Some(alice()), "{method}");
+        let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap()).unwrap();
+        assert_eq!(claims, br#"{"exp":1800000300,"revision":7,"username":"alice"}"#);
         let last = NOW + Duration::from_secs(299);
         assert_eq!(jwt.verify(token, last), Some(alice()), "{method}");
         let end = NOW + Duration::from_secs(300);
