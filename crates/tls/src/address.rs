@@ -5,14 +5,27 @@
 //! resolves to the address, or the reverse lookup of the address returns the name. For `*.example.com` only
 //! the reverse lookup is possible. A stolen certificate is therefore useless on another host, as far as DNS
 //! can be trusted.
+//!
+//! The lookups run at the same time, and the first match decides. So names that the DNS is slow for, such as those
+//! outside of a cluster without a route to its upstream server, delay no member.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
-use dialer::Dns;
+use dialer::{Dns, NameError, Problem};
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
 use thiserror::Error;
+use tokio::time::timeout;
 
 use crate::ClientCertificate;
 use crate::certificate::Certificate;
+
+/// Timeout for all lookups of a check.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Lookups of a check that run at the same time. Each needs sockets, and a certificate may have hundreds of names.
+const LOOKUPS_MAX: usize = 32;
 
 /// Why a certificate is not accepted from a client's address.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -33,11 +46,25 @@ pub enum AddressError {
         /// The client's address.
         address: IpAddr,
     },
+    /// No host name is known to belong to the client's address, but the DNS has failed for some.
+    #[error("tls: \"{address}\" does not match any of DNSNames {names:?} ({cause})")]
+    Lookup {
+        /// The host names in the certificate.
+        names: Vec<String>,
+        /// The client's address.
+        address: IpAddr,
+        /// The first failure.
+        cause: String,
+    },
 }
 
-/// Checks that the client's certificate is valid for `address`, from which it connects. Waits for DNS
-/// lookups.
-pub async fn check_address(presented: &ClientCertificate, address: IpAddr) -> Result<(), AddressError> {
+/// Checks that the client's certificate is valid for `address`, from which it connects. `dns` is called only if
+/// lookups are needed.
+pub async fn check_address(
+    presented: &ClientCertificate,
+    address: IpAddr,
+    dns: impl FnOnce() -> Dns,
+) -> Result<(), AddressError> {
     let address = address.to_canonical();
     let Some(certificate) = &presented.certificate else {
         return Ok(());
@@ -55,24 +82,46 @@ pub async fn check_address(presented: &ClientCertificate, address: IpAddr) -> Re
             address,
         });
     }
-    let dns = Dns::system();
-    if resolve_to(&dns, &names, address).await
-        || match_any(&names, &dns.names(address).await.unwrap_or_default())
-    {
-        return Ok(());
-    }
-    Err(AddressError::WrongName { names, address })
+    let cause = match timeout(LOOKUP_TIMEOUT, belongs_to_any(&dns(), address, &names)).await {
+        Ok(Ok(true)) => return Ok(()),
+        Ok(Ok(false)) => return Err(AddressError::WrongName { names, address }),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("DNS lookups did not end within {LOOKUP_TIMEOUT:?}"),
+    };
+    Err(AddressError::Lookup {
+        names,
+        address,
+        cause,
+    })
 }
 
-async fn resolve_to(dns: &Dns, names: &[String], address: IpAddr) -> bool {
+/// Whether the address belongs to one of the names. Fails if it is not known to, and a lookup has failed.
+fn belongs_to_any<'a>(
+    dns: &'a Dns,
+    address: IpAddr,
+    names: &'a [String],
+) -> BoxFuture<'a, Result<bool, NameError>> {
+    let reverse = async move { Ok(match_any(names, &dns.names(address).await?)) };
+    let mut lookups: Vec<BoxFuture<'a, Result<bool, NameError>>> = vec![reverse.boxed()];
     for name in names.iter().filter(|name| !name.starts_with("*.")) {
-        // The lookup needs a port, but any will do.
-        let found = dns.addresses(name, 0).await.unwrap_or_default();
-        if found.iter().any(|found| found.ip().to_canonical() == address) {
-            return true;
-        }
+        lookups.push(Box::pin(async move {
+            // The lookup needs a port, but any will do.
+            let found = dns.addresses(name, 0).await?;
+            Ok(found.iter().any(|found| found.ip().to_canonical() == address))
+        }));
     }
-    false
+    let mut results = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX).boxed();
+    Box::pin(async move {
+        let mut failure = None;
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(true) => return Ok(true),
+                Err(error) if error.problem != Problem::NoSuchHost => failure = failure.or(Some(error)),
+                _ => {}
+            }
+        }
+        failure.map_or(Ok(false), Err)
+    })
 }
 
 /// Whether one of the certificate's names, which may begin with `*.`, matches one of the names from the
@@ -106,9 +155,14 @@ mod tests {
     async fn address_check_accepts_listed_addresses_and_resolved_names() {
         let here: IpAddr = "127.0.0.1".parse().unwrap();
         let mapped: IpAddr = "::ffff:127.0.0.1".parse().unwrap();
-        let check =
-            |names: &'static [&str], address| async move { check_address(&presented(names), address).await };
-        assert_eq!(check_address(&ClientCertificate::default(), here).await, Ok(()));
+        let no_files = || Dns::new(String::new(), "");
+        let check = |names: &'static [&str], address| async move {
+            check_address(&presented(names), address, no_files).await
+        };
+        assert_eq!(
+            check_address(&ClientCertificate::default(), here, no_files).await,
+            Ok(())
+        );
         assert_eq!(check(&[], here).await, Ok(()));
         assert_eq!(check(&["127.0.0.1", "::1"], here).await, Ok(()));
         assert_eq!(check(&["127.0.0.1"], mapped).await, Ok(()));
@@ -122,6 +176,33 @@ mod tests {
         assert_eq!(
             no_name.to_string(),
             "tls: \"127.0.0.1\" does not match any of DNSNames [\"keelson.invalid\"]"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn address_check_does_not_wait_for_names_that_the_dns_is_slow_for() {
+        let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let dns = || Dns::at(silent.local_addr().unwrap());
+        let here: IpAddr = "127.0.0.1".parse().unwrap();
+        let certificate = presented(&["a.example", "b.example", "m.localhost"]);
+        let checked = timeout(Duration::from_secs(1), check_address(&certificate, here, dns)).await;
+        assert_eq!(checked, Ok(Ok(())));
+        let error = check_address(&presented(&["a.example"]), here, dns)
+            .await
+            .unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "tls: \"127.0.0.1\" does not match any of DNSNames [\"a.example\"] \
+             (lookup a.example: no name server responded in time)"
+        );
+        let many: Vec<_> = (0..3 * LOOKUPS_MAX).map(|n| format!("m{n}.example")).collect();
+        let many: Vec<_> = many.iter().map(String::as_str).collect();
+        let error = check_address(&presented(&many), here, dns).await.unwrap_err();
+        assert!(
+            error
+                .to_string()
+                .ends_with("(DNS lookups did not end within 10s)"),
+            "{error}"
         );
     }
 

@@ -540,7 +540,7 @@ async fn accept_tls<S: Peek>(
 ) -> io::Result<HttpSocket<S>> {
     let (stream, certificate) = tls.server.accept(socket).await?;
     if let (true, Some(from)) = (tls.checks_address, from) {
-        let checked = tls::check_address(&certificate, from.ip()).await;
+        let checked = tls::check_address(&certificate, from.ip(), dialer::Dns::system).await;
         checked.map_err(|error| io::Error::new(io::ErrorKind::PermissionDenied, error))?;
     }
     let client = TlsClient {
