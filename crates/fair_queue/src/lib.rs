@@ -90,6 +90,11 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         self.waiting
     }
 
+    /// Whether a caller has requests in progress.
+    pub fn holds_units(&self, caller: &C) -> bool {
+        self.callers.get(caller).is_some_and(|state| state.held > 0)
+    }
+
     /// The units that a request gets, which are at most all that exist.
     pub fn granted_units(&self, units: u64) -> u64 {
         units.min(self.units)

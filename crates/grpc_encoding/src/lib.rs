@@ -23,7 +23,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use tonic::Status;
 use tonic::body::Body;
 
@@ -47,12 +47,20 @@ pub enum Encoding {
     PassThrough,
 }
 
-/// Runs the handler of a call with the deadline and the compression that the request's headers contain.
+/// Runs the handler of a call with the deadline and the compression that the request's headers contain. Refuses a
+/// request whose method is not POST: proxies and clients repeat a GET freely, so it must change nothing.
 pub fn serve<B, F>(
     mut request: Request<B>,
     encoding: Encoding,
     handler: impl FnOnce(Request<RequestBody<B>>) -> F,
 ) -> Serving<F> {
+    if request.method() != Method::POST {
+        let method = request.method().as_str();
+        let problem = format!("Received a HEADERS frame with :method {method:?} which should be POST");
+        let mut refusal = Status::internal(problem).into_http();
+        *refusal.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+        return refused(refusal);
+    }
     let deadline = match Deadline::of(request.headers()) {
         Ok(deadline) => deadline,
         Err(problem) => {
@@ -158,4 +166,23 @@ fn finish(
     }
     let compression = compresses_response.then(Messages::compressing);
     response.map(|body| Body::new(ResponseBody::new(body, deadline, compression)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn grpc_call_is_executed_only_with_method_post() {
+        for (method, status) in [(Method::POST, 200), (Method::GET, 405), (Method::PUT, 405)] {
+            let request = Request::builder().method(method).body(Body::empty()).unwrap();
+            let mut is_executed = false;
+            let serving = serve(request, Encoding::PassThrough, |_| {
+                is_executed = true;
+                std::future::ready(Ok(Response::new(Body::empty())))
+            });
+            assert_eq!(serving.await.unwrap().status(), status);
+            assert_eq!(is_executed, status == 200);
+        }
+    }
 }

@@ -147,7 +147,6 @@ fn cpu_time() -> Duration {
 async fn serve_http2(socket: &mut Client) {
     let mut connection = Connection::new(Settings {
         streams_max: 1000,
-        resets_max: 1000,
         stream_window: 1 << 20,
         connection_window: 1 << 20,
         header_bytes_max: 16 << 10,

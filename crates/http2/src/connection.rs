@@ -8,11 +8,15 @@ use std::time::Duration;
 
 use bytes::Buf;
 
-use crate::frame::{ConnectionError, ErrorCode, HEAD_BYTES, Head, PAYLOAD_MAX, flag, kind, without_padding};
+use crate::frame::{
+    ConnectionError, ErrorCode, HEAD_BYTES, Head, INITIAL_WINDOW, PAYLOAD_MAX, flag, goaway, kind,
+    window_increment, without_padding,
+};
 use crate::hpack::Encoder;
 use crate::limits::{Budget, FrameLimits};
 use crate::output::Output;
 use crate::request::{HeadersDecoder, RequestHead};
+use crate::stall::Stall;
 use crate::{PREFACE, StreamId};
 use responses::Pending;
 pub use responses::{Parts, Trailers};
@@ -22,9 +26,6 @@ pub use responses::{Parts, Trailers};
 pub struct Settings {
     /// Maximum number of open streams.
     pub streams_max: u32,
-    /// Number of streams that the server resets because the client has opened too many or has violated the
-    /// protocol. The next one ends the connection.
-    pub resets_max: u32,
     /// Flow-control window for the requests on one stream, in bytes.
     pub stream_window: u32,
     /// Flow-control window for the requests on all streams, in bytes.
@@ -34,8 +35,6 @@ pub struct Settings {
     pub frame_limits: FrameLimits,
 }
 
-/// The flow-control windows that both sides start with.
-const INITIAL_WINDOW: i64 = 65_535;
 const WINDOW_MAX: i64 = i32::MAX as i64;
 
 /// CONTINUATION frames of a header block. The largest valid block needs four.
@@ -100,6 +99,8 @@ struct Stream {
     pending: VecDeque<Pending>,
     /// Whether the driver is notified when nothing is pending any more.
     is_watched: bool,
+    /// `None` if the client may leave the response unread for any time.
+    stall: Option<Stall>,
 }
 
 /// Progress of a graceful shutdown.
@@ -134,7 +135,8 @@ pub struct Connection {
     last_stream: StreamId,
     /// The latest streams that this side has reset.
     recent_resets: VecDeque<StreamId>,
-    resets_left: u32,
+    /// The time of the latest input.
+    now: Duration,
     block: Option<Block>,
     send_window: i64,
     receive_window: i64,
@@ -149,6 +151,8 @@ pub struct Connection {
     last_unblocked: StreamId,
     /// Data that is pending in all streams.
     pending_bytes: usize,
+    /// Data that was sent since the last check for stalled streams.
+    sent_bytes: usize,
     /// Tags of watched streams whose pending data has been sent.
     drained: Vec<usize>,
     shutdown: Shutdown,
@@ -171,7 +175,7 @@ impl Connection {
             streams: BTreeMap::new(),
             last_stream: 0,
             recent_resets: VecDeque::new(),
-            resets_left: settings.resets_max,
+            now: Duration::ZERO,
             block: None,
             send_window: INITIAL_WINDOW,
             receive_window: i64::from(settings.connection_window).max(INITIAL_WINDOW),
@@ -181,6 +185,7 @@ impl Connection {
             blocked: BTreeSet::new(),
             last_unblocked: 0,
             pending_bytes: 0,
+            sent_bytes: 0,
             drained: Vec::new(),
             shutdown: Shutdown::No,
             is_client_leaving: false,
@@ -194,6 +199,7 @@ impl Connection {
         input: &mut &'a [u8],
         now: Duration,
     ) -> Result<Option<Event<'a>>, ConnectionError> {
+        self.now = now;
         if !self.has_preface {
             let Some(preface) = input.first_chunk() else {
                 return match PREFACE.starts_with(input) {
@@ -216,19 +222,14 @@ impl Connection {
                 return Ok(None);
             };
             *input = rest;
-            if let Some(event) = self.frame(head, &frame[HEAD_BYTES..], now)? {
+            if let Some(event) = self.frame(head, &frame[HEAD_BYTES..])? {
                 return Ok(Some(event));
             }
         }
         Ok(None)
     }
 
-    fn frame<'a>(
-        &mut self,
-        head: Head,
-        payload: &'a [u8],
-        now: Duration,
-    ) -> Result<Option<Event<'a>>, ConnectionError> {
+    fn frame<'a>(&mut self, head: Head, payload: &'a [u8]) -> Result<Option<Event<'a>>, ConnectionError> {
         if !self.has_settings && (head.kind != kind::SETTINGS || head.has(flag::ACK)) {
             return Err(ConnectionError::protocol("the first frame is not SETTINGS"));
         }
@@ -240,21 +241,21 @@ impl Connection {
             ));
         }
         match head.kind {
-            kind::DATA => return self.data(head, payload, now),
+            kind::DATA => return self.data(head, payload),
             kind::HEADERS => return self.headers(head, payload),
-            kind::CONTINUATION => return self.continuation(head, payload, now),
-            kind::RST_STREAM => return self.reset_by_client(head, payload, now),
-            kind::WINDOW_UPDATE => return self.window_update(head, payload, now),
-            kind::SETTINGS => self.client_settings(head, payload, now)?,
-            kind::PING => self.ping_by_client(head, payload, now)?,
+            kind::CONTINUATION => return self.continuation(head, payload),
+            kind::RST_STREAM => return self.reset_by_client(head, payload),
+            kind::WINDOW_UPDATE => return self.window_update(head, payload),
+            kind::SETTINGS => self.client_settings(head, payload)?,
+            kind::PING => self.ping_by_client(head, payload)?,
             kind::PRIORITY => {
-                self.budget.spend(now)?;
+                self.budget.spend(self.now)?;
                 check_length(payload.len() == 5)?;
                 check_stream(head.stream != 0)?;
                 check_dependency(head.stream, payload)?;
             }
             kind::GOAWAY => {
-                self.budget.spend(now)?;
+                self.budget.spend(self.now)?;
                 check_stream(head.stream == 0)?;
                 check_length(payload.len() >= 8)?;
                 self.is_client_leaving = true;
@@ -263,7 +264,7 @@ impl Connection {
                 return Err(ConnectionError::protocol("clients must not send PUSH_PROMISE"));
             }
             // Extensions must be ignored.
-            _ => self.budget.spend(now)?,
+            _ => self.budget.spend(self.now)?,
         }
         Ok(None)
     }
@@ -289,13 +290,8 @@ impl Connection {
         Ok(None)
     }
 
-    fn continuation<'a>(
-        &mut self,
-        head: Head,
-        payload: &[u8],
-        now: Duration,
-    ) -> Result<Option<Event<'a>>, ConnectionError> {
-        self.budget.spend(now)?;
+    fn continuation<'a>(&mut self, head: Head, payload: &[u8]) -> Result<Option<Event<'a>>, ConnectionError> {
+        self.budget.spend(self.now)?;
         let Some(mut block) = self.block.take() else {
             return Err(ConnectionError::protocol("unexpected CONTINUATION frame"));
         };
@@ -377,6 +373,7 @@ impl Connection {
             expected,
             pending: VecDeque::new(),
             is_watched: false,
+            stall: Some(Stall::default()),
         };
         self.streams.insert(id, stream);
         Ok(Some(Event::Request {
@@ -386,18 +383,13 @@ impl Connection {
         }))
     }
 
-    fn data<'a>(
-        &mut self,
-        head: Head,
-        payload: &'a [u8],
-        now: Duration,
-    ) -> Result<Option<Event<'a>>, ConnectionError> {
+    fn data<'a>(&mut self, head: Head, payload: &'a [u8]) -> Result<Option<Event<'a>>, ConnectionError> {
         let id = head.stream;
         check_stream(id % 2 == 1 && id <= self.last_stream)?;
         let data = without_padding(head, payload)?;
         let is_end = head.has(flag::END_STREAM);
         if data.is_empty() && !is_end {
-            self.budget.spend(now)?;
+            self.budget.spend(self.now)?;
         }
         let length = payload.len() as i64;
         self.receive_window -= length;
@@ -485,9 +477,8 @@ impl Connection {
         &mut self,
         head: Head,
         payload: &[u8],
-        now: Duration,
     ) -> Result<Option<Event<'a>>, ConnectionError> {
-        self.budget.spend(now)?;
+        self.budget.spend(self.now)?;
         check_length(payload.len() == 4)?;
         check_stream(head.stream % 2 == 1 && head.stream <= self.last_stream)?;
         let stream = self.remove(head.stream);
@@ -499,13 +490,12 @@ impl Connection {
         &mut self,
         head: Head,
         payload: &[u8],
-        now: Duration,
     ) -> Result<Option<Event<'a>>, ConnectionError> {
-        self.budget.spend(now)?;
-        let increment = payload.try_into().map(u32::from_be_bytes);
+        let increment = payload.try_into().map(window_increment);
         let increment = increment
             .map_err(|_| ConnectionError::new(ErrorCode::FrameSize, "a frame has the wrong length"))?;
-        let increment = i64::from(increment & !(1 << 31));
+        self.budget.window_update(increment, self.now)?;
+        let increment = i64::from(increment);
         if head.stream == 0 {
             self.send_window += increment;
             if increment == 0 {
@@ -535,8 +525,8 @@ impl Connection {
         Ok(None)
     }
 
-    fn client_settings(&mut self, head: Head, payload: &[u8], now: Duration) -> Result<(), ConnectionError> {
-        self.budget.spend(now)?;
+    fn client_settings(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
+        self.budget.spend(self.now)?;
         self.has_settings = true;
         check_stream(head.stream == 0)?;
         if head.has(flag::ACK) {
@@ -568,14 +558,14 @@ impl Connection {
             .append(|out| out.extend_from_slice(&Head::bytes(0, kind::SETTINGS, flag::ACK, 0)));
         match window == self.client_window {
             true => Ok(()),
-            false => self.set_client_window(window, now),
+            false => self.set_client_window(window),
         }
     }
 
     /// Applies a new initial window to all streams.
-    fn set_client_window(&mut self, window: i64, now: Duration) -> Result<(), ConnectionError> {
+    fn set_client_window(&mut self, window: i64) -> Result<(), ConnectionError> {
         let groups = self.streams.len() / STREAMS_PER_IDLE_FRAME;
-        self.budget.spend_many(groups as u32, now)?;
+        self.budget.spend_many(groups as u32, self.now)?;
         let change = window - std::mem::replace(&mut self.client_window, window);
         let mut waiting = Vec::new();
         for (id, stream) in &mut self.streams {
@@ -594,18 +584,18 @@ impl Connection {
         Ok(())
     }
 
-    fn ping_by_client(&mut self, head: Head, payload: &[u8], now: Duration) -> Result<(), ConnectionError> {
+    fn ping_by_client(&mut self, head: Head, payload: &[u8]) -> Result<(), ConnectionError> {
         check_stream(head.stream == 0)?;
         check_length(payload.len() == 8)?;
         if head.has(flag::ACK) {
-            self.budget.spend(now)?;
+            self.budget.spend(self.now)?;
             if self.shutdown == Shutdown::Announced && payload == SHUTDOWN_PING {
                 self.shutdown = Shutdown::Final(self.last_stream);
                 self.write_goaway(self.last_stream, ErrorCode::NoError, "");
             }
             return Ok(());
         }
-        self.budget.ping(now)?;
+        self.budget.ping(self.now)?;
         self.output.append(|out| {
             out.extend_from_slice(&Head::bytes(payload.len(), kind::PING, flag::ACK, 0));
             out.extend_from_slice(payload);
@@ -672,10 +662,7 @@ impl Connection {
 
     /// Resets a stream because of an error of the client.
     fn reject<'a>(&mut self, id: StreamId, code: ErrorCode) -> Result<Option<Event<'a>>, ConnectionError> {
-        self.resets_left = self.resets_left.checked_sub(1).ok_or(ConnectionError::new(
-            ErrorCode::EnhanceYourCalm,
-            "too_many_internal_resets",
-        ))?;
+        self.budget.spend(self.now)?;
         let tag = self.reset(id, code);
         Ok(tag.map(|tag| Event::Reset { tag }))
     }
@@ -720,6 +707,11 @@ impl Connection {
 
 /// Pings, and the end of the connection.
 impl Connection {
+    /// Whether the client has opened a stream.
+    pub fn is_used(&self) -> bool {
+        self.last_stream > 0
+    }
+
     /// Sends a ping, which every client has to return.
     pub fn ping(&mut self) {
         self.write_ping(KEEPALIVE_PING);
@@ -753,12 +745,7 @@ impl Connection {
     }
 
     fn write_goaway(&mut self, last: StreamId, code: ErrorCode, reason: &str) {
-        self.output.append(|out| {
-            out.extend_from_slice(&Head::bytes(8 + reason.len(), kind::GOAWAY, 0, 0));
-            out.extend_from_slice(&last.to_be_bytes());
-            out.extend_from_slice(&(code as u32).to_be_bytes());
-            out.extend_from_slice(reason.as_bytes());
-        });
+        self.output.append(|out| out.extend(goaway(last, code, reason)));
     }
 }
 

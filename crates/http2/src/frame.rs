@@ -6,6 +6,9 @@ pub const HEAD_BYTES: usize = 9;
 /// The largest payload that both sides accept by default. The settings of this server do not raise it.
 pub const PAYLOAD_MAX: usize = 16_384;
 
+/// The flow-control windows that both sides start with.
+pub const INITIAL_WINDOW: i64 = 65_535;
+
 pub mod kind {
     pub const DATA: u8 = 0;
     pub const HEADERS: u8 = 1;
@@ -93,8 +96,20 @@ impl Head {
     }
 }
 
+/// The increment in the payload of a WINDOW_UPDATE frame.
+pub fn window_increment(payload: [u8; 4]) -> u32 {
+    u32::from_be_bytes(payload) & !(1 << 31)
+}
+
+/// A whole GOAWAY frame. `last` is the last stream that is served.
+pub fn goaway(last: u32, code: ErrorCode, reason: &str) -> Vec<u8> {
+    let head = Head::bytes(8 + reason.len(), kind::GOAWAY, 0, 0);
+    let (last, code) = (last.to_be_bytes(), (code as u32).to_be_bytes());
+    [&head[..], &last, &code, reason.as_bytes()].concat()
+}
+
 /// The payload of a DATA or HEADERS frame without its padding.
-pub fn without_padding(head: Head, payload: &[u8]) -> Result<&[u8], ConnectionError> {
+pub(crate) fn without_padding(head: Head, payload: &[u8]) -> Result<&[u8], ConnectionError> {
     if !head.has(flag::PADDED) {
         return Ok(payload);
     }

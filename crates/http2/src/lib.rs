@@ -16,6 +16,7 @@
 //!   waits in the stream, and is sent when a window opens.
 //! * Memory is bounded: header blocks, lists of headers, streams, windows and idle frames ([`FrameLimits`]) have
 //!   limits. A driver stops reading while [`Output`] is full.
+//! * A response that its client has stopped reading is reset alone ([`Connection::reset_stalled`]).
 //! * Every sequence of bytes leads to events, to the reset of a stream or to a [`ConnectionError`], never to a panic.
 //! * A stream is open until both sides have ended it. If the driver does not need the rest of a request
 //!   ([`Connection::discard_rest`]), the stream ends with the response.
@@ -25,19 +26,21 @@
 //! and ignored), the upgrade from HTTP/1.1, and Huffman coding of responses, whose headers are few and short.
 
 mod connection;
-mod frame;
+pub mod frame;
 mod hpack;
 mod huffman;
 mod limits;
 mod output;
 mod request;
+mod stall;
 
 pub use connection::{Connection, Event, Parts, Settings, Trailers};
 pub use frame::{ConnectionError, ErrorCode};
 pub use hpack::{Field, HeaderBlock};
-pub use limits::FrameLimits;
+pub use limits::{Budget, FrameLimits};
 pub use output::Output;
 pub use request::RequestHead;
+pub use stall::{PROGRESS_BYTES, STALL_CHECKS, Stall};
 
 /// The ID of a stream. Clients open streams with odd IDs, in ascending order.
 pub type StreamId = u32;

@@ -1,9 +1,10 @@
-//! Limits for idle frames.
+//! The budget of a connection for idle frames. Connections that hyper serves have the same one.
 //!
-//! Pings, settings, priorities, window updates, resets and empty data frames cost their sender nothing, and make the
-//! receiver work or respond. Each uses up a part of a budget. The budget refills with time and with each response
-//! frame, so a client that makes requests may ping, cancel calls and widen its windows freely. A flood ends the
-//! connection (CVE-2019-9512 and similar ones; rapid reset, CVE-2023-44487).
+//! Pings, settings, priorities, window updates, resets, empty data frames and requests that the server has to reset cost
+//! their sender nothing, and make the receiver work or respond. Each uses up a part of a budget. The budget refills with
+//! time and with each response frame, so a client that makes requests may ping and cancel calls freely. Window updates
+//! that return what the server has sent cost nothing, however small they are. A flood ends the connection
+//! (CVE-2019-9512 and similar ones; rapid reset, CVE-2023-44487).
 
 use std::time::Duration;
 
@@ -21,17 +22,35 @@ pub struct FrameLimits {
     pub ping_interval_min: Option<Duration>,
 }
 
+impl FrameLimits {
+    /// Limits that normal clients do not reach. Like etcd, the server limits pings only if a minimum time between them
+    /// is configured.
+    pub fn usual(ping_interval_min: Option<Duration>) -> Self {
+        FrameLimits {
+            burst: 20_000,
+            per_sec: 1_000,
+            ping_interval_min,
+        }
+    }
+}
+
 /// Number of pings that may come too early after a response frame, as in etcd.
 const EARLY_PINGS_MAX: u32 = 2;
 
 /// Frames that each response frame adds to the budget. The client may widen two windows for it and send a ping.
 const FRAMES_PER_RESPONSE: u32 = 3;
 
+/// Each byte of a response uses two windows: those of its stream and of the connection.
+const WINDOWS: u64 = 2;
+
+/// The idle frames that a client may still send. `now` is the time since any fixed moment.
 #[derive(Debug)]
 pub struct Budget {
     limits: FrameLimits,
     left: u32,
     refilled: Duration,
+    /// Bytes that responses have taken from the client's windows, and that it has not returned.
+    unreturned: u64,
     last_ping: Option<Duration>,
     early_pings: u32,
 }
@@ -42,6 +61,7 @@ impl Budget {
             limits,
             left: limits.burst,
             refilled: Duration::ZERO,
+            unreturned: 0,
             last_ping: None,
             early_pings: 0,
         }
@@ -68,6 +88,16 @@ impl Budget {
         self.left = self.left.saturating_add(frames).min(self.limits.burst);
     }
 
+    pub fn window_update(&mut self, increment: u32, now: Duration) -> Result<(), ConnectionError> {
+        match self.unreturned.checked_sub(increment.into()) {
+            Some(rest) if increment > 0 => {
+                self.unreturned = rest;
+                Ok(())
+            }
+            _ => self.spend(now),
+        }
+    }
+
     pub fn ping(&mut self, now: Duration) -> Result<(), ConnectionError> {
         self.spend(now)?;
         let Some(interval) = self.limits.ping_interval_min else {
@@ -83,8 +113,10 @@ impl Budget {
         }
     }
 
-    /// Records that a frame of a response was sent. Clients may send a ping for each to measure the round trip.
-    pub fn responded(&mut self) {
+    /// Records that a frame of a response was sent, with this much data. Clients may send a ping for each to measure
+    /// the round trip.
+    pub fn responded(&mut self, data_bytes: usize) {
+        self.unreturned += WINDOWS * data_bytes as u64;
         self.earn(FRAMES_PER_RESPONSE);
         (self.last_ping, self.early_pings) = (None, 0);
     }
@@ -108,9 +140,18 @@ mod tests {
         assert!(budget.spend(Duration::ZERO).is_err());
         (0..5).for_each(|_| budget.spend(now).unwrap());
         assert!(budget.spend(now).is_err());
-        budget.responded();
+        budget.responded(0);
         (0..3).for_each(|_| budget.spend(now).unwrap());
         assert!(budget.spend(now).is_err());
+    }
+
+    #[test]
+    fn window_updates_are_free_while_they_return_what_was_sent() {
+        let mut budget = Budget::new(LIMITS);
+        budget.responded(1000);
+        let mut update = |increment| budget.window_update(increment, Duration::ZERO);
+        (0..2000 + LIMITS.burst).for_each(|_| update(1).unwrap());
+        assert!(update(1).is_err());
     }
 
     #[test]
@@ -121,7 +162,7 @@ mod tests {
             budget.ping(at(secs)).unwrap();
         }
         assert_eq!(budget.ping(at(13)).unwrap_err().reason, "too_many_pings");
-        budget.responded();
+        budget.responded(0);
         budget.ping(at(14)).unwrap();
     }
 }

@@ -83,6 +83,7 @@ struct Collector {
     size: usize,
     size_max: usize,
     is_malformed: bool,
+    has_authority: bool,
 }
 
 impl Collector {
@@ -114,8 +115,12 @@ impl Collector {
                 return;
             }
         };
-        // Once each, with a value, and before all regular fields.
-        self.is_malformed |= !place.is_empty() || field.value.is_empty() || !head.fields.is_empty();
+        // Once each, with a value, and before all regular fields. Like etcd, the server accepts an empty authority.
+        let is_valid = match field.name == ":authority" {
+            true => !std::mem::replace(&mut self.has_authority, true),
+            false => place.is_empty() && !field.value.is_empty(),
+        };
+        self.is_malformed |= !is_valid || !head.fields.is_empty();
         *place = field.value;
     }
 
@@ -131,8 +136,8 @@ impl Collector {
 
     fn are_trailers(&self) -> bool {
         let head = &self.head;
-        let pseudo = [&head.method, &head.scheme, &head.authority, &head.path];
-        !self.is_malformed && pseudo.iter().all(|value| value.is_empty())
+        let pseudo = [&head.method, &head.scheme, &head.path];
+        !self.is_malformed && !self.has_authority && pseudo.iter().all(|value| value.is_empty())
     }
 }
 
@@ -216,6 +221,18 @@ mod tests {
             fields.remove(missing);
             assert_eq!(head(&fields), None, "{missing}");
         }
+    }
+
+    #[test]
+    fn request_heads_may_have_one_empty_authority() {
+        let good = [
+            (":method", "POST"),
+            (":scheme", "http"),
+            (":path", "/a"),
+            (":authority", ""),
+        ];
+        assert_eq!(head(&good).unwrap().authority, "");
+        assert_eq!(head(&[&good[..], &[(":authority", "h")]].concat()), None);
     }
 
     #[test]

@@ -53,7 +53,6 @@ const SERVICES: [(&str, bool, &str); 10] = [
 
 /// The type of a method with one message in each direction.
 const UNARY: &str = "unary";
-const BIDI_STREAM: &str = "bidi_stream";
 
 /// Label names of `grpc_server_handled_total`. The other families have all of them except the last.
 const LABELS: [&str; 4] = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
@@ -95,11 +94,6 @@ pub struct Counts {
 impl Method {
     fn is_shown(&self) -> bool {
         self.always_shown || self.counts.sum(|counts| counts.started.load(Relaxed)) > 0
-    }
-
-    /// Whether both sides may send any number of messages.
-    pub fn is_bidi_stream(&self) -> bool {
-        self.call_type == BIDI_STREAM
     }
 
     /// Whether this method exists. All calls of unknown methods are counted together.

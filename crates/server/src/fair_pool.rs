@@ -91,6 +91,7 @@ type Queue = Mutex<FairQueue<Caller, Kind, Notification>>;
 pub struct FairPool {
     queue: Arc<Queue>,
     timeout: Duration,
+    waits_for_own_requests: bool,
 }
 
 impl FairPool {
@@ -99,6 +100,16 @@ impl FairPool {
         FairPool {
             queue: Arc::new(Mutex::new(FairQueue::new(units, places))),
             timeout,
+            waits_for_own_requests: false,
+        }
+    }
+
+    /// Lets a request wait beyond the timeout while earlier ones of its caller are in progress. For pools whose units
+    /// are held for as long as the caller's own link needs. No request may wait while it holds units.
+    pub fn waiting_for_own_requests(self) -> Self {
+        FairPool {
+            waits_for_own_requests: true,
+            ..self
         }
     }
 
@@ -133,9 +144,13 @@ impl FairPool {
             id,
             notified,
         };
-        match tokio::time::timeout(self.timeout, &mut waiting.notified).await {
-            Ok(Ok(())) => waiting.permit.take().ok_or(ErrorKind::Stopped),
-            _ => Err(ErrorKind::TooManyRequests),
+        loop {
+            match tokio::time::timeout(self.timeout, &mut waiting.notified).await {
+                Ok(Ok(())) => return waiting.permit.take().ok_or(ErrorKind::Stopped),
+                Err(_) if self.waits_for_own_requests && self.queue.lock().holds_units(&requester.caller) => {
+                }
+                _ => return Err(ErrorKind::TooManyRequests),
+            }
         }
     }
 

@@ -36,8 +36,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
 use crate::listen::{
-    CallBody, ClientAddress, ClientTimeouts, ConnectionGuard, DrainOnDrop, GrpcService, HalfClose,
-    ResponseBody,
+    CallBody, ClientAddress, ConnectionGuard, DrainOnDrop, GrpcService, HalfClose, ResponseBody,
 };
 use crate::response_memory::{AsJson, Reservation, release_when_sent};
 use crate::rpc_metrics::{Metered, MeteredBody, MeteredFuture};
@@ -59,7 +58,6 @@ const LONG_CALLS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Ca
 pub struct Gateway<G> {
     channel: ServiceChannel<G>,
     json_bytes_max: usize,
-    client_timeouts: Option<ClientTimeouts>,
 }
 
 impl<G: Clone> Clone for Gateway<G> {
@@ -67,13 +65,12 @@ impl<G: Clone> Clone for Gateway<G> {
         Gateway {
             channel: ServiceChannel(self.channel.0.clone()),
             json_bytes_max: self.json_bytes_max,
-            client_timeouts: self.client_timeouts.clone(),
         }
     }
 }
 
 /// The body of a request, in chunks.
-type BodyChunks = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
+type BodyChunks = Pin<Box<dyn Stream<Item = Result<Bytes, Refusal>> + Send>>;
 
 /// A response body with one line of JSON for each message of a stream.
 pub type JsonLinesBody = StreamBody<Pin<Box<dyn Stream<Item = Result<Frame<Bytes>, Infallible>> + Send>>>;
@@ -84,15 +81,6 @@ impl<G: GrpcService> Gateway<G> {
         Gateway {
             channel: ServiceChannel(services),
             json_bytes_max: message_bytes_max.saturating_mul(JSON_BYTES_PER_BYTE),
-            client_timeouts: None,
-        }
-    }
-
-    /// Sets time limits for sending requests and reading responses.
-    pub fn with_client_timeouts(self, client_timeouts: &ClientTimeouts) -> Self {
-        Gateway {
-            client_timeouts: Some(client_timeouts.clone()),
-            ..self
         }
     }
 
@@ -118,10 +106,13 @@ impl<G: GrpcService> Gateway<G> {
             return error_response(&Refusal::new(12, "Method Not Allowed"));
         }
         let (head, body) = request.into_parts();
-        let chunks = body
-            .into_data_stream()
-            .take_while(|chunk| std::future::ready(chunk.is_ok()))
-            .filter_map(|chunk| std::future::ready(chunk.ok()));
+        let chunks = body.into_data_stream().map(|chunk| {
+            // The beginning of a request must not be taken for the whole.
+            chunk.map_err(|error| match error.downcast::<Status>() {
+                Ok(status) => to_refusal(*status),
+                Err(_) => Refusal::new(3, "unexpected EOF"),
+            })
+        });
         self.call(method, &Caller::of(&head), Box::pin(chunks)).await
     }
 
@@ -157,7 +148,6 @@ impl<G: GrpcService> Gateway<G> {
             metadata: metadata(&caller.headers),
             address: caller.address,
             limits,
-            client_timeouts: self.client_timeouts,
             grpc: Grpc::new(self.channel).max_decoding_message_size(usize::MAX),
         };
         match (method.client_streaming, method.server_streaming) {
@@ -165,8 +155,8 @@ impl<G: GrpcService> Gateway<G> {
                 Ok(body) => ok_response(body),
                 Err(refusal) => error_response(&refusal),
             },
-            (false, true) => match call.read_single_request(reader).await {
-                Ok((call, request)) => call.stream(stream::iter([request])).await,
+            (false, true) => match reader.single_request().await {
+                Ok(request) => call.stream(stream::iter([request])).await,
                 Err(refusal) => error_response(&refusal),
             },
             (true, _) => call.stream(reader.into_requests()).await,
@@ -191,6 +181,11 @@ impl Caller {
             half_close: request.extensions.get().cloned(),
         }
     }
+}
+
+/// Whether the method at a path of the gateway takes a stream of requests.
+pub fn takes_stream(path: &str) -> bool {
+    Method::at(&route(path)).is_some_and(|method| method.client_streaming)
 }
 
 /// The path as the routes have it: decoded, and with `/v3/` in place of `/v3beta/`.
@@ -246,10 +241,15 @@ impl RequestReader {
                 return Ok(None);
             }
             match self.chunks.next().await {
-                Some(chunk) => self.values.feed(&chunk)?,
+                Some(chunk) => self.values.feed(&chunk?)?,
                 None => self.ended = true,
             }
         }
+    }
+
+    /// Reads the request of a call that has only one. An empty body is an empty request.
+    async fn single_request(mut self) -> Result<Bytes, Refusal> {
+        Ok(self.next().await?.unwrap_or_default())
     }
 
     /// Converts the rest of the body to a stream of requests. As in etcd, the stream ends at a request that
@@ -280,35 +280,24 @@ struct Call<G> {
     metadata: MetadataMap,
     address: Option<ClientAddress>,
     limits: CallLimits,
-    client_timeouts: Option<ClientTimeouts>,
     grpc: Grpc<ServiceChannel<G>>,
 }
 
 impl<G: GrpcService> Call<G> {
-    /// Reads the request of a call that has only one. An empty body is an empty request.
-    async fn read_single_request(self, mut reader: RequestReader) -> Result<(Self, Bytes), Refusal> {
-        let _client_timeout = self
-            .client_timeouts
-            .as_ref()
-            .map(|client_timeouts| client_timeouts.start(0));
-        let request = reader.next().await?;
-        Ok((self, request.unwrap_or_default()))
-    }
-
-    async fn unary(self, reader: RequestReader) -> Result<ResponseBody, Refusal> {
-        let (mut call, request) = self.read_single_request(reader).await?;
-        let (request, path) = call.request(request);
-        let limits = call.limits.clone();
+    async fn unary(mut self, reader: RequestReader) -> Result<ResponseBody, Refusal> {
+        let request = reader.single_request().await?;
+        let (request, path) = self.request(request);
+        let limits = self.limits.clone();
         let response = limits.run(async {
-            let response = call.grpc.unary(request, path, RawCodec).await;
+            let response = self.grpc.unary(request, path, RawCodec).await;
             response.map_err(to_refusal)
         });
         let (_, message, extensions) = response.await?.into_parts();
-        let method = call.method;
+        let method = self.method;
         let json = convert(message, move |message| method.write(message)).await?;
         // The response stays in memory until its JSON has been sent, so its reservation lasts as long.
-        let json = release_when_sent(json.into(), extensions.get::<Reservation>().cloned(), None);
-        Ok(ResponseBody::http(json, call.client_timeouts.as_ref()))
+        let json = release_when_sent(json.into(), extensions.get::<Reservation>().cloned());
+        Ok(ResponseBody::http(json))
     }
 
     async fn stream(
@@ -316,9 +305,6 @@ impl<G: GrpcService> Call<G> {
         requests: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Response<ResponseBody> {
         let (method, limits) = (self.method, self.limits.clone());
-        // A client that sends a stream of requests may be silent for long, and may leave responses unread.
-        // Other limits apply to it.
-        let client_timeouts = self.client_timeouts.take().filter(|_| !method.client_streaming);
         let (request, path) = self.request(requests);
         let begun = limits.run(async {
             let responses = self
@@ -332,7 +318,6 @@ impl<G: GrpcService> Call<G> {
             Ok(messages) => ResponseStream {
                 method,
                 limits,
-                client_timeouts,
                 messages,
             },
             Err(refusal) => return stream_error_response(refusal),
@@ -363,7 +348,6 @@ impl<G: GrpcService> Call<G> {
 struct ResponseStream {
     method: &'static Method,
     limits: CallLimits,
-    client_timeouts: Option<ClientTimeouts>,
     messages: Streaming<Bytes>,
 }
 
@@ -377,14 +361,8 @@ impl ResponseStream {
             return Ok(None);
         };
         let method = self.method;
-        let line: Bytes = convert(message, move |message| method.write_line(message))
-            .await?
-            .into();
-        let client_timeout = self
-            .client_timeouts
-            .as_ref()
-            .map(|client_timeouts| client_timeouts.start(line.len()));
-        Ok(Some(release_when_sent(line, None, client_timeout)))
+        let line = convert(message, move |message| method.write_line(message)).await?;
+        Ok(Some(line.into()))
     }
 
     /// Returns the remaining responses as lines. If the call fails, the last line is the error.
@@ -446,7 +424,7 @@ fn ok_response(body: ResponseBody) -> Response<ResponseBody> {
 
 /// A response that consists of an error.
 fn error_response(refusal: &Refusal) -> Response<ResponseBody> {
-    let mut response = error_with_body(refusal, ResponseBody::http(refusal.body().into(), None));
+    let mut response = error_with_body(refusal, ResponseBody::http(refusal.body().into()));
     if let (16, Ok(problem)) = (refusal.code, HeaderValue::try_from(&*refusal.message)) {
         response.headers_mut().insert(WWW_AUTHENTICATE, problem);
     }

@@ -14,20 +14,25 @@
 //! tasks between cores.
 //!
 //! Everything that a client can occupy is limited: the number of connections, by the limit of open files and
-//! per address (`address_limit`); the time until the first request, for the head and the body of a request,
-//! and for reading a response; HTTP/2 frames without content (crate [`http2_limits`]); the size of headers.
-//! `docs/security.md` lists all limits.
+//! per address (`address_limit`); the time until a connection is used, and for the head of a request; the time without
+//! progress of a request (`request_body`) and of a response (`stalled_responses`); HTTP/2 frames without content
+//! ([`http2::Budget`]); the size of headers. `docs/security.md` lists all limits.
 
 mod address_limit;
+mod clean_path;
 mod client_load;
 mod connection;
 mod detect;
 mod drain_on_drop;
 mod http2_connection;
+mod limits;
 mod network_body;
+mod request_body;
 mod router;
 mod runtimes;
 mod secure;
+mod serve;
+mod stalled_responses;
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -46,9 +51,10 @@ use log_format::fields::json;
 use settings::{Config, Tls, Url};
 
 pub use client_load::{ClientLoad, ClientLoads};
-pub use connection::{ClientAddress, ConnectionGuard, Limits, Ports, TlsClient};
+pub use connection::{ClientAddress, ConnectionGuard, Ports, TlsClient};
 pub use drain_on_drop::DrainOnDrop;
-pub use http2_limits::{ClientTimeout, ClientTimeouts, FrameLimits, HalfClose};
+pub use http2_limits::{FrameLimits, HalfClose};
+pub use limits::Limits;
 pub use router::{
     CallBody, GrpcRequestBody, GrpcService, PeerRoutes, ReceivedValue, ResponseBody, Router, is_gateway_path,
 };
@@ -62,6 +68,11 @@ const BACKLOG: i32 = 4096;
 
 /// Time without data on a TCP connection after which the kernel probes whether the other side still exists.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// Data that waits in the kernel until a slow link or a slow client takes it. With the system's own limit of several
+/// megabytes, the server would see no progress for minutes, and short responses would wait as long.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 512 << 10;
 
 /// Open files that are reserved for data, other ports and everything else except clients.
 const RESERVED_FILES: u64 = 150;
@@ -372,6 +383,9 @@ fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<BoundSocket> {
     socket.set_reuse_port(reuse_port)?;
     // Accepted sockets inherit these options.
     socket.set_tcp_nodelay(true)?;
+    // Some sandboxes lack this option.
+    #[cfg(target_os = "linux")]
+    let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     socket.set_tcp_keepalive(
         &TcpKeepalive::new()
             .with_time(TCP_KEEPALIVE)

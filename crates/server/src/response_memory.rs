@@ -19,7 +19,6 @@ use types::ErrorKind;
 use crate::access::Head;
 use crate::fair_pool::{FairPool, Permit, Requester};
 use crate::large_reads::INLINE_BYTES_MAX;
-use crate::listen::ClientTimeout;
 
 /// Responses up to this size don't reserve memory. They take at most 64 MiB per connection, if a client fills
 /// all its streams and reads none of them.
@@ -43,7 +42,8 @@ const WRITE_POOL_BYTES: u64 = 64 << 20;
 /// Responses that may wait for each pool.
 const WAITING_MAX: usize = 4096;
 
-/// The longest time that a request waits for memory. A client that does not read its responses is disconnected earlier.
+/// The longest time that a request waits for memory that other callers have. A response that its client does not read
+/// is dropped earlier.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A response is in memory twice: as it was read, and as it is sent.
@@ -85,8 +85,8 @@ impl ResponseMemory {
     fn with_bytes(medium: u64, large: u64, writes: u64) -> Self {
         let pool = |bytes: u64| FairPool::new(bytes / UNIT_BYTES, WAITING_MAX, TIMEOUT);
         ResponseMemory {
-            medium: pool(medium),
-            large: pool(large),
+            medium: pool(medium).waiting_for_own_requests(),
+            large: pool(large).waiting_for_own_requests(),
             writes: pool(writes),
         }
     }
@@ -169,11 +169,10 @@ fn units(bytes: u64) -> u64 {
     bytes.saturating_mul(COPIES).div_ceil(UNIT_BYTES)
 }
 
-/// Bytes on their way to a client. Dropping them releases the memory and ends the client's timeout.
+/// Bytes on their way to a client. Dropping them releases the memory.
 struct ReservedBytes {
     bytes: Bytes,
-    _reservation: Option<Reservation>,
-    _client_timeout: Option<ClientTimeout>,
+    _reservation: Reservation,
 }
 
 impl AsRef<[u8]> for ReservedBytes {
@@ -182,34 +181,27 @@ impl AsRef<[u8]> for ReservedBytes {
     }
 }
 
-/// The same bytes. The reservation and the client's timeout end when the last part of them is dropped.
-pub fn release_when_sent(
-    bytes: Bytes,
-    reservation: Option<Reservation>,
-    client_timeout: Option<ClientTimeout>,
-) -> Bytes {
-    match (&reservation, &client_timeout) {
-        (None, None) => bytes,
-        _ => Bytes::from_owner(ReservedBytes {
+/// The same bytes. The reservation ends when the last part of them is dropped.
+pub fn release_when_sent(bytes: Bytes, reservation: Option<Reservation>) -> Bytes {
+    match reservation {
+        None => bytes,
+        Some(reservation) => Bytes::from_owner(ReservedBytes {
             bytes,
             _reservation: reservation,
-            _client_timeout: client_timeout,
         }),
     }
 }
 
-/// The same parts, which have `length` bytes together. The reservation and the client's timeout end with the last one.
+/// The same parts, which have `length` bytes together. The reservation ends with the last one.
 pub fn release_when_parts_are_sent(
     parts: Parts,
     mut length: usize,
     mut reservation: Option<Reservation>,
-    client_timeout: ClientTimeout,
 ) -> Parts {
-    let mut client_timeout = Some(client_timeout);
     Box::new(parts.map(move |part| {
         length -= part.len();
         match length {
-            0 => release_when_sent(part, reservation.take(), client_timeout.take()),
+            0 => release_when_sent(part, reservation.take()),
             _ => part,
         }
     }))
@@ -217,6 +209,8 @@ pub fn release_when_parts_are_sent(
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
     use crate::fair_pool::{Caller, Kind};
 
@@ -256,7 +250,7 @@ mod tests {
     async fn response_memory_is_released_after_the_last_byte() {
         let memory = Arc::new(small());
         let all = memory.reserve(&user("a", Kind::Range), 8 * MIB).await.unwrap();
-        let mut sent = release_when_sent(Bytes::from_static(b"some bytes"), all, None);
+        let mut sent = release_when_sent(Bytes::from_static(b"some bytes"), all);
         let second = tokio::spawn({
             let memory = Arc::clone(&memory);
             async move { memory.reserve(&user("b", Kind::Range), 3 * MIB).await.is_ok() }
@@ -279,8 +273,7 @@ mod tests {
         assert!(medium.iter().all(Result::is_ok));
         assert!(memory.reserve(&lists, UNCOUNTED_BYTES_MAX).await.is_ok());
         for bytes in [MIB, 3 * MIB] {
-            let refusal = memory.reserve(&lists, bytes).await.err();
-            assert_eq!(refusal, Some(ErrorKind::TooManyRequests));
+            assert!(memory.reserve(&lists, bytes).now_or_never().is_none());
         }
         assert!(
             memory
@@ -289,6 +282,19 @@ mod tests {
                 .is_ok()
         );
         assert!(memory.reserve(&user("b", Kind::Range), MIB).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn honest_client_waits_for_memory_behind_its_own_slow_responses() {
+        let (memory, slow) = (small(), user("a", Kind::Range));
+        let read = || async {
+            let _reservation = memory.reserve(&slow, 8 * MIB).await?;
+            tokio::time::sleep(10 * TIMEOUT).await;
+            Ok::<_, ErrorKind>(())
+        };
+        let other = async { memory.reserve(&user("b", Kind::Range), 8 * MIB).await.map(drop) };
+        let results = tokio::join!(read(), read(), other);
+        assert_eq!(results, (Ok(()), Ok(()), Err(ErrorKind::TooManyRequests)));
     }
 
     #[tokio::test(start_paused = true)]

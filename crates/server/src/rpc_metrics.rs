@@ -4,8 +4,6 @@
 //! when it starts, the messages while the bodies are transferred, and the status code when the response ends.
 //! The status is in the trailers, or in the headers if the response has no messages. It is `Canceled` if the
 //! client disconnects or cancels the call before that.
-//!
-//! It also starts the timeouts for clients that send requests or read responses too slowly.
 
 use std::cell::{OnceCell, RefCell};
 use std::net::SocketAddr;
@@ -25,8 +23,7 @@ use types::{CODE_NAMES, Code};
 use metrics::grpc::Method;
 use metrics::{Counter, Metrics};
 
-use crate::listen::{ClientTimeout, ClientTimeouts};
-use crate::response_memory::{Reservation, release_when_sent};
+use crate::response_memory::{Reservation, UNCOUNTED_BYTES_MAX, release_when_sent};
 use crate::rpc::direct::DirectService;
 use crate::traces::{ActiveSpan, Tracer};
 
@@ -53,7 +50,6 @@ pub struct Metered<S> {
     /// The client version of the last call, and its counters. All calls of a connection usually have the same
     /// version.
     client: RefCell<Option<(Option<Vec<u8>>, ClientCounters)>>,
-    client_timeouts: Option<ClientTimeouts>,
     /// The address to which the client has connected.
     local_address: Option<SocketAddr>,
 }
@@ -71,16 +67,7 @@ impl<S> Metered<S> {
             inner,
             telemetry,
             client: RefCell::new(None),
-            client_timeouts: None,
             local_address: None,
-        }
-    }
-
-    /// Sets time limits for sending requests and reading responses.
-    pub fn with_client_timeouts(self, client_timeouts: &ClientTimeouts) -> Self {
-        Metered {
-            client_timeouts: Some(client_timeouts.clone()),
-            ..self
         }
     }
 
@@ -162,7 +149,6 @@ fn client_label(version: Option<&[u8]>) -> &'static str {
 impl<S: Clone> Clone for Metered<S> {
     fn clone(&self) -> Self {
         Metered {
-            client_timeouts: self.client_timeouts.clone(),
             local_address: self.local_address,
             ..Metered::new(self.inner.clone(), self.telemetry.clone())
         }
@@ -186,19 +172,15 @@ where
         if let Some(tracer) = &self.telemetry.tracer {
             call.trace(tracer, &mut request, self.local_address);
         }
-        // A client that sends a stream of requests may be silent for long, and may leave responses unread.
-        // Other limits apply to it.
-        let client_timeouts = self.client_timeouts.clone().filter(|_| !method.is_bidi_stream());
         let request = request.map(|body| MeteredBody {
             body,
             messages: MessageCounter::default(),
             direction: Direction::Request(method),
-            body_timeout: BodyTimeout::new(client_timeouts.clone(), None),
+            reservation: None,
         });
         MeteredFuture {
             inner: self.inner.call(request),
             call: Some(call),
-            client_timeouts,
         }
     }
 }
@@ -207,7 +189,6 @@ where
 pub struct MeteredFuture<F> {
     inner: F,
     call: Option<Call>,
-    client_timeouts: Option<ClientTimeouts>,
 }
 
 impl<F, A, E> Future for MeteredFuture<F>
@@ -224,13 +205,11 @@ where
             call.end_with_status(response.headers());
         }
         let reservation = response.extensions_mut().remove();
-        let mut body_timeout = BodyTimeout::new(self.client_timeouts.take(), reservation);
-        body_timeout.start(0);
         Poll::Ready(Ok(response.map(|body| MeteredBody {
             body,
             messages: MessageCounter::default(),
             direction: Direction::Response(call),
-            body_timeout,
+            reservation,
         })))
     }
 }
@@ -334,7 +313,7 @@ impl Call {
             body,
             messages: MessageCounter::default(),
             direction: Direction::Request(self.method),
-            body_timeout: BodyTimeout::new(None, None),
+            reservation: None,
         }
     }
 
@@ -392,74 +371,9 @@ pub struct MeteredBody<B> {
     body: B,
     messages: MessageCounter,
     direction: Direction,
-    body_timeout: BodyTimeout,
-}
-
-/// The timeout for the client's part in transferring a body.
-struct BodyTimeout {
-    client_timeouts: Option<ClientTimeouts>,
-    client_timeout: Option<ClientTimeout>,
-    /// Memory that is reserved for the response.
+    /// Memory that is reserved for the response, until its large chunks are sent.
     reservation: Option<Reservation>,
 }
-
-impl BodyTimeout {
-    fn new(client_timeouts: Option<ClientTimeouts>, reservation: Option<Reservation>) -> Self {
-        BodyTimeout {
-            client_timeouts,
-            client_timeout: None,
-            reservation,
-        }
-    }
-
-    fn start(&mut self, bytes: usize) {
-        self.client_timeout = self
-            .client_timeouts
-            .as_ref()
-            .map(|client_timeouts| client_timeouts.start(bytes));
-    }
-
-    /// Starts the timeout when the service begins to wait for the request. The client has to send the whole
-    /// request, which is a single message, before it expires.
-    fn track_request<T>(&mut self, frame: Poll<T>) -> Poll<T> {
-        if frame.is_pending() && self.client_timeout.is_none() {
-            self.start(0);
-        }
-        frame
-    }
-
-    /// Runs a timeout while there are data for the client to read, and none while the service has nothing to
-    /// send. A large chunk has its own timeout, which ends when the chunk has been sent. So does the
-    /// reservation of its memory.
-    fn track_response<E>(
-        &mut self,
-        frame: Poll<Option<Result<Frame<Bytes>, E>>>,
-    ) -> Poll<Option<Result<Frame<Bytes>, E>>> {
-        let Poll::Ready(Some(Ok(frame))) = frame else {
-            self.client_timeout = None;
-            return frame;
-        };
-        let length = frame.data_ref().map_or(0, Bytes::len);
-        let frame = match length {
-            ..TIMED_CHUNK_BYTES_MIN => {
-                if self.client_timeout.is_none() {
-                    self.start(length);
-                }
-                frame
-            }
-            _ => {
-                self.start(length);
-                frame.map_data(|data| {
-                    release_when_sent(data, self.reservation.clone(), self.client_timeout.take())
-                })
-            }
-        };
-        Poll::Ready(Some(Ok(frame)))
-    }
-}
-
-/// Chunks of at least this size have their own timeout.
-const TIMED_CHUNK_BYTES_MIN: usize = 4096;
 
 /// Whether a body belongs to a request or to a response.
 enum Direction {
@@ -476,12 +390,12 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredBody<B> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = &mut *self;
-        let frame = Pin::new(&mut this.body).poll_frame(cx);
-        let frame = match &this.direction {
-            Direction::Request(_) => this.body_timeout.track_request(frame),
-            Direction::Response(_) => this.body_timeout.track_response(frame),
+        let reserve = |data: Bytes| match data.len() as u64 > UNCOUNTED_BYTES_MAX {
+            true => release_when_sent(data, this.reservation.clone()),
+            false => data,
         };
-        let frame = ready!(frame);
+        let frame = Pin::new(&mut this.body).poll_frame(cx);
+        let frame = ready!(frame.map_ok(|frame| frame.map_data(reserve)));
         match (&mut this.direction, &frame) {
             (Direction::Request(method), Some(Ok(frame))) => {
                 if let Some(data) = frame.data_ref() {

@@ -39,7 +39,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("dialer", &["concurrency"]),
     ("tls", &["concurrency", "dialer"]),
     ("http2", &[]),
-    ("http2_limits", &[]),
+    ("http2_limits", &["http2"]),
     ("grpc_encoding", &[]),
     ("diagnostics", &["types", "proto"]),
     (

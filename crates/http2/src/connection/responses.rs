@@ -6,9 +6,10 @@ use bytes::Bytes;
 
 use super::Connection;
 use crate::StreamId;
-use crate::frame::{HEAD_BYTES, Head, flag, kind};
+use crate::frame::{ErrorCode, HEAD_BYTES, Head, flag, kind};
 use crate::hpack::{Field, HeaderBlock};
 use crate::output::Output;
+use crate::stall::Stall;
 
 /// DATA frames that a stream sends before the next stream that waits for its turn may send.
 const FRAMES_PER_STREAM: usize = 4;
@@ -101,12 +102,44 @@ impl Connection {
         std::mem::take(&mut self.drained)
     }
 
-    /// Whether data of this length would be sent in one frame, without waiting for a window.
-    pub fn can_send(&self, id: StreamId, length: usize) -> bool {
-        let stream = self.streams.get(&id).filter(|stream| stream.pending.is_empty());
-        stream.is_some_and(|stream| {
-            length <= self.client_payload_max && length as i64 <= self.send_window.min(stream.send_window)
-        })
+    /// Lets the client leave the response of this stream unread for any time.
+    pub fn allow_pauses(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.stall = None;
+        }
+    }
+
+    /// Whether a part of any response waits in its stream.
+    pub fn has_waiting_responses(&self) -> bool {
+        self.pending_bytes > 0
+    }
+
+    /// Resets the streams whose responses have stalled, and returns their tags, if they still have one.
+    ///
+    /// While responses wait, the driver calls it [`STALL_CHECKS`](crate::STALL_CHECKS) times within its timeout. It
+    /// omits a call while the socket accepts no data: the client can't return a window for data that has not reached it.
+    pub fn reset_stalled(&mut self) -> Vec<Option<usize>> {
+        let sent_bytes = std::mem::take(&mut self.sent_bytes);
+        let mut stalled = Vec::new();
+        for (id, stream) in &mut self.streams {
+            let Some(stall) = &mut stream.stall else {
+                continue;
+            };
+            if stream.pending.is_empty() {
+                *stall = Stall::default();
+                continue;
+            }
+            // The client would accept its data, so it only waits for its turn.
+            if stream.send_window > 0 {
+                stall.advance(sent_bytes);
+            }
+            if stall.check() {
+                stalled.push(*id);
+            }
+        }
+        // Not CANCEL: etcd's client would repeat the call, even a write that has taken effect.
+        let reset = |id| self.reset(id, ErrorCode::EnhanceYourCalm);
+        stalled.into_iter().map(reset).collect()
     }
 
     /// Sends the head of a response.
@@ -170,7 +203,8 @@ impl Connection {
         }
         stream.send_window -= total as i64;
         self.send_window -= total as i64;
-        self.budget.responded();
+        self.sent_bytes += total;
+        self.budget.responded(total);
         self.output.append(|out| {
             out.reserve(HEAD_BYTES + length);
             out.extend_from_slice(&Head::bytes(total, kind::DATA, 0, id));
@@ -230,7 +264,11 @@ impl Connection {
             stream.send_window -= piece.len() as i64;
             self.send_window -= piece.len() as i64;
             self.pending_bytes -= piece.len();
-            self.budget.responded();
+            self.sent_bytes += piece.len();
+            if let Some(stall) = &mut stream.stall {
+                stall.advance(piece.len());
+            }
+            self.budget.responded(piece.len());
             self.output
                 .append(|out| out.extend_from_slice(&Head::bytes(piece.len(), kind::DATA, 0, id)));
             self.output.push(&piece);
@@ -303,7 +341,7 @@ impl Connection {
                 out.extend_from_slice(part);
             }
         });
-        self.budget.responded();
+        self.budget.responded(0);
         if is_end {
             self.ended(id);
         }

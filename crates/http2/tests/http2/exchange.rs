@@ -12,7 +12,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 pub const SETTINGS: Settings = Settings {
     streams_max: 100,
-    resets_max: 50,
     stream_window: 100_000,
     connection_window: 200_000,
     header_bytes_max: 16 << 10,

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http2::{Connection, ConnectionError, ErrorCode, Event, PREFACE};
+use http2::{
+    Connection, ConnectionError, ErrorCode, Event, FrameLimits, PREFACE, PROGRESS_BYTES, STALL_CHECKS,
+};
 use proptest::prelude::*;
 
 use crate::exchange::SETTINGS;
@@ -223,13 +225,71 @@ fn idle_frame_floods_end_the_connection() {
 
 #[test]
 fn resets_by_the_server_are_limited() {
-    let count = SETTINGS.resets_max;
+    // The client's settings have used one frame of the budget.
+    let count = SETTINGS.frame_limits.burst - 1;
     let malformed = |count| (0..count).map(|n| frame(1, END_HEADERS, 2 * n + 1, &REQUEST[..2]));
     let all = exchange(&malformed(count).collect::<Vec<_>>()).unwrap();
     assert_eq!(resets(&all).len(), count as usize);
     assert_eq!(
         error(&malformed(count + 1).collect::<Vec<_>>()),
         ErrorCode::EnhanceYourCalm
+    );
+}
+
+#[test]
+fn resets_by_the_server_are_forgiven_with_time() {
+    let mut connection = connected(&[]);
+    let FrameLimits { burst, per_sec, .. } = SETTINGS.frame_limits;
+    for n in 0..3 * burst {
+        let malformed = frame(1, END_HEADERS, 2 * n + 1, &REQUEST[..2]);
+        let now = Duration::from_secs((n / per_sec).into());
+        assert_eq!(connection.receive(&mut &malformed[..], now), Ok(None));
+    }
+}
+
+#[test]
+fn stalled_response_is_reset_alone() {
+    let open = |id| frame(1, END_HEADERS | END_STREAM, id, REQUEST);
+    let widen = |id, bytes: usize| frame(8, 0, id, &(bytes as u32).to_be_bytes());
+    let [stopped, trickling, slow, paused] = [1, 3, 5, 7];
+    let mut connection = connected(&[window(0), widen(0, 1 << 30), open(1), open(3), open(5), open(7)]);
+    connection.allow_pauses(paused);
+    for id in [stopped, trickling, slow, paused] {
+        connection.send_data(id, vec![0; 1 << 20].into());
+    }
+    for check in 0..5 * STALL_CHECKS {
+        let part = PROGRESS_BYTES.div_ceil(STALL_CHECKS as usize);
+        receive(&mut connection, &[widen(trickling, 1), widen(slow, part)]).unwrap();
+        let expected: &[_] = if check == STALL_CHECKS {
+            &[Some(1), Some(3)]
+        } else {
+            &[]
+        };
+        assert_eq!(connection.reset_stalled(), expected, "{check}");
+    }
+    let calm = ErrorCode::EnhanceYourCalm as u32;
+    assert_eq!(
+        resets(&sent(&mut connection)),
+        [(stopped, calm), (trickling, calm)]
+    );
+}
+
+#[test]
+fn responses_that_wait_for_their_turn_are_not_stalled() {
+    let streams = || (0..SETTINGS.streams_max).map(|n| 2 * n + 1);
+    let requests = streams().map(|id| frame(1, END_HEADERS | END_STREAM, id, REQUEST));
+    let mut connection = connected(&requests.collect::<Vec<_>>());
+    streams().for_each(|id| connection.send_data(id, vec![0; 50_000].into()));
+    for _ in 0..5 * STALL_CHECKS {
+        let widen = frame(8, 0, 0, &(PROGRESS_BYTES as u32).to_be_bytes());
+        receive(&mut connection, &[widen]).unwrap();
+        sent(&mut connection);
+        assert_eq!(connection.reset_stalled(), []);
+    }
+    (0..STALL_CHECKS).for_each(|_| drop(connection.reset_stalled()));
+    assert!(
+        !connection.has_waiting_responses(),
+        "the connection's window stays closed"
     );
 }
 

@@ -16,9 +16,7 @@ mod watch;
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use client::Client;
@@ -30,7 +28,7 @@ use grpc::etcdserverpb::lease_server::LeaseServer;
 use grpc::etcdserverpb::watch_server::WatchServer;
 use grpc_encoding::Encoding;
 use http::{Request, Response, Version};
-use http2_limits::{AnySocket, ClientTimeouts, FrameLimits, HalfClose, LimitedSocket, TimedOut};
+use http2_limits::{AnySocket, FrameLimits, HalfClose, LimitedSocket, PROTOCOL_RESETS_MAX};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -63,8 +61,6 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// If a client doesn't read its responses for this long, the connection is closed.
 const STALLED_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for sending the reason on a connection that is being closed.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Stands for no timeout.
 const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -81,6 +77,10 @@ const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// The limit for streams of a connection that are reset before they were handled: a client may cancel all of
 /// its calls at once. `http2_limits` limits the cost of a flood of resets.
 const PENDING_RESETS_MAX: usize = 16 << 10;
+
+/// The flow-control window for the requests of a connection, as in a member. Hyper closes a connection with more small
+/// frames unread than one for each 500 bytes of it, and a client may renew thousands of leases at once.
+const CONNECTION_WINDOW: u32 = 16 << 20;
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -331,24 +331,9 @@ impl Proxy {
             }
             async move { Ok::<_, Infallible>(proxy.handle(request, listener_kind).await) }
         });
-        let (client_timeouts, timed_out) = (ClientTimeouts::new(STALLED_TIMEOUT), TimedOut::default());
-        let socket = LimitedSocket::new(
-            socket,
-            self.frame_limits,
-            client_timeouts.clone(),
-            timed_out.clone(),
-            half_close,
-        );
-        let mut connection = pin!(self.builder.serve_connection(TokioIo::new(socket), service));
-        tokio::select! {
-            // Connections may end in any way. The client notices errors itself.
-            _ = connection.as_mut() => {}
-            () = client_timeouts.expired() => {
-                timed_out.store(true, Ordering::Relaxed);
-                // When the connection is polled next, it sends the reason and ends with an error.
-                let _ = timeout(CLOSE_TIMEOUT, connection).await;
-            }
-        }
+        let socket = LimitedSocket::new(socket, self.frame_limits, STALLED_TIMEOUT, half_close);
+        // Connections may end in any way. The client notices errors itself.
+        let _ = self.builder.serve_connection(TokioIo::new(socket), service).await;
     }
 
     async fn handle(&self, request: Request<Incoming>, listener_kind: ListenerKind) -> Response<Body> {
@@ -456,6 +441,8 @@ fn builder(config: &Config) -> Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .max_concurrent_streams(config.streams_max)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .max_local_error_reset_streams(PROTOCOL_RESETS_MAX)
+        .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(config.keep_alive_interval)
         .keep_alive_timeout(config.keep_alive_timeout.unwrap_or(NO_TIMEOUT));
     builder

@@ -309,6 +309,20 @@ async fn grpc_proxy_shares_one_watcher_among_many(program: &Path) {
 }
 
 #[tokio::test]
+async fn honest_client_renews_thousands_of_leases_at_once() {
+    const RENEWALS: usize = 5000;
+    let server = Server::start(ours(), &[]).await.unwrap();
+    let client = start(config(&server)).await;
+    let (at, path) = (
+        client.endpoints()[0].parse().unwrap(),
+        "/etcdserverpb.Lease/LeaseKeepAlive",
+    );
+    let renewals = vec![raw_grpc::uncompressed(&LeaseKeepAliveRequest { id: 7 }); RENEWALS];
+    let response = raw_grpc::call(at, path, &[], &renewals, true, RENEWALS).await;
+    assert_eq!(response.unwrap().messages.len(), RENEWALS);
+}
+
+#[tokio::test]
 async fn grpc_proxy_does_not_forward_metrics_by_prefix() {
     let server = Server::start(ours(), &[]).await.unwrap();
     let client = start(config(&server)).await;

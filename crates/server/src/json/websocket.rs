@@ -4,7 +4,7 @@
 //! the client. Browsers can't set the header `Authorization` here, so the token comes as the second
 //! subprotocol, after `Bearer`, or in the cookie `token`.
 
-use std::future::{Future, pending};
+use std::future::Future;
 
 use base64::Engine;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
 use super::{BodyChunks, Caller, Gateway};
 use crate::http::text;
-use crate::listen::{ClientTimeouts, ConnectionGuard, GrpcService, ResponseBody};
+use crate::listen::{ConnectionGuard, GrpcService, ResponseBody};
 
 /// Messages of the client that are queued for the call. One more is held by the task that reads them.
 const MESSAGES_MAX: usize = 1;
@@ -65,7 +65,7 @@ pub fn open<G: GrpcService>(
         // The key is missing or invalid, or the protocol does not support upgrades, as HTTP/2.
         _ => return refuse(StatusCode::BAD_REQUEST),
     };
-    let mut response = Response::new(ResponseBody::http(Bytes::new(), None));
+    let mut response = Response::new(ResponseBody::http(Bytes::new()));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let accepted = HeaderValue::try_from(derive_accept_key(key.as_bytes()));
     let response_headers = response.headers_mut();
@@ -93,9 +93,8 @@ pub fn open<G: GrpcService>(
                 .max_frame_size(Some(gateway.json_bytes_max));
             let connection = TokioIo::new(connection);
             let socket = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
-            let client_timeouts = gateway.client_timeouts.clone();
             let call = |chunks| gateway.call(method, &caller, chunks);
-            relay(call, client_timeouts, socket).await;
+            relay(call, socket).await;
         };
         tokio::select! {
             () = relaying => {}
@@ -139,19 +138,19 @@ fn refuse(status: StatusCode) -> Response<ResponseBody> {
     response
         .headers_mut()
         .insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
-    response.map(|body| ResponseBody::http(body, None))
+    response.map(ResponseBody::http)
 }
 
-/// Passes messages in both directions until the call ends, or the client disconnects or exceeds a time limit.
+/// Passes messages in both directions until the call ends, or the connection does.
 /// `call` makes the call with the client's messages.
-async fn relay<F, S>(call: impl FnOnce(BodyChunks) -> F, client_timeouts: Option<ClientTimeouts>, socket: S)
+async fn relay<F, S>(call: impl FnOnce(BodyChunks) -> F, socket: S)
 where
     F: Future<Output = Response<ResponseBody>>,
     S: Stream<Item = Result<Message, Error>> + Sink<Message, Error = Error> + Send,
 {
     let (mut out, incoming) = socket.split();
     let (requests, chunks) = mpsc::channel(MESSAGES_MAX);
-    let chunks = ReceiverStream::new(chunks);
+    let chunks = ReceiverStream::new(chunks).map(Ok);
     let responding = async {
         let response = call(Box::pin(chunks)).await;
         let mut body = response.into_body();
@@ -172,16 +171,6 @@ where
     tokio::select! {
         () = responding => {}
         () = read_messages(incoming, requests) => {}
-        () = timed_out(client_timeouts.as_ref()) => {}
-    }
-}
-
-/// Waits until the client has exceeded a time limit. Before the upgrade, the task that served the connection
-/// did this.
-async fn timed_out(client_timeouts: Option<&ClientTimeouts>) {
-    match client_timeouts {
-        Some(client_timeouts) => client_timeouts.expired().await,
-        None => pending().await,
     }
 }
 
@@ -200,21 +189,7 @@ async fn read_messages(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn websocket_is_closed_if_the_client_does_not_read() {
-        let client_timeouts = ClientTimeouts::new(Duration::from_secs(30));
-        let response = Response::new(ResponseBody::http("{}".into(), Some(&client_timeouts)));
-        // No message fits into the connection.
-        let (connection, _client) = tokio::io::duplex(1);
-        let socket = WebSocketStream::from_raw_socket(connection, Role::Server, None).await;
-        let relaying = relay(|_| std::future::ready(response), Some(client_timeouts), socket);
-        let ended = tokio::time::timeout(Duration::from_secs(3600), relaying).await;
-        assert!(ended.is_ok());
-    }
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
         let pairs = pairs.iter();

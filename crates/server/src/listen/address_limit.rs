@@ -9,22 +9,29 @@ use parking_lot::Mutex;
 
 use crate::access::login_limit::network;
 
-/// One address may have half of the port's connections. That is much, because the address may be that of a
-/// proxy with many clients.
-const MAX_FRACTION: usize = 2;
+/// One address leaves an eighth of the port's connections to others. It may be that of a load balancer with all clients
+/// behind it.
+const RESERVED_FRACTION: usize = 8;
 
 /// Counts the connections of each address at one port.
 #[derive(Clone)]
 pub struct AddressLimit {
     max: usize,
-    connections: Arc<Mutex<HashMap<IpAddr, usize>>>,
+    connections: Arc<Mutex<HashMap<IpAddr, Address>>>,
+}
+
+#[derive(Default)]
+struct Address {
+    connections: usize,
+    /// Whether the log says that the address has reached the limit.
+    is_logged: bool,
 }
 
 impl AddressLimit {
     /// `port_max` is the maximum number of connections of the port.
     pub fn new(port_max: usize) -> Self {
         AddressLimit {
-            max: port_max.div_ceil(MAX_FRACTION),
+            max: (port_max - port_max.div_ceil(RESERVED_FRACTION)).max(1),
             connections: Arc::default(),
         }
     }
@@ -33,11 +40,14 @@ impl AddressLimit {
     pub fn acquire(&self, address: IpAddr) -> Option<AddressPermit> {
         let address = network(address);
         let mut connections = self.connections.lock();
-        let count = connections.entry(address).or_default();
-        if *count >= self.max {
+        let known = connections.entry(address).or_default();
+        if known.connections >= self.max {
+            if !std::mem::replace(&mut known.is_logged, true) {
+                tracing::warn!("remote-addr" = %address, limit = self.max, "rejected a connection: too many from this address");
+            }
             return None;
         }
-        *count += 1;
+        known.connections += 1;
         Some(AddressPermit {
             limit: self.clone(),
             address,
@@ -54,9 +64,9 @@ pub struct AddressPermit {
 impl Drop for AddressPermit {
     fn drop(&mut self) {
         let mut connections = self.limit.connections.lock();
-        if let Some(count) = connections.get_mut(&self.address) {
-            *count -= 1;
-            if *count == 0 {
+        if let Some(known) = connections.get_mut(&self.address) {
+            known.connections -= 1;
+            if known.connections == 0 {
                 connections.remove(&self.address);
             }
         }
@@ -68,10 +78,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn address_limit_is_half_of_the_port_limit() {
+    fn address_limit_leaves_an_eighth_of_the_port_limit() {
         let [one, other] = [[127, 0, 0, 1], [127, 0, 0, 2]].map(IpAddr::from);
-        let limit = AddressLimit::new(4);
-        let permits = [limit.acquire(one).unwrap(), limit.acquire(one).unwrap()];
+        let limit = AddressLimit::new(16);
+        let permits = [one; 14].map(|address| limit.acquire(address).unwrap());
         assert!(limit.acquire(one).is_none());
         assert!(limit.acquire(other).is_some());
         drop(permits);

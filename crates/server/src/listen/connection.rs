@@ -1,38 +1,28 @@
-//! Accepts connections and serves them.
+//! Accepts connections, and does their TLS handshakes.
 
-use std::convert::Infallible;
 use std::future::{Future, pending};
 use std::io;
 use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::{Pin, pin};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use http::header::UPGRADE;
-use http::{Request, Response, Version};
-use http2::{ConnectionError, ErrorCode};
-use http2_limits::{AnySocket, ClientTimeouts, FrameLimits, HalfClose, LimitedSocket, TimedOut};
-use hyper::body::Incoming;
-use hyper::service::Service;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
+use dialer::Dns;
 use rustix::net::RecvFlags;
-use tls::{RevocationWatch, TlsStream};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest};
+use tls::{ClientCertificate, RevocationWatch, TlsStream};
+use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
 use super::address_limit::{AddressLimit, AddressPermit};
-use super::client_load::{ClientLoad, ClientLoads, CountedSocket};
-use super::detect::{ReadAgain, detect_http2};
-use super::http2_connection::Http2Connection;
-use super::network_body::NetworkBody;
-use super::router::{GrpcService, ResponseBody, Router};
+use super::client_load::{ClientLoad, ClientLoads};
+use super::limits::Limits;
+use super::router::{GrpcService, Router};
 use super::runtimes::ConnectionRuntimes;
 use super::secure::{Security, TlsAcceptor};
+use super::serve::serve_connection;
 use super::{BoundSocket, Listener, Listeners, log_serving};
 use crate::http::{HttpEndpoints, MemberStatus, Port};
 use crate::json::Gateway;
@@ -40,57 +30,10 @@ use crate::rpc::Services;
 use crate::rpc_metrics::{Metered, Telemetry};
 use settings::Config;
 
-/// Limits for connections.
-#[derive(Clone, Debug)]
-pub struct Limits {
-    /// Timeout for the first request. A client without requests can connect again when it has one.
-    pub first_request_timeout: Duration,
-    /// Timeout for a TLS handshake.
-    pub handshake_timeout: Duration,
-    /// Timeout for the head of a request. On HTTP/1 connections, it includes the time between requests.
-    pub request_head_timeout: Duration,
-    /// Time for requests to finish when the server stops.
-    pub shutdown_timeout: Duration,
-    /// Interval for checking whether the certificates of connected clients have been revoked.
-    pub revocation_check_interval: Duration,
-    /// Timeout for a client to send the rest of a request, or to read a response. It is longer for large
-    /// responses.
-    pub client_timeout: Duration,
-    /// Maximum number of concurrent HTTP/2 streams per connection.
-    pub streams_max: u32,
-    /// Limits for HTTP/2 frames without content.
-    pub frame_limits: FrameLimits,
-    /// Settings for the pings that the server sends on HTTP/2 connections.
-    pub keepalive: settings::Keepalive,
-}
-
-/// Concurrent HTTP/2 streams per connection if `--max-concurrent-streams` sets no limit. An idle stream needs
-/// some kilobytes. Clients at the limit wait until a stream ends.
-const STREAMS_MAX: u32 = 16_384;
-
-/// The last part of the timeout for the first request, here a tenth, is left for closing the connection
-/// gracefully.
-const CLOSE_TIMEOUT_DIVISOR: u32 = 10;
-
-/// Maximum size of a request's headers. The largest header is a token.
-const HEADERS_BYTES_MAX: u32 = 64 << 10;
-
-/// Streams of a connection that the client may reset before the server has handled them. A client may cancel
-/// all its calls at once. Until then, each stream needs a little memory. [`FrameLimits`] limits the cost of
-/// many resets (rapid reset, CVE-2023-44487).
-const PENDING_RESETS_MAX: usize = STREAMS_MAX as usize;
-
-/// Streams of a connection that the server may reset, because there are too many or they violate the
-/// protocol.
-const SERVER_RESETS_MAX: usize = 1024;
-
-/// Flow-control windows for the data that a client sends on one stream and on one connection. They hold a few
-/// of the largest requests, so that a single stream can use a fast network fully.
-const STREAM_WINDOW: u32 = 4 << 20;
-const CONNECTION_WINDOW: u32 = 16 << 20;
-
-/// Maximum number of connections to the metrics port. Only a few clients read metrics and health.
-const METRICS_CONNECTIONS_MAX: usize = 64;
+/// Connections to the metrics port: a sixteenth of the limit of open files, within these bounds. Few clients read
+/// metrics and health, but each browser with the console has several connections.
+const METRICS_CONNECTIONS: RangeInclusive<usize> = 64..=1024;
+const FILES_PER_METRICS_CONNECTION: usize = 16;
 
 /// Maximum number of connections to the peer port. Each member has two streams, a few POST requests and a
 /// probe. The limit allows twice that, for old connections that are not closed yet, in a cluster larger than
@@ -100,71 +43,10 @@ const PEER_CONNECTIONS_MAX: usize = 512;
 /// Pause after the system has failed to accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-impl Limits {
-    pub fn new(config: &Config) -> Self {
-        Limits {
-            first_request_timeout: Duration::from_secs(10),
-            handshake_timeout: Duration::from_secs(10),
-            request_head_timeout: Duration::from_secs(5 * 60),
-            shutdown_timeout: Duration::from_secs(1),
-            revocation_check_interval: Duration::from_secs(20),
-            client_timeout: Duration::from_secs(30),
-            streams_max: match config.max_concurrent_streams {
-                u32::MAX => STREAMS_MAX,
-                streams => streams,
-            },
-            frame_limits: FrameLimits::usual(config.keepalive.ping_interval_min),
-            keepalive: config.keepalive,
-        }
-    }
-
-    pub(super) fn http2_settings(&self) -> http2::Settings {
-        http2::Settings {
-            streams_max: self.streams_max,
-            resets_max: SERVER_RESETS_MAX as u32,
-            stream_window: STREAM_WINDOW,
-            connection_window: CONNECTION_WINDOW,
-            header_bytes_max: HEADERS_BYTES_MAX as usize,
-            frame_limits: http2::FrameLimits {
-                burst: self.frame_limits.burst,
-                per_sec: self.frame_limits.per_sec,
-                ping_interval_min: self.keepalive.ping_interval_min,
-            },
-        }
-    }
-
-    fn http_builder(&self) -> Builder<TokioExecutor> {
-        // The timeout for the response to a ping, if none is configured.
-        const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
-        let mut builder = Builder::new(TokioExecutor::new());
-        builder
-            .http1()
-            .timer(TokioTimer::new())
-            // A client may close its side after its last request and still read the response.
-            .half_close(true)
-            // As Go writes them. Scripts search for `Content-Type` in the output of curl.
-            .title_case_headers(true)
-            .header_read_timeout(self.request_head_timeout);
-        builder
-            .http2()
-            .timer(TokioTimer::new())
-            .max_concurrent_streams(self.streams_max)
-            .max_header_list_size(HEADERS_BYTES_MAX)
-            .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-            .max_local_error_reset_streams(SERVER_RESETS_MAX)
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .keep_alive_interval(self.keepalive.interval)
-            .keep_alive_timeout(self.keepalive.timeout.unwrap_or(FOREVER));
-        builder
-    }
-}
-
 /// Serves the ports of this member.
 pub struct Ports {
     runtimes: Arc<ConnectionRuntimes>,
     limits: Arc<Limits>,
-    http_builder: Arc<Builder<TokioExecutor>>,
     /// Becomes true when the server stops. Each connection holds a receiver until it ends.
     stopping: watch::Sender<bool>,
     client_loads: ClientLoads,
@@ -173,11 +55,9 @@ pub struct Ports {
 impl Ports {
     /// Connections will run on `runtimes`. No port is served yet.
     pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits) -> Self {
-        let http_builder = Arc::new(limits.http_builder());
         Ports {
             runtimes,
             limits: Arc::new(limits),
-            http_builder,
             stopping: watch::channel(false).0,
             client_loads: ClientLoads::default(),
         }
@@ -190,11 +70,13 @@ impl Ports {
 
     /// Serves metrics and health. This needs no leader.
     pub fn serve_metrics<M: MemberStatus>(&self, listeners: &mut Listeners, router: &Router<Services, M>) {
+        let connections_max = (listeners.client_connections_max / FILES_PER_METRICS_CONNECTION)
+            .clamp(*METRICS_CONNECTIONS.start(), *METRICS_CONNECTIONS.end());
         self.serve_all(
             Port::Metrics,
             take(&mut listeners.metrics),
             router,
-            METRICS_CONNECTIONS_MAX,
+            connections_max,
         );
     }
 
@@ -257,7 +139,6 @@ impl Ports {
         let acceptor = Acceptor {
             runtimes: Arc::clone(&self.runtimes),
             limits: Arc::clone(&self.limits),
-            http_builder: Arc::clone(&self.http_builder),
             stopping: self.stopping.subscribe(),
             port,
             security: listener.security.clone(),
@@ -284,7 +165,6 @@ impl Ports {
 struct Acceptor<G, M> {
     runtimes: Arc<ConnectionRuntimes>,
     limits: Arc<Limits>,
-    http_builder: Arc<Builder<TokioExecutor>>,
     stopping: watch::Receiver<bool>,
     port: Port,
     security: Security,
@@ -350,7 +230,6 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
         while let Some(((stream, from), permit)) = self.accept_next(|| listener.accept()).await {
             // The connection is closed when `stream` is dropped.
             let Some(address_permit) = self.connection_limit.address_limit.acquire(from.ip()) else {
-                tracing::debug!("remote-addr" = %from, "rejected a connection: too many from this address");
                 continue;
             };
             let permits = ConnectionPermits {
@@ -414,7 +293,7 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
         T: Send + 'static,
         S: Peek,
     {
-        let (limits, http_builder) = (Arc::clone(&self.limits), Arc::clone(&self.http_builder));
+        let limits = Arc::clone(&self.limits);
         let (router, stopping) = (self.router.clone(), self.stopping.clone());
         let (port, security) = (self.port, self.security.clone());
         let client_loads = (port == Port::Client).then(|| self.client_loads.clone());
@@ -430,38 +309,42 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
             };
             let address = from.map(|from| ClientAddress(from.ip()));
             let local_address = socket.local_address();
-            let client = |tls| Client {
+            let client = || Client {
                 address,
                 load: client_loads.as_ref().map(|loads| loads.open(address)),
                 local_address,
-                tls,
+                ..Client::default()
             };
             let Some(tls) = security.tls else {
-                let socket = Box::new(socket);
-                return serve_connection(socket, client(None), router, &http_builder, &limits, guard).await;
+                return serve_connection(Box::new(socket), client(), router, &limits, guard).await;
             };
             let negotiate = async {
                 match security.plain && !begins_tls(&socket).await? {
                     true => Ok(HttpSocket::Plain(socket)),
-                    false => accept_tls(&tls, socket, from).await,
+                    false => accept_tls(&tls, socket).await,
                 }
             };
             match timeout(limits.handshake_timeout, negotiate).await {
                 Ok(Ok(HttpSocket::Plain(socket))) => {
-                    let socket = Box::new(socket);
-                    serve_connection(socket, client(None), router, &http_builder, &limits, guard).await;
+                    serve_connection(Box::new(socket), client(), router, &limits, guard).await;
                 }
-                Ok(Ok(HttpSocket::Tls(socket, tls_client))) => {
+                Ok(Ok(HttpSocket::Tls(socket, certificate))) => {
+                    // This has a timeout of its own, which names the DNS as the cause.
+                    if let Some(remote) = from.filter(|_| tls.checks_address)
+                        && let Err(error) = tls::check_address(&certificate, remote.ip(), Dns::system).await
+                    {
+                        return log_rejection(port, from, &io::Error::other(error));
+                    }
                     guard.revocations = Some(tls.server.revocation_watch(&socket));
-                    serve_connection(
-                        socket,
-                        client(Some(tls_client)),
-                        router,
-                        &http_builder,
-                        &limits,
-                        guard,
-                    )
-                    .await;
+                    let client = Client {
+                        tls: Some(TlsClient {
+                            common_name: certificate.common_name().map(Arc::from),
+                            selected_http2: socket.get_ref().1.alpn_protocol() == Some(b"h2"),
+                        }),
+                        has_certificate: certificate.certificate.is_some(),
+                        ..client()
+                    };
+                    serve_connection(socket, client, router, &limits, guard).await;
                 }
                 Ok(Err(error)) => log_rejection(port, from, &error),
                 Err(_) => tracing::debug!("a TLS handshake took too long"),
@@ -475,6 +358,7 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
 pub struct ClientAddress(pub IpAddr);
 
 /// The client of a connection.
+#[derive(Default)]
 pub(super) struct Client {
     pub address: Option<ClientAddress>,
     /// `None` for connections of other ports.
@@ -482,6 +366,8 @@ pub(super) struct Client {
     /// The address to which the client has connected. `None` for Unix sockets.
     pub local_address: Option<SocketAddr>,
     pub tls: Option<TlsClient>,
+    /// Whether it has presented a certificate, which has passed all checks.
+    pub has_certificate: bool,
 }
 
 /// Held by everything that uses a connection, including a websocket after the upgrade. It keeps the permits,
@@ -530,24 +416,12 @@ pub struct TlsClient {
 /// A connection that is ready for HTTP.
 enum HttpSocket<S> {
     Plain(S),
-    Tls(Box<TlsStream<S>>, TlsClient),
+    Tls(Box<TlsStream<S>>, ClientCertificate),
 }
 
-async fn accept_tls<S: Peek>(
-    tls: &TlsAcceptor,
-    socket: S,
-    from: Option<SocketAddr>,
-) -> io::Result<HttpSocket<S>> {
+async fn accept_tls<S: Peek>(tls: &TlsAcceptor, socket: S) -> io::Result<HttpSocket<S>> {
     let (stream, certificate) = tls.server.accept(socket).await?;
-    if let (true, Some(from)) = (tls.checks_address, from) {
-        let checked = tls::check_address(&certificate, from.ip(), dialer::Dns::system).await;
-        checked.map_err(|error| io::Error::new(io::ErrorKind::PermissionDenied, error))?;
-    }
-    let client = TlsClient {
-        common_name: certificate.common_name().map(Arc::from),
-        selected_http2: stream.get_ref().1.alpn_protocol() == Some(b"h2"),
-    };
-    Ok(HttpSocket::Tls(Box::new(stream), client))
+    Ok(HttpSocket::Tls(Box::new(stream), certificate))
 }
 
 /// Whether the connection begins with a TLS handshake. No HTTP request begins with the same byte.
@@ -624,193 +498,18 @@ fn log_rejection(port: Port, from: Option<SocketAddr>, error: &io::Error) {
     }
 }
 
-fn log_revoked(address: Option<ClientAddress>) {
-    let from = address.map_or_else(|| "@".to_owned(), |address| address.0.to_string());
-    tracing::info!(
-        "remote-addr" = from,
-        "closed a connection: its certificate is revoked"
-    );
-}
-
-/// Serves one connection until it ends.
-async fn serve_connection<G: GrpcService, M: MemberStatus>(
-    socket: AnySocket,
-    client: Client,
-    router: Router<G, M>,
-    http_builder: &Builder<TokioExecutor>,
-    limits: &Limits,
-    mut guard: ConnectionGuard,
-) {
-    let deadline = Instant::now() + limits.first_request_timeout;
-    let mut socket = CountedSocket {
-        socket,
-        load: client.load.clone(),
-    };
-    let client_timeouts = ClientTimeouts::new(limits.client_timeout);
-    let router = router.for_connection(&client_timeouts, client.local_address);
-    let mut read = Vec::new();
-    if router.grpc_services().is_some() {
-        let detected = tokio::select! {
-            detected = timeout_at(deadline, detect_http2(&mut socket)) => detected,
-            _ = guard.must_close() => return,
+#[cfg(test)]
+impl ConnectionGuard {
+    /// For a connection that no port has accepted.
+    pub(super) fn new(stopping: watch::Receiver<bool>) -> Self {
+        let permits = ConnectionPermits {
+            _address_permit: None,
+            _permit: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
         };
-        // Otherwise, the client has sent too little, or has disconnected.
-        let Ok(Ok((is_http2, first_bytes))) = detected else {
-            return;
-        };
-        read = first_bytes;
-        if is_http2 {
-            let (address, has_request) = (client.address, Arc::default());
-            let (timeouts, requested) = (client_timeouts.clone(), Arc::clone(&has_request));
-            let connection = Http2Connection::new(socket, read, limits, router, client, timeouts, requested);
-            return serve_http2(
-                connection,
-                address,
-                &has_request,
-                client_timeouts,
-                limits,
-                guard,
-                deadline,
-            )
-            .await;
+        ConnectionGuard {
+            _permits: Arc::new(permits),
+            stopping,
+            revocations: None,
         }
-        if client.tls.as_ref().is_some_and(|tls| tls.selected_http2) {
-            // An invalid preface. The client closes its side too, so there is nothing to do about an error.
-            let _closed = socket.shutdown().await;
-            return;
-        }
-    }
-    let service = ConnectionService {
-        respond: Box::new(move |request| Box::pin(router.respond(request))),
-        client,
-        has_request: Arc::default(),
-        guard,
-        half_close: HalfClose::default(),
-    };
-    let socket = ReadAgain::new(read, socket);
-    let served = serve_http(socket, service, client_timeouts, http_builder, limits, deadline);
-    // Boxed, because it is many times as large as an idle HTTP/2 connection.
-    Box::pin(served).await;
-}
-
-/// Returns at the deadline for the first request, if there was none.
-async fn no_request(has_request: &AtomicBool, deadline: Instant) {
-    sleep_until(deadline).await;
-    if has_request.load(Relaxed) {
-        pending::<()>().await;
-    }
-}
-
-/// Serves one HTTP/2 connection with gRPC until it ends. The first request has to arrive before the deadline.
-async fn serve_http2<G: GrpcService, M: MemberStatus>(
-    mut connection: Http2Connection<CountedSocket<AnySocket>, G, M>,
-    address: Option<ClientAddress>,
-    has_request: &AtomicBool,
-    client_timeouts: ClientTimeouts,
-    limits: &Limits,
-    mut guard: ConnectionGuard,
-    deadline: Instant,
-) {
-    let close_timeout = limits.first_request_timeout / CLOSE_TIMEOUT_DIVISOR;
-    let remaining_time = tokio::select! {
-        () = connection.serve() => return,
-        reason = guard.must_close() => match reason {
-            CloseReason::ServerStops => limits.shutdown_timeout,
-            // The connection is closed at once, because responses in progress may contain data that the
-            // client may not read any more.
-            CloseReason::Revoked => return log_revoked(address),
-        },
-        () = no_request(has_request, deadline - close_timeout) => close_timeout,
-        () = client_timeouts.expired() => {
-            let error = ConnectionError::new(ErrorCode::EnhanceYourCalm, "client_timeout");
-            let _ = timeout(close_timeout, connection.close(error)).await;
-            return;
-        }
-    };
-    let _ = timeout(remaining_time, connection.shut_down()).await;
-}
-
-/// Serves one connection with hyper until it ends. The first request has to arrive before the deadline.
-async fn serve_http(
-    socket: ReadAgain<CountedSocket<AnySocket>>,
-    service: ConnectionService,
-    client_timeouts: ClientTimeouts,
-    http_builder: &Builder<TokioExecutor>,
-    limits: &Limits,
-    deadline: Instant,
-) {
-    let address = service.client.address;
-    let (has_request, mut guard) = (Arc::clone(&service.has_request), service.guard.clone());
-    let timed_out = TimedOut::default();
-    let socket = LimitedSocket::new(
-        socket,
-        limits.frame_limits,
-        client_timeouts.clone(),
-        Arc::clone(&timed_out),
-        service.half_close.clone(),
-    );
-    let connection = http_builder.serve_connection_with_upgrades(TokioIo::new(socket), service);
-    let mut connection = pin!(connection);
-    let close_timeout = limits.first_request_timeout / CLOSE_TIMEOUT_DIVISOR;
-    let remaining_time = tokio::select! {
-        // Connections may end in any way. The client notices errors itself.
-        _ = connection.as_mut() => return,
-        reason = guard.must_close() => match reason {
-            CloseReason::ServerStops => limits.shutdown_timeout,
-            // The connection is closed at once, because responses in progress may contain data that the
-            // client may not read any more.
-            CloseReason::Revoked => return log_revoked(address),
-        },
-        () = no_request(&has_request, deadline - close_timeout) => close_timeout,
-        () = client_timeouts.expired() => {
-            timed_out.store(true, Relaxed);
-            // When the connection is polled next, it sends the reason and ends with an error.
-            let _ = timeout(close_timeout, connection).await;
-            return;
-        }
-    };
-    connection.as_mut().graceful_shutdown();
-    let _ = timeout(remaining_time, connection).await;
-}
-
-type AnyResponse = Pin<Box<dyn Future<Output = Result<Response<ResponseBody>, Infallible>> + Send>>;
-
-/// Handles the requests of one connection. Records that there was one, and adds what is known about the
-/// client to each.
-struct ConnectionService {
-    /// Behind a pointer, so that hyper is compiled for one service.
-    respond: Box<dyn Fn(Request<NetworkBody>) -> AnyResponse + Send>,
-    client: Client,
-    has_request: Arc<AtomicBool>,
-    guard: ConnectionGuard,
-    half_close: HalfClose,
-}
-
-impl Service<Request<Incoming>> for ConnectionService {
-    type Response = Response<ResponseBody>;
-    type Error = Infallible;
-    type Future = AnyResponse;
-
-    fn call(&self, mut request: Request<Incoming>) -> Self::Future {
-        self.has_request.store(true, Relaxed);
-        let is_http1 = request.version() != Version::HTTP_2;
-        let extensions = request.extensions_mut();
-        if is_http1 {
-            extensions.insert(self.half_close.clone());
-        }
-        if let Some(address) = self.client.address {
-            extensions.insert(address);
-        }
-        if let Some(tls) = &self.client.tls {
-            extensions.insert(tls.clone());
-        }
-        if let Some(load) = &self.client.load {
-            load.count_request();
-            extensions.insert(load.clone());
-        }
-        if request.headers().contains_key(UPGRADE) {
-            request.extensions_mut().insert(self.guard.clone());
-        }
-        (self.respond)(request.map(NetworkBody::Hyper))
     }
 }

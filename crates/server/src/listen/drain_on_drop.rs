@@ -3,31 +3,28 @@
 //! When a request is rejected early, for example because its path does not exist, the client is often still
 //! sending the body. If the server stopped reading, HTTP/2 would reset the stream and HTTP/1 would close the
 //! connection. Many clients then report a broken connection instead of the response, which contains the
-//! reason. So the server continues to read the body, up to a size and a time limit.
+//! reason. So the server continues to read the body, up to a size limit and while the client sends.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use tokio::runtime::Handle;
-use tokio::time::timeout;
 
 use super::network_body::NetworkBody;
+use super::request_body::RequestBody;
 
 /// Maximum size of the data that is discarded. With the default settings, this is enough for the largest
 /// request, also as JSON.
 pub(super) const DRAIN_BYTES_MAX: usize = 8 << 20;
 
-pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// A request body. If it is dropped before its end, the rest is read and discarded.
-pub struct DrainOnDrop(Option<NetworkBody>);
+pub struct DrainOnDrop(Option<RequestBody>);
 
 impl DrainOnDrop {
-    pub fn new(body: NetworkBody) -> Self {
+    pub fn new(body: RequestBody) -> Self {
         DrainOnDrop(Some(body))
     }
 }
@@ -61,20 +58,19 @@ impl Drop for DrainOnDrop {
             return;
         };
         // An `Http2Connection` discards the rest itself, with the same limits.
-        if matches!(body, NetworkBody::Http2(_)) {
+        if matches!(body.body, NetworkBody::Http2(_)) {
             return;
         }
         // Without a runtime, the server is stopping, and the connection ends anyway.
         if let Ok(runtime) = Handle::try_current() {
-            concurrency::spawn_on(&runtime, async move {
-                let _ = timeout(DRAIN_TIMEOUT, drain(body)).await;
-            });
+            concurrency::spawn_on(&runtime, drain(body));
         }
     }
 }
 
 /// Reads until the body ends, an error occurs, or the size limit is reached.
-async fn drain(mut body: NetworkBody) {
+async fn drain(mut body: RequestBody) {
+    body.may_pause = false;
     let mut left = DRAIN_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
         let bytes = frame.data_ref().map_or(0, Bytes::len);

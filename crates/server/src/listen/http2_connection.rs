@@ -13,18 +13,20 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use http2::ConnectionError;
-use http2_limits::{ClientTimeout, ClientTimeouts};
+use http2::{ConnectionError, STALL_CHECKS};
+use http2_limits::TimedSocket;
 use settings::Keepalive;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::connection::{Client, Limits};
+use super::connection::Client;
+use super::limits::Limits;
+use super::request_body::Uploads;
 use super::router::{GrpcService, Router};
 use super::runtimes::set_large_output;
 use crate::http::MemberStatus;
@@ -54,7 +56,7 @@ thread_local! {
 
 /// Why a connection has ended without a shutdown.
 enum Closed {
-    /// The socket is closed or broken, or the client has not returned a ping.
+    /// The socket is closed or broken, or the client does not read or has not returned a ping.
     Disconnected,
     /// The client has violated the protocol or a limit.
     Violation(ConnectionError),
@@ -73,7 +75,7 @@ impl From<ConnectionError> for Closed {
 }
 
 pub struct Http2Connection<S, G: GrpcService, M> {
-    socket: S,
+    socket: TimedSocket<S>,
     calls: Calls<G, M>,
     /// Bytes that were read but not handled, because the rest of a frame is missing.
     unread: Vec<u8>,
@@ -81,11 +83,13 @@ pub struct Http2Connection<S, G: GrpcService, M> {
     last_read: Instant,
     keepalive: Keepalive,
     last_ping: Option<Instant>,
-    /// For the next deadline of a call, and the next ping.
+    /// Set by the first request.
+    has_request: Arc<AtomicBool>,
+    stall_check_interval: Duration,
+    /// Exists while responses wait for the client.
+    next_stall_check: Option<Instant>,
+    /// For the earliest of these times and of the deadlines of calls.
     timer: Pin<Box<Sleep>>,
-    client_timeouts: ClientTimeouts,
-    /// Exists while the socket accepts no more data, because the client does not read.
-    write_timeout: Option<ClientTimeout>,
     has_large_output: bool,
 }
 
@@ -102,22 +106,22 @@ where
         limits: &Limits,
         router: Router<G, M>,
         client: Client,
-        client_timeouts: ClientTimeouts,
+        uploads: Uploads,
         has_request: Arc<AtomicBool>,
     ) -> Self {
         let (now, keepalive) = (Instant::now(), limits.keepalive);
-        let timeouts = client_timeouts.clone();
         Http2Connection {
-            socket,
-            calls: Calls::new(limits.http2_settings(), router, client, timeouts, has_request),
+            socket: TimedSocket::new(socket, limits.stall_timeout),
+            calls: Calls::new(limits.http2_settings(), router, client, uploads),
             unread: read,
             started: now,
             last_read: now,
             keepalive,
             last_ping: None,
+            has_request,
+            stall_check_interval: limits.stall_timeout / STALL_CHECKS,
+            next_stall_check: None,
             timer: Box::pin(sleep_until(now + keepalive.interval.unwrap_or(FAR_FUTURE))),
-            client_timeouts,
-            write_timeout: None,
             has_large_output: false,
         }
     }
@@ -144,7 +148,7 @@ where
     }
 
     /// Ends the connection, and sends the reason to the client.
-    pub async fn close(&mut self, error: ConnectionError) {
+    async fn close(&mut self, error: ConnectionError) {
         tracing::debug!(reason = error.reason, "ended a connection");
         self.calls.http2.fail(error);
         self.finish().await;
@@ -152,7 +156,6 @@ where
 
     /// Writes the rest of the output, and closes the socket.
     async fn finish(&mut self) {
-        let _client_timeout = self.client_timeouts.start(0);
         // If this fails, the client has disconnected.
         let _ = poll_fn(|context| {
             ready!(self.poll_write(context))?;
@@ -231,6 +234,7 @@ where
             }
         };
         self.calls.receive(&mut input, self.last_read - self.started)?;
+        self.has_request.store(self.calls.http2.is_used(), Relaxed);
         self.unread = input.to_vec();
         Ok(true)
     }
@@ -241,32 +245,24 @@ where
             let mut slices = [IoSlice::new(&[]); SLICES];
             let count = self.calls.http2.output().slices(&mut slices);
             let written = Pin::new(&mut self.socket).poll_write_vectored(context, &slices[..count]);
-            match self.time_write(written)? {
+            match written? {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(written) => self.calls.http2.output().advance(written),
             }
         }
-        let flushed = Pin::new(&mut self.socket).poll_flush(context);
-        self.time_write(flushed)
+        Pin::new(&mut self.socket).poll_flush(context)
     }
 
-    /// Runs a timeout while the socket accepts no data.
-    fn time_write<T>(&mut self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        match result.is_pending() {
-            true => {
-                self.write_timeout
-                    .get_or_insert_with(|| self.client_timeouts.start(0));
-            }
-            false => self.write_timeout = None,
-        }
-        result
-    }
-
-    /// Ends calls whose deadline has passed, frees memory, and sends pings. Returns whether the timer has expired.
+    /// Ends calls that have stalled or whose deadline has passed, frees memory, and sends pings. Returns whether the
+    /// timer has expired.
     fn poll_timer(&mut self, context: &mut Context<'_>) -> Result<bool, Closed> {
-        let shrink_at = || self.calls.can_shrink().then(|| self.last_read + SHRINK_DELAY);
-        let deadline = self.calls.next_deadline().or_else(shrink_at);
+        if self.next_stall_check.is_none() && self.calls.http2.has_waiting_responses() {
+            self.next_stall_check = Some(Instant::now() + self.stall_check_interval);
+        }
+        let shrink_at = self.calls.can_shrink().then(|| self.last_read + SHRINK_DELAY);
+        let deadlines = [self.calls.next_deadline(), self.next_stall_check, shrink_at];
+        let deadline = deadlines.into_iter().flatten().min();
         if let Some(deadline) = deadline.filter(|deadline| *deadline < self.timer.deadline()) {
             self.timer.as_mut().reset(deadline);
         }
@@ -274,6 +270,9 @@ where
             return Ok(false);
         }
         let now = Instant::now();
+        if self.next_stall_check.take_if(|check| *check <= now).is_some() && !self.socket.is_blocked() {
+            self.calls.reset_stalled();
+        }
         self.calls.end_expired(now);
         self.calls.shrink_if_idle();
         let next = match self.keepalive.interval {

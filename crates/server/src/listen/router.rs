@@ -7,25 +7,26 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ORIGIN};
-use http::{Request, Response, StatusCode, Version};
+use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame, SizeHint};
-use http_body_util::{BodyExt, Full, Limited};
-use http2_limits::{ClientTimeout, ClientTimeouts, HalfClose, half_closed};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http2_limits::{HalfClose, half_closed};
 use hyper::service::Service;
 
+use super::clean_path;
 use super::drain_on_drop::DrainOnDrop;
 use super::network_body::NetworkBody;
+use super::request_body::{RequestBody, Uploads};
 use crate::http::{
     EarlyEndpoints, HttpEndpoints, HttpResponse, MemberStatus, PeerEndpoints, Route, not_found, text,
 };
-use crate::json::{Gateway, JsonLinesBody};
+use crate::json::{self, Gateway, JsonLinesBody};
 use crate::node::Node;
 use crate::rpc::Services;
-use crate::rpc::direct::DirectService;
+use crate::rpc::direct::{DirectMethod, DirectService};
 use crate::rpc_metrics::{Metered, MeteredBody, MeteredFuture, Telemetry};
 
 /// The body of a gRPC request, with its messages counted.
@@ -34,7 +35,7 @@ pub type GrpcRequestBody = MeteredBody<CallBody>;
 /// The body of a gRPC request, by origin.
 pub enum CallBody {
     /// From a gRPC client.
-    Network(NetworkBody),
+    Network(RequestBody),
     /// From the JSON gateway in this process.
     Local(tonic::body::Body),
 }
@@ -107,8 +108,6 @@ pub struct Router<G, M = Node> {
     /// Instead of `endpoints`, for a port that is served before the member has started.
     early: Option<EarlyEndpoints<M>>,
     peers: Option<PeerRoutes>,
-    /// `None` until the connection is known.
-    client_timeouts: Option<ClientTimeouts>,
 }
 
 /// Paths for requests of other members.
@@ -124,15 +123,11 @@ impl PeerRoutes {
         Route::of(path) == Some(Route::Members)
     }
 
-    async fn respond(
-        self,
-        request: Request<NetworkBody>,
-        client_timeouts: Option<ClientTimeouts>,
-    ) -> Response<ResponseBody> {
+    async fn respond(self, request: Request<NetworkBody>) -> Response<ResponseBody> {
         let (head, body) = request.into_parts();
         // Hyper serves all ports for members.
         let NetworkBody::Hyper(body) = body else {
-            return with_timeout(not_found(), client_timeouts.as_ref());
+            return not_found().map(ResponseBody::http);
         };
         let request = Request::from_parts(head, body);
         match peer::Transport::is_raft_path(request.uri().path()) {
@@ -142,11 +137,7 @@ impl PeerRoutes {
                 let disconnected = Box::pin(async move { half_closed(member.as_ref()).await });
                 response.map(|body| ResponseBody::Raft(body, disconnected))
             }
-            false => self
-                .endpoints
-                .respond(request)
-                .await
-                .map(|body| ResponseBody::http(body, client_timeouts.as_ref())),
+            false => self.endpoints.respond(request).await.map(ResponseBody::http),
         }
     }
 }
@@ -161,7 +152,6 @@ impl<M> Router<Services, M> {
             endpoints: Some(endpoints),
             early: None,
             peers: None,
-            client_timeouts: None,
         }
     }
 
@@ -173,7 +163,6 @@ impl<M> Router<Services, M> {
             endpoints: None,
             early: Some(early),
             peers: None,
-            client_timeouts: None,
         }
     }
 
@@ -195,27 +184,16 @@ impl<G: GrpcService, M> Router<G, M> {
             endpoints,
             early: None,
             peers: None,
-            client_timeouts: None,
         }
     }
 
-    /// Adds the time limits and the local address of a connection.
-    pub(super) fn for_connection(
-        self,
-        client_timeouts: &ClientTimeouts,
-        local_address: Option<SocketAddr>,
-    ) -> Self {
+    /// Adds the local address of a connection.
+    pub(super) fn for_connection(self, local_address: Option<SocketAddr>) -> Self {
         Router {
-            grpc: self.grpc.map(|grpc| {
-                grpc.with_client_timeouts(client_timeouts)
-                    .with_local_address(local_address)
-            }),
-            gateway: self.gateway.map(|gateway| {
-                gateway
-                    .with_client_timeouts(client_timeouts)
-                    .with_local_address(local_address)
-            }),
-            client_timeouts: Some(client_timeouts.clone()),
+            grpc: self.grpc.map(|grpc| grpc.with_local_address(local_address)),
+            gateway: self
+                .gateway
+                .map(|gateway| gateway.with_local_address(local_address)),
             ..self
         }
     }
@@ -228,7 +206,6 @@ impl<G: GrpcService, M> Router<G, M> {
             endpoints: Some(endpoints),
             early: None,
             peers: None,
-            client_timeouts: None,
         }
     }
 
@@ -256,26 +233,37 @@ impl<G: GrpcService, M: MemberStatus> Router<G, M> {
         self.grpc.as_ref()
     }
 
-    pub(super) fn respond(&self, request: Request<NetworkBody>) -> ResponseFuture<G::Future> {
+    pub(super) fn respond(
+        &self,
+        request: Request<NetworkBody>,
+        uploads: &Uploads,
+    ) -> ResponseFuture<G::Future> {
+        let may_pause = may_pause(request.uri().path());
+        let timed = |body| RequestBody::new(body, uploads, may_pause);
         if let Some(grpc) = self.grpc.as_ref().filter(|_| is_grpc(&request)) {
-            return ResponseFuture::Grpc(grpc.call(request.map(CallBody::Network)));
+            return ResponseFuture::Grpc(grpc.call(request.map(timed).map(CallBody::Network)));
         }
-        let client_timeouts = self.client_timeouts.clone();
         if let Some(peers) = self
             .peers
             .clone()
             .filter(|_| PeerRoutes::has_path(request.uri().path()))
         {
-            return ResponseFuture::Http(Box::pin(peers.respond(request, client_timeouts)));
+            return ResponseFuture::Http(Box::pin(peers.respond(request)));
         }
-        let (head, body) = request.map(DrainOnDrop::new).into_parts();
+        let (head, body) = request.map(timed).map(DrainOnDrop::new).into_parts();
         let early = self.early.as_ref();
         let Some(endpoints) = self.endpoints.clone().or_else(|| early?.started()) else {
-            let response = early.map_or_else(not_found, |early| early.respond(&head));
-            return ResponseFuture::Http(Box::pin(async move {
-                with_timeout(response, client_timeouts.as_ref())
-            }));
+            return ResponseFuture::ready(early.map_or_else(not_found, |early| early.respond(&head)));
         };
+        // A browser follows no redirection of its preflight request.
+        if let Some(mut redirection) =
+            clean_path::redirect(&head.uri).filter(|_| head.method != Method::OPTIONS)
+        {
+            if self.gateway.is_some() {
+                endpoints.allow_origin(head.headers.get(ORIGIN), redirection.headers_mut());
+            }
+            return ResponseFuture::ready(redirection);
+        }
         let is_for_gateway = is_gateway_path(head.uri.path());
         let Some(gateway) = self.gateway.clone().filter(|_| is_for_gateway) else {
             return ResponseFuture::Http(Box::pin(async move {
@@ -283,15 +271,15 @@ impl<G: GrpcService, M: MemberStatus> Router<G, M> {
                 if endpoints.takes_body(&head) {
                     match read_value(body).await {
                         Ok(value) => drop(head.extensions.insert(value)),
-                        Err(refusal) => return with_timeout(refusal, client_timeouts.as_ref()),
+                        Err(refusal) => return refusal.map(ResponseBody::http),
                     }
                 }
-                with_timeout(endpoints.respond(&head).await, client_timeouts.as_ref())
+                endpoints.respond(&head).await.map(ResponseBody::http)
             }));
         };
         ResponseFuture::Http(Box::pin(async move {
             if let Some(refusal) = endpoints.refuse_gateway_request(&head) {
-                return with_timeout(refusal, client_timeouts.as_ref());
+                return refusal.map(ResponseBody::http);
             }
             let origin = head.headers.get(ORIGIN).cloned();
             let mut response = gateway.respond(Request::from_parts(head, body)).await;
@@ -299,6 +287,13 @@ impl<G: GrpcService, M: MemberStatus> Router<G, M> {
             response
         }))
     }
+}
+
+/// Whether the call at a path has a stream of requests. Its client may be silent, and may leave responses unread, for
+/// any time. Other limits apply to it.
+pub(super) fn may_pause(path: &str) -> bool {
+    DirectMethod::find(path.as_bytes()).is_some_and(DirectMethod::is_stream)
+        || is_gateway_path(path) && json::takes_stream(path)
 }
 
 /// Whether the path belongs to the JSON gateway.
@@ -313,23 +308,16 @@ pub struct ReceivedValue(pub Bytes);
 
 /// Maximum size of a value from the console. The page is for values that people edit.
 const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Timeout for receiving it.
-const VALUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn read_value(body: DrainOnDrop) -> Result<ReceivedValue, HttpResponse> {
-    let value = tokio::time::timeout(VALUE_TIMEOUT, Limited::new(body, VALUE_BYTES_MAX).collect());
-    match value.await {
-        Ok(Ok(value)) => Ok(ReceivedValue(value.to_bytes())),
-        Ok(Err(_)) => Err(text(
+    match Limited::new(body, VALUE_BYTES_MAX).collect().await {
+        Ok(value) => Ok(ReceivedValue(value.to_bytes())),
+        Err(error) if error.is::<LengthLimitError>() => Err(text(
             StatusCode::PAYLOAD_TOO_LARGE,
             "the value is larger than 1 MiB\n",
         )),
         Err(_) => Err(text(StatusCode::REQUEST_TIMEOUT, "the value took too long\n")),
     }
-}
-
-fn with_timeout(response: HttpResponse, client_timeouts: Option<&ClientTimeouts>) -> Response<ResponseBody> {
-    response.map(|body| ResponseBody::http(body, client_timeouts))
 }
 
 /// Whether a request is a gRPC call. gRPC needs HTTP/2, so HTTP/1 requests for paths of the gateway always go
@@ -345,6 +333,12 @@ pub enum ResponseFuture<F> {
     Grpc(MeteredFuture<F>),
     /// From the gateway or an HTTP endpoint.
     Http(Pin<Box<dyn Future<Output = Response<ResponseBody>> + Send>>),
+}
+
+impl<F> ResponseFuture<F> {
+    fn ready(response: HttpResponse) -> Self {
+        ResponseFuture::Http(Box::pin(std::future::ready(response.map(ResponseBody::http))))
+    }
 }
 
 impl<F> Future for ResponseFuture<F>
@@ -366,8 +360,8 @@ where
 /// The body of a response.
 pub enum ResponseBody {
     Grpc(MeteredBody<tonic::body::Body>),
-    /// From an HTTP endpoint or the gateway, with the timeout for reading it.
-    Http(Full<Bytes>, Option<ClientTimeout>),
+    /// From an HTTP endpoint or the gateway.
+    Http(Full<Bytes>),
     /// From a stream of the gateway.
     JsonLines(JsonLinesBody),
     /// From the transport of raft. The stream ends when the future returns, because the other member has
@@ -376,10 +370,8 @@ pub enum ResponseBody {
 }
 
 impl ResponseBody {
-    /// Creates a body in memory, and starts the client's timeout for reading it.
-    pub fn http(body: Bytes, client_timeouts: Option<&ClientTimeouts>) -> Self {
-        let client_timeout = client_timeouts.map(|client_timeouts| client_timeouts.start(body.len()));
-        ResponseBody::Http(body.into(), client_timeout)
+    pub fn http(body: Bytes) -> Self {
+        ResponseBody::Http(body.into())
     }
 }
 
@@ -393,7 +385,7 @@ impl Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
         match &mut *self {
             ResponseBody::Grpc(body) => Pin::new(body).poll_frame(cx),
-            ResponseBody::Http(body, _) => Pin::new(body).poll_frame(cx).map_err(|never| match never {}),
+            ResponseBody::Http(body) => Pin::new(body).poll_frame(cx).map_err(|never| match never {}),
             ResponseBody::JsonLines(body) => Pin::new(body).poll_frame(cx).map_err(|never| match never {}),
             ResponseBody::Raft(body, disconnected) => match Pin::new(body).poll_frame(cx) {
                 Poll::Pending => disconnected.as_mut().poll(cx).map(|()| None),
@@ -405,7 +397,7 @@ impl Body for ResponseBody {
     fn is_end_stream(&self) -> bool {
         match self {
             ResponseBody::Grpc(body) => body.is_end_stream(),
-            ResponseBody::Http(body, _) => body.is_end_stream(),
+            ResponseBody::Http(body) => body.is_end_stream(),
             ResponseBody::JsonLines(body) => body.is_end_stream(),
             ResponseBody::Raft(body, _) => body.is_end_stream(),
         }
@@ -414,7 +406,7 @@ impl Body for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             ResponseBody::Grpc(body) => body.size_hint(),
-            ResponseBody::Http(body, _) => body.size_hint(),
+            ResponseBody::Http(body) => body.size_hint(),
             ResponseBody::JsonLines(body) => body.size_hint(),
             ResponseBody::Raft(body, _) => body.size_hint(),
         }

@@ -9,9 +9,12 @@ use http::{Request, Response};
 use hyper::service::Service;
 
 mod half_closed;
+mod honest_clients;
 mod http2_calls;
 mod limits;
 mod revoked;
+mod simulated;
+mod stalled_clients;
 
 use super::*;
 use crate::http::HttpEndpoints;
@@ -210,6 +213,17 @@ fn gateway_calls_grpc_services_and_counts_calls() {
 }
 
 #[test]
+fn gateway_path_with_double_slash_is_redirected() {
+    let (_server, address) = serve();
+    let response = post(&address, "//v3/kv/range", "{}");
+    assert!(response.starts_with("HTTP/1.1 307"), "{response}");
+    assert!(
+        response.to_lowercase().contains("location: /v3/kv/range\r\n"),
+        "{response}"
+    );
+}
+
+#[test]
 fn gateway_is_on_http_ports_and_can_be_disabled() {
     let mut split = Server::bind(|config| {
         config.listen_client = urls("http://localhost:0");
@@ -243,7 +257,7 @@ impl Service<Request<GrpcRequestBody>> for SilentServices {
 #[test]
 fn websocket_counts_as_connection_until_server_stops() {
     let mut server = Server::bind(|_| ()).unwrap();
-    // One address may have half of the two connections.
+    // One address may have one of the two connections.
     let [address, _] = server.serve_clients_with(SilentServices, 2);
     let mut socket = TcpStream::connect(&address).unwrap();
     let upgrade = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\n\

@@ -25,6 +25,7 @@ mod our_tools;
 mod permissions;
 mod random_requests;
 mod security;
+mod shared_connection;
 mod tls;
 mod traces;
 mod upgrade;
@@ -56,6 +57,7 @@ fn main() -> ExitCode {
         ("random_requests", random_requests::trials()),
         ("scripts", script::trials::of_directory("")),
         ("security", security::trials()),
+        ("shared_connection", shared_connection::trials()),
         ("tls", tls::trials()),
         ("traces", traces::trials()),
         ("upgrade", upgrade::trials()),

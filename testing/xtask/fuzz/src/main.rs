@@ -9,7 +9,6 @@ use http2::{Connection, ConnectionError, Event, FrameLimits, PREFACE, Settings, 
 /// Small, so that short inputs reach the limits.
 const SETTINGS: Settings = Settings {
     streams_max: 8,
-    resets_max: 8,
     stream_window: 100,
     connection_window: 65_535,
     header_bytes_max: 400,

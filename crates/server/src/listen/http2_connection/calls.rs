@@ -11,16 +11,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use http::header::EXPECT;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body::Body;
 use http2::{Connection, ConnectionError, Event, Field, HeaderBlock, RequestHead, StreamId, Trailers};
-use http2_limits::{ClientTimeout, ClientTimeouts};
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use tonic::Status;
@@ -31,9 +29,11 @@ use super::wakers::{CallWaker, WokenCalls};
 use crate::access::Head;
 use crate::http::MemberStatus;
 use crate::listen::connection::Client;
-use crate::listen::drain_on_drop::{DRAIN_BYTES_MAX, DRAIN_TIMEOUT};
+use crate::listen::drain_on_drop::DRAIN_BYTES_MAX;
 use crate::listen::network_body::{BodySender, NetworkBody};
-use crate::listen::router::{CallBody, GrpcService, ResponseBody, ResponseFuture, Router};
+use crate::listen::request_body::{RequestBody, Uploads, stalled};
+use crate::listen::router::{CallBody, GrpcService, ResponseBody, ResponseFuture, Router, may_pause};
+use crate::listen::stalled_responses::log_reset;
 use crate::response_memory::{release_when_parts_are_sent, release_when_sent};
 use crate::rpc::direct::{DirectCall, DirectMethod, DirectService, Message, MessageBody, MessageStream};
 use crate::rpc_metrics::Call as CallMetrics;
@@ -42,8 +42,8 @@ use crate::rpc_metrics::Call as CallMetrics;
 /// responses.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
-/// Messages of at least this size have their own timeout, and keep their reserved memory until they are sent.
-const TIMED_MESSAGE_BYTES_MIN: usize = 4096;
+/// Messages of at least this size are not copied, and keep their reserved memory until they are sent.
+const LARGE_MESSAGE_BYTES_MIN: usize = 4096;
 
 /// Slots that an idle connection keeps.
 const IDLE_SLOTS_MAX: usize = 8;
@@ -60,9 +60,7 @@ pub struct Calls<G: GrpcService, M> {
     pub http2: Connection,
     router: Router<G, M>,
     client: Client,
-    client_timeouts: ClientTimeouts,
-    /// Becomes true with the first request.
-    has_request: Arc<AtomicBool>,
+    uploads: Uploads,
     slots: Vec<Slot<G>>,
     /// Slots without a call.
     free: Vec<usize>,
@@ -73,6 +71,8 @@ pub struct Calls<G: GrpcService, M> {
     paused: VecDeque<usize>,
     /// Deadlines of calls, the earliest one first.
     deadlines: BTreeSet<(Instant, usize)>,
+    /// Calls without a handler that wait for the rest of their request, and since when.
+    uploading: BTreeSet<(Instant, usize)>,
 }
 
 /// The place of a call. It is reused, together with its waker.
@@ -91,8 +91,8 @@ struct Slot<G: GrpcService> {
     metrics: Option<CallMetrics>,
     /// The entry in [`Calls::deadlines`].
     deadline: Option<Instant>,
-    /// For receiving the rest of the message.
-    client_timeout: Option<ClientTimeout>,
+    /// The entry in [`Calls::uploading`].
+    uploading_since: Option<Instant>,
 }
 
 enum State<G: GrpcService> {
@@ -122,32 +122,26 @@ impl<G: GrpcService> Slot<G> {
             body: None,
             metrics: None,
             deadline: None,
-            client_timeout: None,
+            uploading_since: None,
         }
     }
 }
 
 /// Requests.
 impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
-    pub fn new(
-        settings: http2::Settings,
-        router: Router<G, M>,
-        client: Client,
-        client_timeouts: ClientTimeouts,
-        has_request: Arc<AtomicBool>,
-    ) -> Self {
+    pub fn new(settings: http2::Settings, router: Router<G, M>, client: Client, uploads: Uploads) -> Self {
         Calls {
             http2: Connection::new(settings),
             router,
             client,
-            client_timeouts,
-            has_request,
+            uploads,
             slots: Vec::new(),
             free: Vec::new(),
             woken: Arc::default(),
             begun: Vec::new(),
             paused: VecDeque::new(),
             deadlines: BTreeSet::new(),
+            uploading: BTreeSet::new(),
         }
     }
 
@@ -168,16 +162,14 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         }
         // Most messages arrive together with their headers, and need no timeout.
         while let Some(call) = self.begun.pop() {
-            let slot = &mut self.slots[call];
-            if matches!(slot.state, State::Receiving(..)) && slot.client_timeout.is_none() {
-                slot.client_timeout = Some(self.client_timeouts.start(0));
+            if matches!(self.slots[call].state, State::Receiving(..)) {
+                self.begin_upload(call);
             }
         }
         Ok(())
     }
 
     fn begin(&mut self, stream: StreamId, head: Arc<RequestHead>, is_end: bool) {
-        self.has_request.store(true, Relaxed);
         if let Some(load) = &self.client.load {
             load.count_request();
         }
@@ -223,7 +215,9 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         let slot = &mut self.slots[call];
         if method.is_stream() {
             let (sender, body) = BodySender::new(slot.waker.clone());
-            let body = metrics.count_request(CallBody::Network(NetworkBody::Http2(body)));
+            self.http2.allow_pauses(stream);
+            let body = RequestBody::new(NetworkBody::Http2(body), &self.uploads, true);
+            let body = metrics.count_request(CallBody::Network(body));
             slot.body = Some(sender);
             slot.state = State::Direct(services.service().call_stream(method, head, body));
             slot.waker.wake_by_ref();
@@ -250,6 +244,13 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         if let Some(load) = &self.client.load {
             extensions.insert(load.clone());
         }
+        if may_pause(request.uri().path()) {
+            self.http2.allow_pauses(stream);
+        }
+        let expectation = request.headers().get(EXPECT).map(HeaderValue::as_bytes);
+        if !is_end && expectation.is_some_and(|value| value.eq_ignore_ascii_case(b"100-continue")) {
+            self.http2.send_head(stream, false, |block| block.status(100));
+        }
         let call = self.allocate(stream);
         let slot = &mut self.slots[call];
         slot.is_head_request = request.method() == Method::HEAD;
@@ -258,11 +259,15 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
             sender.send(&[], true);
         }
         slot.body = Some(sender);
-        slot.state = State::Handler(self.router.respond(request.map(|()| NetworkBody::Http2(body))));
+        let request = request.map(|()| NetworkBody::Http2(body));
+        slot.state = State::Handler(self.router.respond(request, &self.uploads));
         slot.waker.wake_by_ref();
     }
 
     fn receive_data(&mut self, stream: StreamId, call: usize, data: &[u8], is_end: bool) {
+        if self.slots[call].uploading_since.is_some() {
+            self.uploads.received(data.len());
+        }
         if matches!(self.slots[call].state, State::Receiving(..)) {
             return self.receive_message(stream, call, data, is_end);
         }
@@ -309,7 +314,9 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
                 false => Bytes::from(std::mem::take(received)).slice(range),
             }
         });
-        slot.client_timeout = None;
+        if let Some(since) = slot.uploading_since.take() {
+            self.uploading.remove(&(since, call));
+        }
         let State::Receiving(method, head, _) = std::mem::replace(&mut slot.state, State::Free) else {
             return;
         };
@@ -451,22 +458,16 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         }
         self.http2.send_head(stream, false, write_grpc_head);
         match message.body {
-            MessageBody::Whole(bytes)
-                if length < TIMED_MESSAGE_BYTES_MIN && self.http2.can_send(stream, length) =>
-            {
+            MessageBody::Whole(bytes) if length < LARGE_MESSAGE_BYTES_MIN => {
                 self.http2
                     .send_message(stream, length, |out| out.extend_from_slice(&bytes));
             }
             MessageBody::Whole(bytes) => {
-                let timeout = Some(self.client_timeouts.start(length));
-                self.http2.send_data(
-                    stream,
-                    release_when_sent(bytes.into(), message.reservation, timeout),
-                );
+                self.http2
+                    .send_data(stream, release_when_sent(bytes.into(), message.reservation));
             }
             MessageBody::Parts(parts, _) => {
-                let timeout = self.client_timeouts.start(length);
-                let parts = release_when_parts_are_sent(parts, length, message.reservation, timeout);
+                let parts = release_when_parts_are_sent(parts, length, message.reservation);
                 self.http2.send_parts(stream, parts, length);
             }
         }
@@ -580,8 +581,8 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         false
     }
 
-    /// Ends a call whose response is complete. If an HTTP client is still sending its request, the rest is read for a
-    /// while, as on HTTP/1 connections. gRPC clients receive the response at once, and stop.
+    /// Ends a call whose response is complete. If an HTTP client is still sending its request, the rest is read and
+    /// discarded, as on HTTP/1 connections. gRPC clients receive the response at once, and stop.
     fn end(&mut self, call: usize) {
         let slot = &mut self.slots[call];
         let is_grpc = matches!(slot.state, State::Body(ResponseBody::Grpc(_)));
@@ -591,24 +592,44 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         slot.state = State::Discarding(DRAIN_BYTES_MAX);
         let unread = slot.body.take().map_or(0, BodySender::close);
         self.http2.release(slot.stream, unread);
-        self.set_deadline(call, Instant::now() + DRAIN_TIMEOUT);
+        self.begin_upload(call);
     }
 
     /// The earliest deadline of a call.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.deadlines.first().map(|(deadline, _)| *deadline)
+        self.next_to_expire().map(|(deadline, _)| deadline)
     }
 
-    /// Ends the calls whose deadline has passed.
+    fn next_to_expire(&self) -> Option<(Instant, usize)> {
+        let upload = self.uploading.first();
+        let upload = upload.map(|(since, call)| (self.uploads.deadline(*since), *call));
+        upload.into_iter().chain(self.deadlines.first().copied()).min()
+    }
+
+    /// Ends the calls whose deadline has passed, or whose request has stalled.
     pub fn end_expired(&mut self, now: Instant) {
-        while self.next_deadline().is_some_and(|deadline| deadline <= now)
-            && let Some((_, call)) = self.deadlines.pop_first()
-        {
-            match self.slots[call].state {
-                State::Discarding(_) => self.free(call),
-                _ => self.end_with_error(call, &grpc_encoding::deadline_exceeded()),
+        while let Some((deadline, call)) = self.next_to_expire().filter(|(deadline, _)| *deadline <= now) {
+            let slot = &self.slots[call];
+            match (&slot.state, slot.deadline == Some(deadline)) {
+                (State::Discarding(_), _) => self.free(call),
+                (_, true) => self.end_with_error(call, &grpc_encoding::deadline_exceeded()),
+                (_, false) => self.end_with_error(call, &stalled()),
             }
         }
+    }
+
+    /// Ends the calls whose client has stopped reading. See [`Connection::reset_stalled`].
+    pub fn reset_stalled(&mut self) {
+        let calls = self.http2.reset_stalled();
+        if !calls.is_empty() {
+            log_reset(calls.len());
+        }
+        calls.into_iter().flatten().for_each(|call| self.free(call));
+    }
+
+    fn begin_upload(&mut self, call: usize) {
+        let since = self.slots[call].uploading_since.get_or_insert_with(Instant::now);
+        self.uploading.insert((*since, call));
     }
 
     fn set_deadline(&mut self, call: usize, deadline: Instant) {
@@ -630,7 +651,10 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
     fn free(&mut self, call: usize) {
         let slot = &mut self.slots[call];
         slot.state = State::Free;
-        (slot.metrics, slot.client_timeout) = (None, None);
+        slot.metrics = None;
+        if let Some(since) = slot.uploading_since.take() {
+            self.uploading.remove(&(since, call));
+        }
         if let Some(deadline) = slot.deadline.take() {
             self.deadlines.remove(&(deadline, call));
         }

@@ -46,9 +46,9 @@ pub struct DirectHead {
 }
 
 /// Converts a request for a direct call. Returns `None` if the call needs tonic: because the method is not a hot one,
-/// because messages are compressed, or because a header is invalid and the response is an error.
+/// because messages are compressed, or because the HTTP method or a header is invalid and the response is an error.
 pub fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
-    let method = DirectMethod::find(&head.path)?;
+    let method = DirectMethod::find(&head.path).filter(|_| head.method == "POST")?;
     let (mut metadata, mut timeout, mut is_grpc) = (HeaderMap::new(), None, false);
     for Field { name, value } in &head.fields {
         match &name[..] {
@@ -158,6 +158,11 @@ mod tests {
         }
         assert!(direct(PUT, &[("content-type", "application/json")]).is_none());
         assert!(direct("/etcdserverpb.KV/Compact", &[GRPC]).is_none());
+        let get = RequestHead {
+            method: "GET".into(),
+            ..head(PUT, "h", &[GRPC])
+        };
+        assert!(to_direct_head(&get).is_none());
     }
 
     #[test]

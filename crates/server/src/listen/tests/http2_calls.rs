@@ -138,6 +138,7 @@ fn http2_requests_may_be_unusual() {
         &[(":method", "OPTIONS"), (":scheme", "http"), (":path", "*")][..],
         &get,
         &[get[0], get[1], get[2], (":authority", "#initially=[h:1]")],
+        &[get[0], get[1], get[2], (":authority", "")],
         &[get[0], get[1], get[2], ("cookie", "a=b"), ("cookie", "c=d")],
         &[get[0], get[1], get[2], ("expect", "100-continue")],
     ];
@@ -148,6 +149,22 @@ fn http2_requests_may_be_unusual() {
         // The first field is `:status: 200`.
         assert_eq!((of, head[0]), (stream, 0x88), "{fields:?}");
     }
+}
+
+#[test]
+fn http2_client_that_expects_continue_gets_it() {
+    let (_server, mut client) = serve_with(RefusingServices);
+    let post = [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":path", "/v3/kv/put"),
+        ("expect", "100-continue"),
+    ];
+    client.send(&request_with(1, 0, &post));
+    let head = |client: &mut RawClient| std::iter::from_fn(|| client.next()).find(|sent| sent.0 == HEADERS);
+    assert!(head(&mut client).unwrap().2.ends_with(b"100"));
+    client.send(&frame(DATA, END_STREAM, 1, b"{}"));
+    assert!(head(&mut client).unwrap().2.windows(3).any(|text| text == b"503"));
 }
 
 #[test]
@@ -236,11 +253,11 @@ impl Service<Request<GrpcRequestBody>> for DirectServices {
     }
 }
 
-fn framed(message: &[u8]) -> Vec<u8> {
+pub fn framed(message: &[u8]) -> Vec<u8> {
     [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()
 }
 
-struct Replies(GrpcRequestBody);
+pub struct Replies(pub GrpcRequestBody);
 
 fn send_message(connection: &mut http2::Connection, stream: http2::StreamId, message: &[u8]) -> usize {
     let framed = framed(message);
@@ -260,7 +277,7 @@ impl MessageStream for Replies {
     }
 }
 
-struct Endless;
+pub struct Endless;
 
 impl MessageStream for Endless {
     fn poll_send(

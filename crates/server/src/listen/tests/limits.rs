@@ -32,19 +32,13 @@ const FRAME_LIMITS: FrameLimits = FrameLimits {
     ping_interval_min: None,
 };
 
-/// Short, because some tests wait until it expires, but long enough for the others.
-const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Starts a server with all kinds of ports. Returns it with their addresses.
 pub fn every_port() -> (Server, [String; 4]) {
     every_port_with(|_| ())
 }
 
 fn every_port_with(change: impl FnOnce(&mut Config)) -> (Server, [String; 4]) {
-    let limit = |limits: &mut Limits| {
-        limits.frame_limits = FRAME_LIMITS;
-        limits.client_timeout = CLIENT_TIMEOUT;
-    };
+    let limit = |limits: &mut Limits| limits.frame_limits = FRAME_LIMITS;
     let mut server = Server::bind_with(
         |config| {
             let any = || urls("http://localhost:0");
@@ -296,40 +290,81 @@ fn http2_empty_data_flood_closes_the_connection() {
 }
 
 #[test]
-fn http2_unread_response_closes_the_connection() {
+fn honest_client_returns_its_windows_in_small_steps() {
     let (_server, ports) = every_port();
-    let all = ports.each_ref().map(|address| {
-        // With SETTINGS_INITIAL_WINDOW_SIZE 0, the server may send no byte of the response.
-        let mut client = RawClient::with_settings(address, &[0, 4, 0, 0, 0, 0]);
-        client.send(&request(1, END_STREAM, "/nothing-here"));
-        client
-    });
-    assert_eq!(all.map(RawClient::reason), [Some(ENHANCE_YOUR_CALM); 4]);
-}
-
-#[test]
-fn http1_unread_responses_close_the_connection() {
-    let (_server, ports) = every_port();
-    std::thread::scope(|scope| {
-        for address in &ports {
-            scope.spawn(move || {
-                let mut stream = TcpStream::connect(address).unwrap();
-                let requests = b"GET /nothing-here HTTP/1.1\r\nhost: h\r\n\r\n".repeat(1000);
-                // The responses are larger than the buffers of both sockets, and the client does not read
-                // them. So the server closes the connection, and a write fails.
-                while stream.write_all(&requests).is_ok() {}
-            });
+    for address in &ports {
+        let mut client = RawClient::connect(address);
+        for stream in (1..FRAME_LIMITS.burst).step_by(2) {
+            client.send(&request(stream, END_STREAM, "/nothing-here"));
+            let data = std::iter::from_fn(|| client.next()).find(|sent| sent.0 == DATA && !sent.2.is_empty());
+            let updates = [0, stream].map(|stream| frame(WINDOW_UPDATE, 0, stream, &[0, 0, 0, 1]));
+            client.send(&updates.concat().repeat(data.expect(address).2.len()));
         }
+    }
+}
+
+/// Opens streams without waiting for the server's settings. Returns how many of them are reset.
+fn resets_of_streams(streams_max: u32, count: u32) -> usize {
+    let mut server = Server::bind_with(|config| config.max_concurrent_streams = streams_max, |_| ()).unwrap();
+    let [address, _] = server.serve_clients_with(ReadingServices, 10);
+    let mut client = RawClient::connect(&address);
+    let requests: Vec<u8> = (0..count).flat_map(|n| request(2 * n + 1, 0, PUT)).collect();
+    client.send(&requests);
+    client.send(&frame(DATA, END_STREAM, 1, &[]));
+    let mut resets = 0;
+    let is_served = frames(&mut client).any(|frame| {
+        resets += usize::from(frame.0 == RST_STREAM);
+        frame == (HEADERS, 1)
     });
+    assert!(is_served);
+    resets
 }
 
 #[test]
-fn http2_incomplete_request_closes_the_connection() {
-    let (_server, [address, ..]) = every_port();
-    let mut client = RawClient::connect(&address);
-    client.send(&request(1, 0, PUT));
-    client.send(&frame(DATA, 0, 1, &[0, 0, 0, 0, 9, 1]));
-    assert_eq!(client.reason(), Some(ENHANCE_YOUR_CALM));
+fn honest_client_opens_streams_before_it_knows_the_limit() {
+    assert_eq!(resets_of_streams(100, 5000), 4900);
+    assert_eq!(resets_of_streams(u32::MAX, 16_384), 0);
+}
+
+#[test]
+fn max_concurrent_streams_of_zero_is_no_limit() {
+    assert_eq!(resets_of_streams(0, 17_000), 0);
+}
+
+#[test]
+fn honest_proxy_passes_on_malformed_requests() {
+    let any = || urls("http://localhost:0");
+    let mut server = Server::bind_with(|config| config.listen_client_http = any(), |_| ()).unwrap();
+    for address in server.serve_clients(10) {
+        let mut client = RawClient::connect(&address);
+        for stream in (1..4000).step_by(2) {
+            let malformed = [&block("/version")[..], b"\x00\x0aconnection\x05close"].concat();
+            client.send(&frame(HEADERS, END_HEADERS | END_STREAM, stream, &malformed));
+            assert!(
+                frames(&mut client).any(|frame| frame == (RST_STREAM, stream)),
+                "{stream}"
+            );
+        }
+    }
+}
+
+#[test]
+fn honest_clients_behind_one_address_get_most_connections() {
+    let any = || urls("http://localhost:0");
+    let mut server = Server::bind_with(|config| config.listen_metrics = any(), |_| ()).unwrap();
+    let metrics = server.listeners.metrics[0].address();
+    server.listeners.client_connections_max = 2000;
+    let endpoints = server.endpoints(Port::Metrics);
+    server
+        .ports
+        .as_ref()
+        .unwrap()
+        .serve_metrics(&mut server.listeners, &Router::http(endpoints));
+    let [client, _] = server.serve_clients(120);
+    for address in [client, metrics] {
+        let mut idle = [0; 100].map(|_| TcpStream::connect(&address).unwrap());
+        idle.iter_mut().for_each(get_livez);
+    }
 }
 
 #[test]
@@ -396,7 +431,7 @@ fn http2_stream_above_the_limit_is_refused() {
 fn address_limit_leaves_connections_for_others() {
     let mut server = Server::bind(|_| ()).unwrap();
     let [address, _] = server.serve_clients(4);
-    let mut mine = [0; 2].map(|_| TcpStream::connect(&address).unwrap());
+    let mut mine = [0; 3].map(|_| TcpStream::connect(&address).unwrap());
     mine.iter_mut().for_each(get_livez);
     assert_eq!(read_to_end(TcpStream::connect(&address).unwrap()), b"");
     // A second address of this machine.

@@ -1,0 +1,60 @@
+//! Redirects a request whose path has double slashes or dots, as Go's HTTP servers do. Scripts get such paths when they
+//! append one to a URL that ends with a slash.
+
+use bytes::Bytes;
+use http::header::LOCATION;
+use http::{Response, StatusCode, Uri};
+
+use crate::http::HttpResponse;
+
+/// The redirection to the clean form of the path, unless it is clean. A client repeats its method and its body.
+pub fn redirect(uri: &Uri) -> Option<HttpResponse> {
+    let path = uri.path();
+    let mut segments = Vec::new();
+    for segment in path.strip_prefix('/')?.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => segments.truncate(segments.len().saturating_sub(1)),
+            _ => segments.push(segment),
+        }
+    }
+    if path.ends_with('/') {
+        segments.push("");
+    }
+    let clean = format!("/{}", segments.join("/"));
+    if clean == path {
+        return None;
+    }
+    // For a browser, `/\host` is another server.
+    let mut location = clean.replace('\\', "%5C");
+    location.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
+    let response = Response::builder().status(StatusCode::TEMPORARY_REDIRECT);
+    response.header(LOCATION, location).body(Bytes::new()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unclean_paths_are_redirected_within_this_server() {
+        for (path, expected) in [
+            ("/", None),
+            ("/console/", None),
+            ("/console/key?key=//a/../b", None),
+            ("*", None),
+            ("//", Some("/")),
+            ("//v3/kv/range", Some("/v3/kv/range")),
+            ("/a/./b/..//c/?d=//e", Some("/a/c/?d=//e")),
+            ("/../health", Some("/health")),
+            ("///example.com", Some("/example.com")),
+            ("//\\example.com", Some("/%5Cexample.com")),
+        ] {
+            let response = redirect(&path.parse().unwrap());
+            let location = response
+                .as_ref()
+                .map(|response| response.headers()[LOCATION].to_str().unwrap());
+            assert_eq!(location, expected, "{path}");
+        }
+    }
+}

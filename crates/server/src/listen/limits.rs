@@ -1,0 +1,105 @@
+//! The limits of a connection, for crate `http2` and for hyper.
+
+use std::time::Duration;
+
+use http2_limits::{FrameLimits, PROTOCOL_RESETS_MAX};
+use hyper_util::rt::TokioTimer;
+use hyper_util::server::conn::auto::Builder;
+
+use settings::Config;
+
+/// Limits for connections.
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// Timeout for the first request of a client without a certificate. It can connect again when it has a request.
+    pub first_request_timeout: Duration,
+    /// Timeout for a TLS handshake.
+    pub handshake_timeout: Duration,
+    /// Timeout for the head of a request. On HTTP/1 connections, it includes the time between requests.
+    pub request_head_timeout: Duration,
+    /// Time for requests to finish when the server stops.
+    pub shutdown_timeout: Duration,
+    /// Interval for checking whether the certificates of connected clients have been revoked.
+    pub revocation_check_interval: Duration,
+    /// How long a request or a response may wait for its client without progress.
+    pub stall_timeout: Duration,
+    /// Maximum number of concurrent HTTP/2 streams per connection.
+    pub streams_max: u32,
+    /// Limits for HTTP/2 frames without content.
+    pub frame_limits: FrameLimits,
+    /// Settings for the pings that the server sends on HTTP/2 connections.
+    pub keepalive: settings::Keepalive,
+}
+
+/// Concurrent HTTP/2 streams per connection if `--max-concurrent-streams` has its default. An idle stream needs
+/// some kilobytes. Clients at the limit wait until a stream ends.
+const STREAMS_MAX: u32 = 16_384;
+
+/// Maximum size of a request's headers. The largest header is a token.
+const HEADERS_BYTES_MAX: u32 = 64 << 10;
+
+/// Streams of a connection that the client may reset before the server has handled them. A client may cancel
+/// all its calls at once. Until then, each stream needs a little memory. [`FrameLimits`] limits the cost of
+/// many resets (rapid reset, CVE-2023-44487).
+const PENDING_RESETS_MAX: usize = STREAMS_MAX as usize;
+
+/// Flow-control windows for the data that a client sends on one stream and on one connection. They hold a few
+/// of the largest requests, so that a single stream can use a fast network fully.
+const STREAM_WINDOW: u32 = 4 << 20;
+const CONNECTION_WINDOW: u32 = 16 << 20;
+
+impl Limits {
+    pub fn new(config: &Config) -> Self {
+        Limits {
+            first_request_timeout: Duration::from_secs(10),
+            handshake_timeout: Duration::from_secs(10),
+            request_head_timeout: Duration::from_secs(5 * 60),
+            shutdown_timeout: Duration::from_secs(1),
+            revocation_check_interval: Duration::from_secs(20),
+            stall_timeout: Duration::from_secs(30),
+            streams_max: match config.max_concurrent_streams {
+                u32::MAX => STREAMS_MAX,
+                0 => u32::MAX,
+                streams => streams,
+            },
+            frame_limits: FrameLimits::usual(config.keepalive.ping_interval_min),
+            keepalive: config.keepalive,
+        }
+    }
+
+    pub(super) fn http2_settings(&self) -> http2::Settings {
+        http2::Settings {
+            streams_max: self.streams_max,
+            stream_window: STREAM_WINDOW,
+            connection_window: CONNECTION_WINDOW,
+            header_bytes_max: HEADERS_BYTES_MAX as usize,
+            frame_limits: self.frame_limits,
+        }
+    }
+
+    pub(super) fn http_builder<E>(&self, executor: E) -> Builder<E> {
+        // The timeout for the response to a ping, if none is configured.
+        const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
+        let mut builder = Builder::new(executor);
+        builder
+            .http1()
+            .timer(TokioTimer::new())
+            // A client may close its side after its last request and still read the response.
+            .half_close(true)
+            // As Go writes them. Scripts search for `Content-Type` in the output of curl.
+            .title_case_headers(true)
+            .header_read_timeout(self.request_head_timeout);
+        builder
+            .http2()
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(self.streams_max)
+            .max_header_list_size(HEADERS_BYTES_MAX)
+            .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+            .max_local_error_reset_streams(PROTOCOL_RESETS_MAX)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .keep_alive_interval(self.keepalive.interval)
+            .keep_alive_timeout(self.keepalive.timeout.unwrap_or(FOREVER));
+        builder
+    }
+}

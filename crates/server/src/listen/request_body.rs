@@ -1,0 +1,128 @@
+//! Ends a request whose client has stopped sending it.
+//!
+//! Only time without progress counts. A client with many large requests sends them in any order, so a request may get
+//! nothing for long although the link is busy. Therefore the requests of a connection count their progress together.
+
+use std::error::Error;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use http2::PROGRESS_BYTES;
+use parking_lot::Mutex;
+use tokio::time::{Instant, Sleep, sleep_until};
+use tonic::Status;
+
+use super::network_body::NetworkBody;
+
+/// The requests of a connection whose rest the server waits for.
+#[derive(Clone)]
+pub struct Uploads {
+    timeout: Duration,
+    progress: Arc<Mutex<Progress>>,
+}
+
+struct Progress {
+    latest: Instant,
+    bytes_since: usize,
+}
+
+impl Uploads {
+    pub fn new(timeout: Duration) -> Self {
+        let progress = Progress {
+            latest: Instant::now(),
+            bytes_since: 0,
+        };
+        Uploads {
+            timeout,
+            progress: Arc::new(Mutex::new(progress)),
+        }
+    }
+
+    /// Counts data for which the server has waited.
+    pub fn received(&self, bytes: usize) {
+        let mut progress = self.progress.lock();
+        progress.bytes_since += bytes;
+        if progress.bytes_since >= PROGRESS_BYTES {
+            (progress.latest, progress.bytes_since) = (Instant::now(), 0);
+        }
+    }
+
+    /// When a request for which the server waits since `began` has stalled, unless more data arrives.
+    pub fn deadline(&self, began: Instant) -> Instant {
+        began.max(self.progress.lock().latest) + self.timeout
+    }
+}
+
+/// The error for a stalled request. It was not executed, so a client may repeat it.
+pub fn stalled() -> Status {
+    Status::deadline_exceeded("the rest of the request did not arrive in time")
+}
+
+/// The body of a request. It ends with the error [`stalled`] if the client stops sending it.
+pub struct RequestBody {
+    pub body: NetworkBody,
+    /// Whether the client may be silent for any time.
+    pub may_pause: bool,
+    uploads: Uploads,
+    /// Since when the server waits for data, and the timer for the deadline. Most requests arrive whole.
+    waiting: Option<(Instant, Pin<Box<Sleep>>)>,
+}
+
+impl RequestBody {
+    pub fn new(body: NetworkBody, uploads: &Uploads, may_pause: bool) -> Self {
+        RequestBody {
+            body,
+            may_pause,
+            uploads: uploads.clone(),
+            waiting: None,
+        }
+    }
+
+    fn has_stalled(&mut self, context: &mut Context<'_>) -> bool {
+        let (began, timer) = self.waiting.get_or_insert_with(|| {
+            let now = Instant::now();
+            (now, Box::pin(sleep_until(self.uploads.deadline(now))))
+        });
+        while timer.as_mut().poll(context).is_ready() {
+            let deadline = self.uploads.deadline(*began);
+            if deadline <= timer.deadline() {
+                return true;
+            }
+            timer.as_mut().reset(deadline);
+        }
+        false
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = Box<dyn Error + Send + Sync>;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        if let Poll::Ready(Some(Ok(frame))) = &frame
+            && self.waiting.is_some()
+        {
+            self.uploads.received(frame.data_ref().map_or(0, Bytes::len));
+        }
+        match frame.is_pending() && !self.may_pause && self.has_stalled(context) {
+            true => Poll::Ready(Some(Err(stalled().into()))),
+            false => frame,
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

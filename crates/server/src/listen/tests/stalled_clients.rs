@@ -1,0 +1,121 @@
+//! Clients that stop in the middle of a request or a response. Only that call ends, if the protocol allows it.
+
+use h2::Reason;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{sleep, timeout};
+
+use super::simulated::*;
+use super::*;
+
+/// Longer than the time limit and one check.
+const PAUSE: Duration = Duration::from_secs(40);
+
+/// Makes other calls on the connection while the pause lasts.
+async fn keep_busy(client: &Http2Client, path: &str) {
+    for _ in 0..PAUSE.as_secs() / 4 {
+        client.call(path, 4000).await;
+        sleep(Duration::from_secs(4)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_response_is_reset_alone() {
+    for (stack, path, other, reason) in [
+        (Stack::Own, SNAPSHOT, RANGE, Reason::ENHANCE_YOUR_CALM),
+        (Stack::Own, RANGE, RANGE, Reason::ENHANCE_YOUR_CALM),
+        (Stack::Own, JSON_RANGE, PUT, Reason::ENHANCE_YOUR_CALM),
+        (Stack::Hyper, JSON_RANGE, JSON_RANGE, Reason::CANCEL),
+    ] {
+        let client = Http2Client::new(connect(stack), SHARED_WINDOWS).await;
+        let paused = client.request(path, 0).await;
+        keep_busy(&client, other).await;
+        assert_eq!(read(paused).await.unwrap_err().reason(), Some(reason), "{path}");
+        assert!(client.call(path, 0).await > MIB);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_backup_leaves_the_watch_of_another_client_of_a_proxy() {
+    let proxy = Http2Client::new(connect(Stack::Own), SHARED_WINDOWS).await;
+    let (response, mut requests) = proxy.begin(WATCH, "").await;
+    let mut events = response.await.unwrap().into_body();
+    let backup = proxy.request(SNAPSHOT, 0).await;
+    sleep(PAUSE).await;
+    assert!(read(backup).await.is_err());
+    requests.send_data(request_body(WATCH, 0).into(), false).unwrap();
+    assert!(events.data().await.unwrap().unwrap().ends_with(b"reply"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_request_fails_alone() {
+    for (stack, path) in [
+        (Stack::Own, PUT),
+        (Stack::Own, USER_ADD),
+        (Stack::Own, JSON_PUT),
+        (Stack::Hyper, JSON_PUT),
+    ] {
+        let client = Http2Client::new(connect(stack), SHARED_WINDOWS).await;
+        let (response, mut body) = client.begin(path, "").await;
+        let mut request = request_body(path, 1000).into_iter();
+        let trickle = async {
+            while body
+                .send_data(vec![request.next().unwrap()].into(), false)
+                .is_ok()
+            {
+                sleep(Duration::from_secs(1)).await;
+            }
+            std::future::pending().await
+        };
+        let response = tokio::select! {
+            (response, ()) = async { tokio::join!(timeout(PAUSE, response), keep_busy(&client, path)) } => response,
+            never = trickle => never,
+        };
+        let response = response.expect(path).unwrap();
+        match path {
+            JSON_PUT => assert_eq!(response.status(), 504),
+            _ => assert_eq!(response.headers()["grpc-status"], "4", "{path}"),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_or_broken_http1_request_is_not_taken_for_an_empty_one() {
+    for (is_closed, status) in [(false, "HTTP/1.1 504"), (true, "HTTP/1.1 400")] {
+        let mut socket = connect(Stack::Own);
+        socket
+            .write_all(http1_post(JSON_PUT, 100).as_bytes())
+            .await
+            .unwrap();
+        if is_closed {
+            socket.shutdown().await.unwrap();
+        }
+        let response = read_until_closed(socket).await;
+        assert!(response.starts_with(status), "{response}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn socket_that_is_not_read_is_closed() {
+    let http1 = http1_post(JSON_RANGE, 0).into_bytes();
+    let websocket = format!(
+        "GET {JSON_RANGE} HTTP/1.1\r\nhost: h\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+         sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+    );
+    // A text message `{}`, masked with zeros.
+    let websocket = [websocket.as_bytes(), b"\x81\x82\0\0\0\0{}"].concat();
+    let http2 = [
+        &http2::PREFACE[..],
+        &limits::frame(4, 0, 0, &[0, 4, 0x7f, 0, 0, 0]),
+        &limits::frame(limits::WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0]),
+        &limits::frame(limits::HEADERS, 5, 1, b"\x83\x86\x01\x01h\x04\x0c/v3/kv/range"),
+    ];
+    for request in [http1, websocket, http2.concat()] {
+        for stack in [Stack::Own, Stack::Hyper] {
+            let mut socket = connect(stack);
+            socket.write_all(&request).await.unwrap();
+            sleep(PAUSE).await;
+            let received = read_until_closed(socket).await.len();
+            assert!((MIB / 32..MIB).contains(&received), "{stack:?}: {received}");
+        }
+    }
+}
