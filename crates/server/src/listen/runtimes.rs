@@ -169,7 +169,9 @@ impl ConnectionRuntime {
 impl Drop for ConnectionRuntime {
     fn drop(&mut self) {
         drop(self.stop.take());
-        if let Some(thread) = self.thread.take() {
+        // An accept loop can be the last owner, if a start fails. Its thread can't wait for itself.
+        let is_other = |thread: &JoinHandle<()>| thread.thread().id() != std::thread::current().id();
+        if let Some(thread) = self.thread.take().filter(is_other) {
             // If the thread has panicked, the panic has already been logged.
             let _ = thread.join();
         }
