@@ -1,5 +1,5 @@
-# What should wake somebody up, and what should be looked at in the morning. The series are etcd's, so these rules watch
-# Go members as well; there is none about fragmentation, which the store takes care of itself.
+# What should wake somebody up, and what should be looked at in the morning. All series but that of etcdMemberReplaced are
+# etcd's, so these rules watch Go members as well; there is none about fragmentation, which the store takes care of itself.
 groups:
   - name: etcd
     rules:
@@ -24,6 +24,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sees no leader"
           description: It serves neither writes nor linearizable reads. Check its network to the other members.
+      - alert: etcdMemberReplaced
+        expr: time() - keelson_replaced_time_seconds{job=~".*etcd.*"} < 3600
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} had no data, and was replaced by a new member"
+          description: If no disk was lost, check --data-dir and the mounts before any other member is restarted.
       - alert: etcdLeaderChangesOften
         expr: increase(etcd_server_leader_changes_seen_total{job=~".*etcd.*"}[15m]) >= 4
         for: 5m

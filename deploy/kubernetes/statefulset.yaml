@@ -6,8 +6,11 @@
 # ETCD_INITIAL_CLUSTER counts at a member's first start only, so `kubectl scale` alone adds nobody. Up, one at a time:
 # `etcdctl member add etcd-3 --learner --peer-urls=http://etcd-3.etcd-peers:2380`, then etcd-3 into ETCD_INITIAL_CLUSTER,
 # ETCD_INITIAL_CLUSTER_STATE=existing and `replicas: 4`, then `etcdctl member promote` with its id until that is taken: a
-# learner is not ready. Down: `etcdctl member remove` of the highest number, then fewer replicas, then its volume. A member
-# whose volume is lost is removed and added again; an empty one under its old identity is refused.
+# learner is not ready. Down: `etcdctl member remove` of the highest number, then fewer replicas. Its old volume must not
+# be used again when you scale up.
+#
+# A pod whose volume is lost waits for 30 seconds, and then has the cluster replace it under a new member ID. A second one
+# within an hour is not ready until `etcdctl member replace etcd-N` is run: see docs/mishaps.md.
 apiVersion: v1
 kind: Service
 metadata:

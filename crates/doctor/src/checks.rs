@@ -1,5 +1,7 @@
 //! The checks. Each takes the facts and returns its findings.
 
+mod split;
+
 use std::collections::BTreeSet;
 
 use crate::facts::{Alarm, Certificate, Facts, Member, Port};
@@ -38,15 +40,23 @@ const LAG_MAX: u64 = 5000;
 /// A learner with a smaller lag than this can be promoted.
 const READY_LAG_MAX: u64 = 100;
 
+/// For this time after a replacement, the next member that loses its data waits for an operator.
+const REPLACED_WARNING_SECS: i64 = 3600;
+const REPLACED_NOTE_SECS: i64 = 7 * DAY_SECS;
+
 const DISK_FREE_MIN: u64 = 1 << 30;
 const DISK_FREE_CRITICAL: u64 = 100 << 20;
 
 /// Finds what is wrong, the most urgent first.
 pub fn examine(facts: &Facts) -> Vec<Finding> {
     let checks = [
+        split::histories,
+        split::leaders,
+        split::member_lists,
         responses,
         leader,
         alarms,
+        replacements,
         quota,
         certificates,
         disks,
@@ -81,14 +91,29 @@ fn voters(facts: &Facts) -> impl Iterator<Item = &Member> {
     facts.members.iter().filter(|member| !member.is_learner)
 }
 
+fn responding_voters(facts: &Facts) -> usize {
+    let responding = voters(facts).filter(|member| member.failure.is_none() && !member.name.is_empty());
+    responding.count()
+}
+
+fn are_enough_up(facts: &Facts) -> bool {
+    !facts.is_partial && responding_voters(facts) > voters(facts).count() / 2
+}
+
+/// Whether the members can be changed. A leader proves a quorum, also of members that the observer can't reach.
+fn has_quorum(facts: &Facts) -> bool {
+    let mut statuses = facts.members.iter().filter_map(|member| member.status.as_ref());
+    are_enough_up(facts) || statuses.any(|status| status.leader != 0)
+}
+
 fn responses(facts: &Facts) -> Vec<Finding> {
     if facts.is_partial {
         let failure = |member: &Member| Some((member.label(), member.failure.clone()?));
         let silent = facts.members.iter().filter_map(failure).collect();
         return vec![Finding::new(Warning, Vec::new(), Problem::NoLogin { silent })];
     }
-    let responding = voters(facts).filter(|member| member.failure.is_none() && !member.name.is_empty());
-    let (left, voters) = (responding.count(), voters(facts).count());
+    let (left, voters) = (responding_voters(facts), voters(facts).count());
+    let has_quorum = has_quorum(facts);
     let gravity = if left > voters / 2 { Warning } else { Critical };
     each_member(facts, |member| match &member.failure {
         _ if member.name.is_empty() => Some((
@@ -96,12 +121,15 @@ fn responses(facts: &Facts) -> Vec<Finding> {
             Problem::NeverStarted {
                 id: member.id,
                 is_learner: member.is_learner,
+                has_quorum,
             },
         )),
         Some(why) => Some((
             if member.is_learner { Warning } else { gravity },
             Problem::NoResponse {
                 why: why.clone(),
+                is_silent: member.is_silent,
+                has_quorum,
                 left,
                 voters,
             },
@@ -113,10 +141,30 @@ fn responses(facts: &Facts) -> Vec<Finding> {
 fn leader(facts: &Facts) -> Vec<Finding> {
     let has_none = |member: &&Member| member.status.as_ref().is_some_and(|status| status.leader == 0);
     let without: Vec<_> = facts.members.iter().filter(has_none).map(Member::label).collect();
+    let are_enough_up = are_enough_up(facts);
     match without.is_empty() {
         true => Vec::new(),
-        false => vec![Finding::new(Critical, without, Problem::NoLeader)],
+        false => vec![Finding::new(
+            Critical,
+            without,
+            Problem::NoLeader { are_enough_up },
+        )],
     }
+}
+
+fn replacements(facts: &Facts) -> Vec<Finding> {
+    each_member(facts, |member| {
+        let ago_secs = facts
+            .now_secs
+            .saturating_sub(member.measurements.replaced_secs?)
+            .max(0);
+        let gravity = if ago_secs < REPLACED_WARNING_SECS {
+            Warning
+        } else {
+            Note
+        };
+        (ago_secs < REPLACED_NOTE_SECS).then_some((gravity, Problem::Replaced { ago_secs }))
+    })
 }
 
 fn alarms(facts: &Facts) -> Vec<Finding> {
@@ -274,7 +322,7 @@ fn learners(facts: &Facts) -> Vec<Finding> {
 
 fn member_count(facts: &Facts) -> Vec<Finding> {
     let voters = voters(facts).count();
-    match !facts.is_partial && voters > 0 && voters.is_multiple_of(2) {
+    match !facts.is_partial && voters.is_multiple_of(2) && has_quorum(facts) {
         true => vec![Finding::new(Warning, Vec::new(), Problem::EvenMembers { voters })],
         false => Vec::new(),
     }

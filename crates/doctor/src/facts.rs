@@ -1,6 +1,6 @@
 //! The facts that findings are derived from.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,9 @@ pub struct Facts {
     /// Whether `members` has only what is found at the observer's endpoints, because it could not log in.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
+    /// Servers at the observer's endpoints that the member list lacks. They are only compared with the members.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unlisted: Vec<Member>,
     pub alarms: Vec<Alarm>,
     /// Whether a member runs on the observer's machine, so that what can't be reached from here can't be
     /// reached by this member either.
@@ -37,6 +40,10 @@ pub struct Member {
     pub is_learner: bool,
     /// Why the member did not respond, if it did not.
     pub failure: Option<String>,
+    /// Whether the failure is that its client port accepts connections, and does not respond on them.
+    pub is_silent: bool,
+    /// The IDs in its own member list.
+    pub listed: Option<BTreeSet<u64>>,
     pub status: Option<Status>,
     pub measurements: Measurements,
     /// Certificates that it presents in TLS handshakes, or has configured.
@@ -60,6 +67,10 @@ pub struct Status {
     pub db_size_in_use: u64,
     /// The quota in bytes, or 0 if it is not known.
     pub quota: u64,
+    /// 0 if it is not known.
+    pub term: u64,
+    pub cluster_id: Option<u64>,
+    pub errors: Vec<String>,
 }
 
 /// Facts from a member's metrics.
@@ -76,6 +87,8 @@ pub struct Measurements {
     pub compacted_secs: Option<i64>,
     pub started_secs: Option<i64>,
     pub quota: Option<u64>,
+    /// When it has replaced a member without data by itself, in seconds since 1970.
+    pub replaced_secs: Option<i64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -190,6 +203,7 @@ impl Measurements {
             compacted_secs: signed("etcd_debugging_mvcc_db_compaction_last"),
             started_secs: signed("process_start_time_seconds"),
             quota: unsigned("etcd_server_quota_backend_bytes"),
+            replaced_secs: signed("keelson_replaced_time_seconds"),
         }
     }
 }

@@ -31,19 +31,40 @@ pub struct Finding {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Problem {
-    NoLeader,
     NoLogin {
         /// The endpoints that do not respond, and why.
         silent: Vec<(String, String)>,
     },
+    NoLeader {
+        /// Whether the voters that respond would be a quorum.
+        are_enough_up: bool,
+    },
+    TwoLeaders {
+        /// The term of both. `None`: they lead different clusters.
+        term: Option<u64>,
+    },
+    MemberListsDiffer {
+        /// Each member, and the members that it lists.
+        lists: Vec<(String, String)>,
+    },
+    TwoHistories {
+        /// What both sides have, in English, as the member reports it.
+        sides: String,
+    },
+    Replaced {
+        ago_secs: i64,
+    },
     NoResponse {
         why: String,
+        is_silent: bool,
+        has_quorum: bool,
         left: usize,
         voters: usize,
     },
     NeverStarted {
         id: u64,
         is_learner: bool,
+        has_quorum: bool,
     },
     Lags {
         entries: u64,
@@ -130,8 +151,12 @@ impl Finding {
 
 fn id(problem: &Problem) -> &'static str {
     match problem {
-        Problem::NoLeader => "no-leader",
         Problem::NoLogin { .. } => "no-login",
+        Problem::NoLeader { .. } => "no-leader",
+        Problem::TwoLeaders { .. } => "two-leaders",
+        Problem::MemberListsDiffer { .. } => "member-lists-differ",
+        Problem::TwoHistories { .. } => "two-histories",
+        Problem::Replaced { .. } => "member-replaced",
         Problem::NoResponse { .. } => "no-response",
         Problem::NeverStarted { .. } => "never-started",
         Problem::Lags { .. } => "lags",

@@ -115,6 +115,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         max_learners: usize::try_from(flags.max_learners)
             .map_err(|_| Invalid::NotNegative("max-learners", flags.max_learners))?,
         auto_replace_delay: positive(flags.auto_replace_delay),
+        limits_replacements: !settings.is_given("auto_replace_delay"),
         strict_reconfig_check: flags.strict_reconfig_check,
         tick: Duration::from_millis(flags.heartbeat_interval),
         election_timeout: Duration::from_millis(flags.election_timeout),

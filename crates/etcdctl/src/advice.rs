@@ -11,6 +11,9 @@ use crate::failure::{Failure, Status};
 const NO_LEADER: &str = "The cluster is electing a leader, or has no quorum. `etcdctl endpoint status --cluster` \
                          shows which members can be reached.";
 
+/// The end of the [`cause_text`] for a server that may be waiting.
+pub const SILENT: &str = "accepts connections, but does not respond";
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
@@ -86,9 +89,7 @@ pub fn cause_text(why: &Unreachable) -> String {
     let endpoint = &why.endpoint;
     match &why.cause {
         Cause::Refused => format!("{endpoint} refused the connection"),
-        silent if silent.is_silent_server() => {
-            format!("{endpoint} accepts connections, but does not respond")
-        }
+        silent if silent.is_silent_server() => format!("{endpoint} {SILENT}"),
         Cause::UnknownName { name, reason } => format!("{endpoint}: unknown host {name} ({reason})"),
         Cause::PlainServer => format!("{endpoint} does not use TLS, but the client does"),
         Cause::TlsServer => format!("{endpoint} requires TLS, but the client does not use it"),
@@ -115,7 +116,8 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
             "HTTPS_PROXY sets this proxy. To connect without it, add the endpoint's host to NO_PROXY."
         }
         silent if silent.is_silent_server() => {
-            "The server may be starting, waiting for other members, or hanging: see its log."
+            "The server may be starting, waiting for other members, or hanging: /health on its metrics port and its \
+             log say why."
         }
         Cause::NotTrusted(why) if why.contains("incompatible key usage") => {
             "The server needs a certificate whose extended key usage, and that of its CAs, includes serverAuth."

@@ -19,6 +19,7 @@ mod text;
 use std::time::Duration;
 
 use proto::etcdserverpb::{AlarmMember, AlarmType};
+use state_machine::replacement::Stamp;
 use state_machine::{Membership, Operations};
 use types::MemberId;
 
@@ -59,6 +60,8 @@ macro_rules! metrics {
             pub grpc: grpc::Grpc,
             /// Syncs of the raft log, with more buckets than `etcd_disk_wal_fsync_duration_seconds`.
             pub log_syncs: Latencies,
+            /// `keelson_replaced_time_seconds`, which etcd lacks.
+            replaced_secs: Gauge,
         }
 
         impl Metrics {
@@ -72,6 +75,7 @@ macro_rules! metrics {
                     ranges: BySuccess::default(),
                     grpc: grpc::Grpc::new(extensive),
                     log_syncs: Latencies::default(),
+                    replaced_secs: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
                 }
             }
 
@@ -344,6 +348,9 @@ impl Metrics {
 
     /// Sets which members exist. Removed ones are shown with value 0.
     pub fn set_members(&self, local: MemberId, membership: &Membership) {
+        if let Some(stamp) = membership.get(local).and_then(Stamp::of) {
+            self.replaced_secs.set(stamp.unix_secs.into());
+        }
         let local = local.to_string();
         let series = |id: MemberId| self.network_known_peers.with(&[&local, &id.to_string()]);
         membership.removed().for_each(|id| series(id).set(0));
@@ -377,6 +384,11 @@ impl Metrics {
         let mut text = Text::default();
         add(&mut text);
         self.write_table(&mut text);
+        if self.replaced_secs.get() > 0 {
+            let help = "Unix time at which this member replaced one that had lost its data.";
+            text.family("keelson_replaced_time_seconds", Gauge::KIND, help);
+            self.replaced_secs.write(&mut text);
+        }
         self.grpc.write(&mut text);
         for (metric, value) in diagnostics::process::values() {
             text.family(metric.name, metric.kind, metric.help);

@@ -99,6 +99,8 @@ pub enum Reason {
     DataOfOtherMember(Vec<String>, MemberId),
     /// It has the data of a member that is running at these URLs.
     RunsAlready(Vec<String>),
+    /// It has no data, and the flags of the member with this ID, which is running.
+    IdIsAlive(MemberId),
 }
 
 /// A member that may not take part in raft. The error text says what to do.
@@ -223,8 +225,8 @@ impl fmt::Display for Refusal {
             ..
         } = &self.member;
         let add = format!(
-            "`etcdctl member add {name} --peer-urls={}`, and start it with an empty --data-dir and \
-             --initial-cluster-state=existing",
+            "`etcdctl member add {name} --peer-urls={}`, move its data directory away if it has one, and start it \
+             with --initial-cluster-state=existing",
             peer_urls.join(",")
         );
         match &self.reason {
@@ -244,7 +246,7 @@ impl fmt::Display for Refusal {
             Reason::Removed(Some(now)) => write!(
                 f,
                 "cluster {cluster_id} is already running, and the member at {} now has the ID {now} instead \
-                 of {id}: start it with an empty --data-dir and --initial-cluster-state=existing",
+                 of {id}: move its data directory away if it has one, and start it with --initial-cluster-state=existing",
                 peer_urls.join(",")
             ),
             Reason::Removed(None) => write!(
@@ -259,6 +261,13 @@ impl fmt::Display for Refusal {
                  replace this member: `etcdctl member remove {owner}`, {add}",
                 urls.join(","),
                 peer_urls.join(",")
+            ),
+            Reason::IdIsAlive(id) => write!(
+                f,
+                "member {id} is running, and this process has its flags but no data; it may be a clone of that \
+                 machine, or of its configuration. Keep this process stopped, or give it a --name and peer URLs of its \
+                 own and add it with `etcdctl member add`. If it is to take the place of that member, stop the member \
+                 first"
             ),
             Reason::RunsAlready(urls) => write!(
                 f,

@@ -102,6 +102,8 @@ pub struct Config {
     /// Time after which a member that has lost its data has itself replaced by a new one.
     /// `None`: it ends with an error instead.
     pub auto_replace_delay: Option<Duration>,
+    /// Whether that needs an operator if another member was replaced within an hour.
+    pub limits_replacements: bool,
     /// Whether to refuse membership changes that could cost the quorum.
     pub strict_reconfig_check: bool,
 
@@ -218,6 +220,7 @@ impl Default for Config {
             force_new_cluster: false,
             max_learners: 1,
             auto_replace_delay: Some(Duration::from_secs(30)),
+            limits_replacements: true,
             strict_reconfig_check: true,
             tick: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),

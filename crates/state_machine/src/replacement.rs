@@ -5,7 +5,7 @@
 //!
 //! | change | condition |
 //! |---|---|
-//! | remove the old ID | no process runs under it, the other voters form a quorum, and a learner may be added |
+//! | remove the old ID | no process runs under it, no other member was just replaced, the other voters form a quorum, and a learner may be added |
 //! | add a learner with the same peer URLs | the old ID is removed |
 //! | promote the learner | it has caught up, and the other voters form the new quorum without it |
 //!
@@ -13,6 +13,9 @@
 //! it together with all entries before it, and the old ID no longer acknowledges anything. If the only copies
 //! of a write are on the lost disk and on a member that is down, the removal can't be committed, and the
 //! replacement waits for that member.
+//!
+//! The new ID contains the time of the replacement (see [`Stamp`]). So the member list shows which members were
+//! replaced and when, also if it comes from a member in Go.
 //!
 //! [`Replacement::next_step`] is called with new observations until it returns [`Step::Done`]. Outdated ones
 //! do no harm: members refuse a change that was already made.
@@ -24,7 +27,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use types::MemberId;
 
+use crate::membership::member_id;
 use crate::{Member, MemberChange};
+
+/// By default, a cluster replaces one member in this time. Losses in quick succession rather come from a mistake,
+/// such as a wrong data directory in a rollout, and each replacement makes the real data of a member useless.
+pub const INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The replacement of one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,18 +45,72 @@ pub struct Replacement {
     pub new: Member,
 }
 
+/// What the ID of a member says if a replacement has added it.
+///
+/// The low half of the ID is a hash of the stamp and the peer URLs. The high half is the time, XORed with the low
+/// half. Any other ID, such as one from `member add`, has a stamp with a probability of 2^-31. A member whose peer
+/// URLs are updated loses its stamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// The time of the replacement, by the clock of the new member.
+    pub unix_secs: u32,
+    /// Whether the lost member was meant to be a learner.
+    pub stays_learner: bool,
+}
+
+impl Stamp {
+    pub fn of(member: &Member) -> Option<Self> {
+        let unix_secs = ((member.id.0 >> 32) ^ member.id.0) as u32;
+        let stamps = [false, true].map(|stays_learner| Stamp {
+            unix_secs,
+            stays_learner,
+        });
+        stamps
+            .into_iter()
+            .find(|stamp| stamp.id(&member.peer_urls) == member.id)
+    }
+
+    fn id(self, peer_urls: &[String]) -> MemberId {
+        let token = match self.stays_learner {
+            true => "replaced learner",
+            false => "replaced voter",
+        };
+        let secs = u64::from(self.unix_secs);
+        let hash = member_id(peer_urls, token, Some(secs)).0 & u64::from(u32::MAX);
+        MemberId(((secs ^ hash) << 32) | hash)
+    }
+
+    /// A time in the future counts too, because clocks differ.
+    fn is_within(self, span: Duration, now_secs: u64) -> bool {
+        now_secs.abs_diff(self.unix_secs.into()) < span.as_secs()
+    }
+}
+
+/// Whether a member is a voter, or a learner on its way to become one.
+pub fn is_meant_to_vote(member: &Member) -> bool {
+    // Members in Go forget `promote_when_ready`.
+    !member.is_learner
+        || member.promote_when_ready
+        || Stamp::of(member).is_some_and(|stamp| !stamp.stays_learner)
+}
+
 /// The state of the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
     pub members: Vec<Member>,
     /// The members that respond.
     pub responding: BTreeSet<MemberId>,
-    /// Whether a process runs under the lost ID.
+    /// Whether a member lists a connection of the lost ID.
     pub lost_id_is_used: bool,
     /// Whether the new member has applied all entries that were committed shortly before.
     pub has_caught_up: bool,
     /// The time since the loss was noticed.
     pub waited: Duration,
+    /// The clock, in seconds since 1970.
+    pub now_secs: u64,
+    /// Whether this replacement has met [`Obstacle::ReplacedRecently`] before. Time does not lift that obstacle,
+    /// or a mistake in a rollout would only take longer to reach all members.
+    pub is_held: bool,
 }
 
 /// The limits of a replacement.
@@ -58,6 +120,10 @@ pub struct Limits {
     pub delay: Duration,
     /// The limit of learners in a cluster.
     pub learners_max: usize,
+    /// Time after the replacement of another member in which this one needs an operator. `None`: it never does.
+    pub interval: Option<Duration>,
+    /// Time after which members no longer list the connections of a process that has ended.
+    pub connection_timeout: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +134,9 @@ pub enum Step {
     Change(MemberChange),
     /// An operator has added a member with the same peer URLs, which takes the place of the new one.
     AddedByOther(MemberId),
+    /// Another process runs under the ID, so it is not lost. This server has to end: if it waited, it would take
+    /// the place of that member at its next restart.
+    IdIsAlive,
     /// The new member has its final role.
     Done,
 }
@@ -76,7 +145,10 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     Delay,
+    /// The lost ID has connections, which may be those of the process that has ended.
     LostIdIsUsed,
+    /// Another member was replaced within [`Limits::interval`].
+    ReplacedRecently,
     /// The other voters do not form a quorum.
     NoQuorum,
     /// The cluster has as many learners as it may have. Another member may be being replaced.
@@ -85,6 +157,26 @@ pub enum Obstacle {
 }
 
 impl Replacement {
+    /// The replacement of `lost` at the time `now_secs`, by a member with these peer URLs.
+    pub fn new(lost: &Member, peer_urls: Vec<String>, now_secs: u64) -> Self {
+        // An ID can't be used twice, so the time has to differ from that of the previous replacement.
+        let previous = Stamp::of(lost).filter(|stamp| stamp.is_within(INTERVAL, now_secs));
+        let earliest = previous.map_or(0, |stamp| stamp.unix_secs.saturating_add(1));
+        let stamp = Stamp {
+            unix_secs: earliest.max(now_secs as u32),
+            stays_learner: !is_meant_to_vote(lost),
+        };
+        Replacement {
+            lost: lost.id,
+            new: Member {
+                id: stamp.id(&peer_urls),
+                peer_urls,
+                is_learner: stamp.stays_learner,
+                ..Member::default()
+            },
+        }
+    }
+
     /// Determines the next step.
     pub fn next_step(&self, seen: &Observation, limits: Limits) -> Step {
         let find = |id| seen.members.iter().find(|member| member.id == id);
@@ -115,6 +207,8 @@ impl Replacement {
         // The quorum of the members as they are now is at least that of the members without this one.
         let quorum = quorum(seen.voters().count());
         Step::Wait(match () {
+            () if seen.lost_id_is_used && seen.waited > limits.connection_timeout => return Step::IdIsAlive,
+            () if self.needs_operator(seen, limits) => Obstacle::ReplacedRecently,
             () if seen.waited < limits.delay => Obstacle::Delay,
             () if seen.lost_id_is_used => Obstacle::LostIdIsUsed,
             () if self.other_learners(seen) >= limits.learners_max => Obstacle::TooManyLearners,
@@ -123,11 +217,23 @@ impl Replacement {
         })
     }
 
-    /// The number of learners that have nothing to do with this replacement.
+    fn needs_operator(&self, seen: &Observation, limits: Limits) -> bool {
+        limits.interval.is_some_and(|interval| {
+            let mut stamps = self.others(seen).filter_map(Stamp::of);
+            seen.is_held || stamps.any(|stamp| stamp.is_within(interval, seen.now_secs))
+        })
+    }
+
+    /// The members that have nothing to do with this replacement.
+    fn others<'a>(&self, seen: &'a Observation) -> impl Iterator<Item = &'a Member> {
+        let own = [self.lost, self.new.id];
+        seen.members
+            .iter()
+            .filter(move |member| !own.contains(&member.id))
+    }
+
     fn other_learners(&self, seen: &Observation) -> usize {
-        let is_other = |member: &&Member| ![self.lost, self.new.id].contains(&member.id);
-        let learners = seen.members.iter().filter(|member| member.is_learner);
-        learners.filter(is_other).count()
+        self.others(seen).filter(|member| member.is_learner).count()
     }
 
     fn promote(&self, seen: &Observation) -> Step {
@@ -162,7 +268,10 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Obstacle::Delay => "an operator may replace the member first (--auto-replace-delay)",
-            Obstacle::LostIdIsUsed => "a process is running under the lost member ID",
+            Obstacle::LostIdIsUsed => "the other members still have connections of the lost member ID",
+            Obstacle::ReplacedRecently => {
+                "another member was replaced within an hour; an operator has to decide"
+            }
             Obstacle::NoQuorum => "the other voters have no quorum",
             Obstacle::TooManyLearners => "the cluster has another learner (--max-learners)",
             Obstacle::CatchingUp => "the member is catching up",
@@ -177,7 +286,10 @@ mod tests {
     const LIMITS: Limits = Limits {
         delay: Duration::from_secs(30),
         learners_max: 1,
+        interval: Some(INTERVAL),
+        connection_timeout: Duration::from_secs(40),
     };
+    const NOW: u64 = 1_800_000_000;
     const LOST: MemberId = MemberId(3);
     const NEW: MemberId = MemberId(9);
 
@@ -213,12 +325,81 @@ mod tests {
             responding: responding.filter(|id| *id != LOST).collect(),
             members,
             waited: LIMITS.delay,
+            now_secs: NOW,
             ..Observation::default()
         }
     }
 
     fn voters(ids: &[u64]) -> Vec<Member> {
         ids.iter().map(|id| member(*id, false)).collect()
+    }
+
+    /// The member that has replaced `lost` at this time.
+    fn replaced(lost: &Member, secs: u64) -> Member {
+        Replacement::new(lost, lost.peer_urls.clone(), secs).new
+    }
+
+    #[test]
+    fn replacement_is_recognized_by_its_id_and_member_add_is_not() {
+        for stays_learner in [false, true] {
+            let stamp = Stamp {
+                unix_secs: NOW as u32,
+                stays_learner,
+            };
+            assert_eq!(Stamp::of(&replaced(&member(1, stays_learner), NOW)), Some(stamp));
+        }
+        let mut added = member(1, true);
+        for secs in NOW..NOW + 1000 {
+            added.id = member_id(&added.peer_urls, "", Some(secs));
+            assert_eq!(Stamp::of(&added), None);
+        }
+    }
+
+    #[test]
+    fn replacement_of_a_replacement_has_another_id_and_votes() {
+        let learning = Member {
+            is_learner: true,
+            ..replaced(&member(1, false), NOW)
+        };
+        let again = replaced(&learning, NOW);
+        assert_ne!(again.id, learning.id);
+        assert!(!again.is_learner);
+        assert!(replaced(&replaced(&member(1, true), NOW), NOW).is_learner);
+    }
+
+    #[test]
+    fn replacement_within_an_hour_of_another_waits_for_an_operator() {
+        let step = |at: u64, is_held: bool, interval: Option<Duration>| {
+            let mut seen = seen([voters(&[2, 3]), vec![replaced(&member(1, false), at)]].concat());
+            seen.is_held = is_held;
+            replacement().next_step(&seen, Limits { interval, ..LIMITS })
+        };
+        let wait = Step::Wait(Obstacle::ReplacedRecently);
+        let remove = Step::Change(MemberChange::Remove(LOST));
+        assert_eq!(step(NOW - 3599, false, Some(INTERVAL)), wait);
+        assert_eq!(step(NOW + 60, false, Some(INTERVAL)), wait);
+        assert_eq!(step(NOW - 3600, false, Some(INTERVAL)), remove);
+        assert_eq!(step(NOW - 3600, true, Some(INTERVAL)), wait);
+        assert_eq!(step(NOW, true, None), remove);
+    }
+
+    #[test]
+    fn replacement_of_the_same_member_is_not_limited() {
+        let lost = replaced(&member(3, false), NOW - 60);
+        let again = Replacement::new(&lost, lost.peer_urls.clone(), NOW);
+        let step = again.next_step(&seen([voters(&[1, 2]), vec![lost]].concat()), LIMITS);
+        assert_eq!(step, Step::Change(MemberChange::Remove(again.lost)));
+    }
+
+    #[test]
+    fn replacement_ends_if_connections_of_the_id_outlast_their_timeout() {
+        let step = |secs: u64| {
+            let mut seen = seen(voters(&[1, 2, 3]));
+            (seen.lost_id_is_used, seen.waited) = (true, Duration::from_secs(secs));
+            replacement().next_step(&seen, LIMITS)
+        };
+        assert_eq!(step(40), Step::Wait(Obstacle::LostIdIsUsed));
+        assert_eq!(step(41), Step::IdIsAlive);
     }
 
     #[test]

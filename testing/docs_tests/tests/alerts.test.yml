@@ -69,6 +69,18 @@ tests:
         eval_time: 3m
         exp_samples:
           - {labels: '{alertname="etcdNoLeader", severity="critical"}', value: 1}
+  # A replacement in the first minute is reported for an hour.
+  - interval: 1m
+    input_series:
+      - {series: 'keelson_replaced_time_seconds{job="etcd", instance="etcd1"}', values: '_ 60x70'}
+    promql_expr_test:
+      - expr: group by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="etcdMemberReplaced", severity="warning"}', value: 1}
+      - expr: group by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples: []
   - interval: 1m
     input_series:
       - {series: 'etcd_server_leader_changes_seen_total{job="etcd", instance="etcd1"}', values: '1+1x30'}

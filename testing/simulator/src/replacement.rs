@@ -20,6 +20,8 @@ use crate::{Mutant, process};
 const LIMITS: Limits = Limits {
     delay: Duration::ZERO,
     learners_max: process::LEARNERS_MAX,
+    interval: None,
+    connection_timeout: Duration::MAX,
 };
 
 impl Cluster {
@@ -123,7 +125,7 @@ impl Cluster {
                     self.request_change(at, &change);
                 }
             }
-            Step::Wait(_) => {}
+            Step::Wait(_) | Step::IdIsAlive => {}
             Step::Done | Step::AddedByOther(_) => {
                 self.counts.replaced += 1;
                 self.replacement = None;

@@ -24,6 +24,9 @@ fn healthy() -> Facts {
             db_size: 1 << 20,
             db_size_in_use: 1 << 20,
             quota: 2 << 30,
+            term: 2,
+            cluster_id: Some(7),
+            errors: Vec::new(),
         }),
         measurements: Measurements {
             sync_p99_secs: Some(0.002),
@@ -34,7 +37,9 @@ fn healthy() -> Facts {
             compacted_secs: Some(NOW - 300),
             started_secs: Some(NOW - 90 * DAY_SECS),
             quota: Some(2 << 30),
+            replaced_secs: None,
         },
+        listed: Some(BTreeSet::from([1, 2, 3])),
         certificates: vec![certificate(-DAY_SECS, 364 * DAY_SECS)],
         clock: Some(Clock::from_response(NOW, NOW as f64 + 0.5, NOW as f64 + 0.6)),
         flags: Some(BTreeMap::from([("pre-vote".into(), "true".into())])),
@@ -177,6 +182,77 @@ fn members_that_do_not_respond_or_never_started_are_reported() {
         facts.members[at].status.as_mut().unwrap().leader = 0;
     });
     assert_eq!(leaderless, second("no-leader", Critical));
+}
+
+#[test]
+fn two_leaders_are_reported_in_one_term_or_of_two_clusters() {
+    let leads = |term: u64, cluster_id: u64| {
+        found(move |facts, at| {
+            let status = facts.members[at].status.as_mut().unwrap();
+            (status.leader, status.term, status.cluster_id) = (2, term, Some(cluster_id));
+        })
+    };
+    let both = [(
+        "two-leaders",
+        Critical,
+        vec!["etcd1".to_owned(), "etcd2".to_owned()],
+    )];
+    assert_eq!(leads(2, 7), both);
+    assert_eq!(leads(3, 8), both);
+    assert_eq!(leads(3, 7), []);
+}
+
+#[test]
+fn member_lists_must_be_equal() {
+    let findings = found(|facts, at| facts.members[at].listed = Some(BTreeSet::from([1, 2])));
+    assert_eq!(findings, cluster("member-lists-differ", Warning));
+}
+
+#[test]
+fn two_histories_are_reported_with_both_sides() {
+    let notice = "TWO HISTORIES: this member has A; member 1 has B. Choose one history. Stop the others";
+    let plant = |facts: &mut Facts, at: usize| {
+        facts.members[at]
+            .status
+            .as_mut()
+            .unwrap()
+            .errors
+            .push(notice.into())
+    };
+    assert_eq!(found(plant), second("two-histories", Critical));
+    let mut facts = healthy();
+    plant(&mut facts, 1);
+    let cause = examine(&facts)[0].text(Language::English).cause;
+    assert!(cause.ends_with("this member has A; member 1 has B."), "{cause}");
+}
+
+#[test]
+fn replacement_is_a_warning_for_an_hour_and_a_note_for_a_week() {
+    let ago =
+        |secs: i64| found(move |facts, at| facts.members[at].measurements.replaced_secs = Some(NOW - secs));
+    assert_eq!(ago(60), second("member-replaced", Warning));
+    assert_eq!(ago(DAY_SECS), second("member-replaced", Note));
+    assert_eq!(ago(8 * DAY_SECS), []);
+}
+
+#[test]
+fn advice_without_a_quorum_needs_none() {
+    let mut facts = healthy();
+    facts.members.pop();
+    facts.members[0].status.as_mut().unwrap().leader = 0;
+    let waiting = &mut facts.members[1];
+    (waiting.status, waiting.failure, waiting.is_silent) = (None, Some("no response".into()), true);
+    let findings = examine(&facts);
+    let cures: Vec<_> = findings
+        .iter()
+        .map(|finding| finding.text(Language::English).cure)
+        .collect();
+    assert_eq!(cures.len(), 2, "{cures:?}");
+    assert!(cures[0].contains("/health"), "{cures:?}");
+    for cure in cures {
+        assert!(cure.contains("etcdutl recover"), "{cure}");
+        assert!(!cure.contains("remove") && !cure.contains("2380"), "{cure}");
+    }
 }
 
 #[test]

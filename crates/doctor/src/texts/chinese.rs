@@ -9,11 +9,14 @@ use crate::finding::Problem;
 pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
     let member = members.join("、");
     let (what, cause, cure) = match problem {
-        Problem::NoLeader => (
+        Problem::NoLeader { are_enough_up } => (
             format!("{member} 沒有 leader"),
             "運作中且能透過 2380 連接埠互通的成員未達多數。沒有 leader 就無法寫入，也無法線性一致讀取。"
                 .to_owned(),
-            "啟動停止的成員，並在所有成員之間開放 2380 連接埠。".to_owned(),
+            match are_enough_up {
+                true => "在所有成員之間開放 2380 連接埠，並查看它們的日誌。".to_owned(),
+                false => WITHOUT_QUORUM.to_owned(),
+            },
         ),
         Problem::NoLogin { silent } => (
             "只檢查了指定端點上的成員".to_owned(),
@@ -23,21 +26,52 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             ),
             "請在 --endpoints 列出所有成員。".to_owned(),
         ),
-        Problem::NoResponse { why, left, voters } => (
+        Problem::TwoLeaders { term } => (
+            match term {
+                Some(term) => format!("{member} 在任期 {term} 都是 leader"),
+                None => format!("{member} 是兩個不同叢集的 leader"),
+            },
+            "叢集被重新建立、備份只還原到部分成員，或 --endpoints 含有兩個叢集的伺服器。兩方各有自己的資料。".to_owned(),
+            format!("檢查 --endpoints，並以 etcdctl endpoint status 比較兩方。{CHOOSE_HISTORY}"),
+        ),
+        Problem::MemberListsDiffer { lists } => (
+            format!("成員清單不一致：{}", pairs(lists)),
+            "有成員尚未套用成員變更，或這些伺服器不屬於同一個叢集。".to_owned(),
+            "若持續如此，請檢查 --endpoints，並查看清單不同的成員的日誌。".to_owned(),
+        ),
+        Problem::TwoHistories { sides } => (
+            format!("{member} 遇到叢集的另一份歷史"),
+            format!("兩方不交換任何資料。它回報：{sides}"),
+            CHOOSE_HISTORY.to_owned(),
+        ),
+        Problem::Replaced { ago_secs } => (
+            format!("{member} 沒有資料，已於 {}前被替換", span(*ago_secs, UNITS)),
+            "它的磁碟遺失，或啟動時 --data-dir 有誤、未掛載磁碟區。預設情況下，一小時內遺失資料的另一個成員會等待管理員處理。".to_owned(),
+            "若非預期，請在重新啟動任何成員之前檢查 --data-dir 與掛載。它原本的資料目錄無法再使用。".to_owned(),
+        ),
+        Problem::NoResponse { why, is_silent, has_quorum, left, voters } => (
             format!("{member} 沒有回應"),
             format!(
                 "原因：{why}。{voters} 個投票成員中有 {left} 個回應，至少需要 {} 個。",
                 voters / 2 + 1
             ),
-            "檢查它的程序與日誌。若機器已遺失，請移除該成員並加入新成員。".to_owned(),
+            match (is_silent, has_quorum) {
+                (true, true) => MAY_BE_WAITING.to_owned(),
+                (true, false) => format!("{MAY_BE_WAITING}{WITHOUT_QUORUM}"),
+                (false, true) => "檢查它的程序與日誌。若機器已遺失，請移除該成員並加入新成員。".to_owned(),
+                (false, false) => format!("檢查它的程序與日誌。{WITHOUT_QUORUM}"),
+            },
         ),
-        Problem::NeverStarted { id, is_learner } => (
+        Problem::NeverStarted { id, is_learner, has_quorum } => (
             format!("成員 {id:x} 已加入，但從未啟動"),
             match is_learner {
                 true => "它是 learner，不投票，但無法再加入其他 learner。".to_owned(),
                 false => "它仍計入多數，因此叢集能容忍的故障變少。".to_owned(),
             },
-            format!("以 --initial-cluster-state=existing 啟動它，或移除它：etcdctl member remove {id:x}"),
+            match has_quorum {
+                true => format!("以 --initial-cluster-state=existing 啟動它，或移除它：etcdctl member remove {id:x}"),
+                false => format!("以 --initial-cluster-state=existing 啟動它。{WITHOUT_QUORUM}"),
+            },
         ),
         Problem::Lags { entries } => (
             format!("{member} 落後 {entries} 筆日誌"),
@@ -198,6 +232,10 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
     };
     [what, cause, cure]
 }
+
+const WITHOUT_QUORUM: &str = "啟動停止的成員。若多數成員已永久遺失，請停止其餘成員，並以它們的資料建立新叢集：etcdutl recover DIRECTORY... --data-dir=NEW";
+const MAY_BE_WAITING: &str = "它可能正在等待其他成員或管理員：原因見其監控連接埠的 /health 與日誌。";
+const CHOOSE_HISTORY: &str = "選擇一份歷史。停止另一方的成員，移走它們的資料目錄後再啟動。若選定的一方未達多數，請停止所有成員並執行：etcdutl recover DIRECTORY --data-dir=NEW";
 
 const UNITS: [&str; 4] = ["秒", "分鐘", "小時", "天"];
 

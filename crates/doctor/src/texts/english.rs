@@ -9,12 +9,15 @@ use crate::finding::Problem;
 pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
     let member = members.join(", ");
     let (what, cause, cure) = match problem {
-        Problem::NoLeader => (
+        Problem::NoLeader { are_enough_up } => (
             format!("{member} has no leader"),
             "A leader needs a majority of members that run and reach each other on port 2380. \
              Without one there are no writes and no linearizable reads."
                 .to_owned(),
-            "Start the members that are down, and open port 2380 between all of them.".to_owned(),
+            match are_enough_up {
+                true => "Open port 2380 between all members, and look at their logs.".to_owned(),
+                false => WITHOUT_QUORUM.to_owned(),
+            },
         ),
         Problem::NoLogin { silent } => (
             "Only the members at the given endpoints were examined".to_owned(),
@@ -26,26 +29,62 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             ),
             "Name all members in --endpoints.".to_owned(),
         ),
-        Problem::NoResponse { why, left, voters } => (
+        Problem::TwoLeaders { term } => (
+            match term {
+                Some(term) => format!("{member} both lead in term {term}"),
+                None => format!("{member} lead two different clusters"),
+            },
+            "The cluster was founded again or restored on some members only, or --endpoints has servers of two \
+             clusters. Each side has its own data."
+                .to_owned(),
+            format!("Check --endpoints, and compare the sides with etcdctl endpoint status. {CHOOSE_HISTORY}"),
+        ),
+        Problem::MemberListsDiffer { lists } => (
+            format!("The member lists differ: {}", pairs(lists)),
+            "A member has not applied a change of the members yet, or the servers are not one cluster.".to_owned(),
+            "If it stays so, check --endpoints, and look at the log of the member with the odd list.".to_owned(),
+        ),
+        Problem::TwoHistories { sides } => (
+            format!("{member} has met another history of the cluster"),
+            format!("The two sides exchange nothing. It reports: {sides}"),
+            CHOOSE_HISTORY.to_owned(),
+        ),
+        Problem::Replaced { ago_secs } => (
+            format!("{member} had no data, and was replaced {} ago", span(*ago_secs, UNITS)),
+            "Its disk was lost, or it was started with a wrong --data-dir or without its volume. By default, another \
+             member that loses its data within an hour waits for an operator."
+                .to_owned(),
+            "If you did not expect it, check --data-dir and the mounts before you restart any member. Its old data \
+             directory can't be used again."
+                .to_owned(),
+        ),
+        Problem::NoResponse { why, is_silent, has_quorum, left, voters } => (
             format!("{member} does not respond"),
             format!(
                 "Reason: {why}. {left} of {voters} voting members respond, and {} are needed.",
                 voters / 2 + 1
             ),
-            "Look at its process and log. If the machine is lost, remove the member and add a \
-             new one."
-                .to_owned(),
+            match (is_silent, has_quorum) {
+                (true, true) => MAY_BE_WAITING.to_owned(),
+                (true, false) => format!("{MAY_BE_WAITING} {WITHOUT_QUORUM}"),
+                (false, true) => "Look at its process and log. If the machine is lost, remove the member and add a \
+                                  new one."
+                    .to_owned(),
+                (false, false) => format!("Look at its process and log. {WITHOUT_QUORUM}"),
+            },
         ),
-        Problem::NeverStarted { id, is_learner } => (
+        Problem::NeverStarted { id, is_learner, has_quorum } => (
             format!("Member {id:x} was added, but has never started"),
             match is_learner {
                 true => "It is a learner, so it does not vote, but no other learner may be added.".to_owned(),
                 false => "It counts for the majority, so the cluster tolerates fewer failures.".to_owned(),
             },
-            format!(
-                "Start it with --initial-cluster-state=existing, or remove it: etcdctl \
-             member remove {id:x}"
-            ),
+            match has_quorum {
+                true => format!(
+                    "Start it with --initial-cluster-state=existing, or remove it: etcdctl member remove {id:x}"
+                ),
+                false => format!("Start it with --initial-cluster-state=existing. {WITHOUT_QUORUM}"),
+            },
         ),
         Problem::Lags { entries } => (
             format!("{member} is {entries} log entries behind"),
@@ -239,6 +278,14 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
     };
     [what, cause, cure]
 }
+
+const WITHOUT_QUORUM: &str = "Start the members that are down. If a majority is lost for good, stop the rest and \
+    make a new cluster from their data: etcdutl recover DIRECTORY... --data-dir=NEW";
+const MAY_BE_WAITING: &str = "It may be waiting, for other members or for an operator: /health on its metrics port \
+    and its log say why.";
+const CHOOSE_HISTORY: &str = "Choose one history. Stop the members of the other, move their data directories away \
+    and start them again. If the chosen one has no quorum, stop all members and run: etcdutl recover DIRECTORY \
+    --data-dir=NEW";
 
 const UNITS: [&str; 4] = ["seconds", "minutes", "hours", "days"];
 

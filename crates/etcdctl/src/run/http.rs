@@ -10,6 +10,7 @@ use hyper::client::conn::http1;
 use hyper::header::{AUTHORIZATION, DATE, HOST};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -45,6 +46,17 @@ pub async fn get(
         Ok(response) => response,
         Err(_) => Err("no response in time".to_owned()),
     }
+}
+
+/// The command line of the member at an endpoint. Empty if the member does not show it.
+pub async fn command_line(context: &Context, endpoint: &str) -> Vec<String> {
+    #[derive(Deserialize)]
+    struct DebugVars {
+        cmdline: Vec<String>,
+    }
+    let response = get(context, endpoint, "/debug/vars", None).await.ok();
+    let vars = response.and_then(|response| serde_json::from_str::<DebugVars>(&response.body).ok());
+    vars.map(|vars| vars.cmdline).unwrap_or_default()
 }
 
 async fn request(

@@ -1,7 +1,5 @@
 //! Finds all members of a cluster, and an endpoint for each.
 
-use std::collections::HashMap;
-
 use client::Client;
 use futures_util::future::join_all;
 use proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
@@ -23,16 +21,21 @@ pub struct Responding {
 
 /// Finds all members. A member is called at the endpoint of `--endpoints` that leads to it, since this may be
 /// a tunnel or a forwarded port, or else at the client URLs that it announces.
-pub async fn find(client: &Client) -> Result<Vec<FoundMember>, client::Error> {
+///
+/// Also returns the servers at the endpoints that the member list lacks.
+pub async fn find(client: &Client) -> Result<(Vec<FoundMember>, Vec<Responding>), client::Error> {
     let endpoints = client.endpoints();
     let responses = join_all(endpoints.iter().map(|endpoint| call(client, endpoint))).await;
-    let mut responding: HashMap<u64, Responding> = HashMap::new();
+    let mut responding: Vec<Responding> = Vec::new();
     for response in responses.into_iter().flatten() {
-        responding.entry(response.id()).or_insert(response);
+        let ids = |server: &Responding| (server.cluster_id(), server.id());
+        if responding.iter().all(|known| ids(known) != ids(&response)) {
+            responding.push(response);
+        }
     }
     // Any voter can list the others, and one that has responded does not hang. A serializable request also works
     // while there is no leader.
-    let voters = responding.values().filter(|member| !member.status.is_learner);
+    let voters = responding.iter().filter(|member| !member.status.is_learner);
     let lister = match voters.max_by_key(|member| member.status.raft_applied_index) {
         Some(member) => client.at(&member.endpoint)?,
         None => client.clone(),
@@ -40,10 +43,11 @@ pub async fn find(client: &Client) -> Result<Vec<FoundMember>, client::Error> {
     let request = MemberListRequest { linearizable: false };
     let members = lister.member_list(request).await?.members;
     let found = members.into_iter().map(|member| {
-        let known = responding.remove(&member.id);
-        find_one(client, member, known)
+        let known = responding.iter().position(|server| server.id() == member.id);
+        find_one(client, member, known.map(|at| responding.remove(at)))
     });
-    Ok(join_all(found).await)
+    let found = join_all(found).await;
+    Ok((found, responding))
 }
 
 async fn find_one(client: &Client, member: Member, known: Option<Responding>) -> FoundMember {
@@ -82,5 +86,9 @@ async fn call(client: &Client, endpoint: &str) -> Result<Responding, String> {
 impl Responding {
     pub fn id(&self) -> u64 {
         self.status.header.map_or(0, |header| header.member_id)
+    }
+
+    fn cluster_id(&self) -> u64 {
+        self.status.header.map_or(0, |header| header.cluster_id)
     }
 }

@@ -1,24 +1,28 @@
 //! `member replace`: gives a member that has lost its data a new ID, by ordinary membership requests. A
 //! Keelson server does the same for itself; this command also works for members of etcd.
+//!
+//! A removal can't be undone, so all that could make the rest fail is checked before it.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::Duration;
 
 use client::Client;
+use doctor::metrics::Metrics;
 use futures_util::future::join_all;
 use proto::etcdserverpb::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberPromoteRequest,
-    MemberRemoveRequest, StatusRequest,
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::context::{Context, one_argument};
-use super::ids;
+use super::members::{self, Responding};
+use super::{http, ids};
 use crate::failure::{Failure, Status};
 use crate::output::Output;
 
-/// Timeout for the status of a member.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for which the other members may still list the connections of a process that has just ended.
+const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(10);
 /// Pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Attempts to add the member. The cluster may count connections as unhealthy until they are 5 s old.
@@ -40,17 +44,22 @@ pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failur
             format!("{id:x} is not a member of the cluster"),
         ));
     };
-    check_members(context, &members, lost).await?;
+    let (found, _) = members::find(&client).await?;
+    let responding: Vec<Responding> = found.into_iter().filter_map(|member| member.found.ok()).collect();
+    let running = running_without(context, &responding, lost).await?;
+    check_quorum(&members, &running, lost)?;
+    check_room_for_learner(context, &client, &responding, &members, lost).await?;
 
     client.member_remove(MemberRemoveRequest { id }).await?;
     let added = add(&client, lost).await?;
     let new_id = added.member.as_ref().map_or(0, |member| member.id);
     context.show(&Output::MemberAdd(lost.name.clone(), added))?;
     eprintln!(
-        "Start {} with an empty data directory and the settings above (Keelson also starts with its usual ones).",
+        "Move the data directory of {} away if it has one, and start it with the settings above (Keelson also starts \
+         with its usual ones, and continues by itself if it is waiting).",
         lost.name
     );
-    if lost.is_learner {
+    if lost.is_learner && !lost.promote_when_ready {
         return Ok(());
     }
     eprintln!(
@@ -59,48 +68,156 @@ pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failur
     promote(context, &client, new_id).await
 }
 
-/// Checks that the member is not running, and that the others have a quorum.
-async fn check_members(context: &Context, members: &[Member], lost: &Member) -> Result<(), Failure> {
-    let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner).collect();
-    let running = join_all(voters.iter().map(|member| is_running(context, member))).await;
-    let running = voters.iter().zip(running).filter(|(_, runs)| *runs);
-    let running: Vec<u64> = running.map(|(member, _)| member.id).collect();
-    if running.contains(&lost.id) || lost.is_learner && is_running(context, lost).await {
-        let text = format!("member {} is running", lost.name);
-        return Err(Failure::new(Status::Error, text).advice(
+/// The IDs of the members that run. Fails unless `lost` is known not to be one of them.
+///
+/// The other members are asked too, because the client URLs of a healthy member may be out of reach from here.
+async fn running_without(
+    context: &Context,
+    responding: &[Responding],
+    lost: &Member,
+) -> Result<BTreeSet<u64>, Failure> {
+    let is_running =
+        |evidence: &str| {
+            Failure::new(Status::Error, format!("member {} is running{evidence}", label(lost))).advice(
             "Only a member that has lost its data needs a new ID. To replace this one anyway, stop it first.",
-        ));
+        )
+        };
+    if responding.iter().any(|member| member.id() == lost.id) {
+        return Err(is_running(""));
     }
-    let quorum = voters.len() / 2 + 1;
-    if running.len() < quorum {
-        let text = format!(
-            "{} of {} voting members respond, but {quorum} are needed without {}",
-            running.len(),
-            voters.len(),
-            lost.name
-        );
-        return Err(Failure::new(Status::Error, text).advice(
-            "The other members may lack writes that were acknowledged. Start them first; if their data is lost \
-             too, see `etcdutl recover`.",
-        ));
+    let deadline = Instant::now() + CONNECTIONS_END_WITHIN;
+    loop {
+        let reports = join_all(responding.iter().map(|member| connected_to(context, member))).await;
+        if reports.iter().all(Option::is_none) {
+            let text = format!(
+                "cannot tell whether {} is running: no other member serves /metrics",
+                label(lost)
+            );
+            return Err(Failure::new(Status::Error, text)
+                .advice(format!("Nothing is changed. If it is stopped, {}.", steps(lost))));
+        }
+        let mut running: BTreeSet<u64> = reports.into_iter().flatten().flatten().collect();
+        if !running.contains(&lost.id) {
+            running.extend(responding.iter().map(Responding::id));
+            return Ok(running);
+        }
+        if Instant::now() >= deadline {
+            return Err(is_running(": other members are connected to it"));
+        }
+        sleep(RETRY_PAUSE).await;
     }
-    Ok(())
 }
 
-async fn is_running(context: &Context, member: &Member) -> bool {
-    if member.client_ur_ls.is_empty() {
-        return false;
-    }
-    let status = async {
-        let client = context.connect_to(member.client_ur_ls.clone(), true).await.ok()?;
-        let header = client.status(StatusRequest {}).await.ok()?.header?;
-        Some(header.member_id == member.id)
-    };
-    timeout(STATUS_TIMEOUT, status)
+/// The IDs of the members that a member has connections with, according to its metrics.
+async fn connected_to(context: &Context, member: &Responding) -> Option<Vec<u64>> {
+    let response = http::get(context, &member.endpoint, "/metrics", None)
         .await
-        .ok()
+        .ok()?;
+    let metrics = Metrics::parse(&response.body);
+    // A proxy has other metrics.
+    metrics.all("etcd_server_id").next()?;
+    let active = metrics
+        .all("etcd_network_active_peers")
+        .filter(|sample| sample.value > 0.0);
+    let ids: Vec<u64> = active
+        .filter_map(|sample| u64::from_str_radix(sample.label("Remote"), 16).ok())
+        .collect();
+    Some(ids)
+}
+
+/// Checks that the running voters suffice to remove `lost`, and to add a member afterwards.
+fn check_quorum(members: &[Member], running: &BTreeSet<u64>, lost: &Member) -> Result<(), Failure> {
+    let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner).collect();
+    let running = voters
+        .iter()
+        .filter(|member| running.contains(&member.id))
+        .count();
+    // A cluster counts a new member as a voter that is down, unless it has only one voter.
+    let counted = voters.len() + usize::from(lost.is_learner && voters.len() > 1);
+    let quorum = counted / 2 + 1;
+    if running >= quorum {
+        return Ok(());
+    }
+    let text = format!(
+        "{running} of {} voting members respond, but {quorum} are needed without {}",
+        voters.len(),
+        label(lost)
+    );
+    Err(Failure::new(Status::Error, text).advice(
+        "The other members may lack writes that were acknowledged. Start them first; if their data is lost too, see \
+         `etcdutl recover`.",
+    ))
+}
+
+/// Checks that the cluster will accept the new member, which begins as a learner.
+async fn check_room_for_learner(
+    context: &Context,
+    client: &Client,
+    responding: &[Responding],
+    members: &[Member],
+    lost: &Member,
+) -> Result<(), Failure> {
+    let learners: Vec<&Member> = members.iter().filter(|member| member.is_learner).collect();
+    let Some(learner) = learners.first().filter(|_| !lost.is_learner) else {
+        return Ok(());
+    };
+    let limits = join_all(
+        responding
+            .iter()
+            .map(|member| learners_max(context, client, member)),
+    )
+    .await;
+    if limits
+        .into_iter()
         .flatten()
-        .unwrap_or(false)
+        .min()
+        .is_some_and(|limit| learners.len() < limit)
+    {
+        return Ok(());
+    }
+    let (id, text) = (
+        learner.id,
+        format!("the cluster has a learner already: {}", label(learner)),
+    );
+    Err(Failure::new(Status::Error, text).advice(format!(
+        "Nothing is changed. First run `etcdctl member promote {id:x}` or `etcdctl member remove {id:x}`. If \
+         --max-learners permits another learner, {}.",
+        steps(lost)
+    )))
+}
+
+/// The value of `--max-learners` of a member, if it shows it.
+async fn learners_max(context: &Context, client: &Client, member: &Responding) -> Option<usize> {
+    const FLAG: &str = "max-learners";
+    let token = client.current_token();
+    let insight = http::get(context, &member.endpoint, http::INSIGHT, token.as_deref())
+        .await
+        .ok()?;
+    let insight: serde_json::Value = serde_json::from_str(&insight.body).unwrap_or_default();
+    if let Some(value) = insight["member"]["flags"][FLAG].as_str() {
+        return value.parse().ok();
+    }
+    // Members of etcd show only their command line.
+    let command_line = http::command_line(context, &member.endpoint).await;
+    doctor::setting(&command_line, &[], FLAG)?.parse().ok()
+}
+
+/// The commands that replace a member without the checks.
+fn steps(lost: &Member) -> String {
+    format!(
+        "run `etcdctl member remove {:x}` and `etcdctl member add {} --learner --promote --peer-urls={}`",
+        lost.id,
+        label(lost),
+        lost.peer_ur_ls.join(",")
+    )
+}
+
+/// The name of a member, or its ID if it has never started.
+fn label(member: &Member) -> String {
+    match member.name.as_str() {
+        "" => format!("{:x}", member.id),
+        name => name.to_owned(),
+    }
 }
 
 async fn add(client: &Client, lost: &Member) -> Result<MemberAddResponse, Failure> {

@@ -3,14 +3,14 @@
 //! While authentication is on, the status and the list of members need a token, and a new token needs a leader.
 //! Without one, the members at the given endpoints are described by their metrics, which need no login.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, User};
 use doctor::metrics::Metrics;
 use futures_util::future::join_all;
-use proto::etcdserverpb::{Member, RangeRequest, ResponseHeader, StatusResponse};
+use proto::etcdserverpb::{Member, MemberListRequest, RangeRequest, ResponseHeader, StatusResponse};
 use types::print::without_user;
 
 use super::context::Context;
@@ -31,6 +31,8 @@ pub struct Survey<'a> {
 
 pub struct Members {
     pub found: Vec<FoundMember>,
+    /// Servers at the given endpoints that the member list lacks.
+    pub unlisted: Vec<Responding>,
     /// Whether these are only the members at the given endpoints. They are named after the endpoints.
     pub is_partial: bool,
 }
@@ -52,8 +54,9 @@ impl<'a> Survey<'a> {
             return Ok(members);
         }
         match self.listed().await {
-            Ok(found) => Ok(Members {
+            Ok((found, unlisted)) => Ok(Members {
                 found,
+                unlisted,
                 is_partial: false,
             }),
             Err(failure) => self.without_login().await.ok_or(failure),
@@ -87,7 +90,20 @@ impl<'a> Survey<'a> {
         }
     }
 
-    async fn listed(&mut self) -> Result<Vec<FoundMember>, Failure> {
+    /// The IDs in a server's own member list. A learner does not return it.
+    pub async fn ids_listed_by(&self, server: &Responding) -> Option<BTreeSet<u64>> {
+        if server.status.is_learner || self.is_leaderless {
+            return None;
+        }
+        let client = self.client.as_ref()?.at(&server.endpoint).ok()?;
+        let list = client
+            .member_list(MemberListRequest { linearizable: false })
+            .await
+            .ok()?;
+        Some(list.members.iter().map(|member| member.id).collect())
+    }
+
+    async fn listed(&mut self) -> Result<(Vec<FoundMember>, Vec<Responding>), Failure> {
         let client = match &self.client {
             Some(client) => client,
             None => self.client.insert(self.context.connect_without_leader().await?),
@@ -111,6 +127,7 @@ impl<'a> Survey<'a> {
         self.is_leaderless = leaderless > 0 && leaderless == ids.len();
         (leaderless > 0).then_some(Members {
             found,
+            unlisted: Vec::new(),
             is_partial: true,
         })
     }

@@ -129,6 +129,9 @@ pub async fn wait_for_removal(replica: Replica) {
     );
     tracing::warn!(
         "data-dir" = %replica.config.data_dir.display(),
+        cure = "move the directory away instead of deleting it, and keep it until the cluster is healthy. Then start \
+                this member again: it is replaced, or says which `etcdctl member add` it needs. If it was replaced \
+                while it ran with another --data-dir, that directory has its current data",
         "data-dir used by this member must be removed"
     );
     tokio::time::sleep(REMOVAL_GRACE).await;

@@ -8,7 +8,8 @@
 //! 2. [`promote`] runs in the new member, until it votes.
 //!
 //! A file in the data directory remembers the replacement over a restart. It is written before the old ID is
-//! removed. Without it, the member could not tell its own removal from that by an operator.
+//! removed. Without it, the member could not tell its own removal from that by an operator. The file also
+//! remembers that a replacement waits for an operator.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind as IoErrorKind, IoSlice};
@@ -21,8 +22,7 @@ use peer::Proposer;
 use replica::id_check::{LocalData, PeerReport, Reason, Refusal, UnconfirmedMember, confirm};
 use serde::{Deserialize, Serialize};
 use settings::{Config, VERSION};
-use state_machine::membership::member_id;
-use state_machine::replacement::{Limits, Observation, Obstacle, Replacement, Step};
+use state_machine::replacement::{INTERVAL, Limits, Observation, Obstacle, Replacement, Stamp, Step};
 use state_machine::{Member, MemberChange};
 use types::{ClusterId, ErrorKind, MemberId};
 
@@ -38,8 +38,14 @@ const STEP_PAUSE: Duration = Duration::from_millis(200);
 const CONNECTED_FOR: Duration = Duration::from_secs(1);
 /// After this many attempts to add the new ID, it counts as removed after it was added.
 const ADDITIONS_MAX: u32 = 50;
+/// Pause between two requests to this member's own peer URLs. Without another process there, each takes its timeout.
+const PROBE_PAUSE: Duration = Duration::from_secs(4);
+/// Time in which an operator who has removed the lost ID can add a new one, before this server ends.
+const OPERATOR_ADDS_WITHIN: Duration = Duration::from_secs(15);
+/// Stands for a lost ID that is no longer known. No member has it.
+const UNKNOWN_ID: MemberId = MemberId(0);
 
-/// A replacement that has begun.
+/// A replacement that has begun, or is held.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Stored {
     cluster_id: u64,
@@ -47,6 +53,9 @@ struct Stored {
     /// Peer URLs of the other members. The flags of a cluster's first member have none.
     #[serde(default)]
     urls: BTreeSet<String>,
+    /// Whether it waits for an operator. Then nothing was proposed.
+    #[serde(default)]
+    is_held: bool,
 }
 
 impl Stored {
@@ -97,7 +106,8 @@ pub async fn resume(
         cluster_id,
         replacement,
         urls: stored_urls,
-    } = Stored::load(config)?;
+        ..
+    } = Stored::load(config).filter(|stored| !stored.is_held)?;
     let mut driver = Driver::new(config, client, waiting, urls, replacement);
     driver.cluster_id = Some(ClusterId(cluster_id));
     driver.has_removed = true;
@@ -128,28 +138,28 @@ pub async fn replace(
     };
     let mut peer_urls = refusal.member.peer_urls.clone();
     peer_urls.sort_unstable();
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let replacement = Replacement {
-        lost,
-        new: Member {
-            id: member_id(&peer_urls, "", Some(now.as_secs())),
-            peer_urls,
-            ..Member::default()
-        },
+    let listed = Member {
+        id: lost,
+        ..Member::default()
     };
+    let replacement = Replacement::new(&listed, peer_urls, unix_secs());
     if !matches!(refusal.reason, Reason::Removed(_)) {
         tracing::warn!(
             "lost-member-id" = %lost,
-            "new-member-id" = %replacement.new.id,
             delay = %types::go::duration(delay),
             "this member has lost its data; the cluster will replace it with a new member, unless an operator \
              does so first"
         );
     }
-    Driver::new(config, client, waiting, urls, replacement)
-        .run()
-        .await
-        .map_err(|reason| Refusal { reason, ..refusal })
+    let mut driver = Driver::new(config, client, waiting, urls, replacement);
+    driver.is_held =
+        Stored::load(config).is_some_and(|stored| stored.is_held && stored.replacement.lost == lost);
+    driver.run().await.map_err(|reason| Refusal { reason, ..refusal })
+}
+
+fn unix_secs() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.unwrap_or_default().as_secs()
 }
 
 /// Has the changes made that need no log.
@@ -166,6 +176,10 @@ struct Driver<'a> {
     cluster_id: Option<ClusterId>,
     /// Whether this server may have proposed to remove the lost ID.
     has_removed: bool,
+    /// When this server noticed that an operator has removed the lost ID.
+    removed_by_other: Option<Instant>,
+    /// See [`Observation::is_held`].
+    is_held: bool,
     /// The number of times that this server has proposed to add the new ID.
     additions: u32,
     /// The step that was logged last.
@@ -190,6 +204,8 @@ impl<'a> Driver<'a> {
             started: Instant::now(),
             cluster_id: None,
             has_removed: false,
+            removed_by_other: None,
+            is_held: false,
             additions: 0,
             logged: None,
         }
@@ -198,6 +214,7 @@ impl<'a> Driver<'a> {
     /// Runs until this server has a new ID, or has to stay out for the returned reason.
     async fn run(mut self) -> Result<Bootstrap, Reason> {
         let mut reminder = Reminder::new(Instant::now());
+        let mut probe_at = Instant::now();
         loop {
             let received = self.query(&self.urls, true).await;
             let reports = &received.reports;
@@ -220,6 +237,10 @@ impl<'a> Driver<'a> {
                     }
                 }
                 None => self.log(&Step::Wait(Obstacle::NoQuorum)),
+            }
+            if !self.has_removed && probe_at <= Instant::now() {
+                self.check_no_other_process().await?;
+                probe_at = Instant::now() + PROBE_PAUSE;
             }
             if let Some(Step::Wait(obstacle)) = self.logged
                 && obstacle != Obstacle::Delay
@@ -258,14 +279,14 @@ impl<'a> Driver<'a> {
         current: &PeerReport,
         reports: &[PeerReport],
     ) -> Result<Option<MemberId>, Reason> {
-        let (lost, new) = (self.replacement.lost, self.replacement.new.id);
+        let lost = self.replacement.lost;
         self.cluster_id = Some(current.cluster_id);
         let find = |id| current.members.iter().find(|member| member.id == id);
-        if find(new).is_some() {
-            return Ok(Some(new));
-        }
-        if let Some(lost) = find(lost) {
-            self.replacement.new.is_learner = lost.is_learner && !lost.promote_when_ready;
+        if let Some(listed) = find(lost) {
+            // The new ID has the role of the lost member, and the time of its removal. It is proposed only after that.
+            self.replacement = Replacement::new(listed, self.replacement.new.peer_urls.clone(), unix_secs());
+        } else if find(self.replacement.new.id).is_some() {
+            return Ok(Some(self.replacement.new.id));
         }
         let others = current.members.iter().filter(|member| member.id != lost);
         self.urls
@@ -274,7 +295,7 @@ impl<'a> Driver<'a> {
             let mut urls = reports.iter().map(|report| &report.url);
             urls.any(|url| member.peer_urls.contains(url))
         };
-        let mut seen = Observation {
+        let seen = Observation {
             members: current.members.clone(),
             responding: current
                 .members
@@ -285,18 +306,29 @@ impl<'a> Driver<'a> {
             lost_id_is_used: reports.iter().any(|report| report.connected.contains(&lost)),
             has_caught_up: false,
             waited: self.started.elapsed(),
+            now_secs: unix_secs(),
+            is_held: self.is_held,
         };
-        let mut step = self.replacement.next_step(&seen, self.limits);
-        if step == Step::Change(MemberChange::Remove(lost)) && self.other_process_responds().await {
-            seen.lost_id_is_used = true;
-            step = self.replacement.next_step(&seen, self.limits);
+        let step = self.replacement.next_step(&seen, self.limits);
+        match step {
+            Step::Change(MemberChange::Remove(_)) => self.check_no_other_process().await?,
+            Step::Change(MemberChange::Add(_)) if !self.has_removed || self.additions == ADDITIONS_MAX => {
+                let since = *self.removed_by_other.get_or_insert_with(Instant::now);
+                if since.elapsed() < OPERATOR_ADDS_WITHIN {
+                    return Ok(None);
+                }
+                Stored::remove(self.config);
+                return Err(Reason::Removed(None));
+            }
+            _ => {}
         }
         self.log(&step);
         match step {
+            Step::IdIsAlive => return Err(Reason::IdIsAlive(lost)),
             Step::AddedByOther(id) => return self.join_as(id, reports).map(Some),
-            Step::Change(MemberChange::Add(_)) if !self.has_removed || self.additions == ADDITIONS_MAX => {
-                Stored::remove(self.config);
-                return Err(Reason::Removed(None));
+            Step::Wait(Obstacle::ReplacedRecently) if !self.is_held => {
+                self.is_held = true;
+                self.save(current.cluster_id, !self.has_removed);
             }
             Step::Change(change) => {
                 self.additions += u32::from(matches!(change, MemberChange::Add(_)));
@@ -307,10 +339,13 @@ impl<'a> Driver<'a> {
         Ok(None)
     }
 
-    /// Whether a process other than this one serves the peer URLs of this member. This one does not yet.
-    async fn other_process_responds(&self) -> bool {
+    /// Checks that no other process serves the peer URLs of this member. This one does not yet.
+    async fn check_no_other_process(&self) -> Result<(), Reason> {
         let own = self.replacement.new.peer_urls.iter().cloned().collect();
-        !self.query(&own, false).await.reports.is_empty()
+        match self.query(&own, false).await.reports.is_empty() {
+            true => Ok(()),
+            false => Err(Reason::IdIsAlive(self.replacement.lost)),
+        }
     }
 
     /// Takes the ID of a member that was added for this server, unless another process has used it.
@@ -325,15 +360,25 @@ impl<'a> Driver<'a> {
         }
     }
 
-    async fn propose(&mut self, change: &MemberChange, current: &PeerReport, reports: &[PeerReport]) {
+    /// Stores the replacement. Returns whether that has succeeded.
+    fn save(&self, cluster_id: ClusterId, is_held: bool) -> bool {
         let stored = Stored {
-            cluster_id: current.cluster_id.0,
+            cluster_id: cluster_id.0,
             replacement: self.replacement.clone(),
             urls: self.urls.clone(),
+            is_held,
         };
-        if let Err(error) = stored.save(self.config) {
+        let saved = stored.save(self.config);
+        if let Err(error) = &saved {
             let path = Stored::path(self.config);
-            return tracing::error!(path = %path.display(), %error, "cannot replace this member");
+            tracing::error!(path = %path.display(), %error, "cannot replace this member");
+        }
+        saved.is_ok()
+    }
+
+    async fn propose(&mut self, change: &MemberChange, current: &PeerReport, reports: &[PeerReport]) {
+        if !self.save(current.cluster_id, false) {
+            return;
         }
         self.has_removed = true;
         let proposer = Proposer {
@@ -383,7 +428,7 @@ impl<'a> Driver<'a> {
             Step::AddedByOther(id) => {
                 tracing::info!("new-member-id" = %id, "this member was already added with a new ID");
             }
-            Step::Done => {}
+            Step::IdIsAlive | Step::Done => {}
         }
     }
 }
@@ -405,7 +450,13 @@ fn advice(obstacle: Obstacle) -> &'static str {
              stop the member and mount it"
         }
         Obstacle::LostIdIsUsed => {
-            "this member has no data, and another process runs under its ID; stop one of the two"
+            "this member has no data, and the other members still have connections of its ID; if a process runs \
+             under that ID, this one will end"
+        }
+        Obstacle::ReplacedRecently => {
+            "this member has no data, and waits for an operator, because another member was replaced within an hour \
+             before. Check --data-dir and the mounts: if the data still exists, stop this member and correct them. \
+             If it is lost, run `etcdctl member replace NAME`, or start this member with --auto-replace-delay=30s"
         }
         Obstacle::NoQuorum => {
             "this member has lost its data, and the other voters have no quorum to replace it; start the other \
@@ -424,19 +475,19 @@ fn limits(config: &Config) -> Limits {
     Limits {
         delay: config.auto_replace_delay.unwrap_or_default(),
         learners_max: config.max_learners,
+        interval: config.limits_replacements.then_some(INTERVAL),
+        // The others close a connection that is silent for their read timeout. They may be late on a busy machine.
+        connection_timeout: config.peer_read_timeout.saturating_mul(3),
     }
 }
 
 /// Makes this member a voter once it has caught up, if it replaces one that has lost its data. Clients should
 /// not be served before, because a learner refuses most of their requests.
 pub async fn promote(node: Node) {
-    let Some(Stored { replacement, .. }) = Stored::load(&node.config) else {
-        return;
-    };
-    if replacement.new.id != node.id {
-        // An operator has replaced this member in another way.
+    let Some(replacement) = unfinished(&node) else {
+        // If there is a file, an operator has replaced this member in another way, or has put its data back.
         return Stored::remove(&node.config);
-    }
+    };
     let mut obstacle = None;
     loop {
         // After a read barrier, this member has applied all changes of the membership, and can decide by it.
@@ -454,17 +505,37 @@ pub async fn promote(node: Node) {
                         tracing::info!(%reason, "waiting before this member may vote and serve clients");
                     }
                 }
-                Step::Done | Step::AddedByOther(_) => break,
+                Step::Done | Step::AddedByOther(_) | Step::IdIsAlive => break,
             }
         }
         tokio::time::sleep(STEP_PAUSE).await;
     }
     Stored::remove(&node.config);
+    let lost = Some(replacement.lost).filter(|id| *id != UNKNOWN_ID);
     tracing::info!(
-        "lost-member-id" = %replacement.lost,
+        "lost-member-id" = lost.map(tracing::field::display),
         "local-member-id" = %node.id,
         "the member that lost its data is replaced"
     );
+}
+
+/// The replacement that has added this member, unless it is known to be complete.
+fn unfinished(node: &Node) -> Option<Replacement> {
+    let stored = Stored::load(&node.config).map(|stored| stored.replacement);
+    if let Some(replacement) = stored.filter(|replacement| replacement.new.id == node.id) {
+        return Some(replacement);
+    }
+    // The file is gone if the data was lost again before this member had taken part. So is the lost ID.
+    let replicated = node.status.replicated();
+    let own = replicated.membership.get(node.id)?;
+    let stamp = Stamp::of(own)?;
+    (own.is_learner && !stamp.stays_learner).then(|| Replacement {
+        lost: UNKNOWN_ID,
+        new: Member {
+            is_learner: false,
+            ..own.clone()
+        },
+    })
 }
 
 /// The cluster as a member sees it that has caught up.

@@ -5,6 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use doctor::{Alarm, Clock, Facts, Gravity, Language, Measurements, Member, Port, Status, Text};
 use proto::etcdserverpb::{self, AlarmType};
 use serde::Serialize;
+use state_machine::replacement::Stamp;
+use types::MemberId;
 
 use super::addresses;
 use super::members::MemberStatus;
@@ -45,6 +47,8 @@ pub fn find(node: &Node, statuses: &[(u64, MemberStatus)], shows_details: bool) 
             facts.clock = Some(Clock::default());
         }
         (facts.id, facts.name, facts.is_learner) = (member.id, member.name.clone(), member.is_learner);
+        let stamp = replicated.membership.get(MemberId(member.id)).and_then(Stamp::of);
+        facts.measurements.replaced_secs = stamp.map(|stamp| stamp.unix_secs.into());
         if shows_details {
             facts.peer_urls.clone_from(&member.peer_ur_ls);
             facts.client_urls.clone_from(&member.client_ur_ls);
@@ -67,6 +71,7 @@ pub fn find(node: &Node, statuses: &[(u64, MemberStatus)], shows_details: bool) 
     let facts = Facts {
         now_secs: now.as_secs() as i64,
         members,
+        unlisted: Vec::new(),
         alarms: replicated.alarms.iter().filter_map(alarm).collect(),
         is_partial: false,
         is_on_member: true,
@@ -103,6 +108,9 @@ fn facts(status: &MemberStatus) -> Member {
             db_size: report.db_size,
             db_size_in_use: report.db_size_in_use,
             quota: report.quota,
+            term: report.term,
+            cluster_id: None,
+            errors: report.two_histories.iter().cloned().collect(),
         }),
         measurements: report.map(measurements).unwrap_or_default(),
         clock: status
@@ -126,5 +134,6 @@ fn measurements(report: &MemberReport) -> Measurements {
         compacted_secs: Some(report.compacted_secs),
         started_secs: Some(report.time - report.uptime_secs as i64),
         quota: None,
+        replaced_secs: None,
     }
 }

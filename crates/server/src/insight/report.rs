@@ -89,6 +89,9 @@ pub struct MemberReport {
     pub connections: usize,
     pub watchers: u64,
     pub leases: u64,
+    /// The notice about another history that the member has met.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub two_histories: Option<String>,
 }
 
 impl Report {
@@ -149,6 +152,7 @@ impl MemberReport {
     }
 
     pub fn of(node: &Node) -> Self {
+        let two_histories = crate::cluster::history::notice(node);
         let samples = node.insight.samples.lock();
         let raft = node.status.raft();
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -180,6 +184,7 @@ impl MemberReport {
             connections: samples.connections(),
             watchers: node.watches.counts().watchers as u64,
             leases: node.lessor.lock().len() as u64,
+            two_histories,
         }
     }
 }

@@ -112,6 +112,13 @@ async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
             )
             .await?;
         }
+        let report = crate::replacement::doctor(tools, &[&members.0[LAST]])?;
+        if !["two-histories", "revision 21,"]
+            .iter()
+            .all(|part| report.contains(part))
+        {
+            return Err(report);
+        }
         match members.etcdctl(tools, LAST, &["put", "later", "1"]).await {
             Err(error) if error.contains("a different history") => {}
             other => return Err(format!("a write beside the older history: {other:?}")),
@@ -235,7 +242,7 @@ async fn wait_for_one_identity(members: &Members) -> Result<String, String> {
     .await
 }
 
-async fn wait_for_health(server: &Server, parts: &[&str]) -> Result<(), String> {
+pub async fn wait_for_health(server: &Server, parts: &[&str]) -> Result<(), String> {
     eventually("a member says why it does not serve", async || {
         let health = http::request(server.ports.at(server.ports.metrics), "GET", "/health", "").await;
         let health = String::from_utf8_lossy(&health.map_err(|error| error.to_string())?.body).into_owned();

@@ -90,7 +90,7 @@ pub fn trials() -> Vec<Trial> {
 }
 
 /// The server binaries of three members. The last `ours` of them are Keelson's.
-fn binaries(tools: &Tools, ours: usize) -> [&Path; 3] {
+pub fn binaries(tools: &Tools, ours: usize) -> [&Path; 3] {
     let mut binaries = tools.member_binaries(ours);
     binaries.reverse();
     binaries
@@ -526,7 +526,7 @@ impl Members {
         Ok(members)
     }
 
-    fn initial_cluster(&self) -> String {
+    pub fn initial_cluster(&self) -> String {
         let all = self.0.iter();
         let all = all.map(|server| format!("{}={}", server.name(), server.peer_url()));
         all.collect::<Vec<_>>().join(",")

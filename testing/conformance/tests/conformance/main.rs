@@ -24,6 +24,7 @@ mod metrics;
 mod our_tools;
 mod permissions;
 mod random_requests;
+mod replacement;
 mod security;
 mod shared_connection;
 mod tls;
@@ -55,6 +56,7 @@ fn main() -> ExitCode {
         ("our_tools", our_tools::trials()),
         ("permissions", permissions::trials()),
         ("random_requests", random_requests::trials()),
+        ("replacement", replacement::trials()),
         ("scripts", script::trials::of_directory("")),
         ("security", security::trials()),
         ("shared_connection", shared_connection::trials()),

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use types::print::without_user;
 
 use super::machine;
+use crate::advice::SILENT;
 use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::http::{self, Response};
@@ -36,12 +37,6 @@ struct HttpFacts {
     flags: Option<BTreeMap<String, String>>,
 }
 
-/// The part of `/debug/vars` that is used here.
-#[derive(Deserialize)]
-struct DebugVars {
-    cmdline: Vec<String>,
-}
-
 /// The part of a response from [`http::INSIGHT`] that is used here.
 #[derive(Deserialize)]
 struct Insight {
@@ -61,12 +56,13 @@ pub async fn collect(context: &Context) -> Result<Collected, Failure> {
         facts: Facts {
             is_partial: found.is_partial,
             alarms: alarms(&found.found),
+            unlisted: join_all(found.unlisted.into_iter().map(|server| unlisted(&survey, server))).await,
             ..Default::default()
         },
         metrics: Vec::new(),
     };
     let examine = async |found| {
-        let (member, http) = member(context, found, authorization.as_deref()).await;
+        let (member, http) = member(context, &survey, found, authorization.as_deref()).await;
         let local = machine::examine(http.command_line.clone(), context.global.command_timeout).await;
         (member, http, local)
     };
@@ -118,6 +114,7 @@ fn shown_flags(
 
 async fn member(
     context: &Context,
+    survey: &Survey<'_>,
     FoundMember { member, found }: FoundMember,
     authorization: Option<&str>,
 ) -> (Member, HttpFacts) {
@@ -133,10 +130,14 @@ async fn member(
     let clients = facts.client_urls.iter().map(|url| (url, Port::Client));
     let peers = facts.peer_urls.iter().map(|url| (url, Port::Peer));
     let probes = join_all(clients.chain(peers).map(|(url, port)| probe(context, url, port)));
-    let (http, probes) = match &found {
-        Ok(responding) => tokio::join!(http_facts(context, responding, authorization), probes),
-        Err(_) => (HttpFacts::default(), probes.await),
+    let (http, listed, probes) = match &found {
+        Ok(responding) => {
+            let http = http_facts(context, responding, authorization);
+            tokio::join!(http, survey.ids_listed_by(responding), probes)
+        }
+        Err(_) => (HttpFacts::default(), None, probes.await),
     };
+    facts.listed = listed;
     for probed in probes {
         match probed {
             Ok(certificates) => facts.certificates.extend(certificates),
@@ -148,9 +149,21 @@ async fn member(
     facts.clock = http.clock;
     match found {
         Ok(responding) => facts.status = Some(status(responding.status)),
-        Err(why) => facts.failure = Some(why),
+        Err(why) => (facts.is_silent, facts.failure) = (why.ends_with(SILENT), Some(why)),
     }
     (facts, http)
+}
+
+/// A server that the member list lacks. Its endpoint stands for its name, which a member may have too.
+async fn unlisted(survey: &Survey<'_>, server: Responding) -> Member {
+    let listed = survey.ids_listed_by(&server).await;
+    Member {
+        id: server.id(),
+        name: without_user(&server.endpoint),
+        listed,
+        status: Some(status(server.status)),
+        ..Default::default()
+    }
 }
 
 fn status(status: StatusResponse) -> Status {
@@ -163,6 +176,9 @@ fn status(status: StatusResponse) -> Status {
         db_size: unsigned(status.db_size),
         db_size_in_use: unsigned(status.db_size_in_use),
         quota: unsigned(status.db_size_quota),
+        term: status.raft_term,
+        cluster_id: status.header.map(|header| header.cluster_id),
+        errors: status.errors,
     }
 }
 
@@ -178,17 +194,16 @@ async fn http_facts(context: &Context, responding: &Responding, authorization: O
     // The small response first, since the time that a response takes is the error of the clock.
     let version = get("/version", None).await;
     let clock = version.and_then(|response| clock(&response, sent, unix_secs()));
-    let (metrics, vars, insight) = tokio::join!(
+    let (metrics, command_line, insight) = tokio::join!(
         get("/metrics", None),
-        get("/debug/vars", None),
+        http::command_line(context, &responding.endpoint),
         get(http::INSIGHT, authorization)
     );
     let insight = insight.and_then(|response| serde_json::from_str::<Insight>(&response.body).ok());
-    let vars = vars.and_then(|response| serde_json::from_str::<DebugVars>(&response.body).ok());
     HttpFacts {
         metrics: metrics.map(|response| response.body).unwrap_or_default(),
         clock,
-        command_line: vars.map(|vars| vars.cmdline).unwrap_or_default(),
+        command_line,
         flags: insight.and_then(|insight| insight.member.flags),
     }
 }

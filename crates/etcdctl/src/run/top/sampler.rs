@@ -82,7 +82,9 @@ impl<'a> Sampler<'a> {
             None => self.survey.members().await?,
         };
         let authorization = self.survey.authorization(&members);
-        let Members { found, is_partial } = members;
+        let Members {
+            found, is_partial, ..
+        } = members;
         let sampled = found.into_iter().map(async |FoundMember { member, found }| {
             let listed = MemberInsight {
                 id: format!("{:x}", member.id),

@@ -1,0 +1,73 @@
+//! Checks whether the servers are one cluster with one history.
+
+use std::collections::BTreeSet;
+
+use crate::facts::{Facts, Member, Status};
+use crate::finding::Gravity::{Critical, Warning};
+use crate::finding::{Finding, Problem};
+
+/// An error in a member's status has what both sides have between these texts. The advice follows.
+const HISTORIES_START: &str = "TWO HISTORIES: ";
+const HISTORIES_END: &str = " Choose one history.";
+
+fn servers(facts: &Facts) -> impl Iterator<Item = &Member> {
+    facts.members.iter().chain(&facts.unlisted)
+}
+
+pub fn histories(facts: &Facts) -> Vec<Finding> {
+    let finding = |member: &Member| {
+        let mut errors = member.status.as_ref()?.errors.iter();
+        let notice = errors.find_map(|error| error.strip_prefix(HISTORIES_START))?;
+        let sides = notice
+            .split_once(HISTORIES_END)
+            .map_or(notice, |(sides, _)| sides);
+        let sides = sides.to_owned();
+        Some(super::about(member, Critical, Problem::TwoHistories { sides }))
+    };
+    servers(facts).filter_map(finding).collect()
+}
+
+/// Finds two leaders that can't belong to one cluster. Leaders of different terms can, during an election.
+pub fn leaders(facts: &Facts) -> Vec<Finding> {
+    let leaders = servers(facts).filter_map(|member| Some((member, member.status.as_ref()?)));
+    let leaders: Vec<(&Member, &Status)> = leaders
+        .filter(|(member, status)| status.leader == member.id)
+        .collect();
+    let lacks =
+        |one: &Member, other: &Member| one.listed.as_ref().is_some_and(|ids| !ids.contains(&other.id));
+    for (number, &(one, its)) in leaders.iter().enumerate() {
+        for &(other, others) in &leaders[..number] {
+            let ids = its.cluster_id.zip(others.cluster_id);
+            let term = match () {
+                () if ids.is_some_and(|(a, b)| a != b) || lacks(one, other) || lacks(other, one) => None,
+                () if its.term == others.term && its.term > 0 => Some(its.term),
+                () => continue,
+            };
+            let members = vec![other.label(), one.label()];
+            return vec![Finding::new(Critical, members, Problem::TwoLeaders { term })];
+        }
+    }
+    Vec::new()
+}
+
+pub fn member_lists(facts: &Facts) -> Vec<Finding> {
+    let known = servers(facts).filter_map(|member| Some((member.label(), member.listed.as_ref()?)));
+    let known: Vec<(String, &BTreeSet<u64>)> = known.collect();
+    if known.windows(2).all(|pair| pair[0].1 == pair[1].1) {
+        return Vec::new();
+    }
+    let label = |id: &u64| {
+        let member = servers(facts).find(|member| member.id == *id);
+        member.map_or_else(|| format!("{id:x}"), Member::label)
+    };
+    let lists = known.into_iter().map(|(member, ids)| {
+        let labels: Vec<String> = ids.iter().map(label).collect();
+        (member, format!("({})", labels.join(" ")))
+    });
+    let lists = lists.collect();
+    vec![Finding::new(
+        Warning,
+        Vec::new(),
+        Problem::MemberListsDiffer { lists },
+    )]
+}

@@ -1,0 +1,196 @@
+//! The limits of replacing a member without data, `etcdctl member replace`, and what `etcdctl doctor` says about
+//! members that are replaced, wait or belong to another cluster.
+
+use std::path::Path;
+use std::process::Command;
+
+use conformance::trial::{self, Trial};
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+
+use crate::histories::wait_for_health;
+use crate::lost_data::{LAST, Members, binaries};
+
+const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
+const NEEDS_OPERATOR: &str = "`etcdctl member replace NAME`";
+
+pub fn trials() -> Vec<Trial> {
+    let mut trials = vec![Trial::new("doctor_finds_the_leaders_of_two_clusters", |tools| {
+        trial::runtime()?.block_on(examine_two_clusters(tools))
+    })];
+    for (beside, ours) in [("ours", 3), ("etcd", 1)] {
+        let name = |name: &str| format!("{name}_beside_{beside}");
+        let each = [
+            Trial::new(name("process_ends_if_its_id_is_alive"), move |tools| {
+                trial::runtime()?.block_on(start_clone(tools, binaries(tools, ours)))
+            }),
+            Trial::new(name("second_replacement_waits_for_an_operator"), move |tools| {
+                trial::runtime()?.block_on(lose_two_members(tools, binaries(tools, ours)))
+            }),
+            Trial::new(
+                name("learner_that_is_wiped_again_becomes_a_voter"),
+                move |tools| trial::runtime()?.block_on(wipe_learner(tools, binaries(tools, ours))),
+            ),
+            Trial::new(name("member_replace_checks_before_it_removes"), move |tools| {
+                trial::runtime()?.block_on(replace_in_vain(tools, binaries(tools, ours)))
+            }),
+        ];
+        trials.extend(each.map(|trial| trial.with_etcd_if(ours < 3)));
+    }
+    trials
+}
+
+/// The findings of our `etcdctl doctor` for these servers, as JSON.
+pub fn doctor(tools: &Tools, servers: &[&Server]) -> Result<String, String> {
+    let endpoints: Vec<String> = servers.iter().map(|server| server.endpoint()).collect();
+    let output = Command::new(tools.with_our_tools().etcdctl)
+        .args(["--endpoints", &endpoints.join(","), "doctor", "-w", "json"])
+        .output()
+        .map_err(|error| error.to_string())?;
+    Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+fn contains(text: &str, parts: &[&str]) -> Result<(), String> {
+    match parts.iter().find(|part| !text.contains(**part)) {
+        Some(part) => Err(format!("no {part:?} in {text}")),
+        None => Ok(()),
+    }
+}
+
+fn wipe(server: &mut Server) -> Result<(), String> {
+    server.kill();
+    server.remove_data()
+}
+
+/// A second process has the flags of the last member, and no data.
+async fn start_clone(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+    let members = Members::start(binaries).await?;
+    let id = members.id_of(tools, LAST).await?;
+    let (real, ports) = (&members.0[LAST], Ports::free());
+    let member = MemberConfig {
+        initial_cluster: members.initial_cluster(),
+        ..MemberConfig::discovered(real.name(), ports)
+    };
+    let flags = [format!("--initial-advertise-peer-urls={}", real.peer_url())];
+    let mut clone = Server::new(&tools.ours, &flags, ports, member)?;
+    clone.spawn()?;
+    if clone.wait_for_exit().await?.success() || members.id_of(tools, LAST).await? != id {
+        return Err(clone.log_end());
+    }
+    contains(&clone.log_end(), &[&format!("member {id} is running")])
+}
+
+/// The last member is replaced by itself. Then the second one loses its data.
+async fn lose_two_members(tools: &Tools, mut binaries: [&Path; 3]) -> Result<(), String> {
+    let ours = tools.with_our_tools();
+    binaries[1] = binaries[LAST];
+    let mut members = Members::start(binaries).await?;
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    wipe(&mut members.0[LAST])?;
+    members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
+    members.0[LAST].launch().await?;
+    let metrics = http::request(members.0[LAST].address(), "GET", "/metrics", "").await;
+    let metrics = metrics.map_err(|error| error.to_string())?.body;
+    contains(
+        &String::from_utf8_lossy(&metrics),
+        &["\nkeelson_replaced_time_seconds "],
+    )?;
+
+    let lost_id = members.id_of(tools, 1).await?;
+    wipe(&mut members.0[1])?;
+    // The second start finds the file of the first, and must not take it for a replacement that has begun.
+    for _ in 0..2 {
+        members.0[1].kill();
+        members.0[1].spawn()?;
+        wait_for_health(&members.0[1], &[NEEDS_OPERATOR]).await?;
+    }
+    eventually(
+        "doctor finds the replacement and the member that waits",
+        async || {
+            contains(
+                &doctor(tools, &[&members.0[0]])?,
+                &["member-replaced", "/health on its metrics port"],
+            )
+        },
+    )
+    .await?;
+    members
+        .etcdctl(&ours, 0, &["member", "replace", &lost_id])
+        .await?;
+    members.0[1].ready().await?;
+    contains(&members.etcdctl(tools, 1, &["get", "before"]).await?, &["kept"])?;
+
+    // With the flag there is no limit.
+    wipe(&mut members.0[1])?;
+    members.0[1].add_flag(REPLACE_AT_ONCE.to_owned());
+    members.0[1].launch().await
+}
+
+/// The last member loses its data while it is the learner of its own replacement. The first process gets no further,
+/// because it can't create its log.
+async fn wipe_learner(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+    let mut members = Members::start(binaries).await?;
+    let last = &mut members.0[LAST];
+    wipe(last)?;
+    let (link, missing) = (last.directory().join("link"), last.directory().join("missing"));
+    std::os::unix::fs::symlink(&missing, &link).map_err(|error| error.to_string())?;
+    last.add_flag(format!("--wal-dir={}", link.join("wal").display()));
+    last.add_flag(REPLACE_AT_ONCE.to_owned());
+    last.spawn()?;
+    last.wait_for_exit().await?;
+    let log = last.log_end();
+    wipe(last)?;
+    std::fs::create_dir(missing).map_err(|error| error.to_string())?;
+    let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
+    contains(&list, &[", true"]).map_err(|error| format!("{error}\n{log}"))?;
+    members.0[LAST].launch().await?;
+    // It serves clients only as a voter, and a learner refuses this request.
+    let list = members.etcdctl(tools, LAST, &["member", "list"]).await?;
+    match list.matches(", false").count() {
+        3 => contains(
+            &members.0[LAST].log_lines().concat(),
+            &["the member that lost its data is replaced"],
+        ),
+        _ => Err(list),
+    }
+}
+
+/// `member replace` has to refuse a healthy member with client URLs that lead nowhere, and any member while the
+/// cluster has no room for a learner.
+async fn replace_in_vain(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String> {
+    let ours = tools.with_our_tools();
+    let mut members = Members::start(binaries).await?;
+    let id = members.id_of(tools, LAST).await?;
+    let unused = Ports::free();
+    members.0[LAST].stop().await?;
+    members.0[LAST].add_flag(format!(
+        "--advertise-client-urls=http://{}",
+        unused.at(unused.client)
+    ));
+    members.0[LAST].launch().await?;
+    let (Ok(text) | Err(text)) = members.etcdctl(&ours, 0, &["member", "replace", &id]).await;
+    contains(&text, &["other members are connected to it"])?;
+
+    let urls = format!("--peer-urls={}", unused.peer_url());
+    eventually("a learner is added", async || {
+        members
+            .etcdctl(tools, 0, &["member", "add", "left", "--learner", &urls])
+            .await
+    })
+    .await?;
+    members.0[LAST].stop().await?;
+    let (Ok(text) | Err(text)) = members.etcdctl(&ours, 0, &["member", "replace", &id]).await;
+    contains(&text, &["has a learner already"])?;
+    contains(&members.id_of(tools, LAST).await?, &[&id])
+}
+
+async fn examine_two_clusters(tools: &Tools) -> Result<(), String> {
+    let one = Server::start(&tools.ours, &[]).await?;
+    let other = Server::start(&tools.ours, &[]).await?;
+    contains(
+        &doctor(tools, &[&one, &other])?,
+        &["two-leaders", "member-lists-differ"],
+    )
+}
