@@ -1,6 +1,6 @@
 # /etc/kubernetes/manifests/etcd.yaml of a control-plane node, as kubeadm writes it: same flags, certificates and probes.
-# To move a node over, change the image of its own manifest; the data folder is taken over at the start. Here the node
-# is cp1, 192.0.2.11.
+# Here the node is cp1, 192.0.2.11. Only the image differs from etcd's. kubeadm takes its tag for the version of etcd, and
+# writes this file again at an upgrade, so set the image in kubeadm's configuration, not only here: see docs/kubeadm.md.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -19,7 +19,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: etcd
-      image: keelson:latest
+      image: registry.example/keelson/etcd:3.7.1-0
       imagePullPolicy: IfNotPresent
       command:
         - etcd
