@@ -16,12 +16,14 @@
 //!   does not save them. The caller must stop.
 
 mod capabilities;
+mod pinned;
 mod real;
 mod removal;
 pub mod sim;
 mod sync_delay;
 mod unsynced;
 
+pub use pinned::Pinned;
 pub use real::RealDisk;
 pub use removal::RemovedFiles;
 pub use sim::SimDisk;
@@ -36,6 +38,13 @@ use std::{
 
 /// The unit that a disk writes completely or not at all, in bytes.
 pub const SECTOR: usize = 512;
+
+/// Identifies a file or directory, whatever its name is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Inode {
+    device: u64,
+    number: u64,
+}
 
 /// A file system. Directories are created with mode 0700, files with 0600.
 pub trait Disk: Send + Sync {
@@ -52,6 +61,8 @@ pub trait Disk: Send + Sync {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Whether a file or directory exists. A missing permission to find out is an error, not `false`.
     fn exists(&self, path: &Path) -> io::Result<bool>;
+    /// Returns what a path leads to. Links are followed.
+    fn inode(&self, path: &Path) -> io::Result<Inode>;
     /// Renames a file or directory atomically. Replaces an existing file or empty directory.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file. Open handles can still use it.

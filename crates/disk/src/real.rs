@@ -14,7 +14,7 @@ use rustix::{
 };
 
 use crate::capabilities::{is_unsupported, makes_writes_durable};
-use crate::{Disk, File, sync_delay};
+use crate::{Disk, File, Inode, sync_delay};
 
 // Only the owner may read the data.
 const DIR_MODE: u32 = 0o700;
@@ -69,6 +69,14 @@ impl Disk for RealDisk {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         path.try_exists()
+    }
+
+    fn inode(&self, path: &Path) -> io::Result<Inode> {
+        let metadata = fs::metadata(path)?;
+        Ok(Inode {
+            device: metadata.dev(),
+            number: metadata.ino(),
+        })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

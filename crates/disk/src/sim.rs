@@ -42,7 +42,7 @@ use std::{
 use parking_lot::Mutex;
 
 use self::content::{Change, Content, Survival};
-use crate::{Disk, File, SECTOR};
+use crate::{Disk, File, Inode, SECTOR};
 
 /// Selects the unsynced changes that survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -617,6 +617,14 @@ impl Disk for SimDisk {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
         }
+    }
+
+    fn inode(&self, path: &Path) -> io::Result<Inode> {
+        let state = self.0.lock();
+        state.powered()?;
+        state.check_parent_access(path)?;
+        let number = state.resolve(path)? as u64;
+        Ok(Inode { device: 0, number })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

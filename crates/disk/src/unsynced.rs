@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::{Disk, File};
+use crate::{Disk, File, Inode};
 
 /// Forwards everything to another disk except syncs, which do nothing. For clusters whose data may be lost,
 /// such as tests and demonstrations.
@@ -41,6 +41,10 @@ impl<D: Disk> Disk for Unsynced<D> {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         self.0.exists(path)
+    }
+
+    fn inode(&self, path: &Path) -> io::Result<Inode> {
+        self.0.inode(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -58,14 +58,14 @@ pub fn hash_kv(disk: &dyn Disk, path: &Path, revision: i64, report: Report<'_>) 
     mvcc.hash_kv(revision).map_err(HashError::Range)
 }
 
-/// The changes in a file whose rows are already checked.
-struct FileValues(Source);
-
-impl FileValues {
-    /// Returns the changes from revision `from` on.
-    fn changes(&self, from: Revision) -> Result<impl Iterator<Item = Result<Change, ReadError>>, ReadError> {
+impl Source {
+    /// Returns the changes from revision `from` on. The rows must be checked already.
+    pub(crate) fn changes_from(
+        &self,
+        from: Revision,
+    ) -> Result<impl Iterator<Item = Result<Change, ReadError>>, ReadError> {
         let damaged = |error: ImportError| ReadError::Damaged(error.to_string());
-        let rows = self.0.rows_from(KEY_BUCKET, &from.to_bolt_key());
+        let rows = self.rows_from(KEY_BUCKET, &from.to_bolt_key());
         let rows = rows.map_err(damaged)?.filter_map(move |row| {
             let (key, kv) = match row {
                 Ok(row) => row,
@@ -83,10 +83,13 @@ impl FileValues {
     }
 }
 
+/// The changes in a file whose rows are already checked.
+struct FileValues(Source);
+
 impl Values for FileValues {
     fn get_many(&self, revs: &[Revision], _: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError> {
         for rev in revs {
-            let change = self.changes(*rev)?.next().transpose()?;
+            let change = self.0.changes_from(*rev)?.next().transpose()?;
             let change = change.filter(|change| change.rev == *rev);
             out.push(change.ok_or(ReadError::Gone(*rev))?.kv);
         }
@@ -107,7 +110,7 @@ impl Values for FileValues {
         out: &mut Vec<Change>,
     ) -> Result<Option<Revision>, ReadError> {
         let mut bytes = 0;
-        for change in self.changes(from)? {
+        for change in self.0.changes_from(from)? {
             let change = change?;
             if change.rev.main > upto_main {
                 break;

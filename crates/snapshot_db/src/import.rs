@@ -35,14 +35,14 @@ pub enum ImportError {
     /// The file cannot be read, or is not a bbolt database.
     #[error(
         "cannot import {}: {error}; if the file was copied, copy it again while its server is stopped; \
-         otherwise restore a backup, or remove this member from its cluster and add it again with an empty \
-         data directory", file.display()
+         otherwise restore a backup, or remove this member from its cluster, move its data directory \
+         aside, and add it again", file.display()
     )]
     Read { file: PathBuf, error: bbolt::ReadError },
     /// The file is a bbolt database, but has rows that etcd does not write.
     #[error(
         "cannot import {}: bucket {bucket}, key {}: {what}; the file is damaged: restore a backup, or remove \
-         this member from its cluster and add it again with an empty data directory", file.display(), key.escape_ascii()
+         this member from its cluster, move its data directory aside, and add it again", file.display(), key.escape_ascii()
     )]
     Damaged {
         file: PathBuf,
@@ -143,12 +143,16 @@ pub fn import(
     };
     let new = disk::with_suffix(into, ".new");
     disk::remove_dir_if_exists(&**disk, &new).map_err(failed(&new))?;
-    let (store, recovered) = Store::open(disk.clone(), &new, Options::default())?;
-    let loaded = load(&**disk, db, position, &store)?;
-    let commit = loaded.commit().clone();
-    loaded.adopt(&recovered.mvcc)?;
-    store.close().map_err(LoadError::from)?;
-    drop((store, recovered));
+    let build = || {
+        let (store, recovered) = Store::open(disk.clone(), &new, Options::default())?;
+        let loaded = load(&**disk, db, position, &store)?;
+        let commit = loaded.commit().clone();
+        loaded.adopt(&recovered.mvcc)?;
+        store.close().map_err(LoadError::from)?;
+        Ok::<_, ImportError>(commit)
+    };
+    // If the directory can't be removed now, the next import removes it.
+    let commit = build().inspect_err(|_| drop(disk.remove_dir_all(&new)))?;
     disk.rename(&new, into).map_err(failed(into))?;
     disk.sync_dir(disk::parent(into)).map_err(failed(into))?;
     Ok(commit)

@@ -16,6 +16,7 @@
 //! read.
 
 mod conf_state;
+mod database;
 mod export;
 mod hash;
 mod import;
@@ -24,6 +25,7 @@ mod rewrite;
 mod status;
 pub mod v2store;
 
+pub use database::{Database, auth_revision, is_blank};
 pub use export::{Export, backup, hash};
 pub use hash::{HashError, hash_kv};
 pub use import::{ImportError, LogPosition, Report, import, load, log_position};

@@ -64,14 +64,14 @@ pub enum OpenError {
     #[error("{} is in use by another process; stop that process first", .0.display())]
     Locked(PathBuf),
     #[error(
-        "{0}; remove this member from the cluster and add it again with an empty data directory, or restore \
+        "{0}; remove this member from the cluster, move its data directory aside, and add it again, or restore \
          a backup"
     )]
     Damaged(Damage),
     /// The store ends before the raft log begins, so raft cannot replay what is missing.
     #[error(
         "{damage}; everything after it is lost up to entry {replay_from}, where the raft log begins; remove \
-         this member from the cluster and add it again with an empty data directory, or restore a backup"
+         this member from the cluster, move its data directory aside, and add it again, or restore a backup"
     )]
     Gap {
         /// Where the last complete batch of the store ends.

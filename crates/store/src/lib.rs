@@ -62,7 +62,7 @@ mod writer;
 pub use error::{Damage, DiskError, LoadError, OpenError, RewriteError, SyncError};
 pub use extend::Extension;
 pub use load::{Load, Loaded};
-pub use recovery::{Cut, Recovered};
+pub use recovery::{Cut, Recovered, UnopenedStore};
 pub use rewrite::Rewriting;
 pub use snapshot::{ChangeSize, Changes, Snapshot};
 pub use store::{Backlog, Options, SEGMENTS, Store, Tables, UNSYNCED_BYTES_MAX};

@@ -10,8 +10,8 @@
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
 use disk::{Disk, File, RemovedFiles};
 use mvcc::{KeyIndex, Mvcc, Values};
@@ -33,7 +33,7 @@ use crate::state::{Position, State};
 use crate::tail::Tail;
 use crate::verify::Verification;
 use crate::writer::Writer;
-use crate::{Options, Store, Tables};
+use crate::{Options, Snapshot, Store, SyncError, Tables};
 
 /// What a store contained when it was opened.
 pub struct Recovered {
@@ -70,24 +70,102 @@ impl Store {
         let dir = dir.into();
         create_dir(&*disk, &dir)?;
         let lock = lock(&*disk, &dir)?;
-        let names = disk.list(&dir).map_err(DiskError::at("listing", &dir))?;
-        let manifest = match Manifest::load(&*disk, &dir)? {
+        let manifest = match load_manifest(&*disk, &dir)? {
             Some(manifest) => manifest,
-            None => create(&*disk, &dir, &names)?,
+            None => create(&*disk, &dir)?,
         };
         let files = StoreFiles::read(&*disk, &dir, &manifest, options.replay_from)?;
-        let cut = files.cut()?;
-        for name in names
-            .iter()
-            .filter(|name| is_store_file(name) && !manifest.contains(name))
-        {
-            let path = dir.join(name);
-            // `MANIFEST.tmp` no longer exists if `create` has just renamed it.
-            if exists(&*disk, &path)? {
+        files.start(disk, dir, options, manifest, Some(lock)).open()
+    }
+
+    /// The first half of [`open`](Self::open), which changes nothing: locks the store, reads it and checks it.
+    /// Returns `None` if there is none.
+    pub fn read(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        options: Options,
+    ) -> Result<Option<UnopenedStore>, OpenError> {
+        let has_lock = exists(&*disk, &dir.join(LOCK))?;
+        let lock = has_lock.then(|| lock(&*disk, dir)).transpose()?;
+        let Some(manifest) = load_manifest(&*disk, dir)? else {
+            return Ok(None);
+        };
+        let files = StoreFiles::read(&*disk, dir, &manifest, options.replay_from)?;
+        Ok(Some(files.start(disk, dir.to_owned(), options, manifest, lock)))
+    }
+
+    /// Returns the last complete batch of a store that nothing writes to, even if it is locked. Returns `None` if
+    /// there is no store.
+    pub fn last_commit(disk: &dyn Disk, dir: &Path) -> Result<Option<Commit>, OpenError> {
+        let read = |manifest| Ok(StoreFiles::read(disk, dir, &manifest, 0)?.commit);
+        load_manifest(disk, dir)?.map(read).transpose()
+    }
+}
+
+/// A store that is read and checked. Its files are unchanged.
+pub struct UnopenedStore {
+    store: Arc<Store>,
+    recovered: Recovered,
+    /// Where the last complete batch ends, and what follows it.
+    end: Damage,
+    /// Length of the open segment's file.
+    file_len: u64,
+}
+
+impl UnopenedStore {
+    /// The last complete batch.
+    pub fn commit(&self) -> &Commit {
+        &self.recovered.commit
+    }
+
+    pub fn snapshot(&self) -> Result<Snapshot, SyncError> {
+        self.store.snapshot()
+    }
+
+    /// The error for a raft log that begins at `replay_from`, after the end of this store.
+    pub fn gap(&self, replay_from: u64) -> OpenError {
+        OpenError::Gap {
+            damage: self.end.clone(),
+            replay_from,
+        }
+    }
+
+    /// Cuts off what follows the last complete batch, and removes leftovers.
+    pub fn open(mut self) -> Result<(Arc<Store>, Recovered), OpenError> {
+        let (disk, dir) = (&*self.store.disk, &self.store.dir);
+        // A copy of a store may lack the file.
+        if self.store.lock.get().is_none() {
+            let _ = self.store.lock.set(lock(disk, dir)?);
+        }
+        self.recovered.cut = self.cut()?;
+        let manifest = self.store.writer.lock().manifest.clone();
+        for name in disk.list(dir).map_err(DiskError::at("listing", dir))? {
+            if is_store_file(&name) && !manifest.contains(&name) {
+                let path = dir.join(name);
                 disk.remove(&path).map_err(DiskError::at("removing", &path))?;
             }
         }
-        Ok(files.start(disk, dir, options, manifest, lock, cut))
+        Ok((self.store, self.recovered))
+    }
+
+    fn cut(&self) -> Result<Option<Cut>, OpenError> {
+        let (file, len) = {
+            let state = self.store.state.read();
+            (Arc::clone(&state.open.file), state.open.len)
+        };
+        if self.file_len == len {
+            return Ok(None);
+        }
+        let cut = || {
+            file.file.set_len(len)?;
+            file.file.sync_data()
+        };
+        cut().map_err(DiskError::at("cutting", &file.path))?;
+        Ok(Some(Cut {
+            file: file.path.clone(),
+            offset: len,
+            bytes: self.file_len - len,
+        }))
     }
 }
 
@@ -115,10 +193,17 @@ fn lock(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, OpenError> {
     }
 }
 
-/// Creates an empty store.
-fn create(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<Manifest, OpenError> {
-    // A crash in this function leaves at most a segment without records. If there is more, an existing store
-    // has lost its manifest.
+/// Reads the manifest. Returns `None` if the directory has no store.
+fn load_manifest(disk: &dyn Disk, dir: &Path) -> Result<Option<Manifest>, OpenError> {
+    if !exists(disk, dir)? {
+        return Ok(None);
+    }
+    let names = disk.list(dir).map_err(DiskError::at("listing", dir))?;
+    if let Some(manifest) = Manifest::load(disk, dir)? {
+        return Ok(Some(manifest));
+    }
+    // A crash in `create` leaves at most a segment without records. If there is more, an existing store has lost its
+    // manifest.
     for name in names
         .iter()
         .filter(|name| is_store_file(name) && *name != MANIFEST_NEXT)
@@ -137,6 +222,11 @@ fn create(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<Manifest, Ope
             .into());
         }
     }
+    Ok(None)
+}
+
+/// Creates an empty store.
+fn create(disk: &dyn Disk, dir: &Path) -> Result<Manifest, OpenError> {
     let mut manifest = Manifest {
         next_id: 1,
         version: PLAIN_VERSION,
@@ -156,6 +246,8 @@ pub(crate) struct StoreFiles {
     open: Segment,
     /// Length of the open segment's file. What follows the last complete batch is not valid.
     file_len: u64,
+    /// Where the last complete batch ends, and what follows it.
+    end: Damage,
     pub commit: Commit,
     tables: Tables,
     index: KeyIndex,
@@ -253,9 +345,10 @@ impl StoreFiles {
             unread,
             ..
         } = replay;
+        let end = Damage::new(&file.path, end.offset, end.why);
         if commit.applied_index.saturating_add(1) < replay_from {
             return Err(OpenError::Gap {
-                damage: Damage::new(&file.path, end.offset, end.why),
+                damage: end,
                 replay_from,
             });
         }
@@ -264,6 +357,7 @@ impl StoreFiles {
             sealed,
             open,
             file_len,
+            end,
             commit,
             tables,
             index,
@@ -278,24 +372,6 @@ impl StoreFiles {
         })
     }
 
-    /// Cuts off what follows the last complete batch.
-    fn cut(&self) -> Result<Option<Cut>, OpenError> {
-        let Segment { file, len, .. } = &self.open;
-        if self.file_len == *len {
-            return Ok(None);
-        }
-        let cut = || {
-            file.file.set_len(*len)?;
-            file.file.sync_data()
-        };
-        cut().map_err(DiskError::at("cutting", &file.path))?;
-        Ok(Some(Cut {
-            file: file.path.clone(),
-            offset: *len,
-            bytes: self.file_len - len,
-        }))
-    }
-
     /// Creates the store.
     fn start(
         mut self,
@@ -303,9 +379,9 @@ impl StoreFiles {
         dir: PathBuf,
         options: Options,
         manifest: Manifest,
-        lock: Arc<dyn File>,
-        cut: Option<Cut>,
-    ) -> (Arc<Store>, Recovered) {
+        lock: Option<Arc<dyn File>>,
+    ) -> UnopenedStore {
+        let (end, file_len) = (self.end.clone(), self.file_len);
         let unusable_checkpoint = self.unusable_checkpoint.take();
         let StoreParts {
             state,
@@ -327,20 +403,23 @@ impl StoreFiles {
             live: AtomicU64::new(live),
             snapshots: Arc::default(),
             removed: RemovedFiles::default(),
-            _lock: lock,
+            lock: lock.map_or_else(OnceLock::new, OnceLock::from),
         });
         let values: Arc<dyn Values> = store.clone();
         let mvcc = Mvcc::new(index, values, commit.revision, commit.compact_revision);
-        (
+        let recovered = Recovered {
+            mvcc,
+            commit,
+            tables,
+            cut: None,
+            unusable_checkpoint,
+        };
+        UnopenedStore {
             store,
-            Recovered {
-                mvcc,
-                commit,
-                tables,
-                cut,
-                unusable_checkpoint,
-            },
-        )
+            recovered,
+            end,
+            file_len,
+        }
     }
 
     /// Returns what a store with these files has in memory.

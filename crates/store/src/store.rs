@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use disk::{Disk, File, RemovedFiles};
@@ -97,8 +97,8 @@ pub struct Store {
     /// Cloned by each snapshot, so that the reference count is the number of snapshots plus one.
     pub(crate) snapshots: Arc<()>,
     pub(crate) removed: RemovedFiles,
-    /// Locks the directory as long as the store exists.
-    pub(crate) _lock: Arc<dyn File>,
+    /// Locks the directory as long as the store exists. It is set when the store is open.
+    pub(crate) lock: OnceLock<Arc<dyn File>>,
 }
 
 impl Store {

@@ -12,7 +12,7 @@ pub enum OpenError {
     /// The log is missing, or starts after the snapshot index.
     #[error(
         "no segment of the log in {dir} begins at or before index {index}: a segment or a snapshot file is \
-         missing; remove this member from the cluster and add it again with an empty data directory"
+         missing; remove this member from the cluster, move its data directory aside, and add it again"
     )]
     Missing {
         dir: String,
@@ -24,8 +24,8 @@ pub enum OpenError {
     /// The log has no record of the snapshot that the member starts from.
     #[error(
         "the log has no record of the snapshot at index {index}, term {term}: log and snapshot files do not \
-         belong together; restore the matching files, or remove this member and add it again with an empty \
-         data directory"
+         belong together; restore the matching files, or remove this member from the cluster, move its data \
+         directory aside, and add it again"
     )]
     NoSnapshot {
         /// The snapshot's index.
@@ -36,8 +36,8 @@ pub enum OpenError {
     /// Data that had been synced has changed since.
     #[error(
         "{file} is damaged at offset {offset}: {what}; entries that this member acknowledged may be lost, so \
-         it must not continue with this log: remove it from the cluster and add it again with an empty data \
-         directory, or restore a backup if it is the only member"
+         it must not continue with this log: remove it from the cluster, move its data directory aside, and \
+         add it again, or restore a backup if it is the only member"
     )]
     Damaged {
         file: String,

@@ -52,7 +52,7 @@ mod segment;
 mod snap;
 
 pub use error::{Damage, OpenError, WriteError};
-pub use log::{Options, Synced, Wal};
+pub use log::{Options, Synced, UnopenedWal, Wal};
 pub use preparer::Preparer;
 pub use replay::{Repaired, Replay};
 pub use snap::{Loaded, SnapDir, SnapFile};

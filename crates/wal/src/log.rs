@@ -173,6 +173,11 @@ impl Wal {
         start: &walpb::Snapshot,
         options: Options,
     ) -> Result<(Wal, Replay), OpenError> {
+        Wal::read(disk, dir, start)?.open(options)
+    }
+
+    /// The first half of [`open`](Self::open), which changes nothing: locks the log, reads it and checks it.
+    pub fn read(disk: Arc<dyn Disk>, dir: &Path, start: &walpb::Snapshot) -> Result<UnopenedWal, OpenError> {
         let names = list_segments(&*disk, dir)?;
         let from = names
             .iter()
@@ -228,34 +233,18 @@ impl Wal {
                 torn: true,
             };
         }
-        let Position { at, crc } = tail.end.position;
+        let at = tail.end.position.at;
         replayer
             .check()
             .map_err(|what| read_error(&tail.path)(ReadError::Damaged(at, what)))?;
-
-        // Leftovers are removed first, because the repair and the allocation may need their space.
-        remove_leftovers(&*disk, dir).map_err(io_error(dir))?;
-        let mut replay = replayer.replay;
-        replay.repaired = tail.repair(&*disk).map_err(io_error(&tail.path))?;
-        // If the previous process was killed, what was just read may be in the page cache only.
-        let sync_tail = || {
-            tail.file.allocate(options.segment_bytes)?;
-            tail.file.sync_data()
-        };
-        sync_tail().map_err(io_error(&tail.path))?;
-
-        let mut wal = Wal::new(disk, dir, options, replay.metadata.clone());
-        wal.segments = segments;
-        wal.end = at;
-        wal.preparer.add_reserved(wal.rest_of_segment());
-        // Most segments but the first are filled. A wrong guess only costs time.
-        let is_first = names.last().is_some_and(|name| name.sequence == 0);
-        wal.filled = if is_first { at } else { options.segment_bytes };
-        wal.encoder.crc = crc;
-        wal.hard_state = replay.hard_state;
-        wal.last = replayer.last;
-        wal.sync_mark_due = true;
-        Ok((wal, replay))
+        Ok(UnopenedWal {
+            replay: replayer.replay,
+            last: replayer.last,
+            disk,
+            dir: dir.to_owned(),
+            segments,
+            tail,
+        })
     }
 
     fn new(disk: Arc<dyn Disk>, dir: &Path, options: Options, metadata: Bytes) -> Wal {
@@ -493,6 +482,54 @@ impl Wal {
     fn active(&self) -> &Arc<dyn File> {
         let last = self.segments.back().and_then(|segment| segment.file.as_ref());
         last.expect("only segments in front of the last are released")
+    }
+}
+
+/// A log that is read and locked. Its files are unchanged.
+pub struct UnopenedWal {
+    pub replay: Replay,
+    /// Index of the last entry or snapshot.
+    last: Index,
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    segments: VecDeque<Segment>,
+    tail: Tail,
+}
+
+impl UnopenedWal {
+    /// Cuts off a torn write at the end, and makes the rest durable.
+    pub fn open(self, options: Options) -> Result<(Wal, Replay), OpenError> {
+        let UnopenedWal {
+            mut replay,
+            last,
+            disk,
+            dir,
+            segments,
+            tail,
+        } = self;
+        // Leftovers are removed first, because the repair and the allocation may need their space.
+        remove_leftovers(&*disk, &dir).map_err(io_error(&dir))?;
+        replay.repaired = tail.repair(&*disk).map_err(io_error(&tail.path))?;
+        // If the previous process was killed, what was just read may be in the page cache only.
+        let sync_tail = || {
+            tail.file.allocate(options.segment_bytes)?;
+            tail.file.sync_data()
+        };
+        sync_tail().map_err(io_error(&tail.path))?;
+
+        let Position { at, crc } = tail.end.position;
+        // Most segments but the first are filled. A wrong guess only costs time.
+        let is_first = segments.back().is_some_and(|last| last.name.sequence == 0);
+        let mut wal = Wal::new(disk, &dir, options, replay.metadata.clone());
+        wal.segments = segments;
+        wal.end = at;
+        wal.preparer.add_reserved(wal.rest_of_segment());
+        wal.filled = if is_first { at } else { options.segment_bytes };
+        wal.encoder.crc = crc;
+        wal.hard_state = replay.hard_state;
+        wal.last = last;
+        wal.sync_mark_due = true;
+        Ok((wal, replay))
     }
 }
 

@@ -23,7 +23,7 @@ pub struct SnapDir {
 pub struct Loaded {
     /// The snapshot to start from; `None`: start from the beginning of the log.
     pub snapshot: Option<raftpb::Snapshot>,
-    /// Newer files that could not be read and were renamed to `.broken`.
+    /// Newer files that are damaged.
     pub broken: Vec<PathBuf>,
 }
 
@@ -89,10 +89,23 @@ impl SnapDir {
     /// The disk's error. A damaged file is not an error: it is renamed to `.broken`, and the next older one
     /// is tried.
     pub fn load_newest(&self, valid: &[walpb::Snapshot]) -> io::Result<Loaded> {
+        let loaded = Self::find_newest(&*self.disk, &self.dir, valid)?;
+        for path in &loaded.broken {
+            let aside = disk::with_suffix(path, ".broken");
+            self.disk.rename(path, &aside).map_err(error_at(path))?;
+        }
+        Ok(loaded)
+    }
+
+    /// Like [`load_newest`](Self::load_newest), but changes nothing. The directory may be missing.
+    pub fn find_newest(disk: &dyn Disk, dir: &Path, valid: &[walpb::Snapshot]) -> io::Result<Loaded> {
         let mut loaded = Loaded::default();
-        for file in self.files()?.iter().rev() {
-            let path = self.dir.join(file);
-            let read = || disk::read_file(&*self.disk.open(&path)?);
+        if !disk.exists(dir).map_err(error_at(dir))? {
+            return Ok(loaded);
+        }
+        for file in files(disk, dir)?.iter().rev() {
+            let path = dir.join(file);
+            let read = || disk::read_file(&*disk.open(&path)?);
             match decode(&read().map_err(error_at(&path))?) {
                 Some(snapshot)
                     if valid
@@ -103,11 +116,7 @@ impl SnapDir {
                     break;
                 }
                 Some(_) => {}
-                None => {
-                    let aside = disk::with_suffix(&path, ".broken");
-                    self.disk.rename(&path, &aside).map_err(error_at(&path))?;
-                    loaded.broken.push(path);
-                }
+                None => loaded.broken.push(path),
             }
         }
         Ok(loaded)
@@ -118,7 +127,7 @@ impl SnapDir {
     /// are neither counted nor removed, because the log may not know them after a crash. So `recorded` itself
     /// always stays.
     pub fn purge(&self, recorded: &raftpb::SnapshotMetadata, keep: usize) -> io::Result<usize> {
-        let mut files = self.files()?;
+        let mut files = files(&*self.disk, &self.dir)?;
         let recorded = file_name(recorded.index, recorded.term);
         files.retain(|file| *file <= recorded);
         let old = &files[..files.len().saturating_sub(keep.max(1))];
@@ -131,13 +140,13 @@ impl SnapDir {
         }
         Ok(old.len())
     }
+}
 
-    /// Returns the names of the snapshots, oldest first.
-    fn files(&self) -> io::Result<Vec<String>> {
-        let mut files = self.disk.list(&self.dir).map_err(error_at(&self.dir))?;
-        files.retain(|file| file.ends_with(".snap"));
-        Ok(files)
-    }
+/// Returns the names of the snapshots, oldest first.
+fn files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
+    let mut files = disk.list(dir).map_err(error_at(dir))?;
+    files.retain(|file| file.ends_with(".snap"));
+    Ok(files)
 }
 
 /// Returns index and term.

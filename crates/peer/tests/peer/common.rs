@@ -172,6 +172,9 @@ impl Disk for WatchedDisk {
     fn exists(&self, path: &Path) -> io::Result<bool> {
         self.0.exists(path)
     }
+    fn inode(&self, path: &Path) -> io::Result<disk::Inode> {
+        self.0.inode(path)
+    }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.0.rename(from, to)
     }

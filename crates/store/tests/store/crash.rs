@@ -219,6 +219,9 @@ impl Disk for CrashTestDisk {
     fn exists(&self, path: &Path) -> io::Result<bool> {
         self.disk.exists(path)
     }
+    fn inode(&self, path: &Path) -> io::Result<disk::Inode> {
+        self.disk.inode(path)
+    }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.after(self.disk.rename(from, to))
     }

@@ -1,0 +1,80 @@
+//! Reads a bbolt file without importing it, so that it can be compared with another copy of the data.
+
+use std::path::Path;
+
+use disk::Disk;
+use mvcc::{Change, ReadError, Table};
+use proto::storepb::Commit;
+use store::Tables;
+use types::Revision;
+
+use crate::import::{ImportError, LogPosition, Source};
+use crate::{AUTH_REVISION, CONSISTENT_INDEX, KEY_BUCKET};
+
+/// A bbolt file whose rows are checked.
+pub struct Database {
+    source: Source,
+    /// Its position in the log and its revisions. The term is 0 if the file does not have it.
+    pub commit: Commit,
+    pub tables: Tables,
+}
+
+impl Database {
+    /// Reads the whole file.
+    pub fn open(disk: &dyn Disk, path: &Path) -> Result<Database, ImportError> {
+        let source = Source::open(disk, path)?;
+        let mut tables = source.tables()?;
+        let mut commit = source.take_commit(&mut tables, &LogPosition::default())?;
+        let mut last = Revision::default();
+        for row in source.rows(KEY_BUCKET)? {
+            let (key, kv) = row?;
+            last = match kv.is_empty() {
+                true => source.skipped(&key, last)?,
+                false => source.change(&key, &kv, last)?.0,
+            };
+        }
+        commit.revision = commit.revision.max(last.main).max(commit.compact_revision);
+        Ok(Database {
+            source,
+            commit,
+            tables,
+        })
+    }
+
+    /// All changes, in revision order.
+    pub fn changes(&self) -> Result<impl Iterator<Item = Result<Change, ReadError>>, ReadError> {
+        self.source.changes_from(Revision::default())
+    }
+}
+
+/// Whether a file has no keys and no applied entry. Go etcd creates such a file before it looks at its log, and
+/// leaves it if it then fails to start.
+pub fn is_blank(disk: &dyn Disk, path: &Path) -> Result<bool, ImportError> {
+    if disk.open(path).and_then(|file| file.is_empty()).unwrap_or(false) {
+        return Ok(true);
+    }
+    let source = Source::open(disk, path)?;
+    for bucket in source.buckets()? {
+        let is_table = Table::ALL.iter().any(|table| table.name() == bucket);
+        if !is_table && source.rows(&bucket)?.next().is_some() {
+            return Ok(false);
+        }
+        if bucket == Table::Meta.name() {
+            for row in source.rows(&bucket)? {
+                let (key, value) = row?;
+                if key == CONSISTENT_INDEX.as_bytes() && value.iter().any(|byte| *byte != 0) {
+                    return Ok(false);
+                }
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// The number that counts changes of users and roles. It begins at 1.
+pub fn auth_revision(tables: &Tables) -> u64 {
+    let rows = tables.get(&Table::Auth);
+    let row = rows.and_then(|rows| rows.get(AUTH_REVISION.as_bytes()));
+    let number = row.and_then(|row| row[..].try_into().ok());
+    number.map_or(1, u64::from_be_bytes).max(1)
+}
