@@ -14,6 +14,7 @@ use std::fmt;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use disk::{Disk, RealDisk};
 use proto::raftpb::{HardState, Snapshot, SnapshotMetadata};
@@ -22,11 +23,12 @@ use snapshot_db::{Export, v2store};
 pub use state_machine::Version;
 use store::Store;
 use thiserror::Error;
-use wal::{Replay, SnapDir, Wal};
+use wal::{SnapDir, Wal};
 
-use crate::StorageError;
-use crate::go_data;
 use crate::open::exists;
+use crate::removal::{self, CONVERTED};
+use crate::survey::ReadLog;
+use crate::{DataDir, Options, Storage, StorageError};
 
 /// Why a directory was not converted. It can be used as before.
 #[derive(Debug, Error)]
@@ -37,12 +39,6 @@ pub enum ConvertError {
         "{} is not the data directory of a member: it has neither member/kv nor member/snap/db", .0.display()
     )]
     NoDatabase(PathBuf),
-    /// A snapshot from the leader is not installed yet.
-    #[error(
-        "the member's store is older than the last snapshot from its leader (entry {0}); start the member \
-         once to install that snapshot, then try again"
-    )]
-    SnapshotNotInstalled(u64),
     /// The cluster version is too high for the target release.
     #[error(
         "{data_dir} is at cluster version {cluster}, and etcd {target} does not start from it; downgrade the \
@@ -107,46 +103,39 @@ impl fmt::Display for Report {
     }
 }
 
-/// Converts a directory to Go's layout. Fails if release `target` can't start from it.
-pub fn to_bolt(
-    data_dir: &Path,
-    wal_dir: Option<&Path>,
-    target: Option<Version>,
-) -> Result<Report, ConvertError> {
+/// Converts a directory to Go's layout. Fails if release `target` can't start from it. `now` is for the names of what is
+/// moved aside.
+pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Result<Report, ConvertError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let member = data_dir.join("member");
-    let (kv, db) = (member.join("kv"), member.join("snap/db"));
-    if !exists(&*disk, &kv)? {
-        return nothing_to_do(&*disk, data_dir, db);
+    let db = dir.database();
+    if !exists(&*disk, &dir.store())? {
+        return nothing_to_do(&*disk, dir, db);
     }
-    let (mut log, snapshot, replay) = open_log(&disk, data_dir, wal_dir)?;
-    let index = snapshot.metadata.map_or(0, |metadata| metadata.index);
-    let (store, recovered) =
-        Store::open(disk.clone(), &kv, store::Options::default()).map_err(StorageError::Store)?;
-    if recovered.commit.applied_index < index {
-        return Err(ConvertError::SnapshotNotInstalled(index));
-    }
+    // If there is a database too, it is judged as at a start, and not overwritten.
+    let (storage, _) = Storage::open_existing(disk.clone(), dir, Options::default(), now)?;
+    let Storage {
+        mut wal,
+        snaps,
+        store,
+        recovered,
+        restored,
+        ..
+    } = storage;
     let export = Export::new(store.snapshot()?, recovered.commit.compact_revision);
     let cluster_version = cluster_version(&export);
     if let (Some(cluster), Some(target)) = (cluster_version, target)
         && cluster.minor_version() > target.minor_version()
     {
         return Err(ConvertError::ClusterVersionTooHigh {
-            data_dir: data_dir.to_owned(),
+            data_dir: dir.path.clone(),
             cluster,
             target,
         });
     }
-    begin_log_at(&export, &disk, &member, &mut log, replay.hard_state)?;
+    begin_log_at(&export, dir, &snaps, &mut wal, restored.hard_state)?;
     write_db(&*disk, export, &db)?;
     drop((store, recovered));
-    let old = member.join("kv.converted");
-    let rename_database = || {
-        disk::remove_dir_if_exists(&*disk, &old)?;
-        disk.rename(&kv, &old)?;
-        disk.sync_dir(&member)
-    };
-    rename_database().map_err(error_at(&old))?;
+    let old = removal::keep_original(&*disk, &dir.store(), CONVERTED, now)?;
     Ok(Report {
         database: db,
         old_database: Some(old),
@@ -163,8 +152,8 @@ fn cluster_version(export: &Export) -> Option<Version> {
 /// Saves a snapshot at the applied index of the exported data, so that the log begins there.
 fn begin_log_at(
     export: &Export,
-    disk: &Arc<dyn Disk>,
-    member: &Path,
+    dir: &DataDir,
+    snaps: &SnapDir,
     log: &mut Wal,
     state: HardState,
 ) -> Result<(), ConvertError> {
@@ -180,9 +169,7 @@ fn begin_log_at(
             term: commit.term,
         }),
     };
-    let dir = member.join("snap");
-    let snaps = SnapDir::open(disk.clone(), &dir).map_err(StorageError::Snapshots)?;
-    snaps.save(&snapshot).map_err(error_at(&dir))?;
+    snaps.save(&snapshot).map_err(error_at(&dir.snapshots()))?;
     // Applied entries are committed, even if the log has no record of that yet. Go ignores snapshots above
     // the commit index.
     let state = HardState {
@@ -200,29 +187,25 @@ fn begin_log_at(
 }
 
 /// Converts a directory to Keelson's layout.
-pub fn to_native(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Report, ConvertError> {
+pub fn to_native(dir: &DataDir, now: SystemTime) -> Result<Report, ConvertError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let member = data_dir.join("member");
-    let kv = member.join("kv");
-    if !go_data::is_go_data_dir(&*disk, &member)? {
-        return nothing_to_do(&*disk, data_dir, kv);
+    if !exists(&*disk, &dir.database())? {
+        return nothing_to_do(&*disk, dir, dir.store());
     }
-    let (_locked, snapshot, replay) = open_log(&disk, data_dir, wal_dir)?;
-    go_data::convert_database(&disk, &member, &snapshot, &replay.entries)?;
-    go_data::rename_database(&*disk, &member)?;
+    let (_, old_database) = Storage::open_existing(disk, dir, Options::default(), now)?;
     Ok(Report {
-        database: kv,
-        old_database: Some(member.join("snap/db.imported")),
+        database: dir.store(),
+        old_database,
         cluster_version: None,
     })
 }
 
 /// Converts a directory to the first version of Keelson's layout, for releases that do not know compressed
 /// segments. Returns the path of the store.
-pub fn to_first_native(data_dir: &Path, wal_dir: Option<&Path>) -> Result<PathBuf, ConvertError> {
-    let Report { database, .. } = to_native(data_dir, wal_dir)?;
+pub fn to_first_native(dir: &DataDir, now: SystemTime) -> Result<PathBuf, ConvertError> {
+    let Report { database, .. } = to_native(dir, now)?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let _locked = open_log(&disk, data_dir, wal_dir)?;
+    let _locked = lock_log(&disk, dir)?;
     let options = store::Options {
         compression: false,
         ..store::Options::default()
@@ -234,45 +217,23 @@ pub fn to_first_native(data_dir: &Path, wal_dir: Option<&Path>) -> Result<PathBu
 }
 
 /// The result for a directory that already has the requested layout. Fails if there is no database at all.
-fn nothing_to_do(disk: &dyn Disk, data_dir: &Path, database: PathBuf) -> Result<Report, ConvertError> {
+fn nothing_to_do(disk: &dyn Disk, dir: &DataDir, database: PathBuf) -> Result<Report, ConvertError> {
     match exists(disk, &database)? {
         true => Ok(Report {
             database,
             old_database: None,
             cluster_version: None,
         }),
-        false => Err(ConvertError::NoDatabase(data_dir.to_owned())),
+        false => Err(ConvertError::NoDatabase(dir.path.clone())),
     }
 }
 
-/// Opens the log. Returns it with the snapshot that it begins with and the entries after that. The log is
-/// locked until the [`Wal`] is dropped.
-pub(crate) fn open_log(
-    disk: &Arc<dyn Disk>,
-    data_dir: &Path,
-    wal_dir: Option<&Path>,
-) -> Result<(Wal, Snapshot, Replay), StorageError> {
-    let member = data_dir.join("member");
-    let wal_dir = wal_dir.map_or(member.join("wal"), Path::to_owned);
-    if !Wal::exists(&**disk, &wal_dir)? {
-        return Err(StorageError::GoLogMissing(data_dir.to_owned()));
+/// Reads the log, which is locked until the result is dropped.
+pub(crate) fn lock_log(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<ReadLog, StorageError> {
+    match Wal::exists(&**disk, &dir.wal())? {
+        true => ReadLog::of(disk, dir),
+        false => Err(StorageError::GoLogMissing(dir.path.clone())),
     }
-    let snaps = SnapDir::open(disk.clone(), &member.join("snap")).map_err(StorageError::Snapshots)?;
-    let valid = Wal::snapshots(&**disk, &wal_dir)?;
-    let loaded = snaps.load_newest(&valid).map_err(StorageError::Snapshots)?;
-    let snapshot = loaded.snapshot.unwrap_or_default();
-    let metadata = snapshot.metadata.clone().unwrap_or_default();
-    let start = walpb::Snapshot {
-        index: metadata.index,
-        term: metadata.term,
-        conf_state: None,
-    };
-    let options = wal::Options {
-        files_max: 0,
-        ..Default::default()
-    };
-    let (wal, replay) = Wal::open(disk.clone(), &wal_dir, &start, options)?;
-    Ok((wal, snapshot, replay))
 }
 
 /// Writes the database to a temporary file, and renames it when it is durable.
@@ -285,15 +246,9 @@ fn write_db(disk: &dyn Disk, export: Export, db: &Path) -> Result<(), ConvertErr
         offset += piece.len() as u64;
         failed.is_none()
     })?;
-    let finish = || match failed {
-        Some(error) => Err(error),
-        None => {
-            file.sync_data()?;
-            disk.rename(&tmp, db)?;
-            disk.sync_dir(disk::parent(db))
-        }
-    };
-    finish().map_err(error_at(db))
+    let synced = failed.map_or_else(|| file.sync_data(), Err);
+    synced.map_err(error_at(db))?;
+    Ok(removal::move_to_free_name(disk, &tmp, db)?)
 }
 
 fn error_at(path: &Path) -> impl FnOnce(io::Error) -> ConvertError + use<> {

@@ -4,40 +4,26 @@
 //!   member/wal, member/snap/*.snap      stay as they are: the formats are the same
 //!   member/snap/db                      is converted to member/kv, then renamed to db.imported
 //! ```
-//! The directory `kv` is created atomically. So after a crash, the data directory has either Go's layout or
-//! Keelson's. Log entries after the database's applied index are applied as after any start.
+//! The directory `kv` is created atomically. Log entries after the database's applied index are applied as after any start.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use disk::Disk;
 use proto::raftpb::{ConfState, Entry, Snapshot};
-use snapshot_db::{ImportError, LogPosition, v2store};
+use snapshot_db::{LogPosition, v2store};
 
-use crate::StorageError;
-use crate::open::exists;
+use crate::{DataDir, StorageError};
 
-/// Whether Go etcd has written this directory and it has not been converted yet.
-pub fn is_go_data_dir(disk: &dyn Disk, member: &Path) -> Result<bool, StorageError> {
-    Ok(exists(disk, &member.join("snap/db"))? && !exists(disk, &member.join("kv"))?)
-}
-
-/// Converts the database. The log begins with `snapshot`, and `entries` follow.
-pub fn convert_database(
+/// Creates the store from the database. The log begins with `snapshot`, `entries` follow, and it continues the database.
+pub fn import(
     disk: &Arc<dyn Disk>,
-    member: &Path,
+    dir: &DataDir,
     snapshot: &Snapshot,
     entries: &[Entry],
 ) -> Result<(), StorageError> {
     let started = snapshot.metadata.clone().unwrap_or_default();
-    let snap_dir = member.join("snap");
-    let mut db = snap_dir.join("db");
-    let mut found = snapshot_db::log_position(&**disk, &db)?;
-    if found.index < Some(started.index) {
-        // The last snapshot came from the leader, and the Go member stopped before it was installed.
-        db = snapshot_db::received(&snap_dir, started.index);
-        found = crate::install::log_position(snapshot);
-    }
+    let db = dir.database();
+    let found = snapshot_db::log_position(&**disk, &db)?;
     let index = found.index.unwrap_or_default();
     let upto = entries.partition_point(|entry| entry.index <= index);
     let term = entries[..upto].last().map_or(started.term, |entry| entry.term);
@@ -51,29 +37,12 @@ pub fn convert_database(
         v2_members: v2store::members(snapshot.data.as_deref().unwrap_or_default()),
     };
     tracing::info!(path = %db.display(), "importing the database of Go etcd");
-    let commit = snapshot_db::import(disk, &db, &member.join("kv"), &position)?;
+    let commit = snapshot_db::import(disk, &db, &dir.store(), &position)?;
     tracing::info!(
         "current-revision" = commit.revision,
         "applied-index" = commit.applied_index,
-        "imported the database; the original file was kept as db.imported"
+        "imported the database"
     );
-    Ok(())
-}
-
-/// Renames Go's database, if there is one. Call this once the new store is durable.
-pub fn rename_database(disk: &dyn Disk, member: &Path) -> Result<(), StorageError> {
-    let snap_dir = member.join("snap");
-    let db = snap_dir.join("db");
-    if !exists(disk, &db)? {
-        return Ok(());
-    }
-    let rename_error = |error| ImportError::Write {
-        path: db.clone(),
-        error,
-    };
-    disk.rename(&db, &snap_dir.join("db.imported"))
-        .map_err(rename_error)?;
-    disk.sync_dir(&snap_dir).map_err(rename_error)?;
     Ok(())
 }
 

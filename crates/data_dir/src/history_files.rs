@@ -9,7 +9,7 @@ use state_machine::history::History;
 
 use crate::DataDir;
 
-const NAME: &str = "HISTORY";
+pub(crate) const NAME: &str = "HISTORY";
 
 #[derive(Clone)]
 pub struct HistoryFiles {
@@ -22,7 +22,7 @@ impl HistoryFiles {
     pub fn new(disk: Arc<dyn Disk>, dir: &DataDir) -> Self {
         HistoryFiles {
             disk,
-            of_store: dir.member().join("kv").join(NAME),
+            of_store: dir.store().join(NAME),
             of_log: dir.wal().join(NAME),
         }
     }

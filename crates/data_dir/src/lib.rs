@@ -6,31 +6,39 @@
 //!   member/kv/           the store: what the member has applied, always at or before the end of the log
 //! ```
 //!
-//! * [`Storage::open`] opens the directory when a member starts, or creates it for a new member. It also
-//!   converts the directory of a Go member (`go_data`), and installs a snapshot that the leader had sent
-//!   before a crash.
+//! * [`Storage::open`] opens the directory when a member starts, or creates it for a new member. It reads all of it
+//!   (`survey`) and decides what to do (`judge`) before it changes anything. It also converts the directory of a Go
+//!   member (`go_data`), and installs a snapshot that the leader had sent before a crash.
+//! * [`removal`] does every removal of a member's data, and moves aside what may be the only copy.
 //! * [`load_state`] restores the state that a member keeps in memory from the store. [`Installer`] replaces
 //!   the content of the store by a snapshot from the leader.
 //! * [`convert`] converts a directory to Go's layout and back, [`restore`] creates one from a backup,
-//!   [`recover`] reads what is left of a cluster without quorum, and [`maintain`] changes a directory that no
-//!   server has open. `etcdutl` uses these modules.
+//!   [`source`] makes a backup of one, [`recover`] compares what is left of a cluster without quorum, and
+//!   [`maintain`] changes a directory that no server has open. `etcdutl` uses these modules.
 
 pub mod convert;
+mod error;
 mod force_new_cluster;
 mod go_data;
 mod history_files;
 mod install;
+mod judge;
 pub mod maintain;
 mod open;
+mod overlap;
 pub mod recover;
+pub mod removal;
 pub mod restore;
+pub mod source;
 mod state;
+mod survey;
 
 use std::path::{Path, PathBuf};
 
+pub use error::{Found, StorageError};
 pub use history_files::HistoryFiles;
 pub use install::{InstallError, Installer};
-pub use open::{Options, Storage, StorageError, founder_count};
+pub use open::{Options, Storage, founder_count};
 pub use state::{LoadStateError, LoadedState, StateOptions, count_keys, load_state};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +65,15 @@ impl DataDir {
     /// The directory of raft snapshots, and of databases that were received from the leader.
     pub fn snapshots(&self) -> PathBuf {
         self.member().join("snap")
+    }
+
+    pub fn store(&self) -> PathBuf {
+        self.member().join("kv")
+    }
+
+    /// The database of Go etcd.
+    pub fn database(&self) -> PathBuf {
+        self.snapshots().join("db")
     }
 
     pub fn wal(&self) -> PathBuf {

@@ -13,9 +13,9 @@ use state_machine::Version;
 use store::Store;
 use thiserror::Error;
 
-use crate::StorageError;
-use crate::convert::open_log;
+use crate::convert::lock_log;
 use crate::open::exists;
+use crate::{DataDir, StorageError};
 
 /// The first release whose databases contain the storage version.
 const STORAGE_VERSION_SINCE: (u64, u64) = (3, 6);
@@ -67,7 +67,7 @@ pub enum Outcome {
 pub fn defrag(data_dir: &Path, mut report: impl FnMut(u64, u64)) -> Result<Outcome, MaintainError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let database = go_database(&*disk, data_dir)?;
-    let _locked = open_log(&disk, data_dir, None)?;
+    let _locked = lock_log(&disk, &DataDir::new(data_dir, None))?;
     match database {
         Some(db) => rewrite(&*disk, &db, &Change::Nothing, &mut report),
         None => {
@@ -97,12 +97,17 @@ pub fn migrate(data_dir: &Path, target: Version, force: bool) -> Result<Outcome,
     let Some(db) = go_database(&*disk, data_dir)? else {
         return Err(MaintainError::NativeLayout(data_dir.to_owned(), target));
     };
-    let (_locked, _, replay) = open_log(&disk, data_dir, None)?;
+    let log = lock_log(&disk, &DataDir::new(data_dir, None))?;
     let version = (minor >= STORAGE_VERSION_SINCE).then(|| format!("{}.{}.0", target.major, target.minor));
     if snapshot_db::storage_version(&*disk, &db)? == version {
         return Ok(Outcome::Unchanged);
     }
-    let newer = replay.entries.iter().find(|entry| !can_apply(entry, target));
+    let newer = log
+        .wal
+        .replay
+        .entries
+        .iter()
+        .find(|entry| !can_apply(entry, target));
     if let (Some(entry), false) = (newer, force) {
         return Err(MaintainError::NewerEntries {
             target,

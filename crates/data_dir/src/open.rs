@@ -1,32 +1,33 @@
 //! Opens the data directory when a member starts, or creates a new one.
 //!
+//! The directory is first read as a whole (`survey`) and judged (`judge`). A start that is refused there has changed
+//! nothing. After that, each step is atomic, and leaves a directory that is judged to continue where it stopped.
+//!
 //! A snapshot that the leader has sent (`member/snap/<index>.snap.db`, or changes in `member/kv/received/`) is
 //! valid once the log has a record of it. If the member stopped before it was installed, it is installed now.
-//!
-//! Snapshots, log and store are checked against each other. The member does not start if the store ends
-//! before the log begins, or after the log ends. Then one of them was replaced or restored without the other,
-//! and the member could lose acknowledged writes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use consensus::Restored;
-use disk::Disk;
+use disk::{Disk, Pinned};
 use initial_cluster::Bootstrap;
 use mvcc::Table;
 use prost::Message;
-use proto::{etcdserverpb, raftpb, walpb};
-use snapshot_db::ImportError;
+use proto::{etcdserverpb, raftpb};
 use state_machine::membership::bootstrap_entries;
 use state_transfer::Received;
-use store::{Recovered, Store};
-use thiserror::Error;
-use types::{ClusterId, Index, MemberId};
+use store::{Recovered, Store, UnopenedStore};
+use types::{ClusterId, Index, MemberId, print};
 use wal::{SnapDir, Wal};
 
 use crate::force_new_cluster::remove_other_members;
 use crate::install::{self, InstallError};
-use crate::{DataDir, go_data};
+use crate::judge::{Facts, Plan, State};
+use crate::removal::{self, IMPORTED};
+use crate::survey::{ReadLog, Survey};
+use crate::{DataDir, HistoryFiles, StorageError, go_data};
 
 /// The term of the first entries of a new cluster. No leader is elected in this term, so a log without a
 /// later term only contains the entries that add the founders.
@@ -37,74 +38,6 @@ pub(crate) const RESTORED_VOTE: u64 = u64::MAX;
 
 /// Size of a log segment, as in etcd. It is small in tests, because the simulated disk is in memory.
 const LOG_SEGMENT_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 64_000_000 };
-
-/// Why a member can't start from its data directory.
-#[derive(Debug, Error)]
-pub enum StorageError {
-    #[error("cannot access data directory: {path}: {error}")]
-    Directory { path: PathBuf, error: std::io::Error },
-    /// The directory was written by Go etcd, but its log is missing.
-    #[error(
-        "{0} has a database of Go etcd in member/snap/db, but no raft log: restore its member/wal (see \
-         --wal-dir), or restore a backup into an empty --data-dir"
-    )]
-    GoLogMissing(PathBuf),
-    #[error("cannot write the raft log: {0}")]
-    LogWrite(#[from] wal::WriteError),
-    /// `--force-new-cluster` fails because the log contains an invalid membership change.
-    #[error("cannot create a new cluster from this data: {0}")]
-    ForceNewCluster(#[from] consensus::ConfChangeError),
-    /// There is a store, but no log.
-    #[error(
-        "{data_dir} has the data of a member, but its raft log is not in {wal}: restore the log, or set \
-         --wal-dir to its directory. If the log is lost, the member's votes and acknowledged entries are \
-         lost too: replace the member with `etcdctl member remove` and `etcdctl member add`, and start it \
-         with an empty --data-dir and --initial-cluster-state=existing",
-        data_dir = data_dir.display(), wal = wal.display()
-    )]
-    LogMissing { data_dir: PathBuf, wal: PathBuf },
-    /// There is no log, and no `bootstrap` was passed to create one.
-    #[error("the raft log in {0} was removed while the member was starting")]
-    LogVanished(PathBuf),
-    #[error(transparent)]
-    Log(#[from] wal::OpenError),
-    /// The log does not contain a member ID.
-    #[error("the raft log in {0} has no member ID; it is damaged, or not the log of a member")]
-    NoMetadata(PathBuf),
-    #[error("cannot read the snapshot files: {0}")]
-    Snapshots(std::io::Error),
-    #[error(transparent)]
-    Store(store::OpenError),
-    /// The store ends before the log begins.
-    #[error(
-        "{error}. The missing data may have been in a snapshot from the leader, but its file {} does not \
-         exist", file.display()
-    )]
-    SnapshotMissing {
-        error: store::OpenError,
-        /// The missing database of the snapshot with which the log begins.
-        file: PathBuf,
-    },
-    /// The database of a Go member can't be converted.
-    #[error(transparent)]
-    Convert(#[from] ImportError),
-    /// A snapshot from the leader can't be installed.
-    #[error(transparent)]
-    Install(#[from] InstallError),
-    /// The store has applied entries that are not in the log.
-    #[error(
-        "the store has applied the log up to entry {applied}, but the log ends at {last}: the log in {wal} \
-         does not belong to this store; restore the right log, or start again with an empty data directory"
-    )]
-    StoreAhead { applied: u64, last: u64, wal: PathBuf },
-}
-
-impl StorageError {
-    /// Whether another process has locked the directory.
-    pub fn is_locked(&self) -> bool {
-        matches!(self, StorageError::Log(wal::OpenError::Locked { .. }))
-    }
-}
 
 /// Returns the number of founders if the log contains only the entries that add them. Then this member has
 /// not taken part in an election yet.
@@ -125,8 +58,19 @@ pub struct Options {
     pub force_new_cluster: bool,
 }
 
+impl Options {
+    fn of_log(self) -> wal::Options {
+        wal::Options {
+            files_max: self.wal_files_max.unwrap_or(0),
+            segment_bytes: LOG_SEGMENT_BYTES,
+        }
+    }
+}
+
 /// The open data directory of a member.
 pub struct Storage {
+    /// For all further access to the directory. It changes nothing if another directory has taken its place.
+    pub disk: Arc<dyn Disk>,
     pub id: MemberId,
     pub cluster_id: ClusterId,
     pub wal: Wal,
@@ -145,60 +89,79 @@ impl Storage {
         Ok(Wal::exists(disk, &dir.wal())?)
     }
 
-    /// Returns an error if there is a store. Call this before a member without a log starts as a new member:
-    /// its log may exist, but in another directory than `--wal-dir`.
-    pub fn check_no_store(disk: &dyn Disk, dir: &DataDir) -> Result<(), StorageError> {
-        match exists(disk, &dir.member().join("kv"))? {
-            true => Err(StorageError::LogMissing {
-                data_dir: dir.path.clone(),
-                wal: dir.wal(),
-            }),
+    /// Returns an error if the directory has data. A member that has started without a log calls this before each step
+    /// that can't be undone: its log may be in another directory than `--wal-dir`, or a volume may be mounted late.
+    pub fn check_no_data(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<(), StorageError> {
+        let has_log = Self::is_initialized(&**disk, dir).map_err(StorageError::unchecked(dir))?;
+        match has_log || Survey::of(disk, dir)?.plan(dir)? != Plan::Create {
+            true => Err(StorageError::DataAppeared(dir.path.clone())),
             false => Ok(()),
         }
     }
 
-    /// Opens the data directory. If there is no log, creates one for the member that `bootstrap` describes.
+    /// Opens the data directory. With a `bootstrap`, it must have no data, and gets the log of that new member. `now` is
+    /// for the names of what is moved aside.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &DataDir,
         options: Options,
         bootstrap: Option<&Bootstrap>,
+        now: SystemTime,
     ) -> Result<Storage, StorageError> {
-        let member = dir.member();
-        let directory_error = |error| StorageError::Directory {
-            path: member.clone(),
-            error,
-        };
-        let is_go_data_dir = go_data::is_go_data_dir(&*disk, &member)?;
-        if is_go_data_dir && !Wal::exists(&*disk, &dir.wal())? {
-            return Err(StorageError::GoLogMissing(dir.path.clone()));
+        if let Some(bootstrap) = bootstrap {
+            Self::check_no_data(&disk, dir)?;
+            create_member_dir(&*disk, dir)?;
+            removal::clear_for_new_log(&*disk, dir, now)?;
+            create_log(&disk, &dir.wal(), bootstrap, options.of_log())?;
         }
-        disk.create_dir_all(&member).map_err(directory_error)?;
-        disk.sync_dir(&dir.path).map_err(directory_error)?;
-        let snaps = SnapDir::open(disk.clone(), &member.join("snap")).map_err(StorageError::Snapshots)?;
+        let (mut storage, _) = Self::open_existing(disk, dir, options, now)?;
+        if options.force_new_cluster {
+            storage.force_new_cluster()?;
+        }
+        Ok(storage)
+    }
 
-        let wal_dir = dir.wal();
-        let wal_options = wal::Options {
-            files_max: options.wal_files_max.unwrap_or(0),
-            segment_bytes: LOG_SEGMENT_BYTES,
-        };
-        if !Wal::exists(&*disk, &wal_dir)? {
-            let bootstrap = bootstrap.ok_or_else(|| StorageError::LogVanished(wal_dir.clone()))?;
-            create_log(&disk, &wal_dir, bootstrap, wal_options)?;
+    /// Opens a directory with a log. Also returns the new path of Go's database, if there was one.
+    pub(crate) fn open_existing(
+        disk: Arc<dyn Disk>,
+        dir: &DataDir,
+        options: Options,
+        now: SystemTime,
+    ) -> Result<(Storage, Option<PathBuf>), StorageError> {
+        let pinned = Arc::new(Pinned::new(disk));
+        let pin = |dir: PathBuf| pinned.pin(&dir).map_err(StorageError::at(&dir));
+        let disk: Arc<dyn Disk> = pinned.clone();
+        let survey = Survey::of(&disk, dir)?;
+        let plan = survey.plan(dir)?;
+        let Survey {
+            facts,
+            log,
+            mut store,
+        } = survey;
+        let log = log.ok_or_else(|| StorageError::LogVanished(dir.wal()))?;
+        pin(dir.wal())?;
+        for kept in removal::list_set_aside(&*disk, dir) {
+            tracing::warn!(
+                path = %kept.path.display(),
+                size = print::size(kept.bytes),
+                "the data directory has data that was moved aside"
+            );
         }
-        let valid = Wal::snapshots(&*disk, &wal_dir)?;
-        let loaded = snaps.load_newest(&valid).map_err(StorageError::Snapshots)?;
-        for broken in &loaded.broken {
-            tracing::warn!(path = %broken.display(), "renamed a broken snapshot file");
+
+        if plan == Plan::ImportDatabase {
+            drop(store.take());
+            if exists(&*disk, &dir.store())? {
+                removal::set_aside(
+                    &*disk,
+                    &dir.store(),
+                    "the log continues the database of Go etcd",
+                    now,
+                )?;
+            }
+            go_data::import(&disk, dir, &log.snapshot, &log.wal.replay.entries)?;
         }
-        let saved = loaded.snapshot.unwrap_or_default();
-        let snapshot = saved.metadata.clone().unwrap_or_default();
-        let start = walpb::Snapshot {
-            index: snapshot.index,
-            term: snapshot.term,
-            conf_state: None,
-        };
-        let (mut wal, replay) = Wal::open(disk.clone(), &wal_dir, &start, wal_options)?;
+        let snaps = open_snapshots(&disk, dir, &log)?;
+        let (wal, replay) = log.wal.open(options.of_log())?;
         if let Some(repaired) = &replay.repaired {
             tracing::warn!(
                 path = %repaired.file.display(),
@@ -207,112 +170,119 @@ impl Storage {
                 "repaired the log: removed an incomplete record that a crash had left at its end"
             );
         }
-        let etcdserverpb::Metadata { node_id, cluster_id } =
-            etcdserverpb::Metadata::decode(replay.metadata.clone())
-                .ok()
-                .filter(|metadata| metadata.node_id != 0)
-                .ok_or_else(|| StorageError::NoMetadata(wal_dir.clone()))?;
-        if is_go_data_dir {
-            go_data::convert_database(&disk, &member, &saved, &replay.entries)?;
+        let received = Arc::new(Received::new(disk.clone(), &dir.store()));
+        let (store, recovered) = open_store(&disk, dir, store, &log.snapshot, &received)?;
+        pin(dir.store())?;
+        if facts
+            .store
+            .iter()
+            .chain(&facts.database)
+            .all(|state| state.is_blank)
+        {
+            // The store will be the result of this log.
+            let files = HistoryFiles::new(disk.clone(), dir);
+            let saved = files.of_log().map(|history| files.save(&history));
+            saved.transpose().map_err(StorageError::History)?;
         }
-        let received = Arc::new(Received::new(disk.clone(), &member.join("kv")));
-        let (store, recovered) = open_store(&disk, &member, &saved, &received)?;
-        go_data::rename_database(&*disk, &member)?;
-        if let Some(cut) = &recovered.cut {
-            tracing::info!(
-                path = %cut.file.display(),
-                offset = cut.offset,
-                bytes = cut.bytes,
-                "removed an incomplete batch at the end of the store; its entries are replayed from the log"
-            );
-        }
-        let applied = recovered.commit.applied_index;
-        let last = replay.entries.last().map_or(snapshot.index, |entry| entry.index);
-        if applied > last {
-            return Err(StorageError::StoreAhead {
-                applied,
-                last,
-                wal: wal_dir,
-            });
-        }
-        let mut restored = Restored {
+        let database = move_database(&*disk, dir, &facts, plan, now)?;
+        let restored = Restored {
             hard_state: replay.hard_state,
-            snapshot,
+            snapshot: log.snapshot.metadata.unwrap_or_default(),
             entries: replay.entries,
-            applied,
+            applied: recovered.commit.applied_index,
             conf_state: recovered.commit.conf_state.clone().unwrap_or_default(),
         };
-        let (id, cluster_id) = (MemberId(node_id), ClusterId(cluster_id));
-        if options.force_new_cluster {
-            let members = recovered.tables.get(&Table::Members).into_iter().flatten();
-            let listed = members.filter_map(|(key, _)| {
-                let id = u64::from_str_radix(std::str::from_utf8(key).ok()?, 16);
-                Some(MemberId(id.ok()?))
-            });
-            received.remove_all().map_err(StorageError::Snapshots)?;
-            let entries = remove_other_members(id, &mut restored, listed.collect())?;
-            wal.append(&entries, Some(&restored.hard_state));
-            wal.sync()?;
-            tracing::warn!(
-                "local-member-id" = %id,
-                "cluster-id" = %cluster_id,
-                "commit-index" = restored.hard_state.commit,
-                "forcing restart member: the cluster now consists of this member only"
-            );
-        }
-        Ok(Storage {
-            id,
-            cluster_id,
+        let storage = Storage {
+            disk,
+            id: log.id,
+            cluster_id: log.cluster_id,
             wal,
             snaps,
             store,
             received,
             recovered,
             restored,
-        })
+        };
+        Ok((storage, database))
+    }
+
+    fn force_new_cluster(&mut self) -> Result<(), StorageError> {
+        let members = self.recovered.tables.get(&Table::Members).into_iter().flatten();
+        let listed = members.filter_map(|(key, _)| {
+            let id = u64::from_str_radix(std::str::from_utf8(key).ok()?, 16);
+            Some(MemberId(id.ok()?))
+        });
+        self.received.remove_all().map_err(StorageError::Snapshots)?;
+        let entries = remove_other_members(self.id, &mut self.restored, listed.collect())?;
+        self.wal.append(&entries, Some(&self.restored.hard_state));
+        self.wal.sync()?;
+        tracing::warn!(
+            "local-member-id" = %self.id,
+            "cluster-id" = %self.cluster_id,
+            "commit-index" = self.restored.hard_state.commit,
+            "forcing restart member: the cluster now consists of this member only"
+        );
+        Ok(())
     }
 }
 
 pub(crate) fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
-    disk.exists(path).map_err(|error| StorageError::Directory {
-        path: path.to_owned(),
-        error,
-    })
+    disk.exists(path).map_err(StorageError::at(path))
 }
 
-/// Opens the store. If it is older than the snapshot with which the log begins, installs that snapshot.
+fn create_member_dir(disk: &dyn Disk, dir: &DataDir) -> Result<(), StorageError> {
+    let created = disk
+        .create_dir_all(&dir.member())
+        .and_then(|()| disk.sync_dir(&dir.path));
+    created.map_err(StorageError::at(&dir.member()))
+}
+
+/// Opens the directory of snapshot files, and renames those that are damaged.
+fn open_snapshots(disk: &Arc<dyn Disk>, dir: &DataDir, log: &ReadLog) -> Result<SnapDir, StorageError> {
+    create_member_dir(&**disk, dir)?;
+    let snaps = SnapDir::open(disk.clone(), &dir.snapshots()).map_err(StorageError::Snapshots)?;
+    let loaded = snaps
+        .load_newest(&log.recorded)
+        .map_err(StorageError::Snapshots)?;
+    for broken in &loaded.broken {
+        tracing::warn!(path = %broken.display(), "renamed a broken snapshot file");
+    }
+    Ok(snaps)
+}
+
+/// Opens the store, which may be `read` already. If it is older than the snapshot with which the log begins, installs
+/// that snapshot.
 fn open_store(
     disk: &Arc<dyn Disk>,
-    member: &Path,
+    dir: &DataDir,
+    read: Option<UnopenedStore>,
     snapshot: &raftpb::Snapshot,
     received: &Received,
 ) -> Result<(Arc<Store>, Recovered), StorageError> {
     let index = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index);
-    let snap_dir = member.join("snap");
-    let file = snapshot_db::received(&snap_dir, index);
+    let snap_dir = dir.snapshots();
     snapshot_db::remove_incomplete(&**disk, &snap_dir).map_err(StorageError::Snapshots)?;
-    let has_changes = received.has(index).map_err(StorageError::Snapshots)?;
-    let is_received = exists(&**disk, &file)? || has_changes;
-    let options = store::Options {
-        replay_from: if is_received { 0 } else { index + 1 },
-        ..Default::default()
+    let (store, mut recovered) = match read {
+        Some(read) => read.open()?,
+        None => Store::open(disk.clone(), dir.store(), store::Options::default())?,
     };
-    let (store, mut recovered) =
-        Store::open(disk.clone(), member.join("kv"), options).map_err(|error| match error {
-            error @ store::OpenError::Gap { .. } => StorageError::SnapshotMissing {
-                error,
-                file: file.clone(),
-            },
-            error => StorageError::Store(error),
-        })?;
     if let Some(error) = &recovered.unusable_checkpoint {
         tracing::warn!(error = %error, "cannot use the index checkpoint; all segments of the store were read instead");
+    }
+    if let Some(cut) = &recovered.cut {
+        tracing::info!(
+            path = %cut.file.display(),
+            offset = cut.offset,
+            bytes = cut.bytes,
+            "removed an incomplete batch at the end of the store; its entries are replayed from the log"
+        );
     }
     if recovered.commit.applied_index < index {
         tracing::info!(
             "snapshot-index" = index,
             "installing the snapshot from the leader"
         );
+        let file = snapshot_db::received(&snap_dir, index);
         let loaded = install::load(&**disk, &file, received, snapshot, &store)?;
         recovered.commit = loaded.commit().clone();
         let adopted = loaded.adopt(&recovered.mvcc);
@@ -326,6 +296,31 @@ fn open_store(
     Ok((store, recovered))
 }
 
+/// Moves Go's database away, if there is one, so that Go etcd can't go on from an outdated state. The store must be
+/// durable. Returns the new path.
+fn move_database(
+    disk: &dyn Disk,
+    dir: &DataDir,
+    facts: &Facts,
+    plan: Plan,
+    now: SystemTime,
+) -> Result<Option<PathBuf>, StorageError> {
+    let Some(database) = &facts.database else {
+        return Ok(None);
+    };
+    let path = dir.database();
+    // A store at the same entry was imported before a crash.
+    let is_older = |store: &State| database.index < store.index;
+    let moved = if database.is_blank {
+        removal::set_aside(disk, &path, "it is empty: Go etcd has failed to start here", now)
+    } else if plan == Plan::UseStore && facts.store.as_ref().is_some_and(is_older) {
+        removal::set_aside(disk, &path, "the store is newer", now)
+    } else {
+        removal::keep_original(disk, &path, IMPORTED, now)
+    };
+    moved.map(Some)
+}
+
 /// Creates the log of a new member. A founder's log begins with the entries that add all founders.
 fn create_log(
     disk: &Arc<dyn Disk>,
@@ -333,11 +328,8 @@ fn create_log(
     bootstrap: &Bootstrap,
     options: wal::Options,
 ) -> Result<(), StorageError> {
-    let directory_error = |error| StorageError::Directory {
-        path: dir.to_owned(),
-        error,
-    };
-    disk.create_dir_all(disk::parent(dir)).map_err(directory_error)?;
+    disk.create_dir_all(disk::parent(dir))
+        .map_err(StorageError::at(dir))?;
     let metadata = etcdserverpb::Metadata {
         node_id: bootstrap.id.0,
         cluster_id: bootstrap.cluster_id.0,
@@ -353,238 +345,10 @@ fn create_log(
     };
     let hard_state = bootstrap.is_new_cluster.then_some(&hard_state);
     let metadata = metadata.encode_to_vec();
-    Wal::create_with(disk.clone(), dir, &metadata, &entries, hard_state, options).map_err(directory_error)?;
+    Wal::create_with(disk.clone(), dir, &metadata, &entries, hard_state, options)
+        .map_err(StorageError::at(dir))?;
     Ok(())
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-    use std::io::IoSlice;
-
-    use disk::SimDisk;
-    use disk::sim::{Keep, crash_everywhere};
-    use initial_cluster::parse_initial_cluster;
-    use mvcc::Head;
-    use raftpb::{ConfState, SnapshotMetadata};
-    use types::LeaseId;
-
-    use super::*;
-    use crate::{Installer, StateOptions};
-
-    /// The index of the snapshot, and the revision of the data in it.
-    const INDEX: u64 = 500;
-    const REVISION: i64 = 41;
-
-    /// A member that founds a cluster of one.
-    fn founder() -> Bootstrap {
-        let cluster = parse_initial_cluster("m1=http://localhost:2380").unwrap();
-        Bootstrap::of_new_cluster("m1", &cluster, "etcd-cluster")
-    }
-
-    fn open(disk: Arc<dyn Disk>) -> Result<Storage, StorageError> {
-        let dir = DataDir::new(Path::new("/data"), None);
-        Storage::open(disk, &dir, Options::default(), Some(&founder()))
-    }
-
-    /// The disk of a member that has started once and has stopped.
-    fn member() -> SimDisk {
-        let disk = SimDisk::new();
-        disk.create_dir_all(Path::new("/data")).unwrap();
-        disk.sync_dir(Path::new("/")).unwrap();
-        let arc: Arc<dyn Disk> = Arc::new(disk.clone());
-        drop(open(arc).unwrap());
-        disk.after_crash(Keep::None)
-    }
-
-    fn metadata() -> SnapshotMetadata {
-        SnapshotMetadata {
-            conf_state: Some(ConfState {
-                voters: vec![1, 2, 3],
-                ..ConfState::default()
-            }),
-            index: INDEX,
-            term: 7,
-        }
-    }
-
-    /// A file that belongs to another user must not be treated as missing and created again, whether it is
-    /// part of the log, a snapshot or the store.
-    #[test]
-    fn data_dir_error_names_path_without_permission() {
-        let disk = member();
-        let files: Vec<_> = disk.files().into_keys().collect();
-        let dirs = files.iter().flat_map(|file| file.ancestors().skip(1));
-        let below = dirs.filter(|dir| dir.starts_with("/data/member"));
-        let paths: BTreeSet<&Path> = files.iter().map(PathBuf::as_path).chain(below).collect();
-        assert!(paths.len() > 6, "{paths:?}");
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        for path in paths {
-            let before = disk.files();
-            disk.deny(Some(path));
-            let error = open(shared.clone())
-                .err()
-                .expect("it can not be read")
-                .to_string();
-            let named = format!("{}", path.display());
-            assert!(
-                error.contains(&named) && error.contains("permission denied"),
-                "{error}"
-            );
-            disk.deny(None);
-            assert!(disk.files() == before, "{named}");
-            drop(open(shared.clone()).unwrap());
-        }
-    }
-
-    /// The database that the leader sends.
-    fn database() -> Vec<u8> {
-        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
-        let (store, recovered) = Store::open(disk, "/kv", store::Options::default()).unwrap();
-        let mut head = Head::new(recovered.mvcc);
-        for n in 1..REVISION {
-            head.begin().put(&[n as u8 % 5 + 1], b"value", LeaseId(0));
-        }
-        head.table_put(Table::Alarm, b"", b"");
-        store.append(head.seal(INDEX - 2, 7, None));
-        let mut file = Vec::new();
-        snapshot_db::Export::new(store.snapshot().unwrap(), -1)
-            .write(|piece| {
-                file.extend_from_slice(&piece);
-                true
-            })
-            .unwrap();
-        file
-    }
-
-    /// Receives and installs a snapshot from the leader, like the transport, the log thread and the apply
-    /// loop. Returns which step was completed.
-    fn receive(disk: &SimDisk, database: &[u8]) -> Result<&'static str, Box<dyn std::error::Error>> {
-        let arc: Arc<dyn Disk> = Arc::new(disk.clone());
-        let snap_dir = Path::new("/data/member/snap");
-        let mut storage = open(arc.clone())?;
-        let file = disk.create(&snapshot_db::received(snap_dir, INDEX))?;
-        file.write_at(&[IoSlice::new(database)], 0)?;
-        file.sync_data()?;
-        disk.sync_dir(snap_dir)?;
-        let snapshot = raftpb::Snapshot {
-            data: Some("{}".into()),
-            metadata: Some(metadata()),
-        };
-        storage.snaps.save(&snapshot)?;
-        storage.wal.save_snapshot(&walpb::Snapshot {
-            index: INDEX,
-            term: 7,
-            conf_state: metadata().conf_state,
-        });
-        let hard_state = raftpb::HardState {
-            term: 7,
-            vote: 0,
-            commit: INDEX,
-        };
-        storage.wal.append(&[], Some(&hard_state));
-        storage.wal.sync()?;
-        let installer = Installer {
-            disk: arc,
-            snap_dir: snap_dir.to_owned(),
-            received: storage.received.clone(),
-            options: StateOptions {
-                election_timeout_ms: 1000,
-                request_timeout_ms: 7000,
-                learners_max: 1,
-            },
-        };
-        match installer.install(&snapshot, &storage.store, &storage.recovered.mvcc) {
-            Ok(_) => Ok("installed"),
-            Err(_) => Ok("recorded"),
-        }
-    }
-
-    #[test]
-    fn snapshot_install_survives_power_loss_at_every_step() {
-        let database = database();
-        crash_everywhere(
-            1,
-            member,
-            |disk| receive(disk, &database).unwrap_or("nothing"),
-            |promised, disk| {
-                let arc: Arc<dyn Disk> = Arc::new(disk.clone());
-                let storage = open(arc).unwrap();
-                let commit = storage.store.synced();
-                let brought = commit.applied_index == INDEX;
-                assert!(brought || *promised == "nothing", "{promised}");
-                let revision = if brought { REVISION } else { 1 };
-                assert_eq!(storage.recovered.mvcc.current(), revision);
-                assert_eq!(storage.restored.applied, commit.applied_index);
-                if brought {
-                    assert_eq!(commit.conf_state, metadata().conf_state);
-                }
-                let left = disk.list(Path::new("/data/member/snap")).unwrap();
-                assert!(left.iter().all(|name| !name.ends_with(".db")), "{left:?}");
-            },
-        );
-    }
-
-    #[test]
-    fn snapshot_install_error_names_missing_database() {
-        let disk = member();
-        // The file is not a database, so it can't be installed.
-        assert_eq!(receive(&disk, b"nothing of use").unwrap(), "recorded");
-        let file = snapshot_db::received(Path::new("/data/member/snap"), INDEX);
-        disk.remove(&file).unwrap();
-        let Err(error) = open(Arc::new(disk)) else {
-            panic!("it has lost entries");
-        };
-        assert!(error.to_string().contains(&*file.to_string_lossy()), "{error}");
-    }
-
-    /// A directory as Go etcd leaves it: a log, and a database with all entries applied.
-    fn go_data_dir() -> SimDisk {
-        let disk = member();
-        let arc: Arc<dyn Disk> = Arc::new(disk.clone());
-        let storage = open(arc).unwrap();
-        let mut head = Head::new(storage.recovered.mvcc.clone());
-        head.begin().put(b"key", b"value", LeaseId(0));
-        let last = storage.restored.entries.last().unwrap().index;
-        let commit = head.seal(last, 1, None);
-        storage.store.append(commit);
-        let file = disk.create(Path::new("/data/member/snap/db")).unwrap();
-        let mut at = 0;
-        snapshot_db::Export::new(storage.store.snapshot().unwrap(), -1)
-            .write(|piece| {
-                file.write_at(&[IoSlice::new(&piece)], at).unwrap();
-                at += piece.len() as u64;
-                true
-            })
-            .unwrap();
-        file.sync_data().unwrap();
-        disk.sync_dir(Path::new("/data/member/snap")).unwrap();
-        drop(storage);
-        disk.remove_dir_all(Path::new("/data/member/kv")).unwrap();
-        disk.sync_dir(Path::new("/data/member")).unwrap();
-        disk.after_crash(Keep::None)
-    }
-
-    #[test]
-    fn go_data_conversion_survives_power_loss_at_every_step() {
-        let open = |disk: &SimDisk| open(Arc::new(disk.clone()));
-        crash_everywhere(
-            1,
-            go_data_dir,
-            |disk| open(disk).is_ok(),
-            |done, disk| {
-                let exists = |name: &str| disk.exists(&Path::new("/data/member").join(name)).unwrap();
-                assert!(exists("kv") || exists("snap/db"), "the only copy is never gone");
-                assert!(!done || exists("kv"));
-                let storage = open(&disk).unwrap();
-                assert_eq!(storage.recovered.mvcc.current(), 2);
-                // Like databases up to 3.4, the file does not contain the membership. It is read from the
-                // log.
-                let own = founder().id;
-                let group = storage.recovered.commit.conf_state.unwrap_or_default();
-                assert_eq!(group.voters, [own.0]);
-                assert!(exists("snap/db.imported") && !exists("snap/db"));
-            },
-        );
-    }
-}
+mod tests;

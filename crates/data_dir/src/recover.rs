@@ -1,272 +1,393 @@
-//! Reads what is left of a cluster that has lost its quorum: data directories of members, also of etcd, and
-//! backups. The most complete copy becomes a backup, from which [`restore`](crate::restore) makes a new
-//! cluster.
+//! Compares what is left of a cluster that has lost its quorum: data directories of members, also of etcd, and
+//! backups. The most complete copy is the one from which [`restore`](crate::restore) makes a new cluster.
 //!
-//! The originals are never changed. Opening a data directory repairs and converts it, so this is done with a
-//! temporary copy, in which all entries of the log are then applied. That includes entries at the end which
-//! are not known to be committed: the lost members may have acknowledged them. A client whose write was not
-//! acknowledged can't know whether it was executed, so this breaks no promise.
+//! Raft's rule applies: of two logs, the one with the higher last term is more up to date, and with equal
+//! terms the longer one. The most up-to-date log of a majority of the voters has every acknowledged write,
+//! since each write was acknowledged by a majority, and two majorities share a member. With fewer members,
+//! writes may be missing that only the others had.
+//!
+//! This holds within one history only, and equal IDs do not show that: they are computed from flags. So copies are
+//! ranked together only if they share an identity, a log entry with a random request ID, or changes of keys, and contradict each
+//! other nowhere. A member counts towards a majority only if its log is shown to be that of the most complete copy.
 
-pub mod assessment;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
-use std::io::{self, IoSlice};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::SystemTime;
+use disk::RealDisk;
+use prost::Message;
+use proto::etcdserverpb::RequestHeader;
+use proto::raftpb::{Entry, EntryType};
+use proto::storepb::Commit;
+use sha2::{Digest, Sha256};
+use snapshot_db::Database;
+use types::{Index, Revision, Term};
 
-use disk::{Disk, RealDisk};
-use lease::Lessor;
-use mvcc::Head;
-use parking_lot::Mutex;
-use snapshot_db::ImportError;
-use state_machine::{Effect, Machine};
-use thiserror::Error;
+use crate::open::BOOTSTRAP_TERM;
+use crate::overlap::{self, Overlap};
+use crate::source::{Backup, SourceError};
 
-use self::assessment::Copy;
-use crate::restore::{RestoreError, check_hash};
-use crate::{
-    DataDir, LoadStateError, LoadedState, Options, StateOptions, Storage, StorageError, count_keys,
-    load_state,
-};
-
-/// Entries that are applied before the store is synced.
-const ENTRIES_PER_BATCH: usize = 1000;
-
-/// Bytes that are copied at a time.
-const COPY_BYTES: usize = 1 << 20;
-
-/// The state machine's settings. No leases expire and no members join here.
-const STATE_OPTIONS: StateOptions = StateOptions {
-    election_timeout_ms: 1000,
-    request_timeout_ms: 7000,
-    learners_max: usize::MAX,
-};
-
-/// Why a copy can't be used.
-#[derive(Debug, Error)]
-pub enum RecoverError {
-    #[error("cannot read {}: {error}", path.display())]
-    Read { path: PathBuf, error: io::Error },
-    #[error("cannot write {}: {error}", path.display())]
-    Write { path: PathBuf, error: io::Error },
-    #[error("cannot copy {} to {}: {error}", from.display(), to.display())]
-    Copy {
-        from: PathBuf,
-        to: PathBuf,
-        error: io::Error,
-    },
-    #[error("{} is used by a running member; stop it first", .0.display())]
-    InUse(PathBuf),
-    #[error(
-        "{} is not the data directory of a member: it has no member/wal; if the log is elsewhere (--wal-dir), \
-         link it there", .0.display()
-    )]
-    NoLog(PathBuf),
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    #[error(transparent)]
-    State(#[from] LoadStateError),
-    #[error(transparent)]
-    Apply(#[from] state_machine::Fatal),
-    #[error("cannot apply a membership change: {0}")]
-    ConfChange(#[from] consensus::ConfChangeError),
-    #[error(transparent)]
-    Sync(#[from] store::SyncError),
-    #[error("cannot read the store: {0}")]
-    Values(#[from] mvcc::ReadError),
-    /// A backup does not have the hash that is stored at its end.
-    #[error(transparent)]
-    Hash(#[from] RestoreError),
-    #[error(transparent)]
-    Import(#[from] ImportError),
+/// The state of a data directory or backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Copy {
+    /// The cluster and the member. `None` for a backup.
+    pub owner: Option<(u64, u64)>,
+    /// The identity of its history. Backups, and data of Go etcd and of older releases, have none.
+    pub history: Option<u64>,
+    /// Term and index of the last log entry.
+    pub last: (Term, Index),
+    /// The last entry that this copy knows to be committed.
+    pub committed: Index,
+    /// The revision after that entry.
+    pub committed_revision: i64,
+    /// The entries from the last snapshot on. A backup knows only its last one.
+    pub entries: BTreeMap<Index, Mark>,
+    pub revision: i64,
+    /// The number of keys at that revision.
+    pub keys: i64,
+    /// The IDs of the cluster's voters after the last entry.
+    pub voters: BTreeSet<u64>,
 }
 
-/// A copy that was read, as a backup whose hash is checked.
-#[derive(Debug)]
-pub struct Found {
-    pub copy: Copy,
-    /// When the log or the backup was last written.
-    pub written: Option<SystemTime>,
-    /// The file to restore from.
-    pub backup: PathBuf,
+/// What is known of a log entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mark {
+    /// 0 if it is unknown.
+    term: Term,
+    /// The hash of its data.
+    digest: Option<[u8; 32]>,
+    /// Whether it has a request ID, so that no other history has the same data.
+    is_unique: bool,
 }
 
-/// Reads a data directory or a backup. `scratch` is a directory for temporary files, which must not exist.
-/// The backup of a data directory is written there.
-pub fn read(source: &Path, scratch: &Path) -> Result<Found, RecoverError> {
-    let metadata = std::fs::metadata(source).map_err(|error| RecoverError::Read {
-        path: source.to_owned(),
-        error,
-    })?;
-    match metadata.is_dir() {
-        true => read_member(source, scratch),
-        false => read_backup(source),
+/// The fields of an entry that may have its request ID.
+#[derive(Message)]
+struct RequestIds {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(message, optional, tag = "100")]
+    header: Option<RequestHeader>,
+}
+
+impl Mark {
+    pub(crate) fn of(entry: &Entry) -> Mark {
+        let data = entry.data.as_deref().unwrap_or_default();
+        let has_id = |ids: RequestIds| ids.id != 0 || ids.header.is_some_and(|header| header.id != 0);
+        Mark {
+            term: entry.term,
+            // Each founder writes the first entries itself, and their bytes may differ.
+            digest: (entry.term > BOOTSTRAP_TERM).then(|| Sha256::digest(data).into()),
+            is_unique: entry.r#type() == EntryType::EntryNormal && RequestIds::decode(data).is_ok_and(has_id),
+        }
+    }
+
+    pub(crate) fn of_term(term: Term) -> Mark {
+        Mark {
+            term,
+            digest: None,
+            is_unique: false,
+        }
     }
 }
 
-fn read_backup(file: &Path) -> Result<Found, RecoverError> {
-    check_hash(&RealDisk, file, &mut |_, _, _| {})?;
-    let position = snapshot_db::log_position(&RealDisk, file)?;
-    let status = snapshot_db::status(&RealDisk, file, &mut |_, _| {})?;
-    let voters = position.conf_state.unwrap_or_default().voters;
-    let index = position.index.unwrap_or_default();
-    Ok(Found {
-        copy: Copy {
-            owner: None,
-            last: (position.term.unwrap_or_default(), index),
-            committed: index,
-            revision: status.revision,
-            keys: status.keys as i64,
-            voters: voters.into_iter().collect(),
-        },
-        written: written(file),
-        backup: file.to_owned(),
-    })
+/// Copies that are shown to be of one history.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct History {
+    /// Their positions in the list of all copies. The first is the most complete one.
+    pub copies: Vec<usize>,
+    pub completeness: Completeness,
 }
 
-fn read_member(data_dir: &Path, scratch: &Path) -> Result<Found, RecoverError> {
-    let wal = data_dir.join("member/wal");
-    if !wal.is_dir() {
-        return Err(RecoverError::NoLog(data_dir.to_owned()));
-    }
-    check_not_in_use(&wal)?;
-    let copied = scratch.join("data");
-    copy_directory(&data_dir.join("member"), &copied.join("member"))?;
-    let disk: Arc<dyn Disk> = Arc::new(disk::Unsynced(RealDisk));
-    let storage = Storage::open(disk, &DataDir::new(&copied, None), Options::default(), None)?;
-    let backup = scratch.join("backup.db");
-    let copy = apply_log(storage, &backup)?;
-    // The space may be needed for the next copy. What is left is removed with `scratch`.
-    let _ = std::fs::remove_dir_all(&copied);
-    let files = RealDisk.list(&wal).map_err(read_error(&wal))?;
-    let segments = files.iter().filter(|name| name.ends_with(".wal"));
-    Ok(Found {
-        copy,
-        written: segments.filter_map(|name| written(&wal.join(name))).max(),
-        backup,
-    })
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Completeness {
+    /// It has every acknowledged write, unless a member has gone on since its directory was copied.
+    Whole,
+    /// It has everything that the given copies have, but other members may have had more.
+    MembersMissing { found: usize, voters: usize },
+    /// It is a backup, and nothing is known of later writes.
+    Backup,
 }
 
-fn written(file: &Path) -> Option<SystemTime> {
-    std::fs::metadata(file)
-        .and_then(|metadata| metadata.modified())
-        .ok()
+/// What two copies show about each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Relation {
+    Different,
+    Unknown,
+    /// The older one has no keys that the history of the newer one lacks.
+    SameKeys,
+    SameLog,
 }
 
-/// Applies all entries of the log, and writes the result as a backup.
-fn apply_log(storage: Storage, backup: &Path) -> Result<Copy, RecoverError> {
-    let Storage {
-        id,
-        cluster_id,
-        store,
-        recovered,
-        restored,
-        ..
-    } = storage;
-    let mvcc = recovered.mvcc;
-    let LoadedState { machine, lessor, .. } =
-        load_state(STATE_OPTIONS, &store, &mvcc, recovered.tables, recovered.commit)?;
-    let (mut machine, lessor): (Machine, Mutex<Lessor>) = (machine, Mutex::new(lessor));
-    let mut head = Head::new(mvcc.clone());
-    let mut conf_state = restored.conf_state;
-    let mut last = (restored.snapshot.term, restored.snapshot.index);
-    let is_new = |entry: &&proto::raftpb::Entry| entry.index > restored.applied;
-    let entries: Vec<_> = restored.entries.iter().filter(is_new).collect();
-    if let Some(entry) = restored.entries.last() {
-        last = (entry.term, entry.index);
-    }
-    for batch in entries.chunks(ENTRIES_PER_BATCH) {
-        for entry in batch {
-            let applied = machine.apply(&mut head, &lessor, entry, 0)?;
-            if let Effect::ConfChange(change) = applied.effect {
-                conf_state = consensus::apply_conf_change(&conf_state, &change)?;
+/// Sorts backups into histories. Only if there is one history can its most complete copy be chosen without the operator.
+pub fn histories(backups: &[&Backup]) -> Result<Vec<History>, SourceError> {
+    let copies: Vec<&Copy> = backups.iter().map(|backup| &backup.copy).collect();
+    assess(&copies, |left, right| compare_keys(backups[left], backups[right]))
+}
+
+/// Compares what both know to be committed. Later entries may differ in one history too.
+fn compare_keys(left: &Backup, right: &Backup) -> Result<Overlap, SourceError> {
+    let open = |backup: &Backup| {
+        let database = Database::open(&RealDisk, &backup.file)?;
+        let committed = Commit {
+            applied_index: backup.copy.committed,
+            revision: backup.copy.committed_revision,
+            ..database.commit.clone()
+        };
+        Ok::<_, SourceError>((committed, database))
+    };
+    let (left, right) = (open(left)?, open(right)?);
+    let compared = overlap::compare((&left.0, left.1.changes()?), (&right.0, right.1.changes()?));
+    Ok(compared?)
+}
+
+fn assess<E>(
+    copies: &[&Copy],
+    mut compare_keys: impl FnMut(usize, usize) -> Result<Overlap, E>,
+) -> Result<Vec<History>, E> {
+    // Of equal copies, the first one that is a member's is used: a backup has no log.
+    let rank = |copy: &Copy| Reverse((copy.last, copy.revision, copy.owner.is_some()));
+    let mut ranked: Vec<usize> = (0..copies.len()).collect();
+    ranked.sort_by_key(|position| rank(copies[*position]));
+    // Each copy with its relation to the first of its group.
+    let mut groups: Vec<Vec<(usize, Relation)>> = Vec::new();
+    'copies: for position in ranked {
+        for group in &mut groups {
+            let relations = group.iter().map(|(newer, _)| {
+                relation(copies[*newer], copies[position], || {
+                    compare_keys(*newer, position)
+                })
+            });
+            let relations = relations.collect::<Result<Vec<_>, E>>()?;
+            let is_linked = relations.iter().any(|relation| *relation != Relation::Unknown);
+            if is_linked && !relations.contains(&Relation::Different) {
+                group.push((position, relations[0]));
+                continue 'copies;
             }
-            let sealed = head.seal(entry.index, entry.term, Some(conf_state.clone()));
-            let (revision, compacted) = (sealed.commit.revision, sealed.commit.compact_revision);
-            store.append(sealed);
-            mvcc.publish(revision, compacted);
         }
-        store.sync_step()?;
+        groups.push(vec![(position, Relation::SameLog)]);
     }
-    write_backup(store.snapshot()?, backup)?;
-    Ok(Copy {
-        owner: Some((cluster_id.0, id.0)),
-        last,
-        committed: restored.hard_state.commit,
-        revision: mvcc.current(),
-        keys: count_keys(&mvcc).map_err(LoadStateError::from)?,
-        voters: conf_state.voters.iter().copied().collect(),
+    let history = |group: &Vec<(usize, Relation)>| History {
+        copies: group.iter().map(|(position, _)| *position).collect(),
+        completeness: completeness(copies, group),
+    };
+    Ok(groups.iter().map(history).collect())
+}
+
+/// Reads the keys only if the logs do not decide.
+fn relation<E>(
+    newer: &Copy,
+    older: &Copy,
+    compare_keys: impl FnOnce() -> Result<Overlap, E>,
+) -> Result<Relation, E> {
+    let is_other_cluster = newer.owner.zip(older.owner).is_some_and(|(a, b)| a.0 != b.0);
+    let has_same_identity = newer.history.zip(older.history).map(|(a, b)| a == b);
+    if is_other_cluster
+        || has_same_identity == Some(false)
+        || term_goes_back(newer, older)
+        || term_goes_back(older, newer)
+    {
+        return Ok(Relation::Different);
+    }
+    let (mut shares_request, mut shares_position) = (false, false);
+    for (index, ours) in older.entries.iter().filter(|(_, mark)| mark.term != 0) {
+        let Some(theirs) = newer.entries.get(index).filter(|mark| mark.term != 0) else {
+            continue;
+        };
+        let has_same_data = ours.digest.zip(theirs.digest).map(|(a, b)| a == b);
+        match (ours.term == theirs.term, has_same_data) {
+            (true, Some(false)) => return Ok(Relation::Different),
+            (true, Some(true)) if ours.is_unique => shares_request = true,
+            (true, _) => shares_position |= ours.term > BOOTSTRAP_TERM,
+            (false, _) if *index <= newer.committed.min(older.committed) => return Ok(Relation::Different),
+            // A leader has replaced an entry that was not committed.
+            (false, _) => {}
+        }
+    }
+    if shares_request {
+        return Ok(Relation::SameLog);
+    }
+    Ok(match compare_keys()? {
+        Overlap::Contradiction => Relation::Different,
+        _ if has_same_identity == Some(true) => Relation::SameLog,
+        Overlap::Shared if shares_position => Relation::SameLog,
+        Overlap::Shared => Relation::SameKeys,
+        Overlap::Nothing if older.revision <= Revision::FIRST => Relation::SameKeys,
+        Overlap::Nothing => Relation::Unknown,
     })
 }
 
-fn write_backup(snapshot: store::Snapshot, path: &Path) -> Result<(), RecoverError> {
-    let failed = |error| RecoverError::Write {
-        path: path.to_owned(),
-        error,
-    };
-    let file = RealDisk.create(path).map_err(failed)?;
-    let compacted = snapshot.commit().compact_revision;
-    let (mut offset, mut written) = (0, Ok(()));
-    snapshot_db::backup(snapshot, compacted, |_, bytes| {
-        written = file.write_at(&[IoSlice::new(&bytes)], offset);
-        offset += bytes.len() as u64;
-        written.is_ok()
-    })?;
-    written.and_then(|()| file.sync_data()).map_err(failed)
+/// Whether `to` has committed at least as far as `from`, but in a lower term.
+fn term_goes_back(from: &Copy, to: &Copy) -> bool {
+    let term = |copy: &Copy| copy.entries.get(&copy.committed).map_or(0, |mark| mark.term);
+    from.committed <= to.committed && term(to) != 0 && term(from) > term(to)
 }
 
-/// Checks that no server has locked the log. Files that can't be opened for writing can't be in use by a
-/// member that runs as this user.
-fn check_not_in_use(wal: &Path) -> Result<(), RecoverError> {
-    for name in RealDisk.list(wal).map_err(read_error(wal))? {
-        let path = wal.join(&name);
-        if !name.ends_with(".wal") {
-            continue;
-        }
-        if let Ok(file) = RealDisk.open_writable(&path)
-            && !file.try_lock().map_err(read_error(&path))?
-        {
-            return Err(RecoverError::InUse(wal.to_owned()));
-        }
-    }
-    Ok(())
-}
-
-/// Copies a directory with everything in it. Links are followed.
-fn copy_directory(from: &Path, to: &Path) -> Result<(), RecoverError> {
-    let failed = |error| RecoverError::Copy {
-        from: from.to_owned(),
-        to: to.to_owned(),
-        error,
-    };
-    RealDisk.create_dir_all(to).map_err(failed)?;
-    for entry in std::fs::read_dir(from).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        let (path, copy) = (entry.path(), to.join(entry.file_name()));
-        match path.is_dir() {
-            true => copy_directory(&path, &copy)?,
-            false => copy_file(&path, &copy).map_err(failed)?,
-        }
-    }
-    Ok(())
-}
-
-/// Copies the content only: the copy is writable, even if the original is not.
-fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
-    let (from, to) = (RealDisk.open(from)?, RealDisk.create(to)?);
-    let mut buffer = vec![0; COPY_BYTES];
-    let mut offset = 0;
-    loop {
-        let read = from.read_at(&mut buffer, offset)?;
-        if read == 0 {
-            return Ok(());
-        }
-        to.write_at(&[IoSlice::new(&buffer[..read])], offset)?;
-        offset += read as u64;
+fn completeness(copies: &[&Copy], group: &[(usize, Relation)]) -> Completeness {
+    let best = copies[group[0].0];
+    let linked = group
+        .iter()
+        .filter(|(_, relation)| *relation == Relation::SameLog);
+    let members = linked.filter_map(|(position, _)| Some(copies[*position].owner?.1));
+    let found = members
+        .collect::<BTreeSet<_>>()
+        .intersection(&best.voters)
+        .count();
+    let voters = best.voters.len();
+    match () {
+        // If a backup is newer than all logs, the members have gone on after them.
+        () if best.owner.is_none() => Completeness::Backup,
+        () if found * 2 > voters => Completeness::Whole,
+        () => Completeness::MembersMissing { found, voters },
     }
 }
 
-fn read_error(path: &Path) -> impl FnOnce(io::Error) -> RecoverError + use<> {
-    let path = path.to_owned();
-    move |error| RecoverError::Read { path, error }
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use super::*;
+
+    /// A put whose request ID depends on the life of the cluster and on the position.
+    fn put(life: u64, index: Index, term: Term) -> Mark {
+        let header = RequestHeader {
+            id: (life << 32) | (term << 16) | index,
+            ..RequestHeader::default()
+        };
+        let ids = RequestIds {
+            id: 0,
+            header: Some(header),
+        };
+        Mark::of(&Entry {
+            index,
+            term,
+            data: Some(ids.encode_to_vec().into()),
+            ..Entry::default()
+        })
+    }
+
+    /// A member of a cluster of three. Its entries begin at `first`, have these terms, and are all committed.
+    fn member_in(life: u64, id: u64, first: Index, terms: &[Term]) -> Copy {
+        let entries: BTreeMap<_, _> = (first..)
+            .zip(terms)
+            .map(|(at, term)| (at, put(life, at, *term)))
+            .collect();
+        let (last, mark) = entries.last_key_value().unwrap();
+        Copy {
+            owner: Some((1, id)),
+            last: (mark.term, *last),
+            committed: *last,
+            revision: *last as i64,
+            voters: [1, 2, 3].into(),
+            entries,
+            ..Copy::default()
+        }
+    }
+
+    fn member(id: u64, terms: &[Term]) -> Copy {
+        member_in(1, id, 10, terms)
+    }
+
+    fn backup(term: Term, index: Index) -> Copy {
+        Copy {
+            owner: None,
+            entries: [(index, Mark::of_term(term))].into(),
+            ..member_in(1, 0, index, &[term])
+        }
+    }
+
+    fn assessed(copies: &[Copy], keys: Overlap) -> Vec<(Vec<usize>, Completeness)> {
+        let copies: Vec<&Copy> = copies.iter().collect();
+        let Ok(histories) = assess(&copies, |_, _| Ok::<_, Infallible>(keys));
+        let pairs = histories
+            .into_iter()
+            .map(|history| (history.copies, history.completeness));
+        pairs.collect()
+    }
+
+    const ONE_OF_THREE: Completeness = Completeness::MembersMissing { found: 1, voters: 3 };
+
+    #[test]
+    fn recover_prefers_the_higher_term_then_the_longer_log() {
+        let deposed = Copy {
+            committed: 10,
+            ..member(1, &[2, 2, 2, 2])
+        };
+        let copies = [deposed, member(2, &[2, 3, 3]), member(3, &[2, 3])];
+        assert_eq!(
+            assessed(&copies, Overlap::Nothing),
+            [(vec![1, 2, 0], Completeness::Whole)]
+        );
+        assert_eq!(
+            assessed(&copies[1..], Overlap::Nothing),
+            [(vec![0, 1], Completeness::Whole)]
+        );
+        assert_eq!(assessed(&[], Overlap::Nothing), []);
+    }
+
+    #[test]
+    fn recover_counts_only_members_whose_log_is_shown_to_be_the_same() {
+        let best = || member(2, &[2, 2]);
+        let founded_again = Copy {
+            revision: 1,
+            ..member_in(2, 3, 1, &[1, 1, 1])
+        };
+        for (other, keys) in [
+            (member(2, &[2]), Overlap::Shared),
+            (member_in(1, 3, 5, &[2]), Overlap::Shared),
+            (founded_again, Overlap::Nothing),
+            (backup(2, 11), Overlap::Shared),
+        ] {
+            assert_eq!(assessed(&[best(), other], keys), [(vec![0, 1], ONE_OF_THREE)]);
+        }
+        let at_snapshot = |id| Copy {
+            owner: Some((1, id)),
+            ..backup(2, 11)
+        };
+        let copies = [at_snapshot(1), at_snapshot(2)];
+        assert_eq!(
+            assessed(&copies, Overlap::Shared),
+            [(vec![0, 1], Completeness::Whole)]
+        );
+    }
+
+    #[test]
+    fn recover_compares_the_identities_of_histories() {
+        let with = |history, first| Copy {
+            history: Some(history),
+            ..member_in(1, first, first, &[2])
+        };
+        let same = assessed(&[with(7, 2), with(7, 1)], Overlap::Nothing);
+        assert_eq!(same, [(vec![0, 1], Completeness::Whole)]);
+        assert_eq!(assessed(&[with(7, 2), with(8, 1)], Overlap::Shared).len(), 2);
+    }
+
+    #[test]
+    fn recover_never_calls_a_backup_complete() {
+        let copies = [member(1, &[2]), member(2, &[2]), member(3, &[2]), backup(3, 90)];
+        assert_eq!(
+            assessed(&copies, Overlap::Shared),
+            [(vec![3, 0, 1, 2], Completeness::Backup)]
+        );
+    }
+
+    #[test]
+    fn recover_separates_copies_that_may_be_of_different_histories() {
+        let other_cluster = Copy {
+            owner: Some((9, 1)),
+            ..member(1, &[2])
+        };
+        for (other, keys) in [
+            (other_cluster, Overlap::Shared),
+            (member_in(2, 1, 10, &[2]), Overlap::Shared),
+            (member(1, &[2, 3, 4]), Overlap::Shared),
+            (backup(5, 8), Overlap::Shared),
+            (backup(2, 8), Overlap::Contradiction),
+            (backup(2, 8), Overlap::Nothing),
+            (backup(5, 90), Overlap::Nothing),
+        ] {
+            let copies = [member(2, &[2, 2, 4]), member(3, &[2, 2, 4]), other];
+            let found = assessed(&copies, keys);
+            assert_eq!(found.len(), 2, "{:?}", copies[2]);
+            assert!(found.contains(&(vec![0, 1], Completeness::Whole)), "{found:?}");
+        }
+    }
 }

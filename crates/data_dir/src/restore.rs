@@ -31,6 +31,7 @@ use wal::{SnapDir, Wal};
 use log_format::fields::json;
 
 use crate::open::{BOOTSTRAP_TERM, RESTORED_VOTE};
+use crate::removal::NewDir;
 
 /// Size of the SHA-256 hash at the end of a backup. Without it, the file's size is a multiple of
 /// `SECTOR_BYTES`.
@@ -117,24 +118,17 @@ pub fn restore(restore: &Restore, report: Report<'_>) -> Result<(), RestoreError
         "snap-dir" = %member.join("snap").display(),
         "restoring snapshot"
     );
-    let missing = |dir: &Path| disk::missing_dirs(&*disk, dir).map_err(error_at(dir));
-    let parents = [missing(&restore.data_dir)?, missing(disk::parent(&wal_dir))?];
-    let created = create(&disk, restore, [&member, &wal_dir], report);
-    if created.is_err() {
-        // Otherwise the next attempt would be refused. An error here is ignored, so that the first one is
-        // reported.
-        for dir in [&wal_dir, &member] {
-            let _ = disk.remove_dir_all(dir);
-        }
-        // Only empty directories are removed, because another member may be restored to the same parent.
-        for dir in parents.iter().flatten() {
-            let _ = std::fs::remove_dir(dir);
-        }
-    }
-    created
+    // After an error they are removed, because the next attempt would be refused otherwise.
+    let new_member = NewDir::create(&member).map_err(error_at(&member))?;
+    // The log may be in one of the directories that were just created.
+    let new_log = (!member.starts_with(&wal_dir)).then(|| NewDir::create(&wal_dir));
+    let new_log = new_log.transpose().map_err(error_at(&wal_dir))?;
+    create(&disk, restore, [&member, &wal_dir], report)?;
+    new_log.into_iter().chain([new_member]).for_each(NewDir::keep);
+    Ok(())
 }
 
-/// Creates the directories and files. None of them exist yet.
+/// Fills the two directories, which are empty.
 fn create(
     disk: &Arc<dyn Disk>,
     restore: &Restore,
@@ -270,8 +264,6 @@ fn write_log(
         vote: RESTORED_VOTE,
         commit: new_cluster.index,
     };
-    disk.create_dir_all(disk::parent(wal_dir))
-        .map_err(error_at(wal_dir))?;
     let snaps = SnapDir::open(disk.clone(), snap_dir).map_err(error_at(snap_dir))?;
     snaps.save(&snapshot).map_err(error_at(snap_dir))?;
     let entries = bootstrap_entries(new_cluster.members);

@@ -38,6 +38,7 @@ pub enum Command {
     },
     /// Prints the hash of the key-value history in a database file
     Hashkv {
+        /// A backup, a database, or the data directory of a stopped member.
         #[arg(value_name = "FILE")]
         file: Vec<PathBuf>,
         /// Revision up to which to hash; 0 means the latest.
@@ -98,6 +99,7 @@ pub enum Command {
 pub enum Snapshot {
     /// Shows the hash, revision, number of keys and size of a backup
     Status {
+        /// A backup, a database, or the data directory of a stopped member.
         #[arg(value_name = "FILE")]
         file: Vec<PathBuf>,
     },
@@ -107,6 +109,7 @@ pub enum Snapshot {
 
 #[derive(Args, Debug)]
 pub struct Restore {
+    /// A backup, a database, or the data directory of a stopped member.
     #[arg(value_name = "FILE")]
     pub file: Vec<PathBuf>,
     /// The new data directory. The default is NAME.etcd.

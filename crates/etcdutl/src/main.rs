@@ -7,23 +7,24 @@
 #![allow(clippy::disallowed_methods)]
 
 mod arguments;
+mod database;
 mod log;
 mod output;
 mod progress;
 mod recover;
 
-use std::fmt::Display;
-use std::os::unix::fs::FileTypeExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
 use arguments::{Arguments, Command, Layout, Restore, Snapshot};
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches};
+use data_dir::DataDir;
 use data_dir::convert::{Version, to_bolt, to_first_native, to_native};
 use data_dir::maintain::{self, MaintainError};
 use data_dir::restore::{RestoreError, restore};
+use database::Database;
 use disk::RealDisk;
 use initial_cluster::{Url, parse_initial_cluster};
 use output::{Output, render};
@@ -201,9 +202,9 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
                 file,
                 Failure::arguments("snapshot status requires exactly one argument"),
             )?;
-            check_exists(&file, "stat")?;
+            let database = Database::at(&file, "stat", "")?;
             let mut progress = progress::Progress::default();
-            let status = snapshot_db::status(&RealDisk, &file, &mut |done, total| {
+            let status = snapshot_db::status(&RealDisk, &database.file, &mut |done, total| {
                 progress.update("reading", done, total);
             });
             drop(progress);
@@ -215,9 +216,9 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
         Command::Hashkv { file, rev } => {
             let error = Failure::new(1, format!("accepts 1 arg(s), received {}", file.len()));
             let file = one_file(file, error)?;
-            check_exists(&file, "stat")?;
+            let database = Database::at(&file, "stat", "")?;
             let mut progress = progress::Progress::default();
-            let hash = snapshot_db::hash_kv(&RealDisk, &file, rev, &mut |done, total| {
+            let hash = snapshot_db::hash_kv(&RealDisk, &database.file, rev, &mut |done, total| {
                 progress.update("reading", done, total);
             });
             drop(progress);
@@ -267,11 +268,18 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             to,
             target_version,
         } => {
+            let (dir, now) = (
+                DataDir {
+                    path: data_dir,
+                    wal_dir,
+                },
+                SystemTime::now(),
+            );
             let report = match to {
-                Layout::Bolt => to_bolt(&data_dir, wal_dir.as_deref(), target_version)?,
-                Layout::Native => to_native(&data_dir, wal_dir.as_deref())?,
+                Layout::Bolt => to_bolt(&dir, target_version, now)?,
+                Layout::Native => to_native(&dir, now)?,
                 Layout::FirstNative => {
-                    let database = to_first_native(&data_dir, wal_dir.as_deref())?;
+                    let database = to_first_native(&dir, now)?;
                     return Ok(format!("Converted: every release opens {}\n", database.display()));
                 }
             };
@@ -297,37 +305,6 @@ fn one_file(mut files: Vec<PathBuf>, error: Failure) -> Result<PathBuf, Failure>
     match (files.pop(), files.is_empty()) {
         (Some(file), true) => Ok(file),
         _ => Err(error),
-    }
-}
-
-/// Checks that a file exists, and is not a stream. As in etcd, the error names the operation that was about to
-/// follow.
-fn check_exists(file: &Path, operation: &str) -> Result<(), Failure> {
-    check_no_stream(file)?;
-    let failed = |why: &dyn Display| {
-        let text = format!("{operation} {}: {why}", file.display());
-        Err(Failure::new(1, text))
-    };
-    match file.try_exists() {
-        Ok(true) => Ok(()),
-        Ok(false) => failed(&"no such file or directory"),
-        Err(error) => failed(&error),
-    }
-}
-
-/// Refuses standard input and other streams, which would look like empty files.
-fn check_no_stream(file: &Path) -> Result<(), Failure> {
-    let is_stream = match file.metadata().map(|metadata| metadata.file_type()) {
-        Ok(kind) => kind.is_fifo() || kind.is_socket() || kind.is_char_device(),
-        Err(_) => file == Path::new("-"),
-    };
-    match is_stream {
-        true => Err(
-            Failure::new(1, format!("{} is not a regular file", file.display())).advice(Some(
-                "A backup is not read in order, so it can't come from a pipe. Write it to a file first.",
-            )),
-        ),
-        false => Ok(()),
     }
 }
 
@@ -381,13 +358,13 @@ fn restore_backup(flags: Restore) -> Result<String, Failure> {
         }
         _ => {}
     }
-    check_exists(&backup, "open")?;
     let data_dir = match flags.data_dir.as_str() {
         "" => format!("{}.etcd", flags.name),
         folder => folder.to_owned(),
     };
+    let database = Database::at(&backup, "open", &data_dir)?;
     let request = data_dir::restore::Restore {
-        backup,
+        backup: database.file.clone(),
         data_dir: data_dir.into(),
         wal_dir: Some(flags.wal_dir)
             .filter(|folder| !folder.is_empty())

@@ -4,46 +4,21 @@
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use data_dir::recover::assessment::{Assessment, Completeness, DifferentClusters, assess};
-use data_dir::recover::{Found, read};
+use data_dir::recover::{Completeness, History, histories};
 use data_dir::restore;
+use data_dir::source::{Backup, Source};
 use initial_cluster::{Url, parse_initial_cluster};
 use serde_json::json;
 use types::print::{self, Format};
 
 use crate::arguments::Recover;
+use crate::database::{check_no_stream, scratch};
 use crate::progress::Progress;
 use crate::{Failure, initial_cluster_failure, restore_failure};
 
-/// A directory for temporary files, which is removed in the end.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    /// The copies may be large, so they are made where the new data directory will be.
-    fn create(data_dir: &str) -> Result<Self, Failure> {
-        let name = format!("etcdutl-recover-{}", std::process::id());
-        let parent = match data_dir {
-            "" => std::env::temp_dir(),
-            dir => Path::new(dir).parent().unwrap_or(Path::new("")).to_owned(),
-        };
-        let path = parent.join(name);
-        let created = std::fs::create_dir_all(&parent).and_then(|()| std::fs::create_dir(&path));
-        created.map_err(|error| Failure::new(1, format!("cannot create {}: {error}", path.display())))?;
-        Ok(Scratch(path))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_dir_all(&self.0) {
-            eprintln!("cannot remove {}: {error}", self.0.display());
-        }
-    }
-}
-
 /// The copies that could be read, and the errors of the others.
 struct Sources {
-    found: Vec<(PathBuf, Found)>,
+    found: Vec<(PathBuf, Backup)>,
     failed: Vec<(PathBuf, String)>,
 }
 
@@ -64,37 +39,37 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
     flags
         .sources
         .iter()
-        .try_for_each(|source| crate::check_no_stream(source))?;
+        .try_for_each(|source| check_no_stream(source))?;
     let initial_cluster = parse_initial_cluster(&flags.initial_cluster).map_err(initial_cluster_failure)?;
     let advertise_peer =
         Url::parse_list(&flags.initial_advertise_peer_urls).map_err(initial_cluster_failure)?;
 
-    let scratch = Scratch::create(&flags.data_dir)?;
-    let sources = read_all(&flags.sources, &scratch);
-    let copies: Vec<_> = sources
-        .found
-        .iter()
-        .map(|(_, found)| found.copy.clone())
-        .collect();
-    let assessment = assess(&copies).map_err(|DifferentClusters(one, other)| {
-        Failure::new(
-            1,
-            format!("the data is from different clusters ({one:x} and {other:x})"),
-        )
-        .advice(Some("Name only data of the cluster to recover."))
-    })?;
-    let Some(assessment) = assessment else {
-        let reasons = sources.failed.iter().map(|(_, reason)| format!("\n  {reason}"));
-        return Err(Failure::new(
-            1,
-            format!("nothing can be recovered:{}", reasons.collect::<String>()),
-        ));
+    let scratch = scratch(&flags.data_dir)?;
+    let sources = read_all(&flags.sources, scratch.path());
+    let backups: Vec<&Backup> = sources.found.iter().map(|(_, backup)| backup).collect();
+    let histories = histories(&backups)?;
+    let report = |created| match format {
+        Format::Json => to_json(&sources, &histories, created),
+        _ => to_text(&sources, &histories, created),
     };
-    let best = &sources.found[assessment.best].1;
+    let best = match histories.as_slice() {
+        [] => {
+            let reasons = sources.failed.iter().map(|(_, reason)| format!("\n  {reason}"));
+            return Err(Failure::new(
+                1,
+                format!("nothing can be recovered:{}", reasons.collect::<String>()),
+            ));
+        }
+        [only] => backups[only.copies[0]],
+        _ => {
+            print!("{}", report(None));
+            return Err(several_histories(&backups));
+        }
+    };
     let mut created = None;
     if !flags.data_dir.is_empty() {
         let request = restore::Restore {
-            backup: best.backup.clone(),
+            backup: best.file.clone(),
             data_dir: flags.data_dir.clone().into(),
             wal_dir: Some(flags.wal_dir)
                 .filter(|dir| !dir.is_empty())
@@ -119,20 +94,30 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
             best.copy.revision.saturating_add_unsigned(flags.bump_revision),
         ));
     }
-    Ok(match format {
-        Format::Json => to_json(&sources, &assessment, created),
-        _ => to_text(&sources, &assessment, created),
-    })
+    Ok(report(created))
 }
 
-fn read_all(paths: &[PathBuf], scratch: &Scratch) -> Sources {
+fn several_histories(backups: &[&Backup]) -> Failure {
+    let mut clusters = backups.iter().filter_map(|backup| Some(backup.copy.owner?.0));
+    let first = clusters.next();
+    let text = match first.zip(clusters.find(|other| Some(*other) != first)) {
+        Some((one, other)) => format!("the data is from different clusters ({one:x} and {other:x})"),
+        None => "the copies may be of different histories, so it is unknown which has the newest writes"
+            .to_owned(),
+    };
+    Failure::new(1, text).advice(Some(
+        "Nothing was created. Choose a history, and run the command again with only its sources.",
+    ))
+}
+
+fn read_all(paths: &[PathBuf], scratch: &Path) -> Sources {
     let mut sources = Sources {
         found: Vec::new(),
         failed: Vec::new(),
     };
     for (number, path) in paths.iter().enumerate() {
         eprintln!("Reading {}", path.display());
-        match read(path, &scratch.0.join(number.to_string())) {
+        match Source::at(path).read(&scratch.join(number.to_string()), SystemTime::now()) {
             Ok(found) => sources.found.push((path.clone(), found)),
             Err(error) => sources.failed.push((path.clone(), error.to_string())),
         }
@@ -140,14 +125,14 @@ fn read_all(paths: &[PathBuf], scratch: &Scratch) -> Sources {
     sources
 }
 
-/// The time at which a copy was last written, as in logs.
-fn written(found: &Found) -> Option<String> {
+/// The time at which the files of a copy were last changed, as in logs.
+fn written(found: &Backup) -> Option<String> {
     let since_1970 = |time: SystemTime| time.duration_since(UNIX_EPOCH).ok();
     found.written.and_then(since_1970).map(log_format::timestamp)
 }
 
-fn to_text(sources: &Sources, assessment: &Assessment, created: Option<(String, i64)>) -> String {
-    let row = |(path, found): &(PathBuf, Found)| {
+fn to_text(sources: &Sources, histories: &[History], created: Option<(String, i64)>) -> String {
+    let row = |(path, found): &(PathBuf, Backup)| {
         let copy = &found.copy;
         vec![
             path.display().to_string(),
@@ -174,22 +159,41 @@ fn to_text(sources: &Sources, assessment: &Assessment, created: Option<(String, 
     for (path, reason) in &sources.failed {
         text += &format!("{} was left out: {reason}\n", path.display());
     }
-    let (path, best) = &sources.found[assessment.best];
+    let [only] = histories else {
+        for (number, history) in (1..).zip(histories) {
+            let paths = history
+                .copies
+                .iter()
+                .map(|copy| sources.found[*copy].0.display().to_string());
+            let Backup { copy, .. } = &sources.found[history.copies[0]].1;
+            text += &format!(
+                "\nHistory {number}, with {} keys at revision {}: {}",
+                copy.keys,
+                copy.revision,
+                paths.collect::<Vec<_>>().join(" ")
+            );
+        }
+        return text + "\n";
+    };
+    let (path, best) = &sources.found[only.copies[0]];
+    let revision = best.copy.revision;
     text += &format!(
-        "\nThe most complete copy is {}, at revision {}.\n",
-        path.display(),
-        best.copy.revision
+        "\nThe most complete copy is {}, at revision {revision}.\n",
+        path.display()
     );
-    let since = written(best).map_or(String::new(), |time| format!(" after {time}"));
-    text += &match &assessment.completeness {
+    text += &match &only.completeness {
         Completeness::Whole => {
-            "It has every acknowledged write, because a majority of the members was read.\n".to_owned()
+            "It has every acknowledged write, because a majority of the members was read, \
+                                unless a directory is an older copy of its member's.\n"
+                .to_owned()
         }
         Completeness::MembersMissing { found, voters } => format!(
-            "Writes{since} may be missing: {found} of {voters} voting members were read, and the others may \
-             have acknowledged more.\n"
+            "Writes after revision {revision} may be missing: {found} of {voters} voting members were read and \
+             are shown to have this log, and the others may have acknowledged more.\n"
         ),
-        Completeness::Backup => format!("Writes{since} are missing: no member's log was read.\n"),
+        Completeness::Backup => {
+            format!("Writes after revision {revision} may be missing: no log that was read continues it.\n")
+        }
     };
     let uncertain = best.copy.last.1.saturating_sub(best.copy.committed);
     if uncertain > 0 {
@@ -208,10 +212,14 @@ fn to_text(sources: &Sources, assessment: &Assessment, created: Option<(String, 
     text
 }
 
-fn to_json(sources: &Sources, assessment: &Assessment, created: Option<(String, i64)>) -> String {
-    let copy = |(path, found): &(PathBuf, Found)| {
+fn to_json(sources: &Sources, histories: &[History], created: Option<(String, i64)>) -> String {
+    let copy = |(position, (path, found)): (usize, &(PathBuf, Backup))| {
+        let history = histories
+            .iter()
+            .position(|history| history.copies.contains(&position));
         json!({
-            "source": path,
+            "source": path.to_string_lossy(),
+            "history": history.map(|number| number + 1),
             "member": found.copy.owner.map(|(_, member)| member),
             "term": found.copy.last.0,
             "index": found.copy.last.1,
@@ -221,16 +229,19 @@ fn to_json(sources: &Sources, assessment: &Assessment, created: Option<(String, 
             "lastWritten": written(found),
         })
     };
-    let completeness = match assessment.completeness {
-        Completeness::Whole => "whole",
-        Completeness::MembersMissing { .. } => "members-missing",
-        Completeness::Backup => "backup",
+    let only = histories.first().filter(|_| histories.len() == 1);
+    let completeness = match only.map(|only| &only.completeness) {
+        Some(Completeness::Whole) => "whole",
+        Some(Completeness::MembersMissing { .. }) => "members-missing",
+        Some(Completeness::Backup) => "backup",
+        None => "different-histories",
     };
-    let failed = |(path, reason): &(PathBuf, String)| json!({"source": path, "error": reason});
+    let failed =
+        |(path, reason): &(PathBuf, String)| json!({"source": path.to_string_lossy(), "error": reason});
     let result = json!({
-        "copies": sources.found.iter().map(copy).collect::<Vec<_>>(),
+        "copies": sources.found.iter().enumerate().map(copy).collect::<Vec<_>>(),
         "failed": sources.failed.iter().map(failed).collect::<Vec<_>>(),
-        "best": sources.found[assessment.best].0,
+        "best": only.map(|only| sources.found[only.copies[0]].0.to_string_lossy()),
         "completeness": completeness,
         "dataDir": created.as_ref().map(|created| &created.0),
         "revision": created.map(|created| created.1),

@@ -125,6 +125,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         force_new_cluster: config.force_new_cluster,
     };
     let Storage {
+        disk,
         id,
         cluster_id,
         wal,
@@ -133,7 +134,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         received,
         recovered,
         restored,
-    } = Storage::open(disk.clone(), &dir, storage_options, bootstrap.as_ref())?;
+    } = Storage::open(disk, &dir, storage_options, bootstrap.as_ref(), SystemTime::now())?;
     let mvcc = recovered.mvcc;
     let state_options = StateOptions {
         election_timeout_ms: config.election_timeout.as_millis() as u64,

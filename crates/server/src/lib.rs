@@ -34,6 +34,7 @@ pub mod bootstrap;
 pub mod cluster;
 mod confine;
 mod console;
+mod empty_data_dir;
 pub mod fair_pool;
 pub mod http;
 pub mod insight;

@@ -15,6 +15,7 @@ use crate::cluster::id_check::{self, STARTING_TIMEOUT};
 use crate::cluster::member_client::MemberClient;
 use crate::cluster::{corruption, full_disk, history, learners, nospace, replacement, versions};
 use crate::confine::confine_if_enabled;
+use crate::empty_data_dir;
 use crate::http::{EarlyEndpoints, HttpEndpoints, PeerEndpoints, Port};
 use crate::insight;
 use crate::large_reads::{self, LargeReads};
@@ -187,7 +188,7 @@ async fn run_member(
     let bootstrap = match has_data {
         true => None,
         false => {
-            Storage::check_no_store(&disk::RealDisk, &data_dir).map_err(StartError::from)?;
+            empty_data_dir::check(&config)?;
             // This may take long if the member has to be replaced.
             let begin = async {
                 match restart {
@@ -202,6 +203,7 @@ async fn run_member(
             };
             tokio::select! {
                 bootstrap = begin => Some(bootstrap?),
+                error = empty_data_dir::wait_for_data(&config) => return Err(error.into()),
                 () = &mut stop => return Ok(End::Stopped),
             }
         }
@@ -360,8 +362,9 @@ async fn run_member(
         return end_refused(&config, refusal);
     }
     if let Some(urls) = yielded_to {
-        if !node.histories.summary().is_written {
-            replacement::remove_new_data(&config).map_err(|error| RunError::Failed(error.to_string()))?;
+        let own = node.histories.summary();
+        if !own.is_written {
+            empty_data_dir::give_up(&config, own.identity.history())?;
         }
         return Ok(End::Restart(Restart::Yielded(urls)));
     }
@@ -375,6 +378,6 @@ fn end_refused(config: &Config, refusal: Refusal) -> Result<End, RunError> {
     if refusal.member.data != LocalData::New || is_registered || config.auto_replace_delay.is_none() {
         return Err(BootstrapError::from(refusal).into());
     }
-    replacement::remove_new_data(config).map_err(|error| RunError::Failed(error.to_string()))?;
+    empty_data_dir::discard_unused(config)?;
     Ok(End::Restart(Restart::DataLost(refusal)))
 }

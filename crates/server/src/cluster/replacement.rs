@@ -79,6 +79,8 @@ impl Stored {
     }
 
     fn save(&self, config: &Config) -> std::io::Result<()> {
+        // This precedes each change of the membership, after which the real data would be of no use.
+        crate::empty_data_dir::check(config).map_err(std::io::Error::other)?;
         let json = serde_json::to_vec(self)?;
         RealDisk.create_dir_all(&config.member_dir())?;
         disk::replace_file(&RealDisk, &Self::path(config), &[IoSlice::new(&json)])
@@ -431,15 +433,6 @@ impl<'a> Driver<'a> {
             Step::IdIsAlive | Step::Done => {}
         }
     }
-}
-
-/// Removes a log that has only the founding members, and its empty store.
-pub fn remove_new_data(config: &Config) -> std::io::Result<()> {
-    let member = config.member_dir();
-    for directory in [config.wal_path(), member.join("kv"), member.join("snap")] {
-        disk::remove_dir_if_exists(&RealDisk, &directory)?;
-    }
-    Ok(())
 }
 
 /// What a member waits for, and what an operator can do about it.

@@ -1,0 +1,154 @@
+//! Why a member can't start from its data directory, and what the operator can do.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use snapshot_db::ImportError;
+use thiserror::Error;
+use types::{Index, Term};
+
+use crate::{DataDir, InstallError};
+
+/// How to go on if the data is of no use.
+const REPLACE: &str = "remove this member from the cluster, move its data directory aside, and add it again, or restore a backup";
+
+#[derive(Debug, Error)]
+pub enum StorageError {
+    #[error("cannot access data directory: {path}: {error}")]
+    Directory { path: PathBuf, error: std::io::Error },
+    /// The directory was written by Go etcd, but its log is missing.
+    #[error(
+        "{0} has a database of Go etcd in member/snap/db, but no raft log: restore its member/wal (see \
+         --wal-dir), or restore a backup into an empty --data-dir"
+    )]
+    GoLogMissing(PathBuf),
+    #[error("cannot write the raft log: {0}")]
+    LogWrite(#[from] wal::WriteError),
+    /// `--force-new-cluster` fails because the log contains an invalid membership change.
+    #[error("cannot create a new cluster from this data: {0}")]
+    ForceNewCluster(#[from] consensus::ConfChangeError),
+    /// There is a store, but no log.
+    #[error(
+        "{data_dir} has the data of a member, but its raft log is not in {wal}: restore the log, or set \
+         --wal-dir to its directory. If the log is lost, the member's votes and acknowledged entries are \
+         lost too: move the data directory aside, replace the member with `etcdctl member remove` and \
+         `etcdctl member add`, and start it with --initial-cluster-state=existing",
+        data_dir = data_dir.display(), wal = wal.display()
+    )]
+    LogMissing { data_dir: PathBuf, wal: PathBuf },
+    /// There is no log, and no `bootstrap` was passed to create one.
+    #[error("the raft log in {0} was removed while the member was starting")]
+    LogVanished(PathBuf),
+    #[error(
+        "this member started without data, but {0} has data now, which it has left unchanged: start the member \
+         again when all of it is in place"
+    )]
+    DataAppeared(PathBuf),
+    /// The directory of a member without data can't be read any more.
+    #[error(
+        "cannot check that {} still has no data: {error}. If a volume was mounted there, start the member again",
+        data_dir.display()
+    )]
+    Unchecked {
+        data_dir: PathBuf,
+        error: Box<StorageError>,
+    },
+    #[error(transparent)]
+    Log(#[from] wal::OpenError),
+    /// The log does not contain a member ID.
+    #[error("the raft log in {0} has no member ID; it is damaged, or not the log of a member")]
+    NoMetadata(PathBuf),
+    #[error("cannot store the identity of the cluster's history: {0}")]
+    History(std::io::Error),
+    #[error("cannot read the snapshot files: {0}")]
+    Snapshots(std::io::Error),
+    #[error(transparent)]
+    Store(#[from] store::OpenError),
+    #[error(transparent)]
+    StoreSync(#[from] store::SyncError),
+    #[error("cannot compare the store with the database of Go etcd: {0}")]
+    Compare(#[from] mvcc::ReadError),
+    /// The store ends before the log begins.
+    #[error(
+        "{error}. The missing data may have been in a snapshot from the leader, but its file {} does not \
+         exist", file.display()
+    )]
+    SnapshotMissing {
+        error: store::OpenError,
+        /// The missing database of the snapshot with which the log begins.
+        file: PathBuf,
+    },
+    #[error(
+        "the raft log in {} continues earlier data, but {} has that neither in kv nor in snap/db. A copy of a \
+         member needs all of this directory, not only snap and wal. If the rest is lost, {REPLACE}",
+        wal.display(), member.display()
+    )]
+    StateMissing { member: PathBuf, wal: PathBuf },
+    /// The database of a Go member can't be converted.
+    #[error(transparent)]
+    Convert(#[from] ImportError),
+    /// A snapshot from the leader can't be installed.
+    #[error(transparent)]
+    Install(#[from] InstallError),
+    /// The log does not continue the store or the database.
+    #[error(
+        "{state} does not belong to the raft log in {}, which {how}. Put the files of one member and one time \
+         together; a backup needs `etcdutl snapshot restore`. Otherwise {REPLACE}", wal.display()
+    )]
+    Misfit { state: Found, how: String, wal: PathBuf },
+    #[error(
+        "the store {} and the database {} cannot both belong to the raft log in {}, which ends at entry {last}; \
+         nothing was changed. {hint}Keep the one that came with the log, and move the other aside: `etcdutl snapshot \
+         status` shows what each has. A backup needs `etcdutl snapshot restore`", states[0], states[1], wal.display()
+    )]
+    TwoStates {
+        /// The store and the database.
+        states: Box<[Found; 2]>,
+        wal: PathBuf,
+        last: Index,
+        /// A sentence about those that the log does not continue, if there are any.
+        hint: &'static str,
+    },
+}
+
+impl StorageError {
+    /// Whether another process has locked the directory.
+    pub fn is_locked(&self) -> bool {
+        matches!(self, StorageError::Log(wal::OpenError::Locked { .. }))
+    }
+
+    /// For `map_err`: an error in the directory of a member that has started without data.
+    pub(crate) fn unchecked(dir: &DataDir) -> impl FnOnce(StorageError) -> Self {
+        move |error| StorageError::Unchecked {
+            data_dir: dir.path.clone(),
+            error: Box::new(error),
+        }
+    }
+
+    /// For `map_err`: adds the path to an I/O error.
+    pub(crate) fn at(path: &Path) -> impl Fn(std::io::Error) -> Self + use<> {
+        let path = path.to_owned();
+        move |error| StorageError::Directory {
+            path: path.clone(),
+            error,
+        }
+    }
+}
+
+/// A store or a database, and its last applied entry.
+#[derive(Debug)]
+pub struct Found {
+    pub path: PathBuf,
+    pub index: Index,
+    pub term: Option<Term>,
+}
+
+impl fmt::Display for Found {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (up to entry {}", self.path.display(), self.index)?;
+        match self.term {
+            Some(term) => write!(f, " of term {term})"),
+            None => write!(f, ")"),
+        }
+    }
+}

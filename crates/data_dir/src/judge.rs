@@ -1,0 +1,300 @@
+//! Decides what a start does with a data directory, from what is in it.
+//!
+//! A directory has a log, and up to two states that the log may continue: our store, and the database of Go etcd. Both
+//! are there after a crash in a conversion, after Go etcd was started on our directory, and after one directory was
+//! copied over another. A state is used only if nothing speaks against its belonging to the log. The table is in
+//! `docs/formats/data-directory.md`.
+//!
+//! Index and term do not identify a history: two clusters with the same flags soon both have an entry 9 of term 2. So
+//! two states are also compared by their keys. A single state of another history passes as the log's own only if one of
+//! the two has no identity.
+
+use std::collections::BTreeSet;
+
+use types::{Index, Term};
+
+use crate::overlap::Overlap;
+
+/// What a data directory has.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    pub log: Option<Log>,
+    pub store: Option<State>,
+    pub database: Option<State>,
+    /// How the contents of store and database compare.
+    pub overlap: Overlap,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Log {
+    /// The index of the snapshot that the log continues; 0 if it has all entries.
+    pub start: Index,
+    /// The terms of the entry at `start` and of all later ones.
+    pub terms: Vec<Term>,
+    /// The IDs of this member, and of all that the snapshot and the entries name.
+    pub members: BTreeSet<u64>,
+    /// The identity of its history, if it has one.
+    pub history: Option<u64>,
+    /// Whether the state at `start` has arrived from the leader, and can be installed.
+    pub has_received_start: bool,
+    /// Whether the cluster was restored from a backup, whose keys are in no entry.
+    pub is_restored: bool,
+}
+
+/// A store or a database.
+#[derive(Clone, Debug, Default)]
+pub struct State {
+    /// The last applied entry.
+    pub index: Index,
+    /// Its term, if it is known.
+    pub term: Option<Term>,
+    /// The IDs of the members. Empty if they are not known for certain.
+    pub members: BTreeSet<u64>,
+    /// The identity of its history. A database has none.
+    pub history: Option<u64>,
+    /// Whether it has neither keys nor an applied entry.
+    pub is_blank: bool,
+}
+
+/// Where the state of the member comes from. Whichever of store and database is not used is moved aside.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Plan {
+    /// The member is new, and needs a log.
+    Create,
+    /// The store is used, or an empty one. A state that has arrived from the leader is installed in it.
+    UseStore,
+    ImportDatabase,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    StoreWithoutLog,
+    DatabaseWithoutLog,
+    /// The log continues a state that is not there.
+    LogWithoutState,
+    Store(Misfit),
+    Database(Misfit),
+    /// The store and the database can't both belong to the log, and nothing proves which does.
+    TwoStates,
+}
+
+/// Why a log does not continue a state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Misfit {
+    /// The state ends before the log begins.
+    Behind,
+    /// The state has applied entries after the end of the log.
+    Ahead,
+    /// The log has another identity, or an entry of another term at the state's index, or names none of its members.
+    Foreign,
+}
+
+pub fn judge(facts: &Facts) -> Result<Plan, Refusal> {
+    let database = facts.database.as_ref().filter(|state| !state.is_blank);
+    let Some(log) = &facts.log else {
+        // Even a blank store shows that there was a log, which may have had votes.
+        return match (&facts.store, database) {
+            (Some(_), _) => Err(Refusal::StoreWithoutLog),
+            (None, Some(_)) => Err(Refusal::DatabaseWithoutLog),
+            (None, None) => Ok(Plan::Create),
+        };
+    };
+    let store = facts.store.as_ref().filter(|state| !state.is_blank);
+    // A database before the start of the log is only usable through the state from the leader.
+    let plan_for = |database: &State| match database.index >= log.start {
+        true => Plan::ImportDatabase,
+        false => Plan::UseStore,
+    };
+    match (store, database) {
+        (None, None) if log.has_received_start || (log.start == 0 && !log.is_restored) => Ok(Plan::UseStore),
+        (None, None) => Err(Refusal::LogWithoutState),
+        (Some(store), None) => log
+            .continues(store)
+            .map(|()| Plan::UseStore)
+            .map_err(Refusal::Store),
+        (None, Some(database)) => {
+            let fit = log.continues(database);
+            fit.map(|()| plan_for(database)).map_err(Refusal::Database)
+        }
+        (Some(store), Some(database)) => match (log.continues(store), log.continues(database)) {
+            (Err(_), Ok(())) if database.index >= log.start => Ok(Plan::ImportDatabase),
+            _ if facts.overlap == Overlap::Contradiction => Err(Refusal::TwoStates),
+            (Ok(()), Ok(())) if database.index > store.index => Ok(plan_for(database)),
+            (Ok(()), Ok(()) | Err(Misfit::Behind)) => Ok(Plan::UseStore),
+            _ => Err(Refusal::TwoStates),
+        },
+    }
+}
+
+impl Log {
+    /// The index of the last entry.
+    pub fn last(&self) -> Index {
+        self.start
+            .saturating_add(self.terms.len().saturating_sub(1) as u64)
+    }
+
+    pub fn continues(&self, state: &State) -> Result<(), Misfit> {
+        if state
+            .history
+            .zip(self.history)
+            .is_some_and(|(own, logs)| own != logs)
+        {
+            return Err(Misfit::Foreign);
+        }
+        let Some(offset) = state.index.checked_sub(self.start) else {
+            return self.has_received_start.then_some(()).ok_or(Misfit::Behind);
+        };
+        let term = usize::try_from(offset).ok().and_then(|at| self.terms.get(at));
+        let term = *term.ok_or(Misfit::Ahead)?;
+        let has_other_term = state.term.is_some_and(|own| own != term);
+        let has_other_members = !state.members.is_empty() && state.members.is_disjoint(&self.members);
+        match has_other_term || has_other_members {
+            true => Err(Misfit::Foreign),
+            false => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Misfit::{Ahead, Behind, Foreign};
+    use super::Plan::{Create, ImportDatabase, UseStore};
+    use super::*;
+
+    /// Entries 10 to 20 of term 2.
+    fn log() -> Log {
+        Log {
+            start: 10,
+            terms: vec![2; 11],
+            members: [1, 2].into(),
+            history: Some(7),
+            ..Log::default()
+        }
+    }
+
+    fn at(index: Index, term: Term) -> Option<State> {
+        Some(State {
+            index,
+            term: Some(term),
+            ..State::default()
+        })
+    }
+
+    fn blank() -> Option<State> {
+        Some(State {
+            is_blank: true,
+            ..State::default()
+        })
+    }
+
+    fn facts(log: impl Into<Option<Log>>, store: Option<State>, database: Option<State>) -> Facts {
+        Facts {
+            log: log.into(),
+            store,
+            database,
+            overlap: Overlap::Shared,
+        }
+    }
+
+    #[test]
+    fn data_dir_without_log_is_new_only_without_a_state() {
+        for (store, database, expected) in [
+            (None, None, Ok(Create)),
+            (None, blank(), Ok(Create)),
+            (blank(), None, Err(Refusal::StoreWithoutLog)),
+            (at(5, 2), at(5, 2), Err(Refusal::StoreWithoutLog)),
+            (None, at(5, 2), Err(Refusal::DatabaseWithoutLog)),
+        ] {
+            let facts = facts(None, store, database);
+            assert_eq!(judge(&facts), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn data_dir_uses_a_single_state_only_if_the_log_continues_it() {
+        let of_members = |id| {
+            at(15, 2).map(|state| State {
+                members: [id].into(),
+                ..state
+            })
+        };
+        let of_history = |id| {
+            at(15, 2).map(|state| State {
+                history: Some(id),
+                ..state
+            })
+        };
+        let without_term = at(15, 0).map(|state| State { term: None, ..state });
+        for (state, fit) in [
+            (at(9, 2), Err(Behind)),
+            (at(10, 2), Ok(())),
+            (at(20, 2), Ok(())),
+            (at(21, 2), Err(Ahead)),
+            (at(15, 3), Err(Foreign)),
+            (without_term, Ok(())),
+            (of_history(7), Ok(())),
+            (of_history(8), Err(Foreign)),
+            (of_members(2), Ok(())),
+            (of_members(3), Err(Foreign)),
+        ] {
+            for other in [None, blank()] {
+                let as_store = judge(&facts(log(), state.clone(), other.clone()));
+                assert_eq!(as_store, fit.map(|()| UseStore).map_err(Refusal::Store));
+                let as_database = judge(&facts(log(), other, state.clone()));
+                assert_eq!(
+                    as_database,
+                    fit.map(|()| ImportDatabase).map_err(Refusal::Database)
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn data_dir_without_state_needs_all_entries_or_a_state_from_the_leader() {
+        let whole = Log { start: 0, ..log() };
+        let restored = Log {
+            is_restored: true,
+            ..whole.clone()
+        };
+        let received = Log {
+            has_received_start: true,
+            ..log()
+        };
+        assert_eq!(judge(&facts(whole, None, None)), Ok(UseStore));
+        assert_eq!(judge(&facts(restored, None, None)), Err(Refusal::LogWithoutState));
+        assert_eq!(
+            judge(&facts(log(), blank(), blank())),
+            Err(Refusal::LogWithoutState)
+        );
+        for (store, database) in [
+            (None, None),
+            (at(5, 2), None),
+            (None, at(5, 2)),
+            (at(4, 2), at(5, 2)),
+        ] {
+            assert_eq!(judge(&facts(received.clone(), store, database)), Ok(UseStore));
+        }
+    }
+
+    #[test]
+    fn data_dir_with_two_states_uses_the_newer_unless_they_contradict() {
+        let refused = Err(Refusal::TwoStates);
+        for (store, database, if_agreeing, if_contradicting) in [
+            (at(15, 2), at(15, 2), Ok(UseStore), refused),
+            (at(15, 2), at(12, 2), Ok(UseStore), refused),
+            (at(15, 2), at(18, 2), Ok(ImportDatabase), refused),
+            (at(15, 2), at(5, 2), Ok(UseStore), refused),
+            (at(15, 2), at(25, 2), refused, refused),
+            (at(15, 2), at(12, 1), refused, refused),
+            (at(5, 2), at(15, 2), Ok(ImportDatabase), Ok(ImportDatabase)),
+            (at(25, 2), at(15, 2), Ok(ImportDatabase), Ok(ImportDatabase)),
+            (at(18, 3), at(15, 2), Ok(ImportDatabase), Ok(ImportDatabase)),
+            (at(5, 2), at(25, 2), refused, refused),
+        ] {
+            let mut facts = facts(log(), store, database);
+            assert_eq!(judge(&facts), if_agreeing, "{facts:?}");
+            facts.overlap = Overlap::Contradiction;
+            assert_eq!(judge(&facts), if_contradicting, "{facts:?}");
+        }
+    }
+}

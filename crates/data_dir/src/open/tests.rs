@@ -1,0 +1,523 @@
+use std::collections::BTreeSet;
+use std::io::IoSlice;
+use std::time::UNIX_EPOCH;
+
+use disk::SimDisk;
+use disk::sim::{Keep, crash_everywhere};
+use initial_cluster::parse_initial_cluster;
+use mvcc::Head;
+use proto::walpb;
+use raftpb::{ConfState, SnapshotMetadata};
+use state_machine::history::{History, Origin};
+use types::LeaseId;
+
+use super::*;
+use crate::{Installer, StateOptions};
+
+/// The index of the snapshot, and the revision of the data in it.
+const INDEX: u64 = 500;
+const REVISION: i64 = 41;
+
+/// A member that founds a cluster of one.
+fn founder() -> Bootstrap {
+    let cluster = parse_initial_cluster("m1=http://localhost:2380").unwrap();
+    Bootstrap::of_new_cluster("m1", &cluster, "etcd-cluster")
+}
+
+const DB: &str = "/data/member/snap/db";
+
+fn dir() -> DataDir {
+    DataDir::new(Path::new("/data"), None)
+}
+
+/// Opens the directory as a start does.
+fn open(disk: Arc<dyn Disk>) -> Result<Storage, StorageError> {
+    let bootstrap = (!Storage::is_initialized(&*disk, &dir())?).then(founder);
+    Storage::open(disk, &dir(), Options::default(), bootstrap.as_ref(), UNIX_EPOCH)
+}
+
+/// The disk of a member that has started once and has stopped.
+fn member() -> SimDisk {
+    let disk = SimDisk::new();
+    disk.create_dir_all(Path::new("/data")).unwrap();
+    disk.sync_dir(Path::new("/")).unwrap();
+    let arc: Arc<dyn Disk> = Arc::new(disk.clone());
+    drop(open(arc).unwrap());
+    disk.after_crash(Keep::None)
+}
+
+fn metadata() -> SnapshotMetadata {
+    SnapshotMetadata {
+        conf_state: Some(ConfState {
+            voters: vec![1, 2, 3],
+            ..ConfState::default()
+        }),
+        index: INDEX,
+        term: 7,
+    }
+}
+
+/// A file that belongs to another user must not be treated as missing and created again, whether it is
+/// part of the log, a snapshot or the store.
+#[test]
+fn data_dir_error_names_path_without_permission() {
+    let disk = member();
+    let files: Vec<_> = disk.files().into_keys().collect();
+    let dirs = files.iter().flat_map(|file| file.ancestors().skip(1));
+    let below = dirs.filter(|dir| dir.starts_with("/data/member"));
+    let paths: BTreeSet<&Path> = files.iter().map(PathBuf::as_path).chain(below).collect();
+    assert!(paths.len() > 6, "{paths:?}");
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    for path in paths {
+        let before = disk.files();
+        disk.deny(Some(path));
+        let error = open(shared.clone())
+            .err()
+            .expect("it can not be read")
+            .to_string();
+        let named = format!("{}", path.display());
+        assert!(
+            error.contains(&named) && error.contains("permission denied"),
+            "{error}"
+        );
+        disk.deny(None);
+        assert!(disk.files() == before, "{named}");
+        drop(open(shared.clone()).unwrap());
+    }
+}
+
+/// The database that the leader sends.
+fn database() -> Vec<u8> {
+    let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
+    let (store, recovered) = Store::open(disk, "/kv", store::Options::default()).unwrap();
+    let mut head = Head::new(recovered.mvcc);
+    for n in 1..REVISION {
+        head.begin().put(&[n as u8 % 5 + 1], b"value", LeaseId(0));
+    }
+    head.table_put(Table::Alarm, b"", b"");
+    store.append(head.seal(INDEX - 2, 7, None));
+    export(&store)
+}
+
+/// Receives and installs a snapshot from the leader, like the transport, the log thread and the apply
+/// loop. Returns which step was completed.
+fn receive(disk: &SimDisk, database: &[u8]) -> Result<&'static str, Box<dyn std::error::Error>> {
+    let arc: Arc<dyn Disk> = Arc::new(disk.clone());
+    let snap_dir = Path::new("/data/member/snap");
+    let mut storage = open(arc.clone())?;
+    let file = disk.create(&snapshot_db::received(snap_dir, INDEX))?;
+    file.write_at(&[IoSlice::new(database)], 0)?;
+    file.sync_data()?;
+    disk.sync_dir(snap_dir)?;
+    let snapshot = raftpb::Snapshot {
+        data: Some("{}".into()),
+        metadata: Some(metadata()),
+    };
+    storage.snaps.save(&snapshot)?;
+    storage.wal.save_snapshot(&walpb::Snapshot {
+        index: INDEX,
+        term: 7,
+        conf_state: metadata().conf_state,
+    });
+    let hard_state = raftpb::HardState {
+        term: 7,
+        vote: 0,
+        commit: INDEX,
+    };
+    storage.wal.append(&[], Some(&hard_state));
+    storage.wal.sync()?;
+    let installer = Installer {
+        disk: arc,
+        snap_dir: snap_dir.to_owned(),
+        received: storage.received.clone(),
+        options: StateOptions {
+            election_timeout_ms: 1000,
+            request_timeout_ms: 7000,
+            learners_max: 1,
+        },
+    };
+    match installer.install(&snapshot, &storage.store, &storage.recovered.mvcc) {
+        Ok(_) => Ok("installed"),
+        Err(_) => Ok("recorded"),
+    }
+}
+
+#[test]
+fn snapshot_install_survives_power_loss_at_every_step() {
+    let database = database();
+    crash_everywhere(
+        1,
+        member,
+        |disk| receive(disk, &database).unwrap_or("nothing"),
+        |promised, disk| {
+            let arc: Arc<dyn Disk> = Arc::new(disk.clone());
+            let storage = open(arc).unwrap();
+            let commit = storage.store.synced();
+            let brought = commit.applied_index == INDEX;
+            assert!(brought || *promised == "nothing", "{promised}");
+            let revision = if brought { REVISION } else { 1 };
+            assert_eq!(storage.recovered.mvcc.current(), revision);
+            assert_eq!(storage.restored.applied, commit.applied_index);
+            if brought {
+                assert_eq!(commit.conf_state, metadata().conf_state);
+            }
+            let left = disk.list(Path::new("/data/member/snap")).unwrap();
+            assert!(left.iter().all(|name| !name.ends_with(".db")), "{left:?}");
+        },
+    );
+}
+
+#[test]
+fn snapshot_install_error_names_missing_database() {
+    let disk = member();
+    // The file is not a database, so it can't be installed.
+    assert_eq!(receive(&disk, b"nothing of use").unwrap(), "recorded");
+    let file = snapshot_db::received(Path::new("/data/member/snap"), INDEX);
+    disk.remove(&file).unwrap();
+    let Err(error) = open(Arc::new(disk)) else {
+        panic!("it has lost entries");
+    };
+    assert!(error.to_string().contains(&*file.to_string_lossy()), "{error}");
+}
+
+/// A directory as Go etcd leaves it: a log, and a database with all entries applied.
+fn go_data_dir() -> SimDisk {
+    let disk = member();
+    let arc: Arc<dyn Disk> = Arc::new(disk.clone());
+    let storage = open(arc).unwrap();
+    let mut head = Head::new(storage.recovered.mvcc.clone());
+    head.begin().put(b"key", b"value", LeaseId(0));
+    let last = storage.restored.entries.last().unwrap().index;
+    let commit = head.seal(last, 1, None);
+    storage.store.append(commit);
+    let file = disk.create(Path::new("/data/member/snap/db")).unwrap();
+    let mut at = 0;
+    snapshot_db::Export::new(storage.store.snapshot().unwrap(), -1)
+        .write(|piece| {
+            file.write_at(&[IoSlice::new(&piece)], at).unwrap();
+            at += piece.len() as u64;
+            true
+        })
+        .unwrap();
+    file.sync_data().unwrap();
+    disk.sync_dir(Path::new("/data/member/snap")).unwrap();
+    drop(storage);
+    disk.remove_dir_all(Path::new("/data/member/kv")).unwrap();
+    disk.sync_dir(Path::new("/data/member")).unwrap();
+    disk.after_crash(Keep::None)
+}
+
+#[test]
+fn go_data_conversion_survives_power_loss_at_every_step() {
+    let open = |disk: &SimDisk| open(Arc::new(disk.clone()));
+    crash_everywhere(
+        1,
+        go_data_dir,
+        |disk| open(disk).is_ok(),
+        |done, disk| {
+            let exists = |name: &str| disk.exists(&Path::new("/data/member").join(name)).unwrap();
+            assert!(exists("kv") || exists("snap/db"), "the only copy is never gone");
+            assert!(!done || exists("kv"));
+            let storage = open(&disk).unwrap();
+            assert_eq!(storage.recovered.mvcc.current(), 2);
+            // Like databases up to 3.4, the file does not contain the membership. It is read from the
+            // log.
+            let own = founder().id;
+            let group = storage.recovered.commit.conf_state.unwrap_or_default();
+            assert_eq!(group.voters, [own.0]);
+            assert!(exists("snap/db.imported") && !exists("snap/db"));
+        },
+    );
+}
+
+/// A directory of Keelson with a log of `logged` entries after the founder's, of which the store has applied `applied`.
+/// Each puts `value`. Also returns the database that Go etcd would have after each number of entries.
+fn used(value: &str, logged: u64, applied: u64) -> (SimDisk, Vec<Vec<u8>>) {
+    let disk = member();
+    let mut storage = open(Arc::new(disk.clone())).unwrap();
+    let other: Arc<dyn Disk> = Arc::new(SimDisk::new());
+    let (ahead, recovered) = Store::open(other, "/kv", store::Options::default()).unwrap();
+    let mut heads = [
+        Head::new(recovered.mvcc),
+        Head::new(storage.recovered.mvcc.clone()),
+    ];
+    let mut databases = vec![export(&ahead)];
+    for number in 1..=logged {
+        let entry = raftpb::Entry {
+            term: 2,
+            index: 1 + number,
+            ..raftpb::Entry::default()
+        };
+        let state = raftpb::HardState {
+            term: 2,
+            vote: 0,
+            commit: entry.index,
+        };
+        let stores = [&ahead, &storage.store];
+        for (head, store) in heads
+            .iter_mut()
+            .zip(stores)
+            .take(if number <= applied { 2 } else { 1 })
+        {
+            head.begin().put(&[number as u8], value.as_bytes(), LeaseId(0));
+            store.append(head.seal(entry.index, entry.term, None));
+        }
+        storage.wal.append(&[entry], Some(&state));
+        databases.push(export(&ahead));
+    }
+    storage.wal.sync().unwrap();
+    storage.store.sync_step().unwrap();
+    drop(storage);
+    (disk.after_crash(Keep::All), databases)
+}
+
+fn export(store: &Store) -> Vec<u8> {
+    let mut file = Vec::new();
+    let written = snapshot_db::Export::new(store.snapshot().unwrap(), -1).write(|piece| {
+        file.extend_from_slice(&piece);
+        true
+    });
+    assert!(written.unwrap());
+    file
+}
+
+fn write(disk: &SimDisk, path: impl AsRef<Path>, bytes: &[u8]) {
+    disk.create_dir_all(disk::parent(path.as_ref())).unwrap();
+    let file = disk.create(path.as_ref()).unwrap();
+    file.write_at(&[IoSlice::new(bytes)], 0).unwrap();
+    disk.sync_all();
+}
+
+/// Copies the files below `dir` to another disk, like `cp -a`.
+fn copy(from: &SimDisk, dir: &str, to: &SimDisk) {
+    for (path, bytes) in from.files().iter().filter(|(path, _)| path.starts_with(dir)) {
+        write(to, path, bytes);
+    }
+}
+
+/// The sorted contents of the files whose paths have this part.
+fn contents(disk: &SimDisk, part: &str) -> Vec<Vec<u8>> {
+    let files = disk.files().into_iter();
+    let files = files.filter(|(path, _)| path.to_string_lossy().contains(part));
+    let mut contents: Vec<_> = files.map(|(_, bytes)| bytes).collect();
+    contents.sort();
+    contents
+}
+
+#[test]
+fn data_dir_is_unchanged_after_a_refused_start() {
+    let (short, _) = used("theirs", 2, 2);
+    let (_, theirs) = used("theirs", 9, 0);
+    let remove = |disk: &SimDisk, dir: &str| disk.remove_dir_all(Path::new(dir)).unwrap();
+    type Mistake<'a> = &'a dyn Fn(&SimDisk);
+    let cases: [(&str, Mistake<'_>); 9] = [
+        ("is of another history", &|disk| {
+            identify(&short, 1);
+            identify(disk, 2);
+            copy(&short, "/data/member/kv", disk);
+        }),
+        ("cannot both belong", &|disk| write(disk, DB, &theirs[5])),
+        ("cannot both belong", &|disk| write(disk, DB, &theirs[9])),
+        ("cannot import", &|disk| write(disk, DB, &theirs[5][..5000])),
+        ("ends at entry 3", &|disk| copy(&short, "/data/member/wal", disk)),
+        ("its raft log is not in", &|disk| remove(disk, "/data/member/wal")),
+        ("ends at entry 7", &|disk| {
+            remove(disk, "/data/member/kv");
+            write(disk, DB, &theirs[9]);
+        }),
+        ("but no raft log", &|disk| {
+            remove(disk, "/data/member");
+            write(disk, DB, &theirs[5]);
+        }),
+        ("not only snap and wal", &|disk| {
+            receive(disk, &database()).unwrap();
+            remove(disk, "/data/member/kv");
+        }),
+    ];
+    for (reason, mistake) in cases {
+        let (disk, _) = used("ours", 6, 4);
+        mistake(&disk);
+        // A start that goes on would remove or rename these.
+        write(&disk, "/data/member/wal/next-0.tmp", b"leftover");
+        write(&disk, "/data/member/kv/MANIFEST.tmp", b"leftover");
+        write(&disk, "/data/member/snap/ff-ff.snap", b"damaged");
+        let (opened, changes) = disk.traced(|| open(Arc::new(disk.clone())));
+        let error = opened.err().expect(reason).to_string();
+        assert!(error.contains(reason), "{error}");
+        assert!(changes.is_empty(), "{reason}: {changes:?}");
+    }
+}
+
+#[test]
+fn data_dir_copied_over_another_keeps_the_old_store_after_power_loss_at_every_step() {
+    let (source, databases) = used("theirs", 3, 0);
+    let (target, _) = used("ours", 6, 6);
+    let old_store = contents(&target, "/kv/");
+    copy(&source, "/data/member/wal", &target);
+    write(&target, DB, &databases[3]);
+    crash_everywhere(
+        1,
+        || target.after_crash(Keep::All),
+        |disk| drop(open(Arc::new(disk.clone()))),
+        |(), disk| {
+            let storage = open(Arc::new(disk.clone())).unwrap();
+            let changes = storage.store.snapshot().unwrap();
+            let is_copied = |change: Result<mvcc::Change, _>| change.unwrap().kv.ends_with(b"theirs");
+            assert_eq!(changes.changes().map(is_copied).collect::<Vec<_>>(), [true; 3]);
+            assert!(contents(&disk, "/kv.set-aside.19700101T000000Z/") == old_store);
+            let bytes: u64 = old_store.iter().map(|file| file.len() as u64).sum();
+            let listed = removal::list_set_aside(&disk, &dir());
+            assert_eq!(listed.iter().map(|kept| kept.bytes).collect::<Vec<_>>(), [bytes]);
+        },
+    );
+}
+
+#[test]
+fn data_dir_uses_the_newer_state_and_overwrites_nothing_after_go_etcd_was_started() {
+    let (used, databases) = used("value", 6, 4);
+    write(
+        &used,
+        "/data/member/snap/db.imported",
+        b"from before the migration",
+    );
+    for (database, applied) in [
+        (&vec![], 4),
+        (&databases[0], 4),
+        (&databases[2], 4),
+        (&databases[6], 6),
+    ] {
+        let start = used.after_crash(Keep::All);
+        write(&start, DB, database);
+        crash_everywhere(
+            0,
+            || start.after_crash(Keep::All),
+            |disk| drop(open(Arc::new(disk.clone()))),
+            |(), disk| {
+                let storage = open(Arc::new(disk.clone())).unwrap();
+                assert_eq!(storage.recovered.mvcc.current(), 1 + applied);
+                assert_eq!(contents(&disk, "db.imported"), [b"from before the migration"]);
+                assert!(contents(&disk, "db.set-aside.") == [database.clone()]);
+                assert!(!disk.exists(Path::new(DB)).unwrap());
+            },
+        );
+    }
+}
+
+#[test]
+fn data_dir_of_a_new_member_keeps_the_database_that_an_earlier_one_received() {
+    let disk = SimDisk::new();
+    write(
+        &disk,
+        snapshot_db::received(&dir().snapshots(), INDEX),
+        b"all keys",
+    );
+    open(Arc::new(disk.clone())).unwrap();
+    assert_eq!(contents(&disk, ".snap.db.set-aside."), [b"all keys"]);
+}
+
+#[test]
+fn data_dir_that_was_exchanged_is_not_changed_by_the_open_store() {
+    let (real, _) = used("real", 3, 3);
+    let disk = member();
+    let storage = open(Arc::new(disk.clone())).unwrap();
+    storage
+        .store
+        .append(Head::new(storage.recovered.mvcc.clone()).seal(1, 1, None));
+    disk.rename(Path::new("/data"), Path::new("/unused")).unwrap();
+    copy(&real, "/data", &disk);
+    let error = storage.store.close().unwrap_err().to_string();
+    assert!(error.contains("was exchanged"), "{error}");
+    assert!(contents(&disk, "/data/") == contents(&real, "/data/"));
+}
+
+#[test]
+fn discarding_a_new_member_survives_power_loss_at_every_step() {
+    crash_everywhere(
+        2,
+        member,
+        |disk| discard(Arc::new(disk.clone())).is_ok(),
+        |done, disk| {
+            assert!(!done || disk.files().is_empty(), "{:?}", disk.files().keys());
+            assert!(disk.exists(&dir().wal()).unwrap(), "it may be a mount point");
+            open(Arc::new(disk)).unwrap();
+        },
+    );
+}
+
+#[test]
+fn discarding_a_new_member_leaves_data_that_has_appeared() {
+    let (real, databases) = used("real", 3, 3);
+    write(&real, DB, &databases[3]);
+    for part in [
+        "/data/member/wal",
+        "/data/member/kv",
+        "/data/member/snap",
+        "/data",
+    ] {
+        let disk = member();
+        copy(&real, part, &disk);
+        let before = disk.files();
+        let discarded = discard(Arc::new(disk.clone()));
+        assert!(
+            matches!(discarded, Err(StorageError::DataAppeared(_))),
+            "{discarded:?}"
+        );
+        assert!(disk.files() == before, "{part}");
+    }
+    let created = Storage::open(
+        Arc::new(real),
+        &dir(),
+        Options::default(),
+        Some(&founder()),
+        UNIX_EPOCH,
+    );
+    assert!(matches!(created, Err(StorageError::DataAppeared(_))));
+}
+
+#[test]
+fn giving_up_an_empty_history_survives_power_loss_at_every_step() {
+    let (start, _) = used("", 3, 0);
+    let own = identify(&start, 1);
+    let give_up = |disk: &SimDisk, history| {
+        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        removal::give_up(&disk, &dir(), history, UNIX_EPOCH)
+    };
+    for other in [&start, &used("real", 3, 3).0] {
+        assert!(matches!(give_up(other, None), Err(StorageError::DataAppeared(_))));
+    }
+    let files = contents(&start, "/data");
+    crash_everywhere(
+        2,
+        || start.after_crash(Keep::All),
+        |disk| give_up(disk, own).is_ok(),
+        |done, disk| {
+            assert!(contents(&disk, "/data") == files, "nothing is removed");
+            let storage = open(Arc::new(disk)).unwrap();
+            let is_new = founder_count(&storage.restored).is_some();
+            assert!(is_new || !done);
+            let history = HistoryFiles::new(storage.disk, &dir()).of_store();
+            assert_eq!(
+                history,
+                own.filter(|_| !is_new),
+                "the identity stays with the log"
+            );
+        },
+    );
+}
+
+/// Gives the directory the identity of a history.
+fn identify(disk: &SimDisk, id: u64) -> Option<History> {
+    let history = History {
+        id,
+        founded_secs: 0,
+        origin: Origin::Nothing,
+    };
+    HistoryFiles::new(Arc::new(disk.clone()), &dir())
+        .save(&history)
+        .unwrap();
+    Some(history)
+}
+
+fn discard(disk: Arc<dyn Disk>) -> Result<(), StorageError> {
+    removal::discard_unused(&disk, &dir(), UNIX_EPOCH)
+}

@@ -1,0 +1,375 @@
+//! Every removal of a member's data, and every move.
+//!
+//! What may be the only copy of something is never removed or overwritten. It is moved aside: renamed to a name with
+//! the time, which nothing reads. The new name is in the same directory, so the move is atomic, needs no space, and
+//! works if that directory is a mount point or the only one that the process may change.
+//!
+//! Only two kinds of data are removed: the log and store of a founder that has never taken part ([`discard_unused`]), and
+//! directories that this process has created ([`NewDir`]). Log, store and state transfer replace their own files by
+//! newer ones of the same history. They do so through [`disk::Pinned`].
+
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use disk::{Disk, File, Inode, RealDisk};
+use proto::walpb;
+use state_machine::history::History;
+use store::Store;
+use types::{Revision, print};
+use wal::{UnopenedWal, Wal};
+
+use crate::open::{BOOTSTRAP_TERM, exists};
+use crate::{DataDir, HistoryFiles, StorageError, history_files};
+
+/// Precedes the time in the name of what was moved aside.
+const MARK: &str = ".set-aside.";
+
+/// The names of the originals that the first conversion in each direction keeps.
+pub(crate) const IMPORTED: &str = "db.imported";
+pub(crate) const CONVERTED: &str = "kv.converted";
+
+/// A file or directory that was moved aside.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SetAside {
+    pub path: PathBuf,
+    pub bytes: u64,
+}
+
+/// Lists what was moved aside in a data directory. What can't be read is left out.
+pub fn list_set_aside(disk: &dyn Disk, dir: &DataDir) -> Vec<SetAside> {
+    let mut found = Vec::new();
+    for parent in [dir.member(), dir.snapshots(), dir.wal()] {
+        let names = disk.list(&parent).unwrap_or_default();
+        for name in names.iter().filter(|name| name.contains(MARK)) {
+            let path = parent.join(name);
+            let bytes = size(disk, &path);
+            found.push(SetAside { path, bytes });
+        }
+    }
+    found
+}
+
+/// Whether this is the name of a copy that no member reads.
+pub(crate) fn is_kept_copy(name: &str) -> bool {
+    name.contains(MARK) || [IMPORTED, CONVERTED].contains(&name)
+}
+
+/// Moves a file or directory aside durably, and logs why. Returns its new path.
+pub(crate) fn set_aside(
+    disk: &dyn Disk,
+    path: &Path,
+    reason: &str,
+    now: SystemTime,
+) -> Result<PathBuf, StorageError> {
+    let aside = aside_name(disk, path, now)?;
+    move_to_free_name(disk, path, &aside)?;
+    log_move(disk, path, &aside, reason);
+    Ok(aside)
+}
+
+fn aside_name(disk: &dyn Disk, path: &Path, now: SystemTime) -> Result<PathBuf, StorageError> {
+    free_name(disk, &disk::with_suffix(path, MARK), now).map_err(StorageError::at(path))
+}
+
+fn log_move(disk: &dyn Disk, path: &Path, aside: &Path, reason: &str) {
+    tracing::warn!(
+        path = %path.display(),
+        "moved-to" = %aside.display(),
+        size = print::size(size(disk, aside)),
+        reason,
+        "moved data aside"
+    );
+}
+
+/// Renames the original of a conversion to `name`. If an earlier one has that name, moves it aside instead. Returns its
+/// new path.
+pub(crate) fn keep_original(
+    disk: &dyn Disk,
+    path: &Path,
+    name: &str,
+    now: SystemTime,
+) -> Result<PathBuf, StorageError> {
+    let kept = path.with_file_name(name);
+    if exists(disk, &kept)? {
+        return set_aside(disk, path, "it was converted", now);
+    }
+    move_to_free_name(disk, path, &kept)?;
+    tracing::info!(path = %kept.display(), size = print::size(size(disk, &kept)), "kept the converted data");
+    Ok(kept)
+}
+
+/// Removes the log and the store of a founder that has stopped without taking part in raft, so that it can join as a
+/// new member. The directories of log and data stay, as they may be mount points.
+///
+/// # Errors
+/// [`StorageError::DataAppeared`] if the directory has anything but the entries that add the founders. An operator may
+/// have moved or mounted the real data there since the member started.
+pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> Result<(), StorageError> {
+    let appeared = || StorageError::DataAppeared(dir.path.clone());
+    let check = |log: &Path, store: &Path| {
+        let locked = lock_if_unused(disk, log, store, &dir.database());
+        locked.map_err(StorageError::unchecked(dir))?.ok_or_else(appeared)
+    };
+    let locked = check(&dir.wal(), &dir.store())?;
+    let [moved_store, moved_log] = move_store_and_log(&**disk, dir, now)?;
+    drop(locked);
+    // The directories may have been exchanged since the first check. Under the new names, no other data can appear.
+    drop(check(&moved_log, &moved_store)?);
+    for moved in [moved_store, moved_log] {
+        disk::remove_dir_if_exists(&**disk, &moved).map_err(StorageError::at(&moved))?;
+        disk.sync_dir(disk::parent(&moved))
+            .map_err(StorageError::at(&moved))?;
+    }
+    Ok(())
+}
+
+/// Moves the data of a stopped member aside whose history was never written to, so that it can join another one.
+///
+/// # Errors
+/// [`StorageError::DataAppeared`] if the directory has keys, or is not of this `history`.
+pub fn give_up(
+    disk: &Arc<dyn Disk>,
+    dir: &DataDir,
+    history: Option<History>,
+    now: SystemTime,
+) -> Result<(), StorageError> {
+    const REASON: &str = "this member has given up the empty cluster that it had founded";
+    let is_own = || -> Result<bool, StorageError> {
+        let commit = Store::last_commit(&**disk, &dir.store())?.unwrap_or_default();
+        let has_keys = commit.revision > Revision::FIRST || exists(&**disk, &dir.database())?;
+        Ok(!has_keys && HistoryFiles::new(disk.clone(), dir).of_store() == history)
+    };
+    if !is_own().map_err(StorageError::unchecked(dir))? {
+        return Err(StorageError::DataAppeared(dir.path.clone()));
+    }
+    // Without its snapshots, the log is replayed from its beginning after a crash.
+    if disk.list(&dir.snapshots()).is_ok_and(|names| !names.is_empty()) {
+        set_aside(&**disk, &dir.snapshots(), REASON, now)?;
+    }
+    let moved = move_store_and_log(&**disk, dir, now)?;
+    for (path, aside) in [dir.store(), dir.wal()].iter().zip(&moved) {
+        log_move(&**disk, path, aside, REASON);
+    }
+    Ok(())
+}
+
+/// Moves the store aside, and the files of the log into a directory within their own. Returns the two new paths. After a
+/// crash at any step, the rest can start: a log needs no store, and its first segments are a log too.
+fn move_store_and_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result<[PathBuf; 2], StorageError> {
+    let (store, log) = (dir.store(), dir.wal());
+    let (moved_store, moved_log) = (
+        aside_name(disk, &store, now)?,
+        aside_name(disk, &log.join("log"), now)?,
+    );
+    if exists(disk, &store)? {
+        move_to_free_name(disk, &store, &moved_store)?;
+    }
+    disk.create_dir_all(&moved_log)
+        .map_err(StorageError::at(&moved_log))?;
+    disk.sync_dir(&log).map_err(StorageError::at(&log))?;
+    let names = disk.list(&log).map_err(StorageError::at(&log))?;
+    let segments = names.iter().rev().filter(|name| name.ends_with(".wal"));
+    for name in segments.chain(names.iter().filter(|name| *name == history_files::NAME)) {
+        move_to_free_name(disk, &log.join(name), &moved_log.join(name))?;
+    }
+    Ok([moved_store, moved_log])
+}
+
+/// Prepares a directory without a log for a new one. That would take the identity of an earlier log for its own, and
+/// remove the databases that an earlier member has received as its own leftovers.
+pub(crate) fn clear_for_new_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result<(), StorageError> {
+    let identity = dir.wal().join(history_files::NAME);
+    if exists(disk, &identity)? {
+        let removed = disk.remove(&identity).and_then(|()| disk.sync_dir(&dir.wal()));
+        removed.map_err(StorageError::at(&identity))?;
+    }
+    let snap_dir = dir.snapshots();
+    if !exists(disk, &snap_dir)? {
+        return Ok(());
+    }
+    let names = disk.list(&snap_dir).map_err(StorageError::at(&snap_dir))?;
+    for name in names.iter().filter(|name| name.ends_with(".snap.db")) {
+        set_aside(disk, &snap_dir.join(name), "its log is missing", now)?;
+    }
+    Ok(())
+}
+
+/// Locks a log if it and the store have nothing but what the flags of a founder determine.
+fn lock_if_unused(
+    disk: &Arc<dyn Disk>,
+    log: &Path,
+    store: &Path,
+    database: &Path,
+) -> Result<Option<UnopenedWal>, StorageError> {
+    let has_snapshot = Wal::snapshots(&**disk, log)?
+        .iter()
+        .any(|record| record.index > 0);
+    if has_snapshot || exists(&**disk, database)? {
+        return Ok(None);
+    }
+    let wal = Wal::read(disk.clone(), log, &walpb::Snapshot::default())?;
+    if wal.replay.entries.iter().any(|entry| entry.term > BOOTSTRAP_TERM) {
+        return Ok(None);
+    }
+    let commit = Store::last_commit(&**disk, store)?.unwrap_or_default();
+    Ok((commit.term <= BOOTSTRAP_TERM && commit.revision <= Revision::FIRST).then_some(wal))
+}
+
+/// A directory that this process has created. Unless it is kept, it is removed with its content when this is dropped.
+pub struct NewDir {
+    path: PathBuf,
+    /// `None` if the directory is to stay.
+    inode: Option<Inode>,
+    /// While the directory is open, no other one gets its inode.
+    _open: Arc<dyn File>,
+    /// The parents that were created with it, the innermost first.
+    parents: Vec<PathBuf>,
+}
+
+impl NewDir {
+    /// Creates a directory and its missing parents. Fails if it exists.
+    pub(crate) fn create(path: &Path) -> io::Result<NewDir> {
+        let parents = disk::missing_dirs(&RealDisk, disk::parent(path))?;
+        RealDisk.create_dir_all(disk::parent(path))?;
+        std::fs::DirBuilder::new().mode(0o700).create(path)?;
+        Ok(NewDir {
+            path: path.to_owned(),
+            _open: RealDisk.open(path)?,
+            inode: Some(RealDisk.inode(path)?),
+            parents,
+        })
+    }
+
+    /// Creates a directory for temporary files in `parent`.
+    pub fn temporary(parent: &Path, now: SystemTime) -> io::Result<NewDir> {
+        let prefix = parent.join(format!("etcdutl-{}.", std::process::id()));
+        NewDir::create(&free_name(&RealDisk, &prefix, now)?)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn keep(mut self) {
+        self.inode = None;
+    }
+}
+
+impl Drop for NewDir {
+    fn drop(&mut self) {
+        if self.inode.is_none() || RealDisk.inode(&self.path).ok() != self.inode {
+            return;
+        }
+        if let Err(error) = RealDisk.remove_dir_all(&self.path) {
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove temporary files");
+        }
+        // This removes only empty directories. Another process may use the same parent.
+        for parent in &self.parents {
+            let _ = std::fs::remove_dir(parent);
+        }
+    }
+}
+
+/// Appends the time to `prefix`, and a number if that path exists.
+fn free_name(disk: &dyn Disk, prefix: &Path, now: SystemTime) -> io::Result<PathBuf> {
+    let time = log_format::timestamp(now.duration_since(UNIX_EPOCH).unwrap_or_default());
+    // Some file systems and tools do not accept colons.
+    let seconds = time.split('.').next().unwrap_or_default().replace(['-', ':'], "");
+    let mut path = disk::with_suffix(prefix, &format!("{seconds}Z"));
+    let mut number = 1;
+    while disk.exists(&path)? {
+        number += 1;
+        path = disk::with_suffix(prefix, &format!("{seconds}Z-{number}"));
+    }
+    Ok(path)
+}
+
+/// Renames a file or directory durably. Fails instead of replacing another one.
+pub(crate) fn move_to_free_name(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StorageError> {
+    if exists(disk, to)? {
+        return Err(StorageError::at(to)(io::ErrorKind::AlreadyExists.into()));
+    }
+    let renamed = disk
+        .rename(from, to)
+        .and_then(|()| disk.sync_dir(disk::parent(from)));
+    renamed.map_err(StorageError::at(from))
+}
+
+/// The bytes of a file, or of all files in a directory.
+fn size(disk: &dyn Disk, path: &Path) -> u64 {
+    match disk.list(path) {
+        Ok(names) => names.iter().map(|name| size(disk, &path.join(name))).sum(),
+        Err(_) => disk.open(path).and_then(|file| file.len()).unwrap_or(0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// The code of the source files below a directory, without tests.
+    fn sources(dir: &Path) -> Vec<(PathBuf, String)> {
+        let mut found = Vec::new();
+        for entry in fs::read_dir(dir).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                found.extend(sources(&path));
+            } else if path.extension().is_some_and(|ending| ending == "rs") && !path.ends_with("tests.rs") {
+                let source = fs::read_to_string(&path).unwrap();
+                let code = source.split("#[cfg(test)]").next().unwrap().to_owned();
+                found.push((path, code));
+            }
+        }
+        found
+    }
+
+    #[test]
+    fn removal_of_data_is_in_this_module_only() {
+        let calls = [
+            "remove_dir",
+            "remove_file(",
+            "rename(",
+            "disk.remove(",
+            "Disk.remove(",
+        ];
+        // These remove no data: a Unix socket, and the note about a replacement that is over.
+        let exceptions = [
+            ("server/src/listen", "remove_file("),
+            ("server/src/cluster/replacement", "Disk.remove("),
+            ("data_dir/src/removal.rs", ""),
+        ];
+        let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+        for name in ["data_dir", "replica", "server", "etcdutl"] {
+            let sources = sources(&crates.join(name).join("src"));
+            assert!(!sources.is_empty(), "{name}");
+            for (path, code) in sources {
+                let path = path.display().to_string();
+                for call in calls.iter().filter(|call| code.contains(**call)) {
+                    let permits =
+                        |(file, permitted): &(&str, &str)| path.contains(file) && call.contains(permitted);
+                    assert!(exceptions.iter().any(permits), "{path} calls {call}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn new_dir_removes_only_the_directory_that_it_has_created() {
+        let root = NewDir::temporary(&std::env::temp_dir(), UNIX_EPOCH).unwrap();
+        let path = root.path().join("parent/new");
+        drop(NewDir::create(&path).unwrap());
+        assert_eq!(RealDisk.list(root.path()).unwrap(), [""; 0]);
+
+        let new = NewDir::create(&path).unwrap();
+        assert!(NewDir::create(&path).is_err());
+        fs::remove_dir(&path).unwrap();
+        fs::create_dir_all(path.join("data")).unwrap();
+        drop(new);
+        assert!(path.join("data").exists());
+    }
+}

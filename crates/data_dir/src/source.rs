@@ -1,0 +1,375 @@
+//! Reads a copy of a member's data as a backup: a database file, a data directory, or a store without a log.
+//!
+//! The originals are never changed. Opening a data directory repairs and converts it, so this is done with a
+//! temporary copy, in which all entries of the log are then applied. That includes entries at the end which
+//! are not known to be committed: the cluster may have acknowledged them. A client whose write was not
+//! acknowledged can't know whether it was executed, so this breaks no promise.
+
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use disk::{Disk, RealDisk};
+use lease::Lessor;
+use mvcc::Head;
+use parking_lot::Mutex;
+use snapshot_db::{Database, ImportError};
+use state_machine::{Effect, Machine};
+use store::Store;
+use thiserror::Error;
+use tracing::subscriber::NoSubscriber;
+
+use crate::recover::{Copy, Mark};
+use crate::removal::{NewDir, is_kept_copy};
+use crate::restore::{RestoreError, check_hash};
+use crate::{
+    DataDir, HistoryFiles, LoadStateError, LoadedState, Options, StateOptions, Storage, StorageError,
+    count_keys, load_state,
+};
+
+/// Entries that are applied before the store is synced.
+const ENTRIES_PER_BATCH: usize = 1000;
+
+/// Bytes that are copied at a time.
+const COPY_BYTES: usize = 1 << 20;
+
+/// The state machine's settings. No leases expire and no members join here.
+const STATE_OPTIONS: StateOptions = StateOptions {
+    election_timeout_ms: 1000,
+    request_timeout_ms: 7000,
+    learners_max: usize::MAX,
+};
+
+/// Why a copy can't be used.
+#[derive(Debug, Error)]
+pub enum SourceError {
+    #[error("cannot read {}: {error}", path.display())]
+    Read { path: PathBuf, error: io::Error },
+    #[error("cannot write {}: {error}", path.display())]
+    Write { path: PathBuf, error: io::Error },
+    #[error("cannot copy {} to {}: {error}", from.display(), to.display())]
+    Copy {
+        from: PathBuf,
+        to: PathBuf,
+        error: io::Error,
+    },
+    #[error("{} is used by a running member; stop it first, or take a backup with `etcdctl snapshot save`", .0.display())]
+    InUse(PathBuf),
+    #[error(
+        "{} is not the data directory of a member: it has no member/wal; if the log is elsewhere (--wal-dir), \
+         link it there", .0.display()
+    )]
+    NoLog(PathBuf),
+    /// The data directory can't be opened. The text has the paths of the original, not those of the temporary copy.
+    #[error("{0}")]
+    Storage(String),
+    #[error(transparent)]
+    State(#[from] LoadStateError),
+    #[error(transparent)]
+    Apply(#[from] state_machine::Fatal),
+    #[error("cannot apply a membership change: {0}")]
+    ConfChange(#[from] consensus::ConfChangeError),
+    #[error(transparent)]
+    Sync(#[from] store::SyncError),
+    #[error("cannot read the store: {0}")]
+    Values(#[from] mvcc::ReadError),
+    /// A backup does not have the hash that is stored at its end.
+    #[error(transparent)]
+    Hash(#[from] RestoreError),
+    #[error(transparent)]
+    Import(#[from] ImportError),
+}
+
+/// A copy that was read, as a backup whose hash is checked.
+#[derive(Debug)]
+pub struct Backup {
+    pub copy: Copy,
+    /// When the files of the log or the backup were last changed. A start changes them too, so this says nothing about
+    /// the last write of a client.
+    pub written: Option<SystemTime>,
+    /// The file to restore from.
+    pub file: PathBuf,
+}
+
+/// What a path leads to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// A backup, or the database of Go etcd. It may be missing.
+    File(PathBuf),
+    /// The directory `member` of a data directory, under any name.
+    Member(PathBuf),
+    /// A store without a log, such as one that was moved aside.
+    Store(PathBuf),
+}
+
+impl Source {
+    /// Scripts name the data of a member as `member/snap/db`. If a store has taken the place of this file, the path
+    /// stands for the member.
+    pub fn at(path: &Path) -> Source {
+        let parent = disk::parent(path);
+        if path.is_dir() {
+            // If the member has a database too, the user wants to see each of them.
+            let is_only_state = path.ends_with("kv") && !parent.join("snap/db").exists();
+            return match () {
+                () if path.join("member").is_dir() => Source::Member(path.join("member")),
+                () if is_only_state && parent.join("wal").is_dir() => Source::Member(parent.to_owned()),
+                () if path.join("MANIFEST").exists() => Source::Store(path.to_owned()),
+                () => Source::Member(path.to_owned()),
+            };
+        }
+        let absolute = std::path::absolute(path).unwrap_or_default();
+        let member = disk::parent(disk::parent(&absolute));
+        match absolute.ends_with("snap/db") && !path.exists() && member.join("kv").is_dir() {
+            true => Source::Member(member.to_owned()),
+            false => Source::File(path.to_owned()),
+        }
+    }
+
+    /// If this is a member whose log is elsewhere (`--wal-dir`), returns its store or database, which may lack the last
+    /// writes.
+    pub fn without_log(&self) -> Option<Source> {
+        let Source::Member(member) = self else {
+            return None;
+        };
+        let (store, database) = (member.join("kv"), member.join("snap/db"));
+        match () {
+            () if member.join("wal").is_dir() => None,
+            () if store.is_dir() => Some(Source::Store(store)),
+            () => database.exists().then_some(Source::File(database)),
+        }
+    }
+
+    /// Reads the data. Unless it is a file, its backup is written in `scratch`, a directory that must not exist.
+    pub fn read(&self, scratch: &Path, now: SystemTime) -> Result<Backup, SourceError> {
+        match self {
+            Source::File(file) => read_file(file),
+            Source::Member(member) => read_member(member, scratch, now),
+            Source::Store(store) => read_store(store, scratch),
+        }
+    }
+}
+
+fn read_file(file: &Path) -> Result<Backup, SourceError> {
+    check_hash(&RealDisk, file, &mut |_, _, _| {})?;
+    let commit = Database::open(&RealDisk, file)?.commit;
+    let status = snapshot_db::status(&RealDisk, file, &mut |_, _| {})?;
+    Ok(Backup {
+        copy: Copy {
+            owner: None,
+            history: None,
+            last: (commit.term, commit.applied_index),
+            committed: commit.applied_index,
+            committed_revision: commit.revision,
+            entries: [(commit.applied_index, Mark::of_term(commit.term))].into(),
+            revision: commit.revision,
+            keys: status.keys as i64,
+            voters: commit.conf_state.unwrap_or_default().voters.into_iter().collect(),
+        },
+        written: written(file),
+        file: file.to_owned(),
+    })
+}
+
+fn read_store(store: &Path, scratch: &Path) -> Result<Backup, SourceError> {
+    check_not_in_use(store, "LOCK")?;
+    let (copied, file) = prepare(scratch)?;
+    copy_directory(store, copied.path())?;
+    let disk = Arc::new(disk::Unsynced(RealDisk));
+    let opened = Store::open(disk, copied.path(), store::Options::default());
+    let (opened, _) = opened.map_err(|error| storage_error(&error.into(), copied.path(), store))?;
+    write_backup(opened.snapshot()?, &file)?;
+    Ok(Backup {
+        written: last_written(store, ".seg")?,
+        ..read_file(&file)?
+    })
+}
+
+fn read_member(member: &Path, scratch: &Path, now: SystemTime) -> Result<Backup, SourceError> {
+    let wal = member.join("wal");
+    if !wal.is_dir() {
+        let data_dir = member.parent().filter(|_| member.ends_with("member"));
+        return Err(SourceError::NoLog(data_dir.unwrap_or(member).to_owned()));
+    }
+    check_not_in_use(&wal, ".wal")?;
+    let (copied, file) = prepare(scratch)?;
+    let dir = DataDir::new(copied.path(), None);
+    copy_directory(member, &dir.member())?;
+    let disk: Arc<dyn Disk> = Arc::new(disk::Unsynced(RealDisk));
+    // What is repaired and moved in the copy would read like changes of the original.
+    let open = || Storage::open(disk, &dir, Options::default(), None, now);
+    let storage = tracing::subscriber::with_default(NoSubscriber::default(), open);
+    let storage = storage.map_err(|error| storage_error(&error, &dir.member(), member))?;
+    let history = HistoryFiles::new(storage.disk.clone(), &dir).of_store();
+    Ok(Backup {
+        copy: apply_log(storage, history.map(|history| history.id), &file)?,
+        written: last_written(&wal, ".wal")?,
+        file,
+    })
+}
+
+/// Returns a directory for the temporary copy, and the path for the backup. The former is removed first, as its space
+/// may be needed for the next copy.
+fn prepare(scratch: &Path) -> Result<(NewDir, PathBuf), SourceError> {
+    let created = RealDisk
+        .create_dir_all(scratch)
+        .and_then(|()| NewDir::create(&scratch.join("data")));
+    let copied = created.map_err(|error| SourceError::Write {
+        path: scratch.to_owned(),
+        error,
+    })?;
+    Ok((copied, scratch.join("backup.db")))
+}
+
+fn storage_error(error: &StorageError, copy: &Path, original: &Path) -> SourceError {
+    let text = error.to_string();
+    SourceError::Storage(text.replace(&*copy.to_string_lossy(), &original.to_string_lossy()))
+}
+
+/// The newest time of the files with this ending.
+fn last_written(dir: &Path, ending: &str) -> Result<Option<SystemTime>, SourceError> {
+    let names = RealDisk.list(dir).map_err(read_error(dir))?;
+    let names = names.iter().filter(|name| name.ends_with(ending));
+    Ok(names.filter_map(|name| written(&dir.join(name))).max())
+}
+
+fn written(file: &Path) -> Option<SystemTime> {
+    std::fs::metadata(file)
+        .and_then(|metadata| metadata.modified())
+        .ok()
+}
+
+/// Applies all entries of the log, and writes the result as a backup.
+fn apply_log(storage: Storage, history: Option<u64>, backup: &Path) -> Result<Copy, SourceError> {
+    let Storage {
+        id,
+        cluster_id,
+        store,
+        recovered,
+        restored,
+        ..
+    } = storage;
+    let mvcc = recovered.mvcc;
+    let LoadedState { machine, lessor, .. } =
+        load_state(STATE_OPTIONS, &store, &mvcc, recovered.tables, recovered.commit)?;
+    let (mut machine, lessor): (Machine, Mutex<Lessor>) = (machine, Mutex::new(lessor));
+    let mut head = Head::new(mvcc.clone());
+    let mut conf_state = restored.conf_state;
+    let mut last = (restored.snapshot.term, restored.snapshot.index);
+    let is_new = |entry: &&proto::raftpb::Entry| entry.index > restored.applied;
+    let entries: Vec<_> = restored.entries.iter().filter(is_new).collect();
+    if let Some(entry) = restored.entries.last() {
+        last = (entry.term, entry.index);
+    }
+    let committed = restored.hard_state.commit.max(restored.applied);
+    let mut committed_revision = mvcc.current();
+    for batch in entries.chunks(ENTRIES_PER_BATCH) {
+        for entry in batch {
+            let applied = machine.apply(&mut head, &lessor, entry, 0)?;
+            if let Effect::ConfChange(change) = applied.effect {
+                conf_state = consensus::apply_conf_change(&conf_state, &change)?;
+            }
+            let sealed = head.seal(entry.index, entry.term, Some(conf_state.clone()));
+            let (revision, compacted) = (sealed.commit.revision, sealed.commit.compact_revision);
+            store.append(sealed);
+            mvcc.publish(revision, compacted);
+            if entry.index <= committed {
+                committed_revision = revision;
+            }
+        }
+        store.sync_step()?;
+    }
+    write_backup(store.snapshot()?, backup)?;
+    let mut marks = BTreeMap::from([(restored.snapshot.index, Mark::of_term(restored.snapshot.term))]);
+    marks.extend(
+        restored
+            .entries
+            .iter()
+            .map(|entry| (entry.index, Mark::of(entry))),
+    );
+    Ok(Copy {
+        owner: Some((cluster_id.0, id.0)),
+        history,
+        last,
+        committed,
+        committed_revision,
+        entries: marks,
+        revision: mvcc.current(),
+        keys: count_keys(&mvcc).map_err(LoadStateError::from)?,
+        voters: conf_state.voters.iter().copied().collect(),
+    })
+}
+
+fn write_backup(snapshot: store::Snapshot, path: &Path) -> Result<(), SourceError> {
+    let failed = |error| SourceError::Write {
+        path: path.to_owned(),
+        error,
+    };
+    let file = RealDisk.create(path).map_err(failed)?;
+    let compacted = snapshot.commit().compact_revision;
+    let (mut offset, mut written) = (0, Ok(()));
+    snapshot_db::backup(snapshot, compacted, |_, bytes| {
+        written = file.write_at(&[IoSlice::new(&bytes)], offset);
+        offset += bytes.len() as u64;
+        written.is_ok()
+    })?;
+    written.and_then(|()| file.sync_data()).map_err(failed)
+}
+
+/// Checks that no server has locked the files with this ending. Files that can't be opened for writing can't be in use
+/// by a member that runs as this user.
+fn check_not_in_use(dir: &Path, ending: &str) -> Result<(), SourceError> {
+    let names = RealDisk.list(dir).map_err(read_error(dir))?;
+    for name in names.iter().filter(|name| name.ends_with(ending)) {
+        let path = dir.join(name);
+        if let Ok(file) = RealDisk.open_writable(&path)
+            && !file.try_lock().map_err(read_error(&path))?
+        {
+            return Err(SourceError::InUse(dir.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+/// Copies a directory with everything in it that a member reads. Links are followed.
+fn copy_directory(from: &Path, to: &Path) -> Result<(), SourceError> {
+    let failed = |error| SourceError::Copy {
+        from: from.to_owned(),
+        to: to.to_owned(),
+        error,
+    };
+    RealDisk.create_dir_all(to).map_err(failed)?;
+    for entry in std::fs::read_dir(from).map_err(failed)? {
+        let entry = entry.map_err(failed)?;
+        if is_kept_copy(&entry.file_name().to_string_lossy()) {
+            continue;
+        }
+        let (path, copy) = (entry.path(), to.join(entry.file_name()));
+        match path.is_dir() {
+            true => copy_directory(&path, &copy)?,
+            false => copy_file(&path, &copy).map_err(failed)?,
+        }
+    }
+    Ok(())
+}
+
+/// Copies the content only: the copy is writable, even if the original is not.
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    let (from, to) = (RealDisk.open(from)?, RealDisk.create(to)?);
+    let mut buffer = vec![0; COPY_BYTES];
+    let mut offset = 0;
+    loop {
+        let read = from.read_at(&mut buffer, offset)?;
+        if read == 0 {
+            return Ok(());
+        }
+        to.write_at(&[IoSlice::new(&buffer[..read])], offset)?;
+        offset += read as u64;
+    }
+}
+
+fn read_error(path: &Path) -> impl FnOnce(io::Error) -> SourceError + use<> {
+    let path = path.to_owned();
+    move |error| SourceError::Read { path, error }
+}

@@ -1,0 +1,228 @@
+//! Reads everything in a data directory without changing it, and collects the facts for [`judge`].
+
+use std::path::Path;
+use std::sync::Arc;
+
+use disk::Disk;
+use prost::Message;
+use proto::{etcdserverpb, raftpb, walpb};
+use snapshot_db::{Database, auth_revision};
+use state_transfer::Received;
+use store::{Store, UnopenedStore};
+use types::{ClusterId, MemberId, Revision};
+use wal::{SnapDir, UnopenedWal, Wal};
+
+use crate::error::{Found, StorageError};
+use crate::judge::{Facts, Log, Misfit, Plan, Refusal, State, judge};
+use crate::open::{BOOTSTRAP_TERM, exists};
+use crate::overlap::{self, Overlap};
+use crate::{DataDir, HistoryFiles};
+
+/// A data directory that is read. Its log and its store are locked.
+pub struct Survey {
+    pub facts: Facts,
+    pub log: Option<ReadLog>,
+    pub store: Option<UnopenedStore>,
+}
+
+pub struct ReadLog {
+    pub wal: UnopenedWal,
+    pub id: MemberId,
+    pub cluster_id: ClusterId,
+    /// The snapshots that the log has a record of.
+    pub recorded: Vec<walpb::Snapshot>,
+    /// The snapshot that the entries follow.
+    pub snapshot: raftpb::Snapshot,
+}
+
+impl Survey {
+    pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<Survey, StorageError> {
+        let has_log = Wal::exists(&**disk, &dir.wal())?;
+        let log = has_log.then(|| ReadLog::of(disk, dir)).transpose()?;
+        let store = Store::read(disk.clone(), &dir.store(), store::Options::default())?;
+        let mut facts = Facts {
+            log: log.as_ref().map(|log| log.facts(disk, dir)).transpose()?,
+            store: store
+                .as_ref()
+                .map(|store| store_state(store, &HistoryFiles::new(disk.clone(), dir))),
+            database: database_state(&**disk, &dir.database())?,
+            overlap: Overlap::Nothing,
+        };
+        if let (Some(store), Some(State { is_blank: false, .. })) = (&store, &facts.database) {
+            facts.overlap = compare(store, &Database::open(&**disk, &dir.database())?)?;
+        }
+        Ok(Survey { facts, log, store })
+    }
+
+    /// What to do with the directory.
+    pub fn plan(&self, dir: &DataDir) -> Result<Plan, StorageError> {
+        judge(&self.facts).map_err(|refusal| self.explain(refusal, dir))
+    }
+
+    fn explain(&self, refusal: Refusal, dir: &DataDir) -> StorageError {
+        let log = self.facts.log.clone().unwrap_or_default();
+        let found = |path, state: &Option<State>| {
+            let State { index, term, .. } = state.clone().unwrap_or_default();
+            Found { path, index, term }
+        };
+        let store = found(dir.store(), &self.facts.store);
+        let database = found(dir.database(), &self.facts.database);
+        let (wal, start, last) = (dir.wal(), log.start, log.last());
+        let misfit = |state, misfit| StorageError::Misfit {
+            state,
+            how: match misfit {
+                Misfit::Behind => format!("begins after entry {start}"),
+                Misfit::Ahead => format!("ends at entry {last}"),
+                Misfit::Foreign => "is of another history".to_owned(),
+            },
+            wal: dir.wal(),
+        };
+        let is_continued = |state: &Option<State>| state.iter().any(|state| log.continues(state).is_ok());
+        let file = snapshot_db::received(&dir.snapshots(), start);
+        match (refusal, &self.store) {
+            (Refusal::StoreWithoutLog, _) => StorageError::LogMissing {
+                data_dir: dir.path.clone(),
+                wal,
+            },
+            (Refusal::DatabaseWithoutLog, _) => StorageError::GoLogMissing(dir.path.clone()),
+            // Damage makes a store end early, and the error says where.
+            (Refusal::Store(Misfit::Behind) | Refusal::LogWithoutState, Some(read)) if start > 0 => {
+                let error = read.gap(start.saturating_add(1));
+                StorageError::SnapshotMissing { error, file }
+            }
+            (Refusal::LogWithoutState, _) => StorageError::StateMissing {
+                member: dir.member(),
+                wal,
+            },
+            (Refusal::Store(how), _) => misfit(store, how),
+            (Refusal::Database(how), _) => misfit(database, how),
+            (Refusal::TwoStates, _) => StorageError::TwoStates {
+                states: Box::new([store, database]),
+                wal,
+                last,
+                hint: match (
+                    is_continued(&self.facts.store),
+                    is_continued(&self.facts.database),
+                ) {
+                    (true, true) => "",
+                    (true, false) => "The log does not continue the database. ",
+                    (false, true) => "The log does not continue the store. ",
+                    (false, false) => "The log continues neither. ",
+                },
+            },
+        }
+    }
+}
+
+impl ReadLog {
+    pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<ReadLog, StorageError> {
+        let recorded = Wal::snapshots(&**disk, &dir.wal())?;
+        let newest = SnapDir::find_newest(&**disk, &dir.snapshots(), &recorded);
+        let snapshot = newest
+            .map_err(StorageError::Snapshots)?
+            .snapshot
+            .unwrap_or_default();
+        let metadata = snapshot.metadata.clone().unwrap_or_default();
+        let start = walpb::Snapshot {
+            index: metadata.index,
+            term: metadata.term,
+            conf_state: None,
+        };
+        let wal = Wal::read(disk.clone(), &dir.wal(), &start)?;
+        let owner = etcdserverpb::Metadata::decode(wal.replay.metadata.clone())
+            .ok()
+            .filter(|owner| owner.node_id != 0)
+            .ok_or_else(|| StorageError::NoMetadata(dir.wal()))?;
+        Ok(ReadLog {
+            wal,
+            id: MemberId(owner.node_id),
+            cluster_id: ClusterId(owner.cluster_id),
+            recorded,
+            snapshot,
+        })
+    }
+
+    fn facts(&self, disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<Log, StorageError> {
+        let start = self.snapshot.metadata.clone().unwrap_or_default();
+        let entries = &self.wal.replay.entries;
+        let changes = entries
+            .iter()
+            .filter_map(|entry| consensus::change_of(entry)?.ok());
+        let changed = changes
+            .flat_map(|change| change.changes)
+            .map(|single| single.node_id);
+        let has_changes = Received::new(disk.clone(), &dir.store()).has(start.index);
+        let has_database = exists(&**disk, &snapshot_db::received(&dir.snapshots(), start.index))?;
+        // Only a restore saves a snapshot before the first election.
+        let is_of_restore = |record: &walpb::Snapshot| record.index > 0 && record.term == BOOTSTRAP_TERM;
+        Ok(Log {
+            start: start.index,
+            terms: [start.term]
+                .into_iter()
+                .chain(entries.iter().map(|entry| entry.term))
+                .collect(),
+            members: ids(start.conf_state.as_ref())
+                .chain(changed)
+                .chain([self.id.0])
+                .collect(),
+            history: HistoryFiles::new(disk.clone(), dir)
+                .of_log()
+                .map(|history| history.id),
+            has_received_start: has_changes.map_err(StorageError::Snapshots)? || has_database,
+            is_restored: self.recorded.iter().any(is_of_restore),
+        })
+    }
+}
+
+fn ids(conf_state: Option<&raftpb::ConfState>) -> impl Iterator<Item = u64> {
+    let all = conf_state
+        .into_iter()
+        .flat_map(|state| state.voters.iter().chain(&state.learners));
+    all.copied()
+}
+
+fn store_state(store: &UnopenedStore, files: &HistoryFiles) -> State {
+    let commit = store.commit();
+    State {
+        index: commit.applied_index,
+        term: Some(commit.term).filter(|term| *term != 0),
+        members: ids(commit.conf_state.as_ref()).collect(),
+        history: files.of_store().map(|history| history.id),
+        is_blank: commit.applied_index == 0 && commit.revision <= Revision::FIRST,
+    }
+}
+
+/// The members are left out: a database that etcdutl 3.5 has restored still has those of the former cluster.
+fn database_state(disk: &dyn Disk, path: &Path) -> Result<Option<State>, StorageError> {
+    if !exists(disk, path)? {
+        return Ok(None);
+    }
+    if snapshot_db::is_blank(disk, path)? {
+        return Ok(Some(State {
+            is_blank: true,
+            ..State::default()
+        }));
+    }
+    let position = snapshot_db::log_position(disk, path)?;
+    Ok(Some(State {
+        index: position.index.unwrap_or_default(),
+        term: position.term.filter(|term| *term != 0),
+        ..State::default()
+    }))
+}
+
+fn compare(store: &UnopenedStore, database: &Database) -> Result<Overlap, StorageError> {
+    let store = store.snapshot()?;
+    // Like the revision of the keys, that of users and roles never decreases.
+    let ours = (store.commit().applied_index, auth_revision(store.tables()));
+    let theirs = (database.commit.applied_index, auth_revision(&database.tables));
+    let goes_back = |a: (u64, u64), b: (u64, u64)| a.0 <= b.0 && a.1 > b.1;
+    if goes_back(ours, theirs) || goes_back(theirs, ours) {
+        return Ok(Overlap::Contradiction);
+    }
+    let compared = overlap::compare(
+        (store.commit(), store.changes()),
+        (&database.commit, database.changes()?),
+    );
+    Ok(compared?)
+}

@@ -1,0 +1,92 @@
+//! The database that a command reads. If the user names a data directory, it is a temporary backup of that.
+
+use std::fmt::Display;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use data_dir::removal::NewDir;
+use data_dir::source::Source;
+
+use crate::Failure;
+
+pub struct Database {
+    pub file: PathBuf,
+    /// Has the file, if that is temporary.
+    _scratch: Option<NewDir>,
+}
+
+impl Database {
+    /// As in etcd, the error for a missing file names the `operation` that was about to follow. `data_dir` is the
+    /// directory that the command will create, or empty.
+    pub fn at(path: &Path, operation: &str, data_dir: &str) -> Result<Database, Failure> {
+        check_no_stream(path)?;
+        let mut source = Source::at(path);
+        if let Some(alone) = source.without_log() {
+            eprintln!(
+                "Warning: there is no member/wal, so the last writes may be missing. If the raft log is elsewhere \
+                 (--wal-dir), link it there."
+            );
+            source = alone;
+        }
+        if let Source::File(file) = source {
+            check_exists(&file, operation)?;
+            if file.ends_with("snap/db") && disk::parent(disk::parent(&file)).join("kv").is_dir() {
+                eprintln!(
+                    "Warning: this member also has a store, so the file may be outdated or empty. Name the data \
+                     directory to read the member's data."
+                );
+            }
+            return Ok(Database { file, _scratch: None });
+        }
+        let scratch = scratch(data_dir)?;
+        let backup = source.read(&scratch.path().join("member"), SystemTime::now())?;
+        Ok(Database {
+            file: backup.file,
+            _scratch: Some(scratch),
+        })
+    }
+}
+
+/// Creates a directory for temporary files. They may be large, so it is beside the new data directory if possible.
+pub fn scratch(data_dir: &str) -> Result<NewDir, Failure> {
+    let now = SystemTime::now();
+    if let Ok(data_dir) = std::path::absolute(data_dir)
+        && let Ok(beside) = NewDir::temporary(disk::parent(&data_dir), now)
+    {
+        return Ok(beside);
+    }
+    let parent = std::env::temp_dir();
+    NewDir::temporary(&parent, now).map_err(|error| {
+        let text = format!("cannot create a directory in {}: {error}", parent.display());
+        Failure::new(1, text).advice(Some("Set TMPDIR to a directory with room for twice the data."))
+    })
+}
+
+fn check_exists(file: &Path, operation: &str) -> Result<(), Failure> {
+    let failed = |why: &dyn Display| {
+        let text = format!("{operation} {}: {why}", file.display());
+        Err(Failure::new(1, text))
+    };
+    match file.try_exists() {
+        Ok(true) => Ok(()),
+        Ok(false) => failed(&"no such file or directory"),
+        Err(error) => failed(&error),
+    }
+}
+
+/// Refuses standard input and other streams, which would look like empty files.
+pub fn check_no_stream(file: &Path) -> Result<(), Failure> {
+    let is_stream = match file.metadata().map(|metadata| metadata.file_type()) {
+        Ok(kind) => kind.is_fifo() || kind.is_socket() || kind.is_char_device(),
+        Err(_) => file == Path::new("-"),
+    };
+    match is_stream {
+        true => Err(
+            Failure::new(1, format!("{} is not a regular file", file.display())).advice(Some(
+                "A backup is not read in order, so it can't come from a pipe. Write it to a file first.",
+            )),
+        ),
+        false => Ok(()),
+    }
+}
