@@ -70,6 +70,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         flags,
         compaction,
         directories,
+        set_aside,
     ];
     let mut findings: Vec<_> = checks.iter().flat_map(|check| check(facts)).collect();
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.gravity));
@@ -468,6 +469,17 @@ fn directories(facts: &Facts) -> Vec<Finding> {
             members,
             Problem::DiskNearlyFull { path, free },
         ));
+    }
+    findings
+}
+
+fn set_aside(facts: &Facts) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for member in &facts.members {
+        for data in &member.set_aside {
+            let (path, bytes) = (data.path.clone(), data.bytes);
+            findings.push(about(member, Note, Problem::DataSetAside { path, bytes }));
+        }
     }
     findings
 }

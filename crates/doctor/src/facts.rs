@@ -53,6 +53,15 @@ pub struct Member {
     pub flags: Option<BTreeMap<String, String>>,
     /// Its URLs to which the observer could not connect.
     pub unreachable_urls: Vec<UrlFailure>,
+    pub set_aside: Vec<SetAside>,
+}
+
+/// Data that a member has moved aside, because it may be the only copy.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SetAside {
+    pub path: String,
+    pub bytes: u64,
 }
 
 /// A member's own report, as in the response to `Maintenance.Status`.

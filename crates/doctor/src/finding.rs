@@ -131,6 +131,10 @@ pub enum Problem {
     VolatileData {
         path: String,
     },
+    DataSetAside {
+        path: String,
+        bytes: u64,
+    },
 }
 
 impl Finding {
@@ -177,5 +181,6 @@ fn id(problem: &Problem) -> &'static str {
         Problem::FlagDiffers { .. } => "flag-differs",
         Problem::DiskNearlyFull { .. } => "disk-nearly-full",
         Problem::VolatileData { .. } => "volatile-data",
+        Problem::DataSetAside { .. } => "data-set-aside",
     }
 }

@@ -26,7 +26,7 @@ mod texts;
 
 pub use checks::examine;
 pub use facts::{
-    Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, Status, UrlFailure,
+    Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, SetAside, Status, UrlFailure,
 };
 pub use finding::{Finding, Gravity, Problem};
 pub use flags::{comparable_flags, setting};

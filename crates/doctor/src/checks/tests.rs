@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::facts::{Clock, Directory, Measurements, Status, UrlFailure};
+use crate::facts::{Clock, Directory, Measurements, SetAside, Status, UrlFailure};
 use crate::texts::Language;
 
 const NOW: i64 = 1_800_000_000;
@@ -368,6 +368,17 @@ fn unreachable_peer_port_is_a_problem_only_on_a_members_machine() {
     };
     assert_eq!(with(true), second("unreachable-address", Warning));
     assert_eq!(with(false), second("unreachable-address", Note));
+}
+
+#[test]
+fn doctor_notes_data_that_was_set_aside() {
+    let findings = found(|facts, at| {
+        facts.members[at].set_aside.push(SetAside {
+            path: "/data/member/kv.set-aside.20260131T235959Z".into(),
+            bytes: 1 << 20,
+        });
+    });
+    assert_eq!(findings, second("data-set-aside", Note));
 }
 
 #[test]

@@ -229,6 +229,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             "機器重新啟動會刪除成員的資料，包括已確認的寫入。".to_owned(),
             "將 --data-dir 移到磁碟。".to_owned(),
         ),
+        Problem::DataSetAside { path, bytes } => (
+            format!("{member} 已將 {} 的資料移到一旁：{path}", size(*bytes)),
+            "成員不再使用這份資料，但它可能是某些鍵的唯一副本。原因記載於成員的日誌。".to_owned(),
+            "用 etcdutl snapshot status 查看其內容，再將它移出資料目錄。".to_owned(),
+        ),
     };
     [what, cause, cure]
 }

@@ -275,6 +275,12 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
                 .to_owned(),
             "Move --data-dir to a disk.".to_owned(),
         ),
+        Problem::DataSetAside { path, bytes } => (
+            format!("{member} has moved {} of data aside: {path}", size(*bytes)),
+            "The member does not use it, but it may be the only copy of some keys. Its log says why."
+                .to_owned(),
+            "See what it has with etcdutl snapshot status, and move it out of the data directory.".to_owned(),
+        ),
     };
     [what, cause, cure]
 }

@@ -1,8 +1,9 @@
-//! Free space of the disks with this member's data.
+//! Free space of the disks with this member's data, and what it has moved aside there.
 
 use std::path::Path;
 
-use doctor::Directory;
+use data_dir::removal::list_set_aside;
+use doctor::{Directory, SetAside};
 use rustix::fs::statfs;
 use settings::Config;
 
@@ -34,5 +35,21 @@ fn directory(path: &Path, member: &str) -> Option<Directory> {
 pub fn without_paths(directories: &mut [Directory]) {
     for (directory, flag) in directories.iter_mut().zip(["--data-dir", "--wal-dir"]) {
         flag.clone_into(&mut directory.path);
+    }
+}
+
+pub fn set_aside(config: &Config) -> Vec<SetAside> {
+    let found = list_set_aside(&disk::RealDisk, &replica::data_dir_of(config));
+    let fact = |data: data_dir::removal::SetAside| SetAside {
+        path: data.path.to_string_lossy().into_owned(),
+        bytes: data.bytes,
+    };
+    found.into_iter().map(fact).collect()
+}
+
+/// Replaces the paths by their last parts, which no flag determines.
+pub fn with_names_only(set_aside: &mut [SetAside]) {
+    for data in set_aside {
+        data.path = data.path.rsplit('/').next().unwrap_or_default().to_owned();
     }
 }

@@ -61,6 +61,7 @@ pub fn find(node: &Node, statuses: &[(u64, MemberStatus)], shows_details: bool) 
                     Port::Peer => "--peer-cert-file".into(),
                 };
             }
+            super::disks::with_names_only(&mut facts.set_aside);
             facts.failure = facts.failure.map(|_| "Port 2380 does not respond".into());
         }
         facts
@@ -112,6 +113,7 @@ fn facts(status: &MemberStatus) -> Member {
             cluster_id: None,
             errors: report.two_histories.iter().cloned().collect(),
         }),
+        set_aside: report.map(|report| report.set_aside.clone()).unwrap_or_default(),
         measurements: report.map(measurements).unwrap_or_default(),
         clock: status
             .exchange

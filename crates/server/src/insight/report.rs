@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use doctor::Directory;
+use doctor::{Directory, SetAside};
 use prefix_usage::PrefixUsage;
 use serde::{Deserialize, Serialize};
 use settings::VERSION;
@@ -83,6 +83,8 @@ pub struct MemberReport {
     pub open_files: Option<u64>,
     pub open_files_max: Option<u64>,
     pub directories: Vec<Directory>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub set_aside: Vec<SetAside>,
     /// The flags that should be the same for all members: see [`settings::Config::shared_flags`].
     pub flags: Option<BTreeMap<String, String>>,
     /// Open connections of clients.
@@ -147,6 +149,7 @@ impl MemberReport {
         if !shows_details {
             self.flags = None;
             disks::without_paths(&mut self.directories);
+            disks::with_names_only(&mut self.set_aside);
         }
         self
     }
@@ -179,6 +182,7 @@ impl MemberReport {
             recent_syncs: samples.recent_syncs(),
             open_files,
             open_files_max,
+            set_aside: disks::set_aside(&node.config),
             directories: disks::directories(&node.config),
             flags: Some(node.config.shared_flags()),
             connections: samples.connections(),

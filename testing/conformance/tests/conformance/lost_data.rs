@@ -291,7 +291,7 @@ pub async fn check_recovery(tools: &Tools, binaries: [&Path; 3]) -> Result<(), S
 }
 
 /// The content of all files in a directory.
-fn content(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
+pub fn content(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
     let read = || {
         let mut files = BTreeMap::new();
         for entry in fs::read_dir(directory)? {
@@ -591,7 +591,7 @@ impl Members {
     }
 }
 
-fn copy(from: &Path, to: &Path) -> Result<(), String> {
+pub fn copy(from: &Path, to: &Path) -> Result<(), String> {
     let copied = || {
         fs::create_dir_all(to)?;
         for entry in fs::read_dir(from)? {

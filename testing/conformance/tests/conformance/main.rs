@@ -13,6 +13,7 @@ mod config_file;
 mod console;
 mod corruption;
 mod crash;
+mod data_dir;
 mod discovery;
 mod etcdctl;
 mod full_disk;
@@ -44,6 +45,7 @@ fn main() -> ExitCode {
         ("console", console::trials()),
         ("corruption", corruption::trials()),
         ("crash", crash::trials()),
+        ("data_dir", data_dir::trials()),
         ("discovery", discovery::trials()),
         ("etcdctl", etcdctl::trials()),
         ("full_disk", full_disk::trials()),

@@ -6,7 +6,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use client::srv::Target;
 use doctor::metrics::Metrics;
-use doctor::{Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, Status, UrlFailure};
+use doctor::{
+    Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, SetAside, Status, UrlFailure,
+};
 use futures_util::future::join_all;
 use proto::etcdserverpb::StatusResponse;
 use serde::Deserialize;
@@ -35,6 +37,7 @@ struct HttpFacts {
     command_line: Vec<String>,
     /// The values in effect, which Keelson's members report.
     flags: Option<BTreeMap<String, String>>,
+    set_aside: Vec<SetAside>,
 }
 
 /// The part of a response from [`http::INSIGHT`] that is used here.
@@ -43,9 +46,11 @@ struct Insight {
     member: MemberInsight,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct MemberInsight {
     flags: Option<BTreeMap<String, String>>,
+    set_aside: Vec<SetAside>,
 }
 
 pub async fn collect(context: &Context) -> Result<Collected, Failure> {
@@ -70,6 +75,7 @@ pub async fn collect(context: &Context) -> Result<Collected, Failure> {
         let variables = local.as_ref().and_then(|local| local.variables.as_deref());
         let shown = || shown_flags(&http.command_line, variables, &member.measurements);
         member.flags = http.flags.or_else(shown);
+        member.set_aside = http.set_aside;
         collected.facts.is_on_member |= local.is_some();
         let directories = local.into_iter().flat_map(|local| local.directories);
         collected
@@ -200,11 +206,13 @@ async fn http_facts(context: &Context, responding: &Responding, authorization: O
         get(http::INSIGHT, authorization)
     );
     let insight = insight.and_then(|response| serde_json::from_str::<Insight>(&response.body).ok());
+    let MemberInsight { flags, set_aside } = insight.map(|insight| insight.member).unwrap_or_default();
     HttpFacts {
         metrics: metrics.map(|response| response.body).unwrap_or_default(),
         clock,
         command_line,
-        flags: insight.and_then(|insight| insight.member.flags),
+        flags,
+        set_aside,
     }
 }
 

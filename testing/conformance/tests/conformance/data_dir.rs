@@ -1,0 +1,308 @@
+//! Mistakes of operators with data directories: data that arrives late, a directory that is copied over another, etcd
+//! started in between, and copies of different histories. No copy may be destroyed, and none mixed with another.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use conformance::command::{convert_to_etcd, etcdctl, run};
+use conformance::small_disk::SmallDisks;
+use conformance::trial::{self, Trial, TrialError};
+use serde_json::Value;
+use testkit::server::Server;
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+
+use crate::lost_data::{LAST, Members, content, copy};
+
+pub fn trials() -> Vec<Trial> {
+    macro_rules! trial {
+        ($check:ident) => {
+            Trial::new(stringify!($check), |tools| {
+                trial::runtime()?.block_on($check(&tools.with_our_tools()))
+            })
+        };
+    }
+    vec![
+        trial!(data_that_arrives_while_a_founder_waits_is_kept),
+        trial!(data_that_arrives_before_a_replacement_prevents_it),
+        trial!(wal_dir_that_is_a_mount_point_survives_a_replacement),
+        trial!(directory_copied_over_a_used_one_is_not_mixed_with_it),
+        trial!(etcd_started_in_between_destroys_no_copy).with_etcd(),
+        trial!(recover_leaves_the_choice_between_histories_to_the_operator),
+        trial!(etcdutl_takes_a_data_directory_for_a_database),
+    ]
+}
+
+async fn data_that_arrives_while_a_founder_waits_is_kept(tools: &Tools) -> Result<(), String> {
+    for is_stopped in [false, true] {
+        let mut members = Members::start(tools.member_binaries(3)).await?;
+        put(tools, &members.0[LAST], "real", 1).await?;
+        members.0.iter_mut().for_each(Server::kill);
+        let last = &mut members.0[LAST];
+        let (member, volume) = (last.data_dir().join("member"), last.directory().join("volume"));
+        let real = content(&member)?;
+        rename(&member, &volume)?;
+        last.spawn()?;
+        wait_for_peer_port(last).await?;
+        rename(&member, &last.directory().join("unused"))?;
+        rename(&volume, &member)?;
+        if is_stopped {
+            last.stop().await?;
+        }
+        members.0[0].spawn()?;
+        members.0[1].spawn()?;
+        if !is_stopped {
+            expect_refusal(&mut members.0[LAST], "has data now").await?;
+        }
+        expect(content(&member)? == real, "the real data has changed")?;
+        members.0[LAST].launch().await?;
+        expect_keys(tools, &members.0[LAST], &[("real", 1)]).await?;
+    }
+    Ok(())
+}
+
+async fn data_that_arrives_before_a_replacement_prevents_it(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    let last = &mut members.0[LAST];
+    put(tools, last, "real", 1).await?;
+    last.kill();
+    let (member, volume) = (last.data_dir().join("member"), last.directory().join("volume"));
+    rename(&member, &volume)?;
+    last.add_flag("--auto-replace-delay=1h".to_owned());
+    last.spawn()?;
+    eventually("the member waits for its replacement", async || {
+        expect(last.has_logged("this member has lost its data"), last.log_end())
+    })
+    .await?;
+    rename(&member, &last.directory().join("unused"))?;
+    rename(&volume, &member)?;
+    expect_refusal(last, "has data now").await?;
+    last.launch().await?;
+    expect_keys(tools, last, &[("real", 1)]).await
+}
+
+async fn wal_dir_that_is_a_mount_point_survives_a_replacement(tools: &Tools) -> Result<(), TrialError> {
+    let mut disks = SmallDisks::new()?;
+    let flags = format!(
+        "--wal-dir={} --auto-replace-delay=1ms",
+        disks.mount_point().display()
+    );
+    let with_own_disk = disks.command(&tools.ours, &flags)?;
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    put(tools, &members.0[0], "kept", 1).await?;
+    members.0.iter_mut().for_each(Server::kill);
+    members.0[LAST].remove_data()?;
+    members.0[LAST].set_binary(&with_own_disk);
+    // Without others, it creates the log of a founder.
+    members.0[LAST].spawn()?;
+    wait_for_peer_port(&members.0[LAST]).await?;
+    members.0[0].spawn()?;
+    members.0[1].spawn()?;
+    members.0[LAST].ready().await?;
+    Ok(expect_keys(tools, &members.0[LAST], &[("kept", 1)]).await?)
+}
+
+async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) -> Result<(), String> {
+    let mut server = Server::start(&tools.ours, &[]).await?;
+    put(tools, &server, "copied", 10).await?;
+    server.stop().await?;
+    let (data_dir, source) = (server.data_dir(), server.directory().join("source"));
+    convert_to_etcd(tools, &data_dir, None).await?;
+    rename(&data_dir, &source)?;
+    // Like a young cluster of etcd, the source has no identity and no snapshot.
+    for file in content(&source)?.into_keys() {
+        if file.ends_with("HISTORY") || file.extension().is_some_and(|ending| ending == "snap") {
+            fs::remove_file(file).map_err(|error| error.to_string())?;
+        }
+    }
+
+    // The log can't continue a store with more entries.
+    server.launch().await?;
+    put(tools, &server, "long", 20).await?;
+    server.stop().await?;
+    copy(&source, &data_dir)?;
+    server.launch().await?;
+    expect_keys(tools, &server, &[("copied", 10)]).await?;
+    let aside = set_aside(&data_dir.join("member"))?;
+    expect(server.has_logged(&aside), server.log_end())?;
+    expect(status(tools, &aside)?["totalKey"] == 20, "the store was not kept")?;
+    // Other findings determine the exit status, so that is ignored.
+    let doctor = Command::new(&tools.etcdctl)
+        .args([
+            "doctor",
+            &format!("--endpoints={}", server.address()),
+            "-w",
+            "json",
+        ])
+        .output();
+    let findings = String::from_utf8_lossy(&doctor.map_err(|error| error.to_string())?.stdout).into_owned();
+    expect(
+        findings.contains("data-set-aside") && findings.contains(&aside),
+        &findings,
+    )?;
+
+    // By index and term, it could continue a shorter one.
+    server.stop().await?;
+    server.remove_data()?;
+    server.launch().await?;
+    put(tools, &server, "short", 3).await?;
+    server.stop().await?;
+    copy(&source, &data_dir)?;
+    let before = content(&data_dir)?;
+    server.spawn()?;
+    expect_refusal(&mut server, "cannot both belong to the raft log").await?;
+    expect(content(&data_dir)? == before, "a refused start has changed files")?;
+    for (state, keys) in [("member/kv", 3), ("member/snap/db", 10)] {
+        let path = data_dir.join(state).display().to_string();
+        expect(status(tools, &path)?["totalKey"] == keys, &path)?;
+    }
+    rename(&data_dir.join("member/kv"), &server.directory().join("kv"))?;
+    server.launch().await?;
+    expect_keys(tools, &server, &[("copied", 10)]).await
+}
+
+async fn etcd_started_in_between_destroys_no_copy(tools: &Tools) -> Result<(), String> {
+    let mut server = Server::start(&tools.reference, &["--snapshot-count=5".to_owned()]).await?;
+    put(tools, &server, "etcd", 10).await?;
+    server.stop().await?;
+    server.set_binary(&tools.ours);
+    server.launch().await?;
+    put(tools, &server, "ours", 10).await?;
+    server.stop().await?;
+    let path = server.data_dir().join("member/snap/db.imported");
+    let imported = || fs::read(&path).map_err(|error| error.to_string());
+    let before = imported()?;
+
+    server.set_binary(&tools.reference);
+    server.spawn()?;
+    server.wait_for_exit().await?;
+    server.set_binary(&tools.ours);
+    server.launch().await?;
+    expect_keys(tools, &server, &[("etcd", 10), ("ours", 10)]).await?;
+    expect(imported()? == before, "db.imported was overwritten")
+}
+
+async fn recover_leaves_the_choice_between_histories_to_the_operator(tools: &Tools) -> Result<(), String> {
+    let mut server = Server::start(&tools.ours, &[]).await?;
+    let directory = server.directory().to_owned();
+    let path = |name: &str| directory.join(name).display().to_string();
+    let (former, recent, new) = (path("former.db"), path("recent.db"), path("new"));
+    // Each start is an election, so the backup has a higher term than the next life of the cluster.
+    server.stop().await?;
+    server.launch().await?;
+    put(tools, &server, "former", 2).await?;
+    etcdctl(tools, server.address(), &["snapshot", "save", &former]).await?;
+    server.kill();
+    server.remove_data()?;
+    server.launch().await?;
+    put(tools, &server, "current", 5).await?;
+    etcdctl(tools, server.address(), &["snapshot", "save", &recent]).await?;
+    put(tools, &server, "last", 5).await?;
+    server.kill();
+
+    let (member, create) = (
+        server.data_dir().display().to_string(),
+        format!("--data-dir={new}"),
+    );
+    let refused = run(&tools.etcdutl, &["recover", &member, &recent, &former, &create]);
+    let is_explained = refused
+        .as_ref()
+        .is_err_and(|error| error.contains("may be of different histories"));
+    expect(is_explained && !Path::new(&new).exists(), format!("{refused:?}"))?;
+    let output = run(&tools.etcdutl, &["recover", &member, &recent, &create])?;
+    expect(output.contains("It has every acknowledged write"), output)?;
+    expect(status(tools, &new)?["totalKey"] == 10, "keys are missing")
+}
+
+async fn etcdutl_takes_a_data_directory_for_a_database(tools: &Tools) -> Result<(), String> {
+    let mut server = Server::start(&tools.ours, &[]).await?;
+    put(tools, &server, "key", 3).await?;
+    let hash = etcdctl(tools, server.address(), &["endpoint", "hashkv", "-w", "json"]).await?;
+    let hash = json(&hash)?[0]["HashKV"]["hash"].clone();
+    let data_dir = server.data_dir();
+    let running = status(tools, &data_dir.display().to_string());
+    let is_refused = running
+        .as_ref()
+        .is_err_and(|error| error.contains("etcdctl snapshot save"));
+    expect(is_refused, format!("{running:?}"))?;
+    server.kill();
+
+    let before = content(&data_dir)?;
+    for (number, below) in ["", "member", "member/kv", "member/snap/db"]
+        .into_iter()
+        .enumerate()
+    {
+        let path = data_dir.join(below).display().to_string();
+        expect(status(tools, &path)?["totalKey"] == 3, &path)?;
+        let found = json(&run(&tools.etcdutl, &["hashkv", &path, "-w", "json"])?)?;
+        expect(
+            hash.is_u64() && found["hash"] == hash,
+            format!("{found} instead of {hash}"),
+        )?;
+        let restored = server.directory().join(format!("restored-{number}"));
+        let flag = format!("--data-dir={}", restored.display());
+        run(&tools.etcdutl, &["snapshot", "restore", &path, &flag])?;
+        let database = restored.join("member/snap/db").display().to_string();
+        expect(status(tools, &database)?["totalKey"] == 3, &database)?;
+    }
+    expect(content(&data_dir)? == before, "etcdutl has changed the directory")
+}
+
+fn key(prefix: &str, number: usize) -> String {
+    format!("{prefix}{number:02}")
+}
+
+async fn put(tools: &Tools, server: &Server, prefix: &str, count: usize) -> Result<(), String> {
+    for number in 0..count {
+        etcdctl(tools, server.address(), &["put", &key(prefix, number), "value"]).await?;
+    }
+    Ok(())
+}
+
+/// Checks that the server has exactly the keys that [`put`] writes for these arguments.
+async fn expect_keys(tools: &Tools, server: &Server, puts: &[(&str, usize)]) -> Result<(), String> {
+    let found = etcdctl(tools, server.address(), &["get", "", "--prefix", "--keys-only"]).await?;
+    let expected = puts
+        .iter()
+        .flat_map(|(prefix, count)| (0..*count).map(|number| key(prefix, number)));
+    expect(expected.eq(found.split_whitespace()), format!("it has {found:?}"))
+}
+
+async fn expect_refusal(server: &mut Server, reason: &str) -> Result<(), String> {
+    let status = server.wait_for_exit().await?;
+    expect(!status.success() && server.has_logged(reason), server.log_end())
+}
+
+async fn wait_for_peer_port(server: &Server) -> Result<(), String> {
+    eventually("the member has created a log", async || {
+        let response = http::request(server.ports.at(server.ports.peer), "GET", "/members", "").await;
+        response.map(drop).map_err(|error| error.to_string())
+    })
+    .await
+}
+
+fn status(tools: &Tools, path: &str) -> Result<Value, String> {
+    json(&run(&tools.etcdutl, &["snapshot", "status", path, "-w", "json"])?)
+}
+
+/// The path of what was moved aside in a directory.
+fn set_aside(directory: &Path) -> Result<String, String> {
+    let entries = fs::read_dir(directory).map_err(|error| error.to_string())?;
+    let mut paths = entries.flatten().map(|entry| entry.path().display().to_string());
+    paths
+        .find(|path| path.contains(".set-aside."))
+        .ok_or("nothing was moved aside".to_owned())
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), String> {
+    fs::rename(from, to).map_err(|error| format!("{}: {error}", from.display()))
+}
+
+fn json(text: &str) -> Result<Value, String> {
+    serde_json::from_str(text).map_err(|error| format!("{error}: {text}"))
+}
+
+fn expect(holds: bool, otherwise: impl ToString) -> Result<(), String> {
+    holds.then_some(()).ok_or_else(|| otherwise.to_string())
+}
