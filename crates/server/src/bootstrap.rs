@@ -52,7 +52,9 @@ pub enum BootstrapError {
     #[error(transparent)]
     InitialCluster(#[from] InitialClusterError),
     /// According to the running members, this member must not use its ID.
-    #[error(transparent)]
+    #[error(
+        "{0}. If the other members have no quorum, stop all and run `etcdutl recover DIRECTORY... --data-dir=NEW`"
+    )]
     Refused(Box<Refusal>),
     #[error(
         "the members report different IDs for this one ({}); start it again when all members are running and \
@@ -61,7 +63,11 @@ pub enum BootstrapError {
     IdsDiffer(Vec<MemberId>),
     #[error("incompatible with current running cluster: etcd {VERSION} does not support its cluster version")]
     Incompatible,
-    #[error("cannot fetch cluster info from peer urls: {0}")]
+    #[error(
+        "cannot fetch cluster info from peer urls: {0}; this member has no data: start it again when another member \
+         runs. If none can, run `etcdutl recover DIRECTORY... --data-dir=NEW` with what is left, or set \
+         --initial-cluster-state=new on all to begin with an empty cluster"
+    )]
     NoResponse(String),
     #[error(
         "--initial-cluster-state is \"existing\", but --initial-cluster lists only this member; list all members, \

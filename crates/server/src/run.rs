@@ -295,6 +295,7 @@ async fn run_member(
     runtimes.spawn(tasks::checkpoint_leases(replica.clone()));
     runtimes.spawn(tasks::compact(replica.clone()));
     runtimes.spawn(tasks::warn_before_full(replica.clone()));
+    runtimes.spawn(tasks::warn_without_leader(replica.clone()));
 
     let telemetry = Telemetry {
         metrics: metrics.clone(),

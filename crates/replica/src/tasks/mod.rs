@@ -26,6 +26,8 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
 const LONE_FOUNDER_DELAY: Duration = Duration::from_millis(400);
 /// Time that a removed member keeps running.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
+/// Time without a leader after which the log names the way out. Elections take less.
+const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// Publishes the name and the client URLs of this member, unless the cluster knows them. Returns when this member
 /// has applied everything that was committed before.
@@ -115,6 +117,19 @@ pub async fn wait_for_contradiction(replica: &Replica) {
             PUBLISH_PAUSE
         };
         tokio::time::sleep(pause).await;
+    }
+}
+
+/// Logs the way out of a lost quorum, once for each time without a leader.
+pub async fn warn_without_leader(replica: Replica) {
+    loop {
+        replica.status.wait_leaderless(LEADERLESS_WARNING_DELAY).await;
+        tracing::warn!(
+            cure = "start the other members, and open the peer ports between them. If a majority cannot start any \
+                    more, stop all and run `etcdutl recover DIRECTORY... --data-dir=NEW` with what is left",
+            "this member has no leader"
+        );
+        replica.status.wait_leader().await;
     }
 }
 
