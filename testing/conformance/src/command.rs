@@ -25,7 +25,7 @@ pub fn run(binary: &Path, arguments: &[&str]) -> Result<String, String> {
 }
 
 /// Like [`run`], on another thread, so that the relays between members continue on this one.
-async fn run_on_thread(binary: &Path, arguments: &[&str]) -> Result<String, String> {
+pub async fn run_on_thread(binary: &Path, arguments: &[&str]) -> Result<String, String> {
     let binary = binary.to_owned();
     let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
     let output = tokio::task::spawn_blocking(move || {

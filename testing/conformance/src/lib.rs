@@ -43,6 +43,7 @@ pub mod grpc_client;
 pub mod history;
 pub mod load;
 pub mod login;
+pub mod mistakes;
 pub mod script;
 pub mod small_disk;
 pub mod trial;

@@ -274,7 +274,8 @@ impl Server {
         fs::remove_dir_all(self.data_dir()).map_err(|e| e.to_string())
     }
 
-    fn try_exit_status(&mut self) -> Result<Option<ExitStatus>, String> {
+    /// The exit status, if the process has ended by itself.
+    pub fn try_exit_status(&mut self) -> Result<Option<ExitStatus>, String> {
         let child = self.child.as_mut().ok_or("the server is not running")?;
         child.try_wait().map_err(|e| e.to_string())
     }

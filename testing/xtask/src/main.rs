@@ -137,8 +137,17 @@ fn run_script(task: &str, script: &str, arguments: &[&str]) -> ExitCode {
 /// How many crashes of a single server take as long as one round of a cluster's faults: about a minute.
 const CRASHES_PER_ROUND: u32 = 100;
 
+/// Sequences of operators' mistakes for each round, without Go members and again with them.
+const MISTAKES_PER_ROUND: u64 = 25;
+
 /// Groups of trials in crate `conformance` that do something else with each seed.
-const RANDOMIZED: [&str; 4] = ["crash::", "cluster::", "random_requests::", "permissions::"];
+const RANDOMIZED: [&str; 5] = [
+    "crash::",
+    "cluster::",
+    "random_requests::",
+    "permissions::",
+    "mistakes::",
+];
 
 /// Runs the randomized tests for many rounds, with a new seed each night.
 fn nightly(rounds: &str) -> ExitCode {
@@ -148,8 +157,10 @@ fn nightly(rounds: &str) -> ExitCode {
     };
     let day = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
-        .map_or(0, |time| time.as_secs() / 86_400)
-        .to_string();
+        .map_or(0, |time| time.as_secs() / 86_400);
+    let sequences = u64::from(count) * MISTAKES_PER_ROUND;
+    let mistake_seeds = format!("{}..{}", day * sequences, (day + 1) * sequences);
+    let day = day.to_string();
     println!("seed {day}");
     let run = |group: &str| {
         let cargo = Command::new("cargo")
@@ -164,6 +175,7 @@ fn nightly(rounds: &str) -> ExitCode {
             .env("KEELSON_RANDOM_SEED", &day)
             .env("KEELSON_PERMISSION_ROUNDS", rounds)
             .env("KEELSON_PERMISSION_SEED", &day)
+            .env("KEELSON_MISTAKE_SEEDS", &mistake_seeds)
             .status();
         cargo.is_ok_and(|status| status.success())
     };

@@ -22,6 +22,7 @@ mod jwt;
 mod locks;
 mod lost_data;
 mod metrics;
+mod mistakes;
 mod our_tools;
 mod permissions;
 mod random_requests;
@@ -55,6 +56,7 @@ fn main() -> ExitCode {
         ("locks", locks::trials()),
         ("lost_data", lost_data::trials()),
         ("metrics", metrics::trials()),
+        ("mistakes", mistakes::trials()),
         ("our_tools", our_tools::trials()),
         ("permissions", permissions::trials()),
         ("random_requests", random_requests::trials()),

@@ -1,0 +1,93 @@
+//! Checks disks and members. The [ledger](super::ledger) checks reads, and [repair](super::repair) the advice.
+
+use std::time::Instant;
+
+use futures_util::future::join_all;
+use serde_json::Value;
+use testkit::http;
+use tokio::time::{sleep, timeout};
+
+use super::ledger::Writes;
+use super::logs;
+use super::machine::Machine;
+use super::site::{POLL_INTERVAL, Site, TIMEOUT};
+
+/// A search can miss a file that a member renames, so a write is lost only if this many searches miss it.
+const SEARCHES: usize = 3;
+
+/// Checks that each disk still has the acknowledged writes that it had. A member can't know whether its copy is
+/// the only one, so it must keep all.
+pub fn check_disks(site: &mut Site) -> Result<(), String> {
+    for member in site.members() {
+        let mut lost = site[member].found.clone();
+
+        lost.retain(|number| site.ledger.borrow().must_be_kept(*number));
+        for _ in 0..SEARCHES {
+            let found = site[member].find_writes()?;
+            lost.retain(|number| !found.contains(number));
+            site[member].found.extend(found);
+            if lost.is_empty() {
+                break;
+            }
+        }
+        if let Some(first) = lost.first() {
+            let mut nowhere: Writes = lost.clone();
+            for machine in &site.machines {
+                nowhere = &nowhere - &machine.find_writes()?;
+            }
+            return Err(format!(
+                "{} acknowledged writes are gone from the disk of {member}, and {} of them from all disks. The \
+                 first is number {first}",
+                lost.len(),
+                nowhere.len()
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Accepts what the operator has removed from a disk.
+pub fn accept_disk(machine: &mut Machine) -> Result<(), String> {
+    machine.found = machine.find_writes()?;
+    Ok(())
+}
+
+/// Checks that every member of ours serves, or says why not. The sequence continues if one does not.
+pub async fn check_members(site: &mut Site) {
+    let ours = site.machines.iter_mut().filter(|it| !it.settings.is_go);
+    let results = join_all(ours.map(serves_or_explains)).await;
+    for fault in results.into_iter().filter_map(Result::err) {
+        site.note(&fault);
+        site.faults.push(fault);
+    }
+}
+
+async fn serves_or_explains(machine: &mut Machine) -> Result<(), String> {
+    let (member, deadline) = (machine.member, Instant::now() + TIMEOUT / 4);
+    loop {
+        if let Some(status) = machine.exit_status() {
+            return match status.code().is_some() && logs::explains_exit(&machine.log()) {
+                true => Ok(()),
+                false => Err(format!("{member} has ended with {status}, and does not say why")),
+            };
+        }
+        if machine.serving().is_some() || health_problem(machine).await.is_some() {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            return Err(format!(
+                "{member} does not serve, and its /health does not say why"
+            ));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The reason that `/health` gives on the metrics port. `None` if the member is healthy, or does not respond.
+pub async fn health_problem(machine: &Machine) -> Option<String> {
+    let request = http::request(machine.ports.at(machine.ports.metrics), "GET", "/health", "");
+    let response = timeout(TIMEOUT / 5, request).await.ok()?.ok()?;
+    let health: Value = serde_json::from_slice(&response.body).ok()?;
+    let reason = health["reason"].as_str().filter(|reason| !reason.is_empty());
+    reason.map(str::to_owned)
+}

@@ -1,0 +1,381 @@
+//! Records what clients were told, and decides which writes a read must have. It has no I/O and no clock.
+//!
+//! Mistakes make histories branch. The ledger does not ask the members which branch they are on: clients leave
+//! *marks* in the store, and each response has those of its [`Branch`].
+//!
+//! A read must have an earlier write if a *witness* can be reached: a running member that has the write. The
+//! exceptions are these:
+//!
+//! * The operator has ordered a new beginning from data that lacks the write.
+//! * The write is of another branch, and the read is not of an accidental history that was founded later.
+//! * Old copies of data directories may have formed a quorum without the write, which no member can detect.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::plan::Member;
+
+/// Time for which a witness must have been running. Until histories meet, each serves its clients.
+pub const MEETING_TIME: Duration = Duration::from_secs(2);
+
+/// Writes and marks are numbered by one counter, so a higher number is a later one.
+pub type Number = u64;
+
+pub type Writes = BTreeSet<Number>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Branch {
+    /// The first write to the empty store. `None` if there was none yet.
+    pub founding: Option<Number>,
+    /// One for each time that the history went on from a backup, a forced start or an earlier copy.
+    pub marks: BTreeSet<Number>,
+}
+
+/// What a data directory is known to have. It may have more.
+#[derive(Clone, Debug, Default)]
+pub struct Data {
+    pub writes: Writes,
+    /// The marks that clients add when they write to a member with this data.
+    pub marks: BTreeSet<Number>,
+    /// Whether a member with this data may not connect to the others: it is a copy from another member, or of a
+    /// cluster of one.
+    pub is_isolated: bool,
+}
+
+/// One run of a member, from its start to its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProcessId(usize);
+
+#[derive(Debug)]
+struct Process {
+    member: Member,
+    /// The data at its start.
+    data: Data,
+    /// The writes that it has acknowledged or returned, each with the first time.
+    shown: BTreeMap<Number, Duration>,
+    /// The first and the last time at which its peer port responded.
+    reachable: Option<(Duration, Duration)>,
+    /// The branch and the time of its last acknowledged write.
+    last_write: Option<(Branch, Duration)>,
+}
+
+#[derive(Debug)]
+struct Write {
+    acknowledged: Duration,
+    by: Member,
+    branch: Branch,
+}
+
+/// A linearizable read of all keys.
+#[derive(Debug)]
+pub struct Read {
+    pub process: ProcessId,
+    pub begin: Duration,
+    pub end: Duration,
+    pub branch: Branch,
+    pub writes: Writes,
+}
+
+#[derive(Debug, Default)]
+pub struct Ledger {
+    last_number: Number,
+    writes: BTreeMap<Number, Write>,
+    /// The marks of new beginnings that the operator ordered, each with the writes that it must keep.
+    orders: BTreeMap<Number, Writes>,
+    /// Writes that a quorum of old copies may lack.
+    outvoted: Writes,
+    processes: Vec<Process>,
+    /// Reads that lack earlier writes, with these writes.
+    incomplete: Vec<(Read, Writes)>,
+}
+
+impl Ledger {
+    pub fn next_number(&mut self) -> Number {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    pub fn start(&mut self, member: Member, data: Data) -> ProcessId {
+        self.processes.push(Process {
+            member,
+            data,
+            shown: BTreeMap::new(),
+            reachable: None,
+            last_write: None,
+        });
+        ProcessId(self.processes.len() - 1)
+    }
+
+    /// The data of a process, with all that it has shown since its start.
+    pub fn data(&self, process: ProcessId) -> Data {
+        let process = &self.processes[process.0];
+        let mut data = process.data.clone();
+        data.writes.extend(process.shown.keys());
+        data
+    }
+
+    pub fn marks(&self, process: ProcessId) -> BTreeSet<Number> {
+        self.processes[process.0].data.marks.clone()
+    }
+
+    /// Records that a running process may go on with this data, which has arrived in its directory.
+    pub fn offer(&mut self, process: ProcessId, data: &Data) {
+        let own = &mut self.processes[process.0].data;
+        own.marks.extend(&data.marks);
+        own.is_isolated |= data.is_isolated;
+    }
+
+    pub fn last_write(&self, process: ProcessId) -> Option<&(Branch, Duration)> {
+        self.processes[process.0].last_write.as_ref()
+    }
+
+    /// The founding of the history that this data belongs to.
+    fn founding(&self, data: &Data) -> Option<Number> {
+        let mut writes = data.writes.iter().filter_map(|number| self.writes.get(number));
+        writes.next()?.branch.founding
+    }
+
+    /// The founding of the history that this data belongs to, or the last new beginning that was ordered in it.
+    pub fn beginning(&self, data: &Data) -> Option<Number> {
+        let last = data
+            .writes
+            .iter()
+            .rev()
+            .find_map(|number| self.writes.get(number));
+        let marks = last
+            .iter()
+            .flat_map(|write| &write.branch.marks)
+            .chain(&data.marks);
+        let orders = marks.copied().filter(|mark| self.orders.contains_key(mark));
+        orders.chain(self.founding(data)).max()
+    }
+
+    /// Records that the operator orders a new beginning from this data.
+    pub fn order(&mut self, data: &mut Data) {
+        let mark = self.next_number();
+        data.marks.insert(mark);
+        self.orders.insert(mark, data.writes.clone());
+    }
+
+    /// Records that a member gets data which may be outdated. `others` is the data of all other members.
+    pub fn put_back(&mut self, data: &mut Data, others: &[Data]) {
+        data.marks.insert(self.next_number());
+        let (size, founding) = (others.len() + 1, self.founding(data));
+        let may_be_outvoted = |(number, write): &(&Number, &Write)| {
+            let holders = others.iter().filter(|other| other.writes.contains(*number));
+            write.branch.founding == founding
+                && !data.writes.contains(*number)
+                && size - holders.count() > size / 2
+        };
+        let outvoted = self.writes.iter().filter(may_be_outvoted);
+        self.outvoted.extend(outvoted.map(|(number, _)| number));
+    }
+
+    /// Whether a write was acknowledged, and no quorum of old copies can have replaced it.
+    pub fn must_be_kept(&self, number: Number) -> bool {
+        self.writes.contains_key(&number) && !self.outvoted.contains(&number)
+    }
+
+    pub fn record_reachable(&mut self, process: ProcessId, now: Duration) {
+        self.processes[process.0].reachable.get_or_insert((now, now)).1 = now;
+    }
+
+    pub fn record_write(&mut self, process: ProcessId, number: Number, branch: Branch, now: Duration) {
+        let process = &mut self.processes[process.0];
+        process.shown.entry(number).or_insert(now);
+        process.last_write = Some((branch.clone(), now));
+        let write = Write {
+            acknowledged: now,
+            by: process.member,
+            branch,
+        };
+        self.writes.insert(number, write);
+    }
+
+    pub fn record_read(&mut self, mut read: Read) {
+        let writes = std::mem::take(&mut read.writes);
+        let process = &mut self.processes[read.process.0];
+        for number in &writes {
+            process.shown.entry(*number).or_insert(read.end);
+        }
+        read.branch.marks.extend(&process.data.marks);
+        let earlier = self
+            .writes
+            .iter()
+            .filter(|(_, write)| write.acknowledged < read.begin);
+        let missing: Writes = earlier
+            .map(|(number, _)| *number)
+            .filter(|it| !writes.contains(it))
+            .collect();
+        if !missing.is_empty() {
+            self.incomplete.push((read, missing));
+        }
+    }
+
+    /// Describes the first read that lacks a write which it must have.
+    pub fn check_reads(&self) -> Result<(), String> {
+        for (read, missing) in &self.incomplete {
+            let witnessed = |number: &Number| Some((*number, self.witness(read, *number)?));
+            let mut lacking = missing.iter().filter_map(witnessed);
+            if let Some((number, witness)) = lacking.next() {
+                let write = &self.writes[&number];
+                return Err(format!(
+                    "at {:.1?}, a linearizable read at {} lacks {} acknowledged writes. The first is number \
+                     {number}, which {} acknowledged at {:.1?}, and which {} has. The read is of {:?}, the \
+                     write of {:?}",
+                    read.begin,
+                    self.processes[read.process.0].member,
+                    lacking.count() + 1,
+                    write.by,
+                    write.acknowledged,
+                    witness.member,
+                    read.branch,
+                    write.branch,
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A process because of which the read must have this write.
+    fn witness(&self, read: &Read, number: Number) -> Option<&Process> {
+        let write = &self.writes[&number].branch;
+        let mut orders = read
+            .branch
+            .marks
+            .difference(&write.marks)
+            .filter_map(|it| self.orders.get(it));
+        let is_same_founding = read.branch.founding == write.founding;
+        if orders.any(|kept| !kept.contains(&number)) || is_same_founding && self.outvoted.contains(&number) {
+            return None;
+        }
+        let prevails = |witness: &Process| match is_same_founding {
+            true => write.marks.is_subset(&read.branch.marks),
+            false => {
+                let orders = write
+                    .marks
+                    .union(&witness.data.marks)
+                    .filter(|it| self.orders.contains_key(*it));
+                let began = orders.copied().chain(write.founding).max();
+                read.branch.founding.is_none() || read.branch.founding > began
+            }
+        };
+        // Only a member without data listens for others before it serves.
+        let reader = &self.processes[read.process.0];
+        let has_met = |other: &Process| {
+            !other.data.is_isolated
+                && other.was_reachable(read)
+                && (reader.data.writes.is_empty() || reader.was_reachable(read))
+        };
+        let processes = self.processes.iter().enumerate();
+        let reached = processes.filter(|(id, process)| *id == read.process.0 || has_met(process));
+        let mut reached = reached.map(|(_, process)| process);
+        reached.find(|process| process.had(number, read.begin) && prevails(process))
+    }
+}
+
+impl Process {
+    fn had(&self, number: Number, time: Duration) -> bool {
+        self.data.writes.contains(&number) || self.shown.get(&number).is_some_and(|shown| *shown < time)
+    }
+
+    /// Whether it could be reached during the read, and for `MEETING_TIME` before.
+    fn was_reachable(&self, read: &Read) -> bool {
+        let spans_read =
+            |(first, last): (Duration, Duration)| first + MEETING_TIME <= read.begin && read.end <= last;
+        self.reachable.is_some_and(spans_read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn secs(secs: u64) -> Duration {
+        Duration::from_secs(secs)
+    }
+
+    fn founded(founding: Number) -> Branch {
+        Branch {
+            founding: Some(founding),
+            marks: BTreeSet::new(),
+        }
+    }
+
+    /// Member `a` can be reached from second 10 to 20, and has write 1, which founded its history.
+    fn with_witness() -> (Ledger, ProcessId) {
+        let mut ledger = Ledger::default();
+        let a = ledger.start(Member(0), Data::default());
+        let number = ledger.next_number();
+        ledger.record_write(a, number, founded(number), secs(10));
+        ledger.record_reachable(a, secs(10));
+        ledger.record_reachable(a, secs(20));
+        (ledger, a)
+    }
+
+    fn read(ledger: &mut Ledger, process: ProcessId, second: u64, branch: Branch, writes: &[Number]) -> bool {
+        ledger.record_read(Read {
+            process,
+            begin: secs(second),
+            end: secs(second),
+            branch,
+            writes: writes.iter().copied().collect(),
+        });
+        ledger.check_reads().is_ok()
+    }
+
+    #[test]
+    fn mistakes_read_of_an_empty_store_is_wrong_while_a_witness_can_be_met() {
+        for (second, is_right) in [(11, true), (12, false), (20, false), (21, true)] {
+            let (mut ledger, _) = with_witness();
+            let b = ledger.start(Member(1), Data::default());
+            assert_eq!(read(&mut ledger, b, second, Branch::default(), &[]), is_right);
+        }
+    }
+
+    #[test]
+    fn mistakes_older_history_may_lack_writes_of_a_younger_one() {
+        let (mut ledger, a) = with_witness();
+        let b = ledger.start(Member(1), Data::default());
+        ledger.record_reachable(b, secs(10));
+        ledger.record_reachable(b, secs(20));
+        ledger.record_write(b, 2, founded(2), secs(11));
+        assert!(read(&mut ledger, a, 15, founded(1), &[1]));
+        assert!(ledger.must_be_kept(2));
+        assert!(!read(&mut ledger, b, 15, founded(2), &[2]));
+    }
+
+    #[test]
+    fn mistakes_restore_may_lack_only_writes_after_the_backup() {
+        let (mut ledger, a) = with_witness();
+        let mut backup = ledger.data(a);
+        let later = ledger.next_number();
+        ledger.record_write(a, later, founded(1), secs(11));
+        ledger.order(&mut backup);
+        let b = ledger.start(Member(1), backup);
+        ledger.record_reachable(b, secs(12));
+        ledger.record_reachable(b, secs(20));
+        assert!(read(&mut ledger, b, 15, founded(1), &[1]));
+        assert!(!read(&mut ledger, b, 15, founded(1), &[]));
+    }
+
+    #[test]
+    fn mistakes_old_copy_may_lack_a_write_only_if_a_quorum_lacks_it() {
+        for (is_third_current, is_right) in [(true, false), (false, true)] {
+            let (mut ledger, a) = with_witness();
+            let mut old = ledger.data(a);
+            let later = ledger.next_number();
+            ledger.record_write(a, later, founded(1), secs(11));
+            let third = if is_third_current {
+                ledger.data(a)
+            } else {
+                old.clone()
+            };
+            ledger.put_back(&mut old, &[ledger.data(a), third]);
+            let b = ledger.start(Member(1), old);
+            ledger.record_reachable(b, secs(12));
+            ledger.record_reachable(b, secs(20));
+            assert_eq!(read(&mut ledger, b, 15, founded(1), &[1]), is_right);
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! The machine of one member: its flags, its process with a client, and the directories on its disk.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::timeout;
+
+use super::client::Client;
+use super::disks;
+use super::ledger::{Branch, Data, Ledger, ProcessId, Writes};
+use super::plan::{ClusterState, Member};
+
+/// Time after SIGTERM until a member is killed, as by a service manager.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A member serves if it has acknowledged a write within this time.
+const SERVING_TIME: Duration = Duration::from_millis(700);
+
+/// Short times keep sequences short. The strict check would delay each change of the members by five seconds.
+const FLAGS: [&str; 3] = [
+    "--heartbeat-interval=50",
+    "--election-timeout=500",
+    "--strict-reconfig-check=false",
+];
+const KEELSON_FLAGS: [&str; 1] = ["--auto-replace-delay=500ms"];
+const SHORT_LOG_FLAGS: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
+
+/// The names of directories on the disk.
+pub const DATA: &str = "data";
+pub const WRONG_DATA: &str = "wrong-data";
+pub const VOLUME: &str = "volume";
+
+/// The settings of a member for its next start.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub is_go: bool,
+    pub has_short_log: bool,
+    pub initial_cluster: String,
+    pub state: ClusterState,
+    pub data_dir: &'static str,
+    pub forces_new_cluster: bool,
+    /// The ports in its advertised URLs. Only a twin listens on others.
+    pub advertised: Ports,
+}
+
+pub struct Machine {
+    pub member: Member,
+    pub ports: Ports,
+    pub settings: Settings,
+    /// The writes that were found on the disk, and that the operator has not removed.
+    pub found: Writes,
+    /// Whether the last directory that was copied here is of Go.
+    pub has_log_of_go: bool,
+    disk: PathBuf,
+    /// What the directories have, by their names. That of a running process is in the ledger.
+    directories: BTreeMap<String, Data>,
+    process: Option<Process>,
+    /// The logs of the processes before the last one.
+    earlier_logs: Vec<String>,
+    ledger: Rc<RefCell<Ledger>>,
+    epoch: Instant,
+}
+
+struct Process {
+    id: ProcessId,
+    server: Server,
+    client: JoinHandle<()>,
+    /// The directory that it uses. `None` after the operator has stopped it.
+    directory: Option<String>,
+}
+
+impl Machine {
+    pub fn new(
+        member: Member,
+        ports: Ports,
+        settings: Settings,
+        disk: PathBuf,
+        ledger: Rc<RefCell<Ledger>>,
+        epoch: Instant,
+    ) -> Self {
+        Machine {
+            member,
+            ports,
+            settings,
+            found: Writes::new(),
+            has_log_of_go: false,
+            disk,
+            directories: BTreeMap::new(),
+            process: None,
+            earlier_logs: Vec::new(),
+            ledger,
+            epoch,
+        }
+    }
+
+    pub fn start(&mut self, tools: &Tools) -> Result<(), String> {
+        self.kill();
+        let settings = &self.settings;
+        let config = MemberConfig {
+            name: self.member.to_string(),
+            advertised_port: settings.advertised.peer,
+            initial_cluster: settings.initial_cluster.clone(),
+            joins: settings.state == ClusterState::Existing,
+        };
+        let binary = if settings.is_go {
+            &tools.reference
+        } else {
+            &tools.ours
+        };
+        let mut server = Server::new(binary, &self.flags(), self.ports, config)?;
+        self.settings.forces_new_cluster = false;
+        let data = self.saved_data()?;
+        server.spawn()?;
+        let id = self.ledger.borrow_mut().start(self.member, data);
+        let client = Client {
+            ledger: self.ledger.clone(),
+            process: id,
+            ports: self.settings.advertised,
+            epoch: self.epoch,
+        };
+        let is_twin = self.ports.peer != client.ports.peer;
+        self.earlier_logs.extend(self.log());
+        self.process = Some(Process {
+            id,
+            server,
+            client: spawn_local(async move {
+                if !is_twin {
+                    client.run().await;
+                }
+            }),
+            directory: Some(self.settings.data_dir.to_owned()),
+        });
+        Ok(())
+    }
+
+    fn flags(&self) -> Vec<String> {
+        let settings = &self.settings;
+        let mut flags = FLAGS.to_vec();
+        if !settings.is_go {
+            flags.extend(KEELSON_FLAGS);
+        }
+        if settings.has_short_log {
+            // The second flag is newer than the reference.
+            flags.extend(&SHORT_LOG_FLAGS[..if settings.is_go { 1 } else { 2 }]);
+        }
+        if settings.forces_new_cluster {
+            flags.push("--force-new-cluster");
+        }
+        let client = settings.advertised.at(settings.advertised.client);
+        let own = [
+            format!("--data-dir={}", self.data_dir().display()),
+            format!("--advertise-client-urls=http://{client}"),
+        ];
+        flags.into_iter().map(str::to_owned).chain(own).collect()
+    }
+
+    pub async fn stop(&mut self) {
+        if self.is_running()
+            && let Some(process) = &mut self.process
+        {
+            // It is killed if it does not stop.
+            let _ = timeout(STOP_TIMEOUT, process.server.stop()).await;
+        }
+        self.kill();
+    }
+
+    pub fn kill(&mut self) {
+        if let Some(process) = &mut self.process
+            && let Some(directory) = process.directory.take()
+        {
+            process.server.kill();
+            process.client.abort();
+            self.directories
+                .insert(directory, self.ledger.borrow().data(process.id));
+        }
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        let process = self.process.as_mut();
+        process.is_some_and(|process| matches!(process.server.try_exit_status(), Ok(None)))
+    }
+
+    /// The status of a process that has ended by itself.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.process.as_mut()?.server.try_exit_status().ok()?
+    }
+
+    /// The branch on which this member acknowledges writes. `None` if it does not.
+    pub fn serving(&self) -> Option<Branch> {
+        let process = self.process.as_ref().filter(|it| it.directory.is_some())?;
+        let (branch, time) = self.ledger.borrow().last_write(process.id)?.clone();
+        (self.epoch.elapsed() < time + SERVING_TIME).then_some(branch)
+    }
+
+    pub fn path(&self, directory: &str) -> PathBuf {
+        self.disk.join(directory)
+    }
+
+    pub fn data_dir(&self) -> PathBuf {
+        self.path(self.settings.data_dir)
+    }
+
+    /// What the data directory has.
+    pub fn data(&self) -> Data {
+        self.data_in(self.settings.data_dir)
+    }
+
+    /// The same, without writes that a process has shown, but had not saved when it was killed.
+    pub fn saved_data(&self) -> Result<Data, String> {
+        let mut data = self.data();
+        data.writes = &data.writes & &disks::find_writes(&self.data_dir())?;
+        Ok(data)
+    }
+
+    pub fn data_in(&self, directory: &str) -> Data {
+        match &self.process {
+            Some(process) if process.directory.as_deref() == Some(directory) => {
+                self.ledger.borrow().data(process.id)
+            }
+            _ => self.directories.get(directory).cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Records what the operator has put into the data directory.
+    pub fn set_data(&mut self, data: Data) {
+        if let Some(process) = self.process.as_ref().filter(|it| it.directory.is_some()) {
+            self.ledger.borrow_mut().offer(process.id, &data);
+        }
+        self.directories.insert(self.settings.data_dir.to_owned(), data);
+    }
+
+    /// Moves the content of the data directory to a new one. A running process keeps the files that it has open.
+    pub fn move_data_to(&mut self, directory: &str) -> Result<(), String> {
+        disks::move_content(&self.data_dir(), &self.path(directory))?;
+        let data = self.directories.remove(self.settings.data_dir);
+        self.directories
+            .insert(directory.to_owned(), data.unwrap_or_default());
+        if let Some(used) = self.process.as_mut().and_then(|it| it.directory.as_mut()) {
+            *used = directory.to_owned();
+        }
+        Ok(())
+    }
+
+    pub fn move_data_aside(&mut self) -> Result<(), String> {
+        let number = self.ledger.borrow_mut().next_number();
+        self.move_data_to(&format!("aside-{number}"))
+    }
+
+    /// Copies the data directory. A running process is frozen meanwhile.
+    pub async fn copy_data(&mut self, to: &Path) -> Result<Data, String> {
+        let (data, is_running) = (self.data(), self.is_running());
+        let running = self.process.as_ref().filter(|_| is_running);
+        running.map(|process| process.server.freeze()).transpose()?;
+        let copied = match self.data_dir().exists() {
+            true => disks::copy(&self.data_dir(), to).await,
+            false => std::fs::create_dir_all(to).map_err(|error| error.to_string()),
+        };
+        running.map(|process| process.server.thaw()).transpose()?;
+        copied.map(|()| data)
+    }
+
+    pub fn find_writes(&self) -> Result<Writes, String> {
+        disks::find_writes(&self.disk)
+    }
+
+    /// The log of the last process.
+    pub fn log(&self) -> Vec<String> {
+        let process = self.process.as_ref();
+        process
+            .map(|process| process.server.log_lines())
+            .unwrap_or_default()
+    }
+
+    pub fn all_logs(&self) -> Vec<String> {
+        [self.earlier_logs.clone(), self.log()].concat()
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}

@@ -1,0 +1,377 @@
+//! The machines of one sequence, and the steps of a plan that an operator carries out on them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::ops::{Index, IndexMut};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use grpc::etcdserverpb::cluster_client::ClusterClient;
+use proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberListResponse, MemberRemoveRequest};
+use tempfile::TempDir;
+use testkit::ports::Ports;
+use testkit::tools::Tools;
+use tokio::time::sleep;
+use tonic::transport::Channel;
+
+use super::ledger::{Data, Ledger, MEETING_TIME};
+use super::machine::{DATA, Machine, Settings, VOLUME, WRONG_DATA};
+use super::plan::{Arrival, ClusterState, Member, Plan, Step, names};
+use super::{checks, disks};
+use crate::command::{etcdctl, run_on_thread};
+use crate::grpc_client::{channel, with_timeout};
+
+/// The ports of the largest cluster, and those of a twin.
+pub type SitePorts = [Ports; 6];
+
+const PAUSE: Duration = Duration::from_millis(600);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The time for what must succeed. It takes a second or two, but more on a busy machine.
+pub const TIMEOUT: Duration = Duration::from_secs(40);
+
+pub struct Site {
+    pub tools: Tools,
+    pub machines: Vec<Machine>,
+    pub twin: Option<Machine>,
+    pub ledger: Rc<RefCell<Ledger>>,
+    /// What was done, with the times.
+    pub journal: Vec<String>,
+    /// The checks that have failed without ending the sequence.
+    pub faults: Vec<String>,
+    twin_ports: Ports,
+    backup: Data,
+    old_copies: BTreeMap<Member, Data>,
+    /// What was last copied over the directory of each member.
+    merged: BTreeMap<Member, Data>,
+    epoch: Instant,
+    /// It has the disks, the backup and the old copies, and is removed after the processes have ended.
+    directory: TempDir,
+}
+
+impl Site {
+    pub fn new(tools: &Tools, plan: &Plan, ports: SitePorts) -> Result<Self, String> {
+        let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+        let (ledger, epoch) = (Rc::<RefCell<Ledger>>::default(), Instant::now());
+        let machine = |member: Member| {
+            let settings = Settings {
+                is_go: plan.in_go.contains(&member),
+                has_short_log: plan.has_short_log,
+                initial_cluster: String::new(),
+                state: ClusterState::New,
+                data_dir: DATA,
+                forces_new_cluster: false,
+                advertised: ports[member.0],
+            };
+            let disk = directory.path().join(member.to_string());
+            Machine::new(member, ports[member.0], settings, disk, ledger.clone(), epoch)
+        };
+        Ok(Site {
+            tools: tools.with_our_tools(),
+            machines: (0..plan.size).map(Member).map(machine).collect(),
+            twin: None,
+            ledger,
+            journal: Vec::new(),
+            faults: Vec::new(),
+            twin_ports: ports[ports.len() - 1],
+            backup: Data::default(),
+            old_copies: BTreeMap::new(),
+            merged: BTreeMap::new(),
+            epoch,
+            directory,
+        })
+    }
+
+    pub fn note(&mut self, text: impl Display) {
+        self.journal
+            .push(format!("{:5.1}s {text}", self.epoch.elapsed().as_secs_f64()));
+    }
+
+    pub fn members(&self) -> Vec<Member> {
+        self.machines.iter().map(|machine| machine.member).collect()
+    }
+
+    pub async fn carry_out(&mut self, step: &Step) -> Result<(), String> {
+        if *step != Step::Pause {
+            self.note(step);
+        }
+        match *step {
+            Step::Found(ref members) => self.found(members).await?,
+            Step::Add(member) => self.add(member, Member(0)).await?,
+            Step::SaveBackup => {
+                self.backup = self[Member(0)].data();
+                let ports = self[Member(0)].ports;
+                etcdctl(
+                    &self.tools,
+                    ports.at(ports.client),
+                    &["snapshot", "save", &self.backup_path()],
+                )
+                .await?;
+            }
+            Step::KeepCopy(member) => {
+                let path = self.directory.path().join(format!("copy-of-{member}"));
+                let mut data = self[member].copy_data(&path).await?;
+                data.is_isolated = self
+                    .machines
+                    .iter()
+                    .any(|it| it.settings.initial_cluster.is_empty());
+                self.old_copies.insert(member, data);
+            }
+            Step::Stop(ref members) => self.stop(members).await,
+            Step::Kill(ref members) => members.iter().for_each(|member| self[*member].kill()),
+            Step::Start(ref members) => {
+                checks::check_disks(self)?;
+                self.start(members)?;
+            }
+            Step::Pause => sleep(PAUSE).await,
+            Step::Observe => {
+                sleep(MEETING_TIME + PAUSE).await;
+                checks::check_disks(self)?;
+                checks::check_members(self).await;
+            }
+            Step::SetState(member, state) => self[member].settings.state = state,
+            Step::UseKeelson(member) => self[member].settings.is_go = false,
+            Step::UseGo(member) => self[member].settings.is_go = true,
+            Step::Wipe(member) => self.wipe(member)?,
+            Step::CopyDirectory { from, to, arrival } => {
+                let path = self.directory.path().join("in-transit");
+                let mut data = self[from].copy_data(&path).await?;
+                data.is_isolated = true;
+                self.put(&path, data, to, arrival).await?;
+                disks::remove(&path)?;
+            }
+            Step::PutBackCopy(member, arrival) => {
+                let path = self.directory.path().join(format!("copy-of-{member}"));
+                self.put(&path, self.old_copies[&member].clone(), member, arrival)
+                    .await?;
+            }
+            Step::Unmount(member) => self[member].move_data_to(VOLUME)?,
+            Step::Mount(member, arrival) => self.mount(member, arrival).await?,
+            Step::UseWrongDirectory(member) => self.change_directory(member, WRONG_DATA),
+            Step::UseRightDirectory(member) => self.change_directory(member, DATA),
+            Step::StartTwin(member) => {
+                let disk = self.directory.path().join("twin");
+                disks::remove(&disk)?;
+                let (settings, ledger) = (self[member].settings.clone(), self.ledger.clone());
+                let twin = Machine::new(member, self.twin_ports, settings, disk, ledger, self.epoch);
+                self.twin.insert(twin).start(&self.tools)?;
+            }
+            Step::StopTwin => self.twin.iter_mut().for_each(Machine::kill),
+            Step::Restore(member) => self.restore(member, &self.members()).await?,
+            Step::RestoreAlone(member) => self.restore(member, &[member]).await?,
+            Step::ForceNewCluster(member) => {
+                let mut data = self[member].saved_data()?;
+                self.ledger.borrow_mut().order(&mut data);
+                data.is_isolated = true;
+                self[member].set_data(data);
+                self[member].settings.forces_new_cluster = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts members with the flags of a new cluster, and waits until they serve.
+    pub async fn found(&mut self, members: &[Member]) -> Result<(), String> {
+        for member in members {
+            self[*member].settings.initial_cluster = self.initial_cluster(members);
+            self[*member].settings.state = ClusterState::New;
+        }
+        self.start(members)?;
+        self.wait_until_serving(members).await
+    }
+
+    /// Starts those that are not running.
+    pub fn start(&mut self, members: &[Member]) -> Result<(), String> {
+        for member in members {
+            let machine = &mut self.machines[member.0];
+            if !machine.is_running() {
+                machine.start(&self.tools)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn stop(&mut self, members: &[Member]) {
+        let machines = self.machines.iter_mut().filter(|it| members.contains(&it.member));
+        join_all(machines.map(Machine::stop)).await;
+    }
+
+    pub async fn wait_until_serving(&mut self, members: &[Member]) -> Result<(), String> {
+        let deadline = Instant::now() + TIMEOUT;
+        while !members.iter().all(|member| self[*member].serving().is_some()) {
+            if Instant::now() > deadline || members.iter().any(|member| !self[*member].is_running()) {
+                return Err(format!("not all of {} begin to serve", names(members)));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Adds a member without data to the cluster of another one, starts it, and waits until it serves.
+    pub async fn add(&mut self, member: Member, at: Member) -> Result<(), String> {
+        let request = MemberAddRequest {
+            peer_ur_ls: vec![self[member].ports.peer_url()],
+            ..Default::default()
+        };
+        let added = with_timeout(self.cluster_client(at).member_add(request)).await;
+        let listed = added.map_err(|status| format!("member add: {status}"))?.members;
+        let mut members = self.members();
+        members.retain(|it| {
+            listed
+                .iter()
+                .any(|listed| listed.peer_ur_ls == [self[*it].ports.peer_url()])
+        });
+        self[member].settings.initial_cluster = self.initial_cluster(&members);
+        self[member].settings.state = ClusterState::Existing;
+        self.start(&[member])?;
+        self.wait_until_serving(&[member]).await
+    }
+
+    /// Removes a member from the cluster of another one, if that lists it.
+    pub async fn remove(&mut self, member: Member, at: Member) -> Result<(), String> {
+        let url = self[member].ports.peer_url();
+        let listed = self.member_list(at).await?.members;
+        if let Some(listed) = listed.iter().find(|listed| listed.peer_ur_ls.contains(&url)) {
+            let request = MemberRemoveRequest { id: listed.id };
+            let removed = with_timeout(self.cluster_client(at).member_remove(request)).await;
+            removed.map_err(|status| format!("member remove: {status}"))?;
+        }
+        Ok(())
+    }
+
+    pub async fn member_list(&self, at: Member) -> Result<MemberListResponse, String> {
+        let request = MemberListRequest { linearizable: true };
+        let list = with_timeout(self.cluster_client(at).member_list(request)).await;
+        list.map_err(|status| format!("member list: {status}"))
+    }
+
+    fn cluster_client(&self, at: Member) -> ClusterClient<Channel> {
+        let ports = self[at].ports;
+        ClusterClient::new(channel(ports.at(ports.client)))
+    }
+
+    pub fn initial_cluster(&self, members: &[Member]) -> String {
+        let entry = |member: &Member| format!("{member}={}", self[*member].ports.peer_url());
+        members.iter().map(entry).collect::<Vec<_>>().join(",")
+    }
+
+    /// Runs a command of `etcdutl` that creates the data directory of a member, for a cluster of `founders`.
+    pub async fn create_data(
+        &self,
+        command: &[&str],
+        member: Member,
+        founders: &[Member],
+    ) -> Result<String, String> {
+        let flags = [
+            format!("--data-dir={}", self[member].data_dir().display()),
+            format!("--name={member}"),
+            format!("--initial-cluster={}", self.initial_cluster(founders)),
+            format!("--initial-advertise-peer-urls={}", self[member].ports.peer_url()),
+        ];
+        let flags: Vec<_> = flags.iter().map(String::as_str).collect();
+        run_on_thread(&self.tools.etcdutl, &[command, &flags].concat()).await
+    }
+
+    fn backup_path(&self) -> String {
+        self.directory.path().join("backup.db").display().to_string()
+    }
+
+    async fn restore(&mut self, member: Member, founders: &[Member]) -> Result<(), String> {
+        self.wipe(member)?;
+        self.create_data(&["snapshot", "restore", &self.backup_path()], member, founders)
+            .await?;
+        let mut data = self.backup.clone();
+        self.ledger.borrow_mut().order(&mut data);
+        data.is_isolated = founders.len() == 1;
+        self[member].set_data(data);
+        checks::accept_disk(&mut self[member])
+    }
+
+    fn wipe(&mut self, member: Member) -> Result<(), String> {
+        checks::check_disks(self)?;
+        disks::remove(&self[member].data_dir())?;
+        self[member].set_data(Data::default());
+        checks::accept_disk(&mut self[member])
+    }
+
+    /// Copies a directory, which has `data`, to a stopped member.
+    async fn put(&mut self, from: &Path, data: Data, to: Member, arrival: Arrival) -> Result<(), String> {
+        match arrival {
+            Arrival::Replacing => self.wipe(to)?,
+            Arrival::Merging => {
+                checks::check_disks(self)?;
+                disks::remove(&self.merged_path(to))?;
+                disks::copy(from, &self.merged_path(to)).await?;
+                self.merged.insert(to, data.clone());
+            }
+        }
+        disks::copy(from, &self[to].data_dir()).await?;
+        self[to].has_log_of_go = !from.join("member/kv").exists();
+        self.put_back(to, data);
+        checks::accept_disk(&mut self[to])
+    }
+
+    fn merged_path(&self, member: Member) -> PathBuf {
+        self.directory.path().join(format!("copied-over-{member}"))
+    }
+
+    pub fn can_copy_again(&self, member: Member) -> bool {
+        self.merged.contains_key(&member)
+    }
+
+    /// Moves the data of a stopped member aside, and copies to it what was last copied over its directory.
+    pub async fn copy_again(&mut self, member: Member) -> Result<(), String> {
+        let data = self.merged.remove(&member).ok_or("nothing was copied")?;
+        self[member].kill();
+        self[member].move_data_aside()?;
+        self.put(&self.merged_path(member), data, member, Arrival::Replacing)
+            .await
+    }
+
+    async fn mount(&mut self, member: Member, arrival: Arrival) -> Result<(), String> {
+        let (volume, data) = (self[member].path(VOLUME), self[member].data_in(VOLUME));
+        if arrival == Arrival::Merging {
+            self.put(&volume, data, member, arrival).await?;
+            disks::remove(&volume)?;
+            return checks::accept_disk(&mut self[member]);
+        }
+        checks::check_disks(self)?;
+        // The files that a mount hides still exist.
+        self[member].move_data_aside()?;
+        disks::move_content(&volume, &self[member].data_dir())?;
+        self.put_back(member, data);
+        Ok(())
+    }
+
+    fn change_directory(&mut self, member: Member, directory: &'static str) {
+        self[member].settings.data_dir = directory;
+        self.put_back(member, self[member].data());
+    }
+
+    /// Records that a member gets data which may be outdated.
+    fn put_back(&mut self, member: Member, mut data: Data) {
+        if !data.writes.is_empty() {
+            let others = self.machines.iter().filter(|it| it.member != member);
+            let others: Vec<_> = others.map(Machine::data).collect();
+            self.ledger.borrow_mut().put_back(&mut data, &others);
+        }
+        self[member].set_data(data);
+    }
+}
+
+impl Index<Member> for Site {
+    type Output = Machine;
+
+    fn index(&self, member: Member) -> &Machine {
+        &self.machines[member.0]
+    }
+}
+
+impl IndexMut<Member> for Site {
+    fn index_mut(&mut self, member: Member) -> &mut Machine {
+        &mut self.machines[member.0]
+    }
+}

@@ -1,0 +1,39 @@
+//! Sequences of operators' mistakes.
+//!
+//! `KEELSON_MISTAKE_SEEDS` selects them, as in `7,100..200`. `KEELSON_MISTAKE_PARALLEL` of them run at a time (6).
+
+use conformance::mistakes;
+use conformance::trial::{Trial, number};
+
+/// The seeds of an ordinary test run. They have a lost quorum, a wiped majority, a partial restore, a wiped first
+/// member, and a late mount.
+const SEEDS: &str = "1,3,4,61,76";
+/// These have a forced start, Go's etcd in between, and its data copied over a used directory.
+const SEEDS_WITH_GO: &str = "4,20,150";
+
+pub fn trials() -> Vec<Trial> {
+    let trial = |name: &str, with_go: bool, usual: &'static str| {
+        let trial = Trial::new(name, move |tools| {
+            let seeds = std::env::var("KEELSON_MISTAKE_SEEDS").unwrap_or(usual.into());
+            let seeds = parse_seeds(&seeds).ok_or(format!("not a list of seeds: {seeds:?}"))?;
+            mistakes::run(tools, &seeds, with_go, number("KEELSON_MISTAKE_PARALLEL", 6))
+        });
+        trial.with_etcd_if(with_go)
+    };
+    vec![
+        trial("cluster_survives_mistakes", false, SEEDS),
+        trial("cluster_with_etcd_survives_mistakes", true, SEEDS_WITH_GO),
+    ]
+}
+
+/// Parses numbers and ranges, which exclude their end. `None` if there is no seed.
+fn parse_seeds(text: &str) -> Option<Vec<u64>> {
+    let mut seeds = Vec::new();
+    for part in text.split(',') {
+        match part.split_once("..") {
+            Some((first, end)) => seeds.extend(first.parse::<u64>().ok()?..end.parse().ok()?),
+            None => seeds.push(part.parse().ok()?),
+        }
+    }
+    (!seeds.is_empty()).then_some(seeds)
+}
