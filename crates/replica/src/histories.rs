@@ -11,7 +11,7 @@ use lease::Lessor;
 use metrics::Metrics;
 use mvcc::Mvcc;
 use parking_lot::Mutex;
-use state_machine::history::{Identity, Origin, Reaction, Summary};
+use state_machine::history::{History, Identity, Origin, Reaction, Summary};
 use tokio::sync::Notify;
 use types::{MemberId, Revision};
 
@@ -27,6 +27,7 @@ pub struct Histories {
     sources: Sources,
     state: Mutex<State>,
     met: Notify,
+    entry_applied: Notify,
 }
 
 /// The parts of a member that describe its history.
@@ -42,6 +43,10 @@ pub struct Sources {
 
 struct State {
     identity: Identity,
+    /// The number of applied entries with a history, and of snapshots, which may stand for such entries.
+    entries: u64,
+    /// See [`Identity::after_entry`].
+    has_asked: bool,
     contacts: BTreeMap<MemberId, Contact>,
 }
 
@@ -70,6 +75,7 @@ impl Histories {
             sources,
             state: Mutex::new(State { identity, contacts }),
             met: Notify::new(),
+            entry_applied: Notify::new(),
         }
     }
 
@@ -106,11 +112,52 @@ impl Histories {
         parse(header).is_some_and(|other| other.identity.differs_from(self.identity()))
     }
 
-    /// Changes the identity, and stores one that has become known. Waits for the disk then. Returns the members whose
-    /// history turns out to be another one. Their connections have to be closed.
-    pub fn update(&self, change: impl FnOnce(Identity) -> Identity) -> Vec<MemberId> {
+    /// Handles a log entry with a history. Like [`adopt`](Self::adopt), if the entry counts.
+    pub fn apply_entry(&self, history: History) -> Vec<MemberId> {
+        let others = self.update(|state| {
+            state.entries += 1;
+            state.identity.after_entry(history, state.has_asked)
+        });
+        self.entry_applied.notify_one();
+        others
+    }
+
+    /// Handles a snapshot from the leader.
+    pub fn skip_entries(&self) {
+        self.update(|state| {
+            (state.entries, state.has_asked) = (state.entries + 1, false);
+            state.identity.after_snapshot()
+        });
+    }
+
+    /// Takes the identity that the other members have, and waits until it is stored. Returns the members whose history
+    /// turns out to be another one. Their connections have to be closed.
+    pub fn adopt(&self, history: History) -> Vec<MemberId> {
+        self.update(|state| Identity::Known(state.identity.history().unwrap_or(history)))
+    }
+
+    /// Begins to ask the other members for their identities. The result is for [`found_none`](Self::found_none).
+    pub fn begin_asking(&self) -> u64 {
+        self.state.lock().entries
+    }
+
+    /// Records that no member has an identity. Returns whether this one may propose one: not if an entry with one was
+    /// applied meanwhile, which another member may have taken.
+    pub fn found_none(&self, began: u64) -> bool {
         let mut state = self.state.lock();
-        let identity = change(state.identity);
+        let is_current = state.entries == began;
+        state.has_asked |= is_current;
+        is_current
+    }
+
+    /// Waits until an entry with a history is applied.
+    pub async fn wait_for_entry(&self) {
+        self.entry_applied.notified().await;
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State) -> Identity) -> Vec<MemberId> {
+        let mut state = self.state.lock();
+        let identity = change(&mut state);
         if std::mem::replace(&mut state.identity, identity) == identity {
             return Vec::new();
         }

@@ -31,7 +31,7 @@ use crate::waiting::{CATCHING_UP, OPENING, Waiting};
 use crate::write_coalescing;
 use data_dir::Storage;
 use metrics::Metrics;
-use replica::id_check::{LocalData, Refusal};
+use replica::id_check::{LocalData, Refusal, UnconfirmedMember};
 use replica::prefix_counts::count_prefixes;
 use replica::request_ids::random_seed;
 use replica::tasks;
@@ -231,16 +231,19 @@ async fn run_member(
     }
     runtimes.spawn(replica.clone().expire_proposals());
 
-    let founder = running
-        .unconfirmed
-        .as_ref()
-        .filter(|member| has_data && matches!(member.data, LocalData::New | LocalData::Restored));
-    if let Some(founder) = founder
-        && let Err(refusal) = id_check::check_once(node, founder, STARTING_TIMEOUT).await
-    {
-        metrics_ports.stop().await;
-        running.stop();
-        return end_refused(&config, refusal);
+    let mut unconfirmed = running.unconfirmed.clone();
+    let is_founder = |member: &&UnconfirmedMember| matches!(member.data, LocalData::New | LocalData::Restored);
+    if has_data && let Some(founder) = unconfirmed.as_ref().filter(is_founder) {
+        match id_check::check_once(node, founder, STARTING_TIMEOUT).await {
+            // A further check could see this member's own publication, and refuse it.
+            Ok(true) => unconfirmed = None,
+            Ok(false) => {}
+            Err(refusal) => {
+                metrics_ports.stop().await;
+                running.stop();
+                return end_refused(&config, refusal);
+            }
+        }
     }
     let member_client = MemberClient::of(node);
     if has_data
@@ -327,7 +330,7 @@ async fn run_member(
         std::future::pending::<()>().await
     };
     let refused = async {
-        match &running.unconfirmed {
+        match &unconfirmed {
             Some(member) => id_check::wait_for_refusal(node, member).await,
             None => std::future::pending().await,
         }

@@ -25,8 +25,11 @@ impl Default for Waiting {
 }
 
 impl Waiting {
+    /// Has no effect after [`end`](Self::end).
     pub fn set(&self, reason: &'static str) {
-        *self.0.lock() = Some(reason);
+        if let Some(current) = &mut *self.0.lock() {
+            *current = reason;
+        }
     }
 
     pub fn end(&self) {
@@ -58,6 +61,16 @@ impl Reminder {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn waiting_does_not_begin_again_after_its_end() {
+        let waiting = Waiting::default();
+        waiting.set(CATCHING_UP);
+        assert_eq!(waiting.reason(), Some(CATCHING_UP));
+        waiting.end();
+        waiting.set(CATCHING_UP);
+        assert_eq!(waiting.reason(), None);
+    }
 
     #[test]
     fn reminder_is_due_after_a_short_wait_and_then_rarely() {

@@ -48,13 +48,14 @@ pub enum Identity {
 }
 
 impl Identity {
-    /// The identity after a log entry with this history is applied.
-    pub fn after_entry(self, history: History) -> Identity {
+    /// The identity after a log entry with this history is applied. `has_asked`: this member has found that no other
+    /// has an identity, and has applied no such entry since it began to ask.
+    ///
+    /// A log can have several of these entries. Any other member can't tell which one counts, and has to ask.
+    pub fn after_entry(self, history: History, has_asked: bool) -> Identity {
         match self {
             Identity::Founding(_) => Identity::Known(history),
-            // Several founders propose a history, and this member may have missed the first. But one of origin
-            // `Earlier` is proposed only if no member has any.
-            Identity::Unknown if history.origin == Origin::Earlier => Identity::Known(history),
+            Identity::Unknown if has_asked && history.origin == Origin::Earlier => Identity::Known(history),
             Identity::Unknown | Identity::Known(_) => self,
         }
     }
@@ -227,14 +228,15 @@ mod tests {
     fn history_of_the_first_entry_counts() {
         let (first, second) = (history(1, Nothing), history(2, Nothing));
         assert_eq!(
-            Founding(Nothing).after_entry(first).after_entry(second),
+            Founding(Nothing).after_entry(first, true).after_entry(second, true),
             Known(first)
         );
-        assert_eq!(Founding(Nothing).after_snapshot().after_entry(second), Unknown);
+        assert_eq!(Founding(Nothing).after_snapshot().after_entry(second, true), Unknown);
         assert_eq!(Known(first).after_snapshot(), Known(first));
         let drawn_later = history(3, Earlier);
-        assert_eq!(Unknown.after_entry(drawn_later), Known(drawn_later));
-        assert_eq!(Known(first).after_entry(drawn_later), Known(first));
+        assert_eq!(Unknown.after_entry(drawn_later, false), Unknown, "it may replay an old entry");
+        assert_eq!(Unknown.after_entry(drawn_later, true), Known(drawn_later));
+        assert_eq!(Known(first).after_entry(drawn_later, true), Known(first));
     }
 
     #[test]

@@ -28,8 +28,10 @@ pub async fn learn_identity(node: &Node) {
     let mut pause = LEARN_PAUSE_MIN;
     while node.histories.identity() == Identity::Unknown {
         ask_members(node).await;
-        tokio::time::sleep(pause).await;
-        pause = (2 * pause).min(LEARN_PAUSE_MAX);
+        pause = match tokio::time::timeout(pause, node.histories.wait_for_entry()).await {
+            Ok(()) => LEARN_PAUSE_MIN,
+            Err(_) => (2 * pause).min(LEARN_PAUSE_MAX),
+        };
     }
 }
 
@@ -38,6 +40,7 @@ async fn ask_members(node: &Node) {
     if node.read_barrier().await.is_err() {
         return;
     }
+    let began = node.histories.begin_asking();
     let mut others = node.members();
     others.retain(|member| member.id != node.id);
     let urls: Vec<String> = others
@@ -61,13 +64,10 @@ async fn ask_members(node: &Node) {
     };
     if let Some(history) = history::agreed(reports.iter().filter_map(|report| report.history)) {
         let node = node.clone();
-        let adopt = move || {
-            let known = |identity: Identity| Identity::Known(identity.history().unwrap_or(history));
-            node.peers.reconnect(&node.histories.update(known));
-        };
+        let adopt = move || node.peers.reconnect(&node.histories.adopt(history));
         // It fails only while the server stops.
         let _ = concurrency::run_blocking(adopt).await;
-    } else if others.iter().all(|member| has_none(&member.peer_urls)) {
+    } else if others.iter().all(|member| has_none(&member.peer_urls)) && node.histories.found_none(began) {
         // After an error, the next attempt proposes it again.
         let _ = tasks::propose_publication(node, Some(Origin::Earlier)).await;
     }

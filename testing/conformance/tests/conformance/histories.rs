@@ -204,25 +204,31 @@ async fn back_up_and_wipe(tools: &Tools) -> Result<(Members, tempfile::NamedTemp
     Ok((members, backup))
 }
 
-/// Removes the identity from all members, whose data then is that of an older release. Later one member lacks it.
+/// Removes the identity from all members, whose data then is that of an older release, twice. Then one member loses
+/// its data, and replays a log with all three identities.
 async fn draw_identity_later(tools: &Tools) -> Result<(), String> {
     let mut members = Members::start(tools.member_binaries(3)).await?;
     let founded = wait_for_one_identity(&members).await?;
     let mut identities = Vec::new();
-    for forgetting in [0..3, 0..1] {
-        for server in &mut members.0[forgetting.clone()] {
+    for _ in 0..2 {
+        for server in &mut members.0 {
             server.stop().await?;
             for directory in ["member/kv", "member/wal"] {
                 let file = server.data_dir().join(directory).join("HISTORY");
                 std::fs::remove_file(file).map_err(|error| error.to_string())?;
             }
         }
-        for server in &mut members.0[forgetting] {
+        for server in &mut members.0 {
             server.spawn()?;
         }
         identities.push(wait_for_one_identity(&members).await?);
     }
-    match founded.contains("nothing") && identities[0].contains("earlier") && identities[0] == identities[1] {
+    members.0[LAST].kill();
+    members.0[LAST].remove_data()?;
+    members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
+    members.0[LAST].launch().await?;
+    identities.push(wait_for_one_identity(&members).await?);
+    match founded.contains("nothing") && identities[1].contains("earlier") && identities[1] == identities[2] {
         true => Ok(()),
         false => Err(format!("{founded}, then {identities:?}")),
     }

@@ -12,7 +12,7 @@ use metrics::{Histogram, Metrics};
 use mvcc::Head;
 use parking_lot::Mutex;
 use proto::raftpb::{ConfState, Entry, EntryType, Snapshot};
-use state_machine::history::{self, Identity};
+use state_machine::history;
 use state_machine::state_hash::StateHashes;
 use state_machine::{Applied, Effect, Machine};
 use store::Store;
@@ -134,7 +134,7 @@ impl Applier {
         tracing::info!("snapshot-index" = index, "applySnapshot: opened snapshot backend");
         failpoint::hit("applyAfterOpenSnapshot");
         failpoint::hit("raftAfterApplySnap");
-        self.histories.update(Identity::after_snapshot);
+        self.histories.skip_entries();
         self.machine = machine;
         self.head = Head::new(self.head.mvcc().clone());
         // The new lessor is not primary. It becomes so only after this member has applied an entry of its own
@@ -272,8 +272,7 @@ impl Applier {
             Effect::ClusterVersion => self.publish_auth(),
             Effect::Published(_) => {
                 if let Some(history) = entry.data.clone().and_then(history::of_entry) {
-                    let others = self.histories.update(|identity| identity.after_entry(history));
-                    self.peers.reconnect(&others);
+                    self.peers.reconnect(&self.histories.apply_entry(history));
                 }
             }
             _ => {}
