@@ -15,8 +15,9 @@ use tokio::time::{Instant, timeout_at};
 use types::{MemberId, Revision};
 
 use crate::compactions::Compactions;
+use crate::histories::Histories;
 use crate::outgoing_transfers::{Content, OutgoingTransfers};
-use crate::snapshot_sender::{SendError, with_state};
+use crate::snapshot_sender::with_state;
 
 /// A snapshot of the store is used for this long. Segments that are rewritten meanwhile occupy the disk until
 /// then.
@@ -28,6 +29,7 @@ pub async fn send(
     compactions: &Compactions,
     transport: &Transport,
     transfers: &OutgoingTransfers,
+    histories: &Histories,
     message: &Message,
 ) -> Result<(), ChangesError> {
     let to = MemberId(message.to);
@@ -38,6 +40,7 @@ pub async fn send(
         accepts_compression,
     } = exchange(&sender, Bytes::new()).await?;
     tracing::info!("remote-peer-id" = %to, "from-revision" = position.main, "sending changes instead of a database");
+    let compares = position.main > Revision::FIRST + 1 && histories.needs_comparison(to);
     let (transfer, mut bytes) = (transfers.begin(to, Content::Changes), 0);
     loop {
         let finished = compactions.finished();
@@ -64,8 +67,14 @@ pub async fn send(
                 }
                 let message = message.clone();
                 let end = blocking(store, move |_| {
-                    let message = with_state(message, source.snapshot())?;
-                    Ok::<_, SendError>(source.end(message))
+                    let message =
+                        with_state(message, source.snapshot()).map_err(|error| error.to_string())?;
+                    match compares {
+                        true => source
+                            .end_with_contents(message)
+                            .map_err(|error| error.to_string()),
+                        false => Ok(source.end(message)),
+                    }
                 });
                 exchange(&sender, end.await?).await?;
                 sender.finish();

@@ -1,7 +1,7 @@
 //! The history of this member, and those of the members that it is in contact with.
 //! [`state_machine::history`] has the rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -48,6 +48,8 @@ struct State {
     /// See [`Identity::after_entry`].
     has_asked: bool,
     contacts: BTreeMap<MemberId, Contact>,
+    /// The members whose data has turned out to differ, although no identity shows it.
+    refused: BTreeSet<MemberId>,
 }
 
 /// The last request or response of another member.
@@ -70,10 +72,16 @@ pub struct Meeting {
 
 impl Histories {
     pub fn new(identity: Identity, sources: Sources) -> Self {
-        let contacts = BTreeMap::new();
+        let state = State {
+            identity,
+            entries: 0,
+            has_asked: false,
+            contacts: BTreeMap::new(),
+            refused: BTreeSet::new(),
+        };
         Histories {
             sources,
-            state: Mutex::new(State { identity, contacts }),
+            state: Mutex::new(state),
             met: Notify::new(),
             entry_applied: Notify::new(),
         }
@@ -219,6 +227,21 @@ impl Histories {
         !has_other_history
     }
 
+    /// Treats a member as one with another history until this process ends.
+    pub fn refuse(&self, id: MemberId) {
+        let mut state = self.state.lock();
+        if state.contacts.contains_key(&id) && state.refused.len() < CONTACTS_MAX {
+            state.refused.insert(id);
+        }
+    }
+
+    /// Whether a member can compare its data with this one's, and needs to, because one of the two has no identity.
+    pub fn needs_comparison(&self, id: MemberId) -> bool {
+        let state = self.state.lock();
+        let summary = state.contacts.get(&id).and_then(|contact| contact.summary);
+        summary.is_some_and(|other| state.identity.history().is_none() || other.identity != state.identity)
+    }
+
     fn has_other_history(&self, contact: &Contact) -> bool {
         let status = &self.sources.status;
         // The only voter has applied every change of the membership. Any other member may lag behind one.
@@ -226,7 +249,9 @@ impl Histories {
             let membership = &status.replicated().membership;
             membership.get(contact.id).is_none() && !membership.is_removed(contact.id)
         };
+        let is_refused = self.state.lock().refused.contains(&contact.id);
         is_stranger
+            || is_refused
             || contact
                 .summary
                 .is_some_and(|other| other.identity.differs_from(self.identity()))

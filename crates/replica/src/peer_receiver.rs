@@ -154,6 +154,10 @@ impl Incoming for PeerReceiver {
                 );
                 ChangesError::NeedsDatabase(reason)
             }
+            Refusal::OtherHistory(id) => {
+                self.histories.refuse(id);
+                ChangesError::Failed(refusal.to_string())
+            }
             Refusal::Failed(reason) => {
                 tracing::warn!(error = reason, "failed to receive changes");
                 ChangesError::Failed(reason)

@@ -19,6 +19,7 @@ use types::MemberId;
 
 use crate::changes_sender;
 use crate::compactions::Compactions;
+use crate::histories::Histories;
 use crate::outgoing_transfers::{Content, OutgoingTransfers};
 use crate::snapshot_stream::{Aborted, send_piece};
 
@@ -56,15 +57,22 @@ pub struct SnapshotSender {
     compactions: Arc<Compactions>,
     permits: Arc<Semaphore>,
     transfers: OutgoingTransfers,
+    histories: Arc<Histories>,
 }
 
 impl SnapshotSender {
-    pub fn new(store: Arc<Store>, compactions: Arc<Compactions>, transfers: OutgoingTransfers) -> Self {
+    pub fn new(
+        store: Arc<Store>,
+        compactions: Arc<Compactions>,
+        transfers: OutgoingTransfers,
+        histories: Arc<Histories>,
+    ) -> Self {
         SnapshotSender {
             store,
             compactions,
             permits: Arc::new(Semaphore::new(SENDING_MAX)),
             transfers,
+            histories,
         }
     }
 
@@ -81,6 +89,7 @@ impl SnapshotSender {
             &self.compactions,
             transport,
             &self.transfers,
+            &self.histories,
             &message,
         )
         .await;

@@ -218,7 +218,12 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         Arc::new(NetworkMetrics::new(metrics.clone(), id)),
     );
     let transfers = OutgoingTransfers::default();
-    let snapshots = SnapshotSender::new(store.clone(), compactions.clone(), transfers.clone());
+    let snapshots = SnapshotSender::new(
+        store.clone(),
+        compactions.clone(),
+        transfers.clone(),
+        histories.clone(),
+    );
     let peers = Arc::new(Peers::new(
         id,
         transport,

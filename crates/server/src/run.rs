@@ -232,7 +232,8 @@ async fn run_member(
     runtimes.spawn(replica.clone().expire_proposals());
 
     let mut unconfirmed = running.unconfirmed.clone();
-    let is_founder = |member: &&UnconfirmedMember| matches!(member.data, LocalData::New | LocalData::Restored);
+    let is_founder =
+        |member: &&UnconfirmedMember| matches!(member.data, LocalData::New | LocalData::Restored);
     if has_data && let Some(founder) = unconfirmed.as_ref().filter(is_founder) {
         match id_check::check_once(node, founder, STARTING_TIMEOUT).await {
             // A further check could see this member's own publication, and refuse it.

@@ -228,13 +228,22 @@ mod tests {
     fn history_of_the_first_entry_counts() {
         let (first, second) = (history(1, Nothing), history(2, Nothing));
         assert_eq!(
-            Founding(Nothing).after_entry(first, true).after_entry(second, true),
+            Founding(Nothing)
+                .after_entry(first, true)
+                .after_entry(second, true),
             Known(first)
         );
-        assert_eq!(Founding(Nothing).after_snapshot().after_entry(second, true), Unknown);
+        assert_eq!(
+            Founding(Nothing).after_snapshot().after_entry(second, true),
+            Unknown
+        );
         assert_eq!(Known(first).after_snapshot(), Known(first));
         let drawn_later = history(3, Earlier);
-        assert_eq!(Unknown.after_entry(drawn_later, false), Unknown, "it may replay an old entry");
+        assert_eq!(
+            Unknown.after_entry(drawn_later, false),
+            Unknown,
+            "it may replay an old entry"
+        );
         assert_eq!(Unknown.after_entry(drawn_later, true), Known(drawn_later));
         assert_eq!(Known(first).after_entry(drawn_later, true), Known(first));
     }

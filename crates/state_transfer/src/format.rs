@@ -87,6 +87,9 @@ pub(crate) struct End {
     pub live: Bytes,
     #[prost(fixed64, tag = "5")]
     pub checksum: u64,
+    /// CRC-32C of the `KeyValue`s of all live changes. Set if nothing else shows that the members have one history.
+    #[prost(fixed32, optional, tag = "6")]
+    pub contents: Option<u32>,
 }
 
 /// A row of a small table.

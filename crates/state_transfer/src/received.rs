@@ -11,7 +11,7 @@ use mvcc::{Change, ReadError};
 use parking_lot::Mutex;
 use proto::raftpb::{Message, MessageType};
 use store::{ChangeSize, Loaded, Store, SyncError};
-use types::{Index, Revision};
+use types::{Index, MemberId, Revision};
 
 use crate::amount::Amount;
 use crate::format::{End, FormatError, Part, Request, RequestKind, decode};
@@ -28,6 +28,9 @@ pub enum Refusal {
     /// The state can't be completed from changes, so the member needs a whole database.
     #[error("{0}")]
     NeedsDatabase(String),
+    /// This member's changes differ from those of the sender, which may have another history. They must be kept.
+    #[error("this member's data differs from that of member {0}")]
+    OtherHistory(MemberId),
     /// The sender may try again.
     #[error("{0}")]
     Failed(String),
@@ -175,7 +178,10 @@ impl Received {
                 let index = check_message(&end)?;
                 if let Err(error) = self.check_state(store, &end) {
                     self.discard().map_err(failed)?;
-                    return Err(Refusal::NeedsDatabase(error.to_string()));
+                    return Err(match (error, end.contents) {
+                        (CheckError::Different, Some(_)) => Refusal::OtherHistory(MemberId(end.message.from)),
+                        (error, _) => Refusal::NeedsDatabase(error.to_string()),
+                    });
                 }
                 // The state also consists of what the store has, so that must be durable too.
                 store.sync_step().map_err(failed)?;
@@ -270,27 +276,44 @@ impl Received {
         let live = LiveChanges::parse(end.live.clone())?;
         end.tables()?;
         let own = store.snapshot()?;
-        let (mut live, mut checksum) = (live.iter().peekable(), Checksum::default());
+        // Both members have all changes of these revisions, as neither has compacted them.
+        let compacted = own.commit().compact_revision.max(end.commit.compact_revision);
+        let shared = compacted.saturating_add(1)..=own.commit().revision.min(end.commit.revision);
+        let mut live = live.iter().peekable();
+        let (mut checksum, mut contents, mut has_own_changes) = (Checksum::default(), 0, false);
         let mut check = |change: &Change| {
             if let Some(missing) = live.next_if(|rev| *rev < change.rev) {
                 return Err(LoadError::Missing(missing));
             }
-            if live.next_if_eq(&change.rev).is_some() {
-                checksum.add(ChangeSize {
-                    rev: change.rev,
-                    tombstone: change.tombstone,
-                    kv_len: change.kv.len(),
-                });
+            if live.next_if_eq(&change.rev).is_none() {
+                has_own_changes |= shared.contains(&change.rev.main);
+                return Ok(());
+            }
+            checksum.add(ChangeSize {
+                rev: change.rev,
+                tombstone: change.tombstone,
+                kv_len: change.kv.len(),
+            });
+            if end.contents.is_some() {
+                contents = crc32c::crc32c_append(contents, &change.kv);
             }
             Ok(())
         };
+        let missing = |error| match error {
+            LoadError::Missing(rev) if shared.contains(&rev.main) => CheckError::Different,
+            error => error.into(),
+        };
         for change in own.changes() {
-            check(&change?)?;
+            check(&change?).map_err(missing)?;
         }
-        self.for_each_change(own.commit().revision, |change| check(&change))?;
+        self.for_each_change(own.commit().revision, |change| check(&change))
+            .map_err(missing)?;
+        let has_other_contents = end.contents.is_some_and(|expected| expected != contents);
         match live.next() {
-            Some(missing) => Err(LoadError::Missing(missing).into()),
-            None if checksum.0 != end.checksum => Err(CheckError::Different),
+            Some(rev) => Err(missing(LoadError::Missing(rev))),
+            None if has_own_changes || has_other_contents || checksum.0 != end.checksum => {
+                Err(CheckError::Different)
+            }
             None => Ok(()),
         }
     }

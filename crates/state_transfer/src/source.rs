@@ -104,11 +104,25 @@ impl Source {
     /// Returns the request that completes the state. `message` is a `MsgSnap` for this snapshot. Its compaction
     /// must be finished.
     pub fn end(&self, message: Message) -> Bytes {
+        self.end_with(message, None)
+    }
+
+    /// Like [`end`](Self::end), for a member that may have another history. Reads all changes.
+    pub fn end_with_contents(&self, message: Message) -> Result<Bytes, ReadError> {
+        let mut contents = 0;
+        for change in self.snapshot.changes() {
+            contents = crc32c::crc32c_append(contents, &change?.kv);
+        }
+        Ok(self.end_with(message, Some(contents)))
+    }
+
+    fn end_with(&self, message: Message, contents: Option<u32>) -> Bytes {
         let mut live = LiveList::default();
         self.snapshot.sizes().for_each(|size| live.push(size));
         request(RequestKind::End(Box::new(End {
             live: live.bytes.into(),
             checksum: live.checksum.0,
+            contents,
             ..End::new(message, self.snapshot.commit().clone(), self.snapshot.tables())
         })))
     }

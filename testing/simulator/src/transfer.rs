@@ -111,6 +111,7 @@ pub fn receive(
         match receive_changes(disk, &mut source.lock(), message, store, parts_max) {
             Ok(arrival) => return Ok(arrival),
             Err(Refusal::NeedsDatabase(_)) => {}
+            Err(error @ Refusal::OtherHistory(_)) => return Err(ProcessError(error.to_string())),
             Err(Refusal::Failed(reason)) => {
                 let is_full =
                     reason.contains(&std::io::Error::from(std::io::ErrorKind::StorageFull).to_string());
@@ -142,7 +143,8 @@ fn receive_changes(
         position = received.handle(store, part)?.position;
         parts += 1;
     }
-    received.handle(store, source.end(message.clone()))?;
+    let end = source.end_with_contents(message.clone());
+    received.handle(store, end.unwrap_or_else(|_| source.end(message.clone())))?;
     Ok(Arrival::Changes)
 }
 

@@ -214,6 +214,25 @@ fn members_with_different_histories_are_detected() {
 }
 
 #[test]
+fn member_with_another_history_keeps_its_data() {
+    for (number, value) in ["owner=B", "owner=A", "owner=A, and longer"]
+        .into_iter()
+        .enumerate()
+    {
+        let (mut leader, mut follower) = (Member::with_entries(100), Member::with_entries(100));
+        follower.put(b"job", value.as_bytes());
+        leader.put(b"job", b"owner=B");
+        leader.apply_until(150);
+        send_parts(&leader, &follower, usize::MAX);
+        let end = leader.source().end_with_contents(leader.snapshot_message());
+        match (number, follower.handle(end.unwrap())) {
+            (0, Ok(_)) | (1.., Err(Refusal::OtherHistory(_))) => {}
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
 fn state_accepted_by_raft_stays_when_a_later_one_is_refused() {
     let mut leader = Member::with_entries(100);
     let mut follower = Member::with_entries(50);
