@@ -31,8 +31,11 @@ pub(crate) fn page_header(out: &mut Vec<u8>, id: u64, kind: PageKind, count: u16
     out.extend_from_slice(&overflow.to_le_bytes());
 }
 
+/// Size of the label at the end of a meta page.
+pub(crate) const LABEL: usize = 8;
+
 /// Returns a meta page. The two metas of a file differ only in their page number and transaction ID.
-pub(crate) fn meta_page(id: u64, root: u64, freelist: u64, high_water: u64) -> Vec<u8> {
+pub(crate) fn meta_page(id: u64, root: u64, freelist: u64, high_water: u64, label: u64) -> Vec<u8> {
     let mut page = Vec::with_capacity(PAGE_SIZE);
     page_header(&mut page, id, PageKind::Meta, 0, 0);
     page.extend_from_slice(&MAGIC.to_le_bytes());
@@ -44,7 +47,8 @@ pub(crate) fn meta_page(id: u64, root: u64, freelist: u64, high_water: u64) -> V
     }
     let checksum = fnv1a(&page[PAGE_HEADER..]);
     page.extend_from_slice(&checksum.to_le_bytes());
-    page.resize(PAGE_SIZE, 0);
+    page.resize(PAGE_SIZE - LABEL, 0);
+    page.extend_from_slice(&label.to_le_bytes());
     page
 }
 

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use disk::File;
 use thiserror::Error;
 
-use crate::layout::{BUCKET_FLAG, BUCKET_VALUE, ELEMENT, MAGIC, PAGE_HEADER, PageKind, VERSION, fnv1a};
+use crate::layout::{
+    BUCKET_FLAG, BUCKET_VALUE, ELEMENT, LABEL, MAGIC, PAGE_HEADER, PageKind, VERSION, fnv1a,
+};
 
 /// The page sizes that bbolt may use.
 const PAGE_SIZES: std::ops::RangeInclusive<u64> = 1024..=16 << 20;
@@ -78,6 +80,16 @@ impl Reader {
             root: newest.root,
             high_water: newest.high_water,
         })
+    }
+
+    /// The label that the file was written with. `None` if bbolt has changed the file since, because each of its commits
+    /// overwrites one of the two metas.
+    pub fn label(&self) -> Result<Option<u64>, ReadError> {
+        let label = |page| {
+            read(&*self.file, page * self.page_size - LABEL as u64, LABEL).map(|bytes| u64_at(&bytes, 0))
+        };
+        let (first, second) = (label(1)?, label(2)?);
+        Ok((first == second && first != 0).then_some(first))
     }
 
     /// Names of all buckets, in byte order.

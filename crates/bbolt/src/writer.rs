@@ -127,6 +127,7 @@ impl Fill {
 /// Writes the planned file. Each call appends whole pages to `out`, which the caller may empty between calls.
 pub struct Writer {
     plan: Plan,
+    label: u64,
     next_page: u64,
     bucket: Option<usize>,
     /// The open page of each level of the current bucket, the leaf first.
@@ -154,10 +155,16 @@ impl Writer {
     pub fn new(plan: Plan) -> Self {
         Writer {
             plan,
+            label: 0,
             next_page: FIRST_DATA_PAGE,
             bucket: None,
             levels: vec![Page::default()],
         }
+    }
+
+    /// Marks the file with a number other than 0, where bbolt reads nothing: see [`Reader::label`](crate::Reader::label).
+    pub fn set_label(&mut self, label: u64) {
+        self.label = label;
     }
 
     /// Length of the whole file in bytes.
@@ -169,7 +176,7 @@ impl Writer {
     pub fn begin(&mut self, out: &mut Vec<u8>) {
         let (root, high_water) = (self.plan.root_leaf(), self.plan.high_water());
         for id in 0..META_PAGES {
-            out.extend_from_slice(&meta_page(id, root, FREELIST, high_water));
+            out.extend_from_slice(&meta_page(id, root, FREELIST, high_water, self.label));
         }
         page_header(out, FREELIST, PageKind::Freelist, 0, 0);
         out.resize(out.len() + PAGE_SIZE - PAGE_HEADER, 0);

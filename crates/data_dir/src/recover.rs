@@ -31,7 +31,7 @@ use crate::source::{Backup, SourceError};
 pub struct Copy {
     /// The cluster and the member. `None` for a backup.
     pub owner: Option<(u64, u64)>,
-    /// The identity of its history. Backups, and data of Go etcd and of older releases, have none.
+    /// The identity of its history. Data of Go etcd and of older releases has none.
     pub history: Option<u64>,
     /// Term and index of the last log entry.
     pub last: (Term, Index),

@@ -153,12 +153,13 @@ impl Source {
 
 fn read_file(file: &Path) -> Result<Backup, SourceError> {
     check_hash(&RealDisk, file, &mut |_, _, _| {})?;
-    let commit = Database::open(&RealDisk, file)?.commit;
+    let database = Database::open(&RealDisk, file)?;
+    let (history, commit) = (database.history(), database.commit);
     let status = snapshot_db::status(&RealDisk, file, &mut |_, _| {})?;
     Ok(Backup {
         copy: Copy {
             owner: None,
-            history: None,
+            history,
             last: (commit.term, commit.applied_index),
             committed: commit.applied_index,
             committed_revision: commit.revision,
@@ -309,7 +310,7 @@ fn write_backup(snapshot: store::Snapshot, path: &Path) -> Result<(), SourceErro
     let file = RealDisk.create(path).map_err(failed)?;
     let compacted = snapshot.commit().compact_revision;
     let (mut offset, mut written) = (0, Ok(()));
-    snapshot_db::backup(snapshot, compacted, |_, bytes| {
+    snapshot_db::backup(snapshot, compacted, None, |_, bytes| {
         written = file.write_at(&[IoSlice::new(&bytes)], offset);
         offset += bytes.len() as u64;
         written.is_ok()

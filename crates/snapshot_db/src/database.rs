@@ -41,6 +41,11 @@ impl Database {
         })
     }
 
+    /// The ID of the history, if this is a backup from a member that knew it.
+    pub fn history(&self) -> Option<u64> {
+        self.source.label()
+    }
+
     /// All changes, in revision order.
     pub fn changes(&self) -> Result<impl Iterator<Item = Result<Change, ReadError>>, ReadError> {
         self.source.changes_from(Revision::default())

@@ -194,6 +194,10 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    pub(crate) fn label(&self) -> Option<u64> {
+        self.reader.label().ok().flatten()
+    }
+
     pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<Self, ImportError> {
         let file = disk.open(path).map_err(|error| ImportError::Open {
             file: path.to_owned(),

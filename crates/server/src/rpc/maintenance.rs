@@ -269,7 +269,9 @@ fn send_backup(
         sent = send_piece(&node.store, pieces, Ok(piece));
         sent.is_ok()
     };
-    snapshot_db::backup(snapshot, finished, send).map_err(|error| Status::unknown(error.to_string()))?;
+    let history = node.histories.identity().history().map(|history| history.id);
+    snapshot_db::backup(snapshot, finished, history, send)
+        .map_err(|error| Status::unknown(error.to_string()))?;
     match sent {
         Ok(()) | Err(Aborted::ReceiverGone) => Ok(()),
         Err(error @ Aborted::DiskFull) => Err(Status::resource_exhausted(error.to_string())),

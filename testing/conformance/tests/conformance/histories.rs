@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use conformance::command::run;
 use conformance::trial::{self, Trial};
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
@@ -31,6 +32,9 @@ pub fn trials() -> Vec<Trial> {
             "member_of_a_cluster_restored_with_another_token_is_replaced",
             |tools| trial::runtime()?.block_on(wipe_after_restore(tools)),
         ),
+        Trial::new("backup_knows_its_history", |tools| {
+            trial::runtime()?.block_on(compare_backups_of_two_restores(tools))
+        }),
         Trial::new("history_gets_an_identity_after_an_upgrade", |tools| {
             trial::runtime()?.block_on(draw_identity_later(tools))
         }),
@@ -189,6 +193,33 @@ async fn wipe_after_restore(tools: &Tools) -> Result<(), String> {
     members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
     members.0[LAST].launch().await?;
     has_keys(tools, &members, LAST, "saved\nkept\n").await
+}
+
+/// Two restores of one backup have the same keys. Only their identities show that they are different histories.
+async fn compare_backups_of_two_restores(tools: &Tools) -> Result<(), String> {
+    let (mut members, backup) = back_up_and_wipe(tools).await?;
+    let (tools, backup) = (&tools.with_our_tools(), backup.path().display().to_string());
+    let mut saved = Vec::new();
+    for _ in 0..2 {
+        for number in 0..=LAST {
+            members.restore(tools, number, &backup, &[])?;
+            members.0[number].spawn()?;
+        }
+        members.0[0].ready().await?;
+        let file = tempfile::NamedTempFile::new().map_err(|error| error.to_string())?;
+        let path = file.path().display().to_string();
+        members.etcdctl(tools, 0, &["snapshot", "save", &path]).await?;
+        saved.push((path, file));
+        for server in &mut members.0 {
+            server.kill();
+            server.remove_data()?;
+        }
+    }
+    run(&tools.etcdutl, &["recover", &saved[0].0, &saved[0].0])?;
+    match run(&tools.etcdutl, &["recover", &saved[0].0, &saved[1].0]) {
+        Err(error) if error.contains("different histories") => Ok(()),
+        other => Err(format!("{other:?}")),
+    }
 }
 
 async fn back_up_and_wipe(tools: &Tools) -> Result<(Members, tempfile::NamedTempFile), String> {
