@@ -334,7 +334,12 @@ impl StoreFiles {
         let limits: Vec<Limits> = (0..segments.len()).map(limits).collect();
         let bytes_since_checkpoint = limits.iter().map(Limits::bytes_after_checkpoint).sum();
 
-        let mut replay = Replay::new(state, end.commit.as_ref(), index, indexed).map_err(damaged)?;
+        // Just after a seal the open segment has no commit, and the state checkpoint may be older than the last rewrite.
+        let compacted = end
+            .commit
+            .as_ref()
+            .map_or(manifest.rewritten_at, |commit| commit.compact_revision);
+        let mut replay = Replay::new(state, compacted, index, indexed).map_err(damaged)?;
         replay.run(segments.into_iter().zip(limits).collect())?;
         replay.finish(manifest.rewritten_at).map_err(damaged)?;
         let Replay {

@@ -102,10 +102,11 @@ pub(crate) struct Replay {
 
 impl Replay {
     /// Starts with the state checkpoint, if there is one, and with an index that has all changes up to main
-    /// revision `indexed`. `newest`: the last commit of the store, if it is already known.
+    /// revision `indexed`. `compacted`: a compact revision of the store, such that the segments have all later changes.
+    /// The index counts versions from there.
     pub fn new(
         state: Option<StateFile>,
-        newest: Option<&Commit>,
+        compacted: i64,
         mut index: KeyIndex,
         indexed: i64,
     ) -> Result<Replay, &'static str> {
@@ -117,7 +118,7 @@ impl Replay {
             tables.entry(table).or_default().insert(key, value);
         }
         let commit = state.commit.unwrap_or_else(empty_commit);
-        let compacted = newest.unwrap_or(&commit).compact_revision;
+        let compacted = compacted.max(commit.compact_revision);
         let mut dropped = vec![];
         index.compact(compacted, &mut Cursor::default(), usize::MAX, &mut dropped);
         Ok(Replay {

@@ -14,8 +14,10 @@ use std::sync::{Arc, Mutex};
 
 use disk::sim::{Keep, SimDisk};
 use disk::{Disk, File};
+use mvcc::{Mvcc, RangeOptions, Table, Wait};
 use proto::storepb::Commit;
 use store::Store;
+use types::KeyRange;
 
 use crate::common::{DIR, Fixture, Model, empty_commit, small_options, without_empty};
 
@@ -271,5 +273,34 @@ impl File for CrashTestFile {
     }
     fn try_lock(&self) -> io::Result<bool> {
         self.file.try_lock()
+    }
+}
+
+/// A table that is larger than a segment makes seals skip the state checkpoint.
+#[test]
+fn versions_survive_a_crash_after_a_seal_without_a_checkpoint() {
+    let keys_only = |mvcc: &Arc<Mvcc>| {
+        let options = RangeOptions {
+            keys_only: true,
+            ..RangeOptions::new(KeyRange::All)
+        };
+        mvcc.range(&options, Wait::Yes).unwrap().kvs
+    };
+    let disk = SimDisk::new();
+    let (mut fixture, _) = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), small_options()).unwrap();
+    fixture.head.table_put(Table::Lease, b"large", &[0; 100_000]);
+    for _ in 0..200 {
+        fixture.apply(3);
+        fixture.compact_whole_index();
+        fixture.sync();
+        fixture.rewrite_until_idle();
+        let (_, recovered) =
+            Store::open(Arc::new(disk.after_crash(Keep::None)), DIR, small_options()).unwrap();
+        assert_eq!(
+            keys_only(&recovered.mvcc),
+            keys_only(&fixture.mvcc),
+            "{:?}",
+            fixture.commit()
+        );
     }
 }
