@@ -12,7 +12,8 @@ use crate::Config;
 pub(crate) const CLUSTER_ID: &str = "x-etcd-cluster-id";
 pub(crate) const SERVER_VERSION: &str = "x-server-version";
 pub(crate) const RAFT_TO: &str = "x-raft-to";
-const SERVER_FROM: &str = "x-server-from";
+/// The ID of the sender.
+pub const SERVER_FROM: &str = "x-server-from";
 const MIN_CLUSTER_VERSION: &str = "x-min-cluster-version";
 const PEER_URLS: &str = "x-peerurls";
 /// Describes the history of the sender. Members in Go ignore it.
@@ -146,7 +147,7 @@ pub(crate) fn parse_id(text: &str) -> Option<MemberId> {
 }
 
 /// The member that sent a request.
-pub(crate) fn sender(headers: &HeaderMap) -> Option<MemberId> {
+pub fn sender(headers: &HeaderMap) -> Option<MemberId> {
     parse_id(text(headers, SERVER_FROM))
 }
 

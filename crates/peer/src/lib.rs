@@ -66,7 +66,7 @@ use types::{ClusterId, MemberId};
 
 pub use changes::{ChangesError, ChangesReceived, ChangesSender};
 pub use client::{CallError, Client, Connector, Socket};
-pub use handshake::{HISTORY_HEADER, HISTORY_MISMATCH};
+pub use handshake::{HISTORY_HEADER, HISTORY_MISMATCH, SERVER_FROM, sender};
 pub use outbox::{QUEUE_BYTES, QUEUE_MESSAGES, URGENT_MESSAGES};
 pub use proposal::Proposer;
 pub use serve::ResponseBody;

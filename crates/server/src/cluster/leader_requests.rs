@@ -266,10 +266,8 @@ async fn post_to_leader(
         if let Some(token) = token {
             request = request.header(http::header::AUTHORIZATION, token);
         }
-        if let Some(history) = node.histories.header() {
-            request = request.header(peer::HISTORY_HEADER, history);
-        }
-        let request = request.body(body.clone()).map_err(|_| AttemptError::Temporary)?;
+        let mut request = request.body(body.clone()).map_err(|_| AttemptError::Temporary)?;
+        super::member_client::identify(node, request.headers_mut());
         let client = node.peers.client();
         match client
             .call(url, request, node.request_timeout(), RESPONSE_BYTES_MAX)

@@ -1,13 +1,11 @@
 //! Small requests to the peer ports of other members.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response, StatusCode};
-use peer::{Client, HISTORY_HEADER, HISTORY_MISMATCH};
+use http::{HeaderMap, Request, Response, StatusCode};
+use peer::{Client, HISTORY_HEADER, HISTORY_MISMATCH, SERVER_FROM};
 use replica::Replica;
-use replica::histories::Histories;
 use types::ClusterId;
 
 use crate::http::CLUSTER_ID;
@@ -23,8 +21,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct MemberClient {
     cluster_id: ClusterId,
     client: Client,
-    /// The value of [`HISTORY_HEADER`] comes from here. `None` until this member has data.
-    histories: Option<Arc<Histories>>,
+    /// `None` until this member has data.
+    sender: Option<Replica>,
 }
 
 impl MemberClient {
@@ -32,14 +30,14 @@ impl MemberClient {
         MemberClient {
             cluster_id,
             client,
-            histories: None,
+            sender: None,
         }
     }
 
     /// The client of a running member. Members of another history refuse its requests.
     pub fn of(replica: &Replica) -> Self {
         MemberClient {
-            histories: Some(replica.histories.clone()),
+            sender: Some(replica.clone()),
             ..MemberClient::new(replica.cluster_id, replica.peers.client().clone())
         }
     }
@@ -57,8 +55,8 @@ impl MemberClient {
                 .header(CLUSTER_ID, self.cluster_id.to_string())
                 .body(body.clone())
                 .map_err(|error| error.to_string())?;
-            if let Some(history) = self.histories.as_ref().and_then(|histories| histories.header()) {
-                request.headers_mut().insert(HISTORY_HEADER, history);
+            if let Some(sender) = &self.sender {
+                identify(sender, request.headers_mut());
             }
             match self
                 .client
@@ -82,6 +80,21 @@ impl MemberClient {
         let id = response.headers().get(CLUSTER_ID);
         id.is_some_and(|id| id.as_bytes() != self.cluster_id.to_string().as_bytes())
     }
+}
+
+/// Adds the headers by which a member recognizes a request from another history.
+pub fn identify(sender: &Replica, headers: &mut HeaderMap) {
+    if let (Some(history), Ok(id)) = (sender.histories.header(), sender.id.to_string().try_into()) {
+        headers.insert(HISTORY_HEADER, history);
+        headers.insert(SERVER_FROM, id);
+    }
+}
+
+/// Whether a request comes from another history. A removed member may have one with the same identity: after
+/// `--force-new-cluster`, the others go on until they learn of their removal.
+pub fn is_from_other_history(receiver: &Replica, headers: &HeaderMap) -> bool {
+    let is_removed = |id| receiver.status.replicated().membership.is_removed(id);
+    receiver.histories.is_other(headers.get(HISTORY_HEADER)) || peer::sender(headers).is_some_and(is_removed)
 }
 
 #[cfg(test)]

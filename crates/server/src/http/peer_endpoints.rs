@@ -32,6 +32,7 @@ use super::{CLUSTER_ID, HttpResponse, not_found, text, typed, with_cluster_id};
 use crate::cluster::corruption::{self, HASH_KV_PATH, STATE_HASH_PATH};
 use crate::cluster::id_check::{self, CONTACTS_PATH};
 use crate::cluster::leader_requests;
+use crate::cluster::member_client::is_from_other_history;
 use crate::cluster::nospace::{self, STORE_SIZE_PATH};
 use crate::cluster::versions::{self, OLDEST_PATH};
 use crate::node::Node;
@@ -51,11 +52,7 @@ pub struct PeerEndpoints(pub Node);
 
 impl PeerEndpoints {
     pub async fn respond(&self, request: Request<Incoming>) -> HttpResponse {
-        if self
-            .0
-            .histories
-            .is_other(request.headers().get(peer::HISTORY_HEADER))
-        {
+        if is_from_other_history(&self.0, request.headers()) {
             return text(StatusCode::PRECONDITION_FAILED, peer::HISTORY_MISMATCH);
         }
         let path = request.uri().path().to_owned();

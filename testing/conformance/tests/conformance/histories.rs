@@ -32,6 +32,9 @@ pub fn trials() -> Vec<Trial> {
             "member_of_a_cluster_restored_with_another_token_is_replaced",
             |tools| trial::runtime()?.block_on(wipe_after_restore(tools)),
         ),
+        Trial::new("forced_cluster_gives_its_former_members_no_hashes", |tools| {
+            trial::runtime()?.block_on(request_hashes_after_force(tools))
+        }),
         Trial::new("backup_knows_its_history", |tools| {
             trial::runtime()?.block_on(compare_backups_of_two_restores(tools))
         }),
@@ -143,6 +146,28 @@ async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
     members.0[0].add_flag("--force-new-cluster".to_owned());
     members.0[0].launch().await?;
     has_keys(tools, &members, 0, "old\n1\n").await
+}
+
+/// The former members may still lead, and would raise alarm CORRUPT in their own data.
+async fn request_hashes_after_force(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    let (own, former) = (members.id_of(tools, 0).await?, members.id_of(tools, LAST).await?);
+    members.0.iter_mut().for_each(Server::kill);
+    members.0[0].add_flag("--force-new-cluster".to_owned());
+    members.0[0].launch().await?;
+    let at = members.0[0].ports.at(members.0[0].ports.peer);
+    for (sender, status) in [(own, "200"), (former, "412")] {
+        let stream = tokio::net::TcpStream::connect(at)
+            .await
+            .map_err(|error| error.to_string())?;
+        let header = format!("X-Server-From: {sender}\r\n");
+        let response = http::exchange(stream, at, "GET", "/keelson/statehash", &header, "0").await;
+        let response = response.map_err(|error| error.to_string())?;
+        if !response.status.starts_with(status) {
+            return Err(format!("{sender} gets {}", response.status));
+        }
+    }
+    Ok(())
 }
 
 /// Restores a backup on the first members. The others start empty.
