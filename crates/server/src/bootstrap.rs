@@ -75,10 +75,14 @@ pub enum BootstrapError {
     )]
     NoOtherMember,
     #[error(
-        "error validating peerURLs: member count is unequal: --initial-cluster lists {listed}, the cluster has {running}"
+        "error validating peerURLs: member count is unequal: --initial-cluster lists {listed}, the cluster has \
+         {running}; list the members that `etcdctl member list` shows, and start it again"
     )]
     UnequalCount { listed: usize, running: usize },
-    #[error("error validating peerURLs: no match found for existing member ({0}) in --initial-cluster")]
+    #[error(
+        "error validating peerURLs: no match found for existing member ({0}) in --initial-cluster; list the \
+         members that `etcdctl member list` shows, and start it again"
+    )]
     NoMatch(String),
     #[error(
         "the cluster runs already at {0}, and has no member with the peer URLs of this one; add it with `etcdctl member \
