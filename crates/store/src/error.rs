@@ -134,7 +134,7 @@ pub enum RewriteError {
     /// The new file could not be written, for instance because the disk is full. It was removed.
     #[error("cannot write a new file for the store: {0}")]
     Disk(#[from] DiskError),
-    /// A segment is damaged. The member must be replaced.
+    /// A segment is damaged. The next steps rewrite the others.
     #[error(transparent)]
     Damaged(#[from] ReadError),
 }

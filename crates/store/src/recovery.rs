@@ -448,6 +448,7 @@ impl StoreFiles {
             bytes_since_checkpoint: self.bytes_since_checkpoint,
             index_coverage: self.index_coverage,
             incompressible: HashSet::new(),
+            damaged: HashMap::new(),
             job: None,
             index_job: None,
             abandoned_index_bytes: 0,

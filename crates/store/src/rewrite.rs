@@ -20,6 +20,8 @@
 //! alone. Their output gets a dictionary if samples of the records show that this saves enough. Other jobs
 //! only keep records compressed: where many have died, the rest may soon die, too.
 //!
+//! A job that cannot read a live record fails. Later jobs leave that segment out, so the others are still freed.
+//!
 //! The commit of a compaction is synced before rewritten segments replace those that it affected. Otherwise a
 //! crash could leave a store that is not compacted yet, but lacks records that it still needs.
 
@@ -117,9 +119,12 @@ impl Store {
     /// After each step, `report` gets the number of bytes copied so far, and the total that was to be copied
     /// at the beginning. The first number never decreases and reaches the total at the end, even if another
     /// caller has copied some of the bytes.
+    ///
+    /// Damage is returned after all other segments are rewritten.
     pub fn rewrite_all(&self, mut report: impl FnMut(u64, u64)) -> Result<(), RewriteError> {
         let (policy, total) = self.write(|writer| {
             writer.sync(self)?;
+            writer.damaged.clear();
             let open = self.state.read().open.extent(writer.tombstones_kept_after());
             if open.has_more_dead_than(THOROUGH_DEAD_PART) {
                 writer.seal(self)?;
@@ -131,13 +136,20 @@ impl Store {
         })?;
         let mut done = 0;
         report(done, total);
-        while self.rewrite(STEP_BYTES, policy, &|| {})? != Rewriting::Idle {
+        let mut outcome = Ok(());
+        loop {
+            match self.rewrite(STEP_BYTES, policy, &|| {}) {
+                Ok(Rewriting::Idle) => break,
+                Ok(_) => {}
+                Err(damage @ RewriteError::Damaged(_)) => outcome = outcome.and(Err(damage)),
+                Err(error) => return Err(error),
+            }
             let remaining_bytes = self.writer()?.remaining_bytes(self, policy);
             done = done.max(total.saturating_sub(remaining_bytes));
             report(done, total);
         }
         report(total, total);
-        Ok(())
+        outcome
     }
 
     fn rewrite(
@@ -197,6 +209,12 @@ impl Writer {
                 self.job = Some(job);
                 Ok(report(Rewriting::Working))
             }
+            Err(damage @ RewriteError::Damaged(_)) => {
+                let segment = &job.inputs[job.input].segment;
+                self.damaged
+                    .insert(segment.id, segment.liveness.lock().live_bytes);
+                Err(damage)
+            }
             Err(error) => Err(error),
         };
         if result.is_err() {
@@ -237,7 +255,7 @@ impl Writer {
         let compresses = store.options.compression && (!is_planned || is_thorough || was_compressed);
         let live = live_bytes(&extents[range.clone()]);
         let dictionary = match compresses {
-            true => choose_dictionary(&samples(&sealed[range.clone()])?, live),
+            true => choose_dictionary(&samples(&sealed[range.clone()]), live),
             false => vec![],
         };
         if dictionary.is_empty() && !is_planned {
@@ -281,8 +299,10 @@ impl Writer {
         let tombstones_kept_after = self.tombstones_kept_after();
         let extent = |segment: &Arc<Segment>| {
             let extent = segment.extent(tombstones_kept_after);
+            let failed_with = self.damaged.get(&segment.id);
             Extent {
                 is_outdated: extent.is_compressed && !compression,
+                is_damaged: failed_with.is_some_and(|live| *live == segment.liveness.lock().live_bytes),
                 ..extent
             }
         };
@@ -415,9 +435,6 @@ impl Job {
             self.change += 1;
         }
         self.rest = self.rest.saturating_sub(bytes);
-        if self.change == segment.revisions.len() {
-            (self.input, self.change) = (self.input + 1, 0);
-        }
         let mut records = BytesMut::with_capacity(bytes as usize);
         let mut lengths = Vec::with_capacity(locations.len());
         read_records(&locations, Wait::Yes, |i, record| {
@@ -443,6 +460,9 @@ impl Job {
             }
             self.output.len += u64::from(len);
         }
+        if self.change == segment.revisions.len() {
+            (self.input, self.change) = (self.input + 1, 0);
+        }
         Ok(bytes)
     }
 }
@@ -455,8 +475,8 @@ enum Begun {
     Nothing,
 }
 
-/// Reads some live records of these segments, spread evenly.
-fn samples(segments: &[Arc<Segment>]) -> Result<Vec<Bytes>, RewriteError> {
+/// Reads some live records of these segments, spread evenly. Damaged ones are left out; copying reports them.
+fn samples(segments: &[Arc<Segment>]) -> Vec<Bytes> {
     let mut samples: Vec<Bytes> = vec![];
     for segment in segments {
         let dead = segment.liveness.lock().dead.clone();
@@ -466,12 +486,12 @@ fn samples(segments: &[Arc<Segment>]) -> Result<Vec<Bytes>, RewriteError> {
         let chosen: BTreeSet<usize> = (0..count).step_by(step).filter_map(next_live).collect();
         for i in chosen {
             if samples.iter().map(Bytes::len).sum::<usize>() > SAMPLE_BYTES {
-                return Ok(samples);
+                return samples;
             }
-            read_records(&[segment.location(i)], Wait::Yes, |_, record| {
+            let _ = read_records(&[segment.location(i)], Wait::Yes, |_, record| {
                 samples.push(record.kv)
-            })?;
+            });
         }
     }
-    Ok(samples)
+    samples
 }

@@ -37,8 +37,8 @@ impl Extent {
         (self.payload - self.live) * one_part_in > self.payload
     }
 
-    fn is_small(&self, target: u64) -> bool {
-        self.payload < target / MERGE_RUN as u64
+    fn is_mergeable(&self, target: u64) -> bool {
+        self.payload < target / MERGE_RUN as u64 && !self.is_damaged
     }
 }
 
@@ -50,7 +50,7 @@ impl RewritePolicy {
                 segment.id < created_before && segment.has_more_dead_than(THOROUGH_DEAD_PART)
             }
         };
-        has_enough_dead || segment.is_outdated
+        (has_enough_dead || segment.is_outdated) && !segment.is_damaged
     }
 
     /// The number of adjacent small segments that are worth merging.
@@ -91,7 +91,7 @@ pub(crate) fn live_bytes(segments: &[Extent]) -> u64 {
 /// Returns the first segment that is worth rewriting, and those after it that fit into the same output.
 fn first_worthwhile(segments: &[Extent], target: u64, policy: RewritePolicy) -> Option<Range<usize>> {
     let start = segments.iter().position(|segment| policy.wants(segment))?;
-    let belongs = |segment: &Extent| policy.wants(segment) || segment.is_small(target);
+    let belongs = |segment: &Extent| policy.wants(segment) || segment.is_mergeable(target);
     let run = longest_run(segments, start, target, belongs);
     Some(start..run.end.max(start + 1))
 }
@@ -99,7 +99,7 @@ fn first_worthwhile(segments: &[Extent], target: u64, policy: RewritePolicy) -> 
 /// Returns the first adjacent small segments that are enough to merge.
 fn first_merge(segments: &[Extent], target: u64, policy: RewritePolicy) -> Option<Range<usize>> {
     let mut runs =
-        (0..segments.len()).map(|start| longest_run(segments, start, target, |one| one.is_small(target)));
+        (0..segments.len()).map(|start| longest_run(segments, start, target, |one| one.is_mergeable(target)));
     runs.find(|run| run.len() >= policy.merge_run())
 }
 
@@ -113,7 +113,10 @@ pub(crate) fn first_compressible(
 ) -> Option<Range<usize>> {
     let room = free_bytes / 2;
     let is_candidate = |segment: &Extent| {
-        !segment.is_compressed && !incompressible.contains(&segment.id) && segment.live <= room
+        !segment.is_compressed
+            && !segment.is_damaged
+            && !incompressible.contains(&segment.id)
+            && segment.live <= room
     };
     let start = segments.iter().position(is_candidate)?;
     let run = longest_run(
@@ -150,6 +153,7 @@ pub(crate) fn rewritten(live: u64) -> Option<Extent> {
         plain: live,
         is_compressed: false,
         is_outdated: false,
+        is_damaged: false,
     })
 }
 
@@ -192,6 +196,7 @@ mod tests {
             plain: payload,
             is_compressed: false,
             is_outdated: false,
+            is_damaged: false,
         }
     }
 
@@ -233,6 +238,20 @@ mod tests {
         );
         assert_eq!(
             plan_of(&[(1000, 400), (1000, 900), (1000, 0)], RewritePolicy::HalfDead),
+            Some(0..1)
+        );
+    }
+
+    #[test]
+    fn damaged_segment_is_in_no_plan() {
+        let mut segments = [extent(0, 100, 40), extent(1, 100, 10), extent(2, 100, 30)];
+        segments[1].is_damaged = true;
+        let policy = RewritePolicy::HalfDead;
+        assert_eq!(plan(&segments, 1000, policy), Some(0..1));
+        assert_eq!(plan(&segments[1..], 1000, policy), Some(1..2));
+        assert_eq!(plan_for_full_disk(&segments, 1000, policy, 1000), Some(2..3));
+        assert_eq!(
+            first_compressible(&segments, 1000, &HashSet::new(), 1000),
             Some(0..1)
         );
     }

@@ -86,6 +86,8 @@ pub(crate) struct Extent {
     pub is_compressed: bool,
     /// Whether the segment has to be rewritten because the store must not have compressed ones.
     pub is_outdated: bool,
+    /// Whether a live record cannot be read, so that the segment cannot be rewritten.
+    pub is_damaged: bool,
 }
 
 impl Segment {
@@ -307,6 +309,7 @@ impl Segment {
             plain: self.plain_bytes,
             is_compressed: !self.file.dictionary.is_empty(),
             is_outdated: false,
+            is_damaged: false,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Changes the files of the store: syncs batches, seals segments and writes checkpoints.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,6 +40,9 @@ pub(crate) struct Writer {
     pub index_coverage: IndexCoverage,
     /// IDs of segments that are not compressed because it would save too little.
     pub incompressible: HashSet<u64>,
+    /// IDs of segments in which a job could not read a live record, and their live bytes at that time. Such a
+    /// segment is tried again when more of it has died, because the damaged record may be among that.
+    pub damaged: HashMap<u64, u64>,
     /// The rewrite that is in progress.
     pub job: Option<Job>,
     /// The index checkpoint that is being written.

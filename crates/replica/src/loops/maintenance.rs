@@ -142,7 +142,11 @@ impl MaintenanceLoop {
                 Ok(None) => REWRITE_CHECK_INTERVAL,
                 Err(error) => {
                     tracing::warn!(error = %error, "failed to rewrite files of the store; will try again");
-                    REWRITE_CHECK_INTERVAL
+                    match error {
+                        // The next step leaves the damaged segment out.
+                        RewriteError::Damaged(_) => VERIFY_PAUSE,
+                        _ => REWRITE_CHECK_INTERVAL,
+                    }
                 }
             };
         }

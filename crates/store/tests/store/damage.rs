@@ -8,7 +8,7 @@ use std::sync::Arc;
 use disk::sim::{Keep, SimDisk};
 use disk::{Disk, RealDisk};
 use mvcc::{ReadError, Values, Wait};
-use store::{OpenError, Options, Recovered, RewriteError, SyncError};
+use store::{OpenError, Options, Recovered, RewriteError, Rewriting, SyncError};
 use types::Revision;
 
 use crate::common::{DIR, Fixture, Random, empty_commit, small_options};
@@ -217,6 +217,51 @@ fn damaged_segment_is_not_rewritten() {
     // Sealing the open segment may have left a new one and a checkpoint.
     assert!(after.len() <= 2, "{after:?}");
     fixture.sync();
+}
+
+#[test]
+fn damaged_segment_does_not_keep_others_from_being_rewritten() {
+    let compacted = |disk: &SimDisk| {
+        let mut fixture = open(disk, small_options()).unwrap();
+        for _ in 0..60 {
+            fixture.apply(2);
+            fixture.sync();
+        }
+        fixture.head.compact(fixture.head.revision()).unwrap();
+        fixture.apply(1);
+        fixture.sync();
+        fixture.compact_whole_index();
+        fixture
+    };
+    let segments = |disk: &SimDisk| -> Vec<PathBuf> {
+        let paths = disk.files().into_keys();
+        paths
+            .filter(|path| path.extension().is_some_and(|e| e == "seg"))
+            .collect()
+    };
+    let intact = SimDisk::new();
+    let fixture = compacted(&intact);
+    let mut rewritten = segments(&intact);
+    fixture.rewrite_until_idle();
+    rewritten.retain(|path| !intact.exists(path).unwrap());
+
+    let mut failures = 0;
+    for damaged in &rewritten {
+        let disk = SimDisk::new();
+        let fixture = compacted(&disk);
+        let size = fixture.store.size();
+        (32..disk.contents(damaged).len()).for_each(|offset| disk.flip_bit(damaged, offset, 1));
+        let steps = (0..10_000).map(|_| fixture.store.rewrite_step(500, &|| {}));
+        let errors = steps
+            .take_while(|step| !matches!(step, Ok(Rewriting::Idle)))
+            .filter(Result::is_err)
+            .count();
+        assert!(errors <= 1, "{errors} errors with {damaged:?}");
+        assert_eq!(disk.exists(damaged).unwrap(), errors == 1);
+        assert!(fixture.store.size() < size / 2);
+        failures += errors;
+    }
+    assert!(failures > 0);
 }
 
 #[test]
