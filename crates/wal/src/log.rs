@@ -541,7 +541,7 @@ struct Tail {
 }
 
 impl Tail {
-    /// Cuts off a torn write at the end, after copying the segment for later inspection. The cut is not
+    /// Cuts off a torn write at the end, after copying it for later inspection. The cut is not
     /// synced.
     fn repair(&self, disk: &dyn Disk) -> io::Result<Option<Repaired>> {
         if !self.end.torn {
@@ -558,12 +558,13 @@ impl Tail {
         }))
     }
 
-    /// Copies the segment without the reserved space at its end.
+    /// Copies the torn write to the same offset of a sparse file. A full disk is a common cause of torn writes, and
+    /// has no room for the whole segment.
     fn copy_to(&self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
         let tmp = disk::with_suffix(path, ".tmp");
         let copy = disk.create(&tmp)?;
         let mut source = BufferedFile::new(&*self.file)?;
-        let mut at = 0;
+        let mut at = self.end.position.at;
         while at < source.len() {
             let chunk = source.get(at, 1)?;
             let used = chunk

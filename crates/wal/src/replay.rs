@@ -35,7 +35,7 @@ pub struct Repaired {
     pub file: PathBuf,
     /// Offset in bytes of the cut.
     pub offset: u64,
-    /// Copy of the segment as it was before the cut.
+    /// A file with the bytes that were cut off, at their offsets.
     pub copy: PathBuf,
 }
 

@@ -89,6 +89,19 @@ fn truncated_wal_opens_with_its_intact_records() {
 }
 
 #[test]
+fn torn_end_is_kept_without_the_records_before_it() {
+    let disk = log();
+    let bytes = disk.contents(&segments(&disk)[1]);
+    let frames = frames(&bytes);
+    let (start, cut) = (frames[frames.len() - 3], frames[frames.len() - 3] + 500);
+    let disk = with_last_segment(&disk, &bytes[..cut]);
+    let (_, found) = open(&disk, OPTIONS).unwrap();
+    let copy = disk.contents(&found.repaired.unwrap().copy);
+    assert!(copy[..start].iter().all(|byte| *byte == 0));
+    assert_eq!(copy[start..], bytes[start..cut]);
+}
+
+#[test]
 fn zeroed_end_is_torn_write_only_from_a_sector_boundary() {
     let disk = log();
     let whole = replay(&disk.after_crash(Keep::All)).unwrap();
