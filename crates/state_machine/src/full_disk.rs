@@ -60,9 +60,27 @@ impl FullDiskDetector {
     }
 }
 
-/// Whether a quorum can go on writing. Each item says whether a voter responds and has a disk that is not full.
-pub fn quorum_has_disk_space(voters: &[bool]) -> bool {
-    2 * voters.iter().filter(|has_space| **has_space).count() > voters.len()
+/// What one member knows about the disks of a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QuorumSpace {
+    Enough,
+    Lacking,
+    /// No quorum responds. This member may be cut off from one that has space, so it must not propose the alarm:
+    /// that would be committed when it is back.
+    Unknown,
+}
+
+/// Each item says whether a voter's disk has space, or is `None` if the voter does not respond.
+pub fn quorum_space(voters: &[Option<bool>]) -> QuorumSpace {
+    let is_quorum = |count: usize| 2 * count > voters.len();
+    let responses = voters.iter().flatten();
+    if is_quorum(responses.clone().filter(|has_space| **has_space).count()) {
+        QuorumSpace::Enough
+    } else if is_quorum(responses.count()) {
+        QuorumSpace::Lacking
+    } else {
+        QuorumSpace::Unknown
+    }
 }
 
 #[cfg(test)]
@@ -149,10 +167,22 @@ mod tests {
 
     #[test]
     fn full_disks_of_a_minority_leave_a_quorum() {
-        assert!(quorum_has_disk_space(&[true]));
-        assert!(quorum_has_disk_space(&[true, false, true]));
-        assert!(!quorum_has_disk_space(&[false]));
-        assert!(!quorum_has_disk_space(&[true, false]));
-        assert!(!quorum_has_disk_space(&[true, false, false]));
+        let (space, full) = (Some(true), Some(false));
+        assert_eq!(quorum_space(&[space]), QuorumSpace::Enough);
+        assert_eq!(quorum_space(&[space, full, space]), QuorumSpace::Enough);
+        assert_eq!(quorum_space(&[full]), QuorumSpace::Lacking);
+        assert_eq!(quorum_space(&[space, full]), QuorumSpace::Lacking);
+        assert_eq!(quorum_space(&[space, full, full]), QuorumSpace::Lacking);
+        assert_eq!(quorum_space(&[space, full, None]), QuorumSpace::Lacking);
+    }
+
+    #[test]
+    fn member_with_a_full_disk_that_is_cut_off_knows_nothing_of_the_quorum() {
+        let (space, full) = (Some(true), Some(false));
+        assert_eq!(quorum_space(&[full, None, None]), QuorumSpace::Unknown);
+        assert_eq!(
+            quorum_space(&[full, space, None, None, None]),
+            QuorumSpace::Unknown
+        );
     }
 }

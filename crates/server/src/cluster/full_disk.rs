@@ -10,7 +10,7 @@ use bytes::Bytes;
 use concurrency::{join_all, run_blocking};
 use http::StatusCode;
 use proto::etcdserverpb::{AlarmType, Member};
-use state_machine::full_disk::{DiskSpace, FullDiskDetector, quorum_has_disk_space};
+use state_machine::full_disk::{DiskSpace, FullDiskDetector, QuorumSpace, quorum_space};
 use state_machine::quota::StoreSize;
 
 use super::member_client::MemberClient;
@@ -36,7 +36,7 @@ pub async fn raise_alarm_in_time(node: Node, client: MemberClient) {
         let has_alarm = node.alarms().iter().any(|alarm| alarm.alarm == nospace);
         let is_full = detector.observe(node.now_ms(), space, has_alarm);
         node.status.set_disk_full(is_full);
-        if is_full && !has_alarm && !has_quorum_with_space(&node, &client).await {
+        if is_full && !has_alarm && ask_voters(&node, &client).await == QuorumSpace::Lacking {
             raise_alarm(&node, space).await;
         }
         // There is no need to ask the others often: each of them asks as soon as its own disk is full.
@@ -61,27 +61,25 @@ async fn raise_alarm(node: &Node, space: DiskSpace) {
     }
 }
 
-/// Whether the voters that respond and have disk space form a quorum.
-pub async fn has_quorum_with_space(node: &Node, client: &MemberClient) -> bool {
+/// Asks all voters whether their disks have space.
+pub async fn ask_voters(node: &Node, client: &MemberClient) -> QuorumSpace {
     let replicated = node.status.replicated();
     let voters = replicated.members.iter().filter(|member| !member.is_learner);
     let spaces = voters.map(async |member| match member.id == node.id.0 {
-        true => !node.status.is_disk_full(),
+        true => Some(!node.status.is_disk_full()),
         false => has_space(client, member).await,
     });
-    quorum_has_disk_space(&join_all(spaces).await)
+    quorum_space(&join_all(spaces).await)
 }
 
-/// Members in Go do not report their disk. They count as long as they respond.
-async fn has_space(client: &MemberClient, member: &Member) -> bool {
-    match client
+/// `None` if the member does not respond. Members in Go do not report their disk, and count as having space.
+async fn has_space(client: &MemberClient, member: &Member) -> Option<bool> {
+    let response = client
         .get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new())
-        .await
-    {
-        Ok((StatusCode::OK, body)) => {
-            serde_json::from_slice::<StoreSize>(&body).is_ok_and(|store| !store.is_disk_full)
-        }
-        Ok((status, _)) => status == StatusCode::NOT_FOUND,
-        Err(_) => false,
+        .await;
+    match response.ok()? {
+        (StatusCode::OK, body) => Some(!serde_json::from_slice::<StoreSize>(&body).ok()?.is_disk_full),
+        (StatusCode::NOT_FOUND, _) => Some(true),
+        _ => None,
     }
 }

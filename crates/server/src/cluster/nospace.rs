@@ -1,8 +1,8 @@
 //! Clears alarm NOSPACE when all members have room again. etcd waits for `etcdctl alarm disarm`.
 //!
 //! Only the leader does this, with the same log entry as the command, so members in Go understand it. They
-//! report the size of their store and its quota only as metrics on their client port. If a member's size is
-//! not known, or no quorum has [disk space](super::full_disk), the alarm stays. [`RoomTimer`] decides.
+//! report the size of their store and its quota only as metrics on their client port. If a running member's size
+//! is not known, or no quorum has [disk space](super::full_disk), the alarm stays. [`RoomTimer`] decides.
 
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ use concurrency::join_all;
 use http::{Response, StatusCode};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Member};
+use state_machine::full_disk::QuorumSpace;
 use state_machine::quota::{RoomTimer, StoreSize};
 use types::{ErrorKind, MemberId, Term};
 
-use super::full_disk::has_quorum_with_space;
+use super::full_disk::ask_voters;
 use super::member_client::MemberClient;
 use crate::http as endpoints;
 use crate::node::Node;
@@ -53,12 +54,12 @@ pub async fn clear_when_all_have_room(node: Node, client: MemberClient) {
             lacked_disk_space = false;
             continue;
         }
-        let stores = store_sizes(&node, &client).await;
+        let stores = store_sizes(&node, &client, &alarms).await;
         report_members_without_room(&stores, &mut reported);
         let is_any_disk_full = stores
             .iter()
             .any(|(_, store)| store.is_some_and(|store| store.is_disk_full));
-        let lacks_disk_space = is_any_disk_full && !has_quorum_with_space(&node, &client).await;
+        let lacks_disk_space = is_any_disk_full && ask_voters(&node, &client).await != QuorumSpace::Enough;
         if lacks_disk_space && !lacked_disk_space {
             tracing::info!("alarm NOSPACE stays until a quorum has free disk space");
         }
@@ -120,32 +121,37 @@ fn report_members_without_room(stores: &[(MemberId, Option<StoreSize>)], reporte
     *reported = members;
 }
 
-/// The sizes of all members' stores. `None`: the member does not report it.
-async fn store_sizes(node: &Node, client: &MemberClient) -> Vec<(MemberId, Option<StoreSize>)> {
+/// The sizes of the members' stores. `None`: the member does not report it. A member that is down is left out, unless
+/// it has raised the alarm. If it comes back without room, it raises its own.
+async fn store_sizes(
+    node: &Node,
+    client: &MemberClient,
+    alarms: &[AlarmMember],
+) -> Vec<(MemberId, Option<StoreSize>)> {
     let replicated = node.status.replicated();
     let sizes = replicated.members.iter().map(async |member| {
         let id = MemberId(member.id);
-        match id == node.id {
-            true => (id, Some(node.store_size())),
-            false => (id, fetch_store_size(client, member).await),
+        if id == node.id {
+            return Some((id, Some(node.store_size())));
+        }
+        let has_raised = alarms.iter().any(|alarm| alarm.member_id == member.id);
+        match client
+            .get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new())
+            .await
+        {
+            Ok((StatusCode::OK, body)) => Some((id, serde_json::from_slice(&body).ok())),
+            Ok((StatusCode::NOT_FOUND, _)) => Some((id, size_from_metrics(client, member).await)),
+            Ok(_) => Some((id, None)),
+            Err(_) => has_raised.then_some((id, None)),
         }
     });
-    join_all(sizes).await
+    join_all(sizes).await.into_iter().flatten().collect()
 }
 
-async fn fetch_store_size(client: &MemberClient, member: &Member) -> Option<StoreSize> {
-    match client
-        .get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new())
-        .await
-    {
-        Ok((StatusCode::OK, body)) => serde_json::from_slice(&body).ok(),
-        Ok((StatusCode::NOT_FOUND, _)) => {
-            let metrics = client.get(&member.client_ur_ls, "/metrics", Bytes::new()).await;
-            let (_, metrics) = metrics.ok().filter(|(status, _)| *status == StatusCode::OK)?;
-            parse_metrics(std::str::from_utf8(&metrics).ok()?)
-        }
-        _ => None,
-    }
+async fn size_from_metrics(client: &MemberClient, member: &Member) -> Option<StoreSize> {
+    let metrics = client.get(&member.client_ur_ls, "/metrics", Bytes::new()).await;
+    let (_, metrics) = metrics.ok().filter(|(status, _)| *status == StatusCode::OK)?;
+    parse_metrics(std::str::from_utf8(&metrics).ok()?)
 }
 
 /// Reads the size of a store from etcd's metrics. A negative quota means that there is none.

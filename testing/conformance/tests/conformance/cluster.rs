@@ -94,6 +94,9 @@ fn default_trials() -> Vec<Trial> {
     trials.extend(health::trials());
     trials.push(fill_store("full_store_opens_again_by_itself", 3));
     trials.push(fill_store("full_store_with_two_etcd_members_opens_again", 1));
+    trials.push(Trial::new("nospace_is_cleared_while_a_member_is_down", |tools| {
+        trial::runtime()?.block_on(full_store::fill_and_empty_while_a_member_is_down(tools))
+    }));
     trials.push(slow_down_disk("leader_with_slow_disk_hands_over", 3));
     trials.push(slow_down_disk(
         "leader_with_slow_disk_hands_over_to_etcd_member",

@@ -68,6 +68,24 @@ pub async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Result<(), S
     cluster.wait_for_equal_hashes().await.map(drop)
 }
 
+/// The same with two of our members, while the third is down.
+pub async fn fill_and_empty_while_a_member_is_down(tools: &Tools) -> Result<(), String> {
+    let flags: Vec<_> = FLAGS
+        .into_iter()
+        .chain([CLEAR_DELAY])
+        .map(str::to_owned)
+        .collect();
+    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    cluster.move_leader(0).await?;
+    cluster.stop(2).await?;
+    fill(&cluster).await?;
+    delete_all(&cluster).await?;
+    eventually("writes succeed again", async || {
+        put(&cluster, "k").await.map_err(|code| format!("{code:?}"))
+    })
+    .await
+}
+
 /// Writes until the store is full. Returns the number of keys.
 async fn fill(cluster: &Cluster) -> Result<usize, String> {
     for number in 0..100 {
