@@ -188,15 +188,10 @@ impl Server {
                     self.log_end()
                 ));
             }
-            match http::request(
-                self.address(),
-                "GET",
-                "/health?exclude=NOSPACE&exclude=CORRUPT",
-                "",
-            )
-            .await
-            {
-                Ok(response) if response.status == "200 OK" => return Ok(()),
+            // The client port accepts connections before it responds.
+            let path = "/health?exclude=NOSPACE&exclude=CORRUPT";
+            match tokio::time::timeout(TIMEOUT, http::request(self.address(), "GET", path, "")).await {
+                Ok(Ok(response)) if response.status == "200 OK" => return Ok(()),
                 _ => sleep(POLL_INTERVAL).await,
             }
         }

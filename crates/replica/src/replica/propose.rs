@@ -39,9 +39,12 @@ thread_local! {
 pub type OnSlow<'a> = &'a (dyn Fn(&[u8], Duration) + Sync);
 
 impl Replica {
-    /// Proposes a request without a user, and waits until this member has applied it.
-    pub fn propose(&self, request: InternalRaftRequest) -> impl Future<Output = ProposalResult> + Send {
-        self.propose_as(Identity::default(), request)
+    /// Proposes a request of this member itself, and waits until it is applied.
+    pub fn propose<R: Proposable>(
+        &self,
+        request: R,
+    ) -> impl Future<Output = ProposalResult> + Send + use<'_, R> {
+        self.propose_encoded(self.encode_own(Identity::default(), request), None, &|_, _| {})
     }
 
     /// Proposes a request of a user, and waits until this member has applied it.
@@ -69,7 +72,7 @@ impl Replica {
         term: Term,
         request: InternalRaftRequest,
     ) -> impl Future<Output = ProposalResult> + Send {
-        let proposal = self.encode(self.root(), request);
+        let proposal = self.encode_own(self.root(), request);
         self.propose_encoded(proposal, Some(term), &|_, _| {})
     }
 
@@ -147,7 +150,16 @@ impl Replica {
             id,
             kind: request.kind(),
             urgent: !request.adds_data(),
+            bytes_max: self.config.max_request_bytes,
             data: ARENA.with_borrow_mut(|arena| request.into_entry_data(header, arena)),
+        }
+    }
+
+    /// `--max-request-bytes` is for clients. A member that cannot publish itself would never get ready.
+    fn encode_own(&self, identity: Identity, request: impl Proposable) -> Proposal {
+        Proposal {
+            bytes_max: usize::MAX,
+            ..self.encode(identity, request)
         }
     }
 
@@ -173,7 +185,7 @@ impl Replica {
             return Err(ErrorKind::TooManyRequests);
         }
         let (kind, data) = (proposal.kind, &proposal.data);
-        let submitted = match data.len() > self.config.max_request_bytes {
+        let submitted = match data.len() > proposal.bytes_max {
             true => Err(ErrorKind::RequestTooLarge),
             false => {
                 let payload = Payload::Request(data.clone());
@@ -285,6 +297,7 @@ struct Proposal {
     kind: &'static str,
     /// See [`raft_node::Proposal::urgent`].
     urgent: bool,
+    bytes_max: usize,
     data: Bytes,
 }
 

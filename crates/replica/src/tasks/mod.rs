@@ -90,7 +90,7 @@ pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> P
             origin,
         }),
     };
-    replica.propose_as(auth::Identity::default(), publication).await
+    replica.propose(publication).await
 }
 
 fn attributes(replica: &Replica) -> Attributes {
