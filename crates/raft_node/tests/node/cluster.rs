@@ -22,6 +22,8 @@ pub struct Host {
     /// Numbers of the appends that are not yet durable.
     pub appends: Vec<u64>,
     pub disk_stopped: bool,
+    /// Messages that wait for the stopped disk.
+    held: Vec<Message>,
     /// Entries that are not yet applied.
     pub work: Vec<Entry>,
     pub machine_stopped: bool,
@@ -90,6 +92,7 @@ impl Cluster {
                 node: RaftNode::new(Config::new(raft, TICK_MS), restored).expect("a new cluster"),
                 appends: Vec::new(),
                 disk_stopped: false,
+                held: Vec::new(),
                 work: Vec::new(),
                 machine_stopped: false,
                 applied: Vec::new(),
@@ -220,7 +223,10 @@ impl Cluster {
         if let Some(append) = effects.append {
             host.append_count += 1;
             host.appends.push(append.number);
-            self.network.extend(append.send_after);
+            match host.disk_stopped {
+                true => host.held.extend(append.send_after),
+                false => self.network.extend(append.send_after),
+            }
         }
         if let Some(snapshot) = effects.restore {
             let metadata = snapshot.metadata.expect("a snapshot has metadata");
@@ -247,7 +253,9 @@ impl Cluster {
     pub fn work(&mut self, id: u64) {
         let host = self.at(id);
         if !host.disk_stopped {
-            for number in std::mem::take(&mut host.appends) {
+            let (held, appends) = (std::mem::take(&mut host.held), std::mem::take(&mut host.appends));
+            self.network.extend(held);
+            for number in appends {
                 self.step(id, Input::Persisted(number));
             }
         }
