@@ -413,5 +413,6 @@ async fn peer_that_ends_streams_at_once_is_not_flooded_with_connections() {
         dials += 1;
     }
     assert!(one.pending_events().contains(&Event::Disconnected(Some(TWO))));
-    assert!(dials < 40, "{dials} dials");
+    // Each of two streams is tried five times a second.
+    assert!(dials < 60, "{dials} dials");
 }
