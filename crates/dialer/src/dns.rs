@@ -171,7 +171,7 @@ impl Dns {
     }
 }
 
-/// What the DNS has, or else what the hosts file has.
+/// Returns the DNS records, with the entries of the hosts file as the fallback.
 fn or_else<T>(in_dns: Result<Vec<T>, NameError>, in_hosts: Vec<T>) -> Result<Vec<T>, NameError> {
     match in_dns {
         Err(_) if !in_hosts.is_empty() => Ok(in_hosts),

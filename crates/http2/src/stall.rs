@@ -9,7 +9,7 @@ pub const PROGRESS_BYTES: usize = 16 << 10;
 /// The checks into which a driver divides its timeout.
 pub const STALL_CHECKS: u32 = 6;
 
-/// What has happened to a waiting response since its last progress.
+/// The state of a blocked response since its last progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stall {
     checks: u32,

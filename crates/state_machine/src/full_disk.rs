@@ -60,7 +60,7 @@ impl FullDiskDetector {
     }
 }
 
-/// What one member knows about the disks of a quorum.
+/// Whether a quorum has disk space, as seen by one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuorumSpace {
     Enough,

@@ -115,7 +115,7 @@ pub struct Summary {
     pub is_written: bool,
 }
 
-/// What a member does while it meets one with another history.
+/// The reaction of a member to a peer with a different history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reaction {
     Continue,

@@ -134,7 +134,7 @@ async fn retries_repeat_reads_but_not_writes() {
     }
 }
 
-/// How load balancers end calls that they may have passed on.
+/// Failures from a load balancer after which the server may have received the call.
 const BALANCER_FAILURES: [Behavior; 9] = [
     Behavior::Page(408),
     Behavior::Page(429),

@@ -1,4 +1,4 @@
-//! What to write instead of an argument that is refused. The hints follow etcd's own messages, which often say
+//! Hints that correct an invalid argument. They are printed after etcd's own messages, which often say
 //! no more than "parse error".
 
 use std::time::Duration;

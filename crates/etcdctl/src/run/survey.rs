@@ -1,4 +1,4 @@
-//! Finds the members for `doctor` and `top`, even if nobody can log in.
+//! Finds the members for `doctor` and `top`, even if authentication fails.
 //!
 //! While authentication is on, the status and the list of members need a token, and a new token needs a leader.
 //! Without one, the members at the given endpoints are described by their metrics, which need no login.
