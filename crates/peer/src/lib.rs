@@ -94,7 +94,7 @@ pub struct Config {
     pub connect_timeout: Duration,
     /// The local address for outgoing connections; `None` leaves the choice to the system.
     pub source_ip: Option<IpAddr>,
-    /// A stream from which nothing arrives for this long is closed; at least [`STREAM_TIMEOUT`].
+    /// A stream or request from which nothing arrives for this long is closed; at least [`STREAM_TIMEOUT`].
     pub read_timeout: Duration,
     /// A stream that accepts no data for this long is closed; at least [`STREAM_TIMEOUT`].
     pub write_timeout: Duration,

@@ -114,7 +114,7 @@ async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incomi
     if let Ok(to) = HeaderValue::try_from(peer.id.to_string()) {
         request.headers_mut().insert(RAFT_TO, to);
     }
-    let response = timeout(STREAM_TIMEOUT, shared.client.send(url, request))
+    let response = timeout(shared.config.read_timeout, shared.client.send(url, request))
         .await
         .map_err(|_| CallError::TimedOut)??;
     let (head, body) = response.into_parts();

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -25,7 +25,7 @@ use crate::outbox::Stream;
 use crate::peer::Shared;
 use crate::snapshot::{self, snapshot_index};
 use crate::transport::Transport;
-use crate::{PeerMetrics, Refused, STREAM_TIMEOUT, SnapshotOutcome};
+use crate::{PeerMetrics, Refused, SnapshotOutcome};
 
 pub(crate) const MESSAGE_STREAM: &str = "/raft/stream/message/";
 pub(crate) const MSGAPP_STREAM: &str = "/raft/stream/msgapp/";
@@ -214,7 +214,7 @@ impl Transport {
         self.remember_sender(head);
         let sender = handshake::sender(&head.headers);
         let metrics = self.metrics_of(sender);
-        let body = match read(body).await {
+        let body = match read(body, self.shared.config.read_timeout).await {
             Some(body) => body,
             None => {
                 metrics.receive_failed();
@@ -277,7 +277,7 @@ impl Transport {
             return Rejection::Mismatch.response();
         }
         let metrics = self.metrics_of(sender);
-        let Some(body) = read(body).await else {
+        let Some(body) = read(body, self.shared.config.read_timeout).await else {
             metrics.receive_failed();
             return error_response(StatusCode::BAD_REQUEST, "error reading changes");
         };
@@ -302,7 +302,7 @@ impl Transport {
         let began = Instant::now();
         let metrics = self.metrics_of(handshake::sender(&head.headers));
         let mut body = Box::pin(body);
-        let (message, first) = match read_envelope(&mut body).await {
+        let (message, first) = match read_envelope(&mut body, self.shared.config.read_timeout).await {
             Ok(read) => read,
             Err(reason) => {
                 metrics.snapshot_request_failed();
@@ -385,11 +385,11 @@ impl Drop for ReceiveTracker {
 }
 
 /// Reads a whole body; `None` if it breaks off, stalls or is too long.
-async fn read<B: Body<Data = Bytes>>(body: B) -> Option<Bytes> {
+async fn read<B: Body<Data = Bytes>>(body: B, read_timeout: Duration) -> Option<Bytes> {
     let limit = usize::try_from(MAX_MESSAGE_BYTES).unwrap_or(usize::MAX);
     let mut body = Box::pin(body);
     let mut arrived = bytes::BytesMut::new();
-    while let Some(frame) = tokio::time::timeout(STREAM_TIMEOUT, body.frame()).await.ok()? {
+    while let Some(frame) = tokio::time::timeout(read_timeout, body.frame()).await.ok()? {
         let bytes = frame.ok()?.into_data().unwrap_or_default();
         if bytes.len() > limit - arrived.len() {
             return None;
@@ -400,7 +400,7 @@ async fn read<B: Body<Data = Bytes>>(body: B) -> Option<Bytes> {
 }
 
 /// Reads the message before a database. Also returns those bytes of the database that have arrived with it.
-async fn read_envelope<B>(body: &mut B) -> Result<(Message, Bytes), String>
+async fn read_envelope<B>(body: &mut B, read_timeout: Duration) -> Result<(Message, Bytes), String>
 where
     B: Body<Data = Bytes> + Unpin,
 {
@@ -411,7 +411,7 @@ where
             let message = Message::decode(block).map_err(|error| error.to_string())?;
             return Ok((message, arrived.rest()));
         }
-        match tokio::time::timeout(STREAM_TIMEOUT, body.frame()).await {
+        match tokio::time::timeout(read_timeout, body.frame()).await {
             Ok(Some(Ok(frame))) => arrived.push(&frame.into_data().unwrap_or_default()),
             _ => return Err("unexpected EOF".to_owned()),
         }

@@ -230,6 +230,21 @@ impl Node {
         cluster_id: ClusterId,
         tls: Option<Tls>,
     ) -> Self {
+        Node::new(listener, id, cluster_id, tls, peer::STREAM_TIMEOUT)
+    }
+
+    pub fn with_read_timeout(id: MemberId, read_timeout: Duration) -> Self {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        Node::new(listener, id, CLUSTER, None, read_timeout)
+    }
+
+    fn new(
+        listener: std::net::TcpListener,
+        id: MemberId,
+        cluster_id: ClusterId,
+        tls: Option<Tls>,
+        read_timeout: Duration,
+    ) -> Self {
         listener.set_nonblocking(true).unwrap();
         let another = listener.try_clone().unwrap();
         let listener = TcpListener::from_std(listener).unwrap();
@@ -251,7 +266,7 @@ impl Node {
             tls: tls.as_ref().map(|tls| tls.client.clone()),
             connect_timeout: Duration::from_secs(5),
             source_ip: None,
-            read_timeout: peer::STREAM_TIMEOUT,
+            read_timeout,
             write_timeout: peer::STREAM_TIMEOUT,
             disk: Arc::new(WatchedDisk(disk.clone(), sender.clone())),
         };

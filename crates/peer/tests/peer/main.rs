@@ -4,6 +4,7 @@ mod changes;
 mod codec;
 mod common;
 mod etcd;
+mod slow_links;
 mod snapshots;
 mod tls;
 mod transport;
