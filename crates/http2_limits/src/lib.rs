@@ -2,7 +2,7 @@
 //!
 //! [`TimedSocket`] ends a connection whose client has stopped reading. Every connection has one.
 //!
-//! [`LimitedSocket`] adds what crate `http2` does for its own connections, where hyper serves them. The library `h2`
+//! [`LimitedSocket`] adds what crate `http2` does for its own connections, where hyper serves HTTP/2: in the proxy. The library `h2`
 //! limits streams that are reset before the server has handled them, headers that are endless or too large, and tiny
 //! data frames. For the rest, the socket reads the head of each frame, and charges those that bring no part of a request
 //! to the [budget](http2::Budget) of crate `http2`. A client that exceeds it receives a GOAWAY frame with the code
@@ -11,7 +11,6 @@
 // The budget refills with time, so this crate reads the clock.
 #![allow(clippy::disallowed_methods)]
 
-mod congestion;
 mod half_close;
 mod timed_socket;
 mod traffic;
@@ -25,7 +24,6 @@ use http2::ConnectionError;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-pub use congestion::Congestion;
 pub use half_close::{HalfClose, half_closed};
 pub use http2::FrameLimits;
 pub use timed_socket::TimedSocket;
@@ -65,10 +63,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LimitedSocket<S> {
         }
     }
 
-    pub fn congestion(&self) -> Congestion {
-        self.traffic.congestion.clone()
-    }
-
     /// Checks whether an HTTP/1 client has closed its side. While a response is being made, nothing else
     /// reads from the socket.
     fn look_ahead(&mut self, context: &mut Context<'_>) {
@@ -101,7 +95,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LimitedSocket<S> {
         written: Poll<io::Result<usize>>,
         bytes: impl FnOnce(&mut Traffic, usize),
     ) -> Poll<io::Result<usize>> {
-        self.traffic.congestion.set_socket_blocked(written.is_pending());
         if let Poll::Ready(Ok(count)) = written {
             bytes(&mut self.traffic, count);
         }
@@ -170,9 +163,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedSocket<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = Pin::new(&mut self.socket).poll_flush(context);
-        self.traffic.congestion.set_socket_blocked(flushed.is_pending());
-        ready!(flushed)?;
+        ready!(Pin::new(&mut self.socket).poll_flush(context))?;
         self.look_ahead(context);
         Poll::Ready(Ok(()))
     }

@@ -5,15 +5,12 @@ use std::time::Duration;
 use http2::frame::{HEAD_BYTES, Head, flag, goaway, kind, window_increment};
 use http2::{Budget, ConnectionError, FrameLimits, PREFACE};
 
-use crate::Congestion;
-
 /// Counts the frames of a connection.
 pub struct Traffic {
     protocol: Protocol,
     incoming: Frames,
     outgoing: Frames,
     budget: Budget,
-    pub congestion: Congestion,
     /// Highest stream ID that the client has used.
     latest: u32,
 }
@@ -32,7 +29,6 @@ impl Traffic {
             incoming: Frames::default(),
             outgoing: Frames::default(),
             budget: Budget::new(frame_limits),
-            congestion: Congestion::default(),
             latest: 0,
         }
     }
@@ -60,13 +56,7 @@ impl Traffic {
                 kind::HEADERS => self.latest = self.latest.max(head.stream),
                 kind::DATA if head.length > 0 || head.has(flag::END_STREAM) => {}
                 kind::PING if !head.has(flag::ACK) => self.budget.ping(now)?,
-                kind::WINDOW_UPDATE => {
-                    let increment = window_increment(payload);
-                    self.budget.window_update(increment, now)?;
-                    if head.stream == 0 {
-                        self.congestion.count_window_update(increment);
-                    }
-                }
+                kind::WINDOW_UPDATE => self.budget.window_update(window_increment(payload), now)?,
                 _ => self.budget.spend(now)?,
             }
         }
@@ -80,10 +70,7 @@ impl Traffic {
         while let Some((head, _)) = self.outgoing.next(&mut bytes) {
             match head.kind {
                 kind::HEADERS => self.budget.responded(0),
-                kind::DATA => {
-                    self.budget.responded(head.length);
-                    self.congestion.count_data(head.length);
-                }
+                kind::DATA => self.budget.responded(head.length),
                 _ => {}
             }
         }
@@ -187,11 +174,9 @@ mod tests {
         for step in 1..30 {
             let mut traffic = begun(FRAME_LIMITS);
             traffic.sent(&frame(kind::DATA, 0, 1, &[0; 100_000]));
-            assert!(traffic.congestion.is_window_closed());
             for piece in [update(0), update(1)].concat().repeat(100).chunks(step) {
                 assert_eq!(traffic.received(piece, NOW), Ok(()), "in pieces of {step}");
             }
-            assert!(!traffic.congestion.is_window_closed());
             assert_eq!(traffic.received(&update(0).repeat(11), NOW), Err(CALM));
         }
     }

@@ -15,7 +15,7 @@
 //!
 //! Everything that a client can occupy is limited: the number of connections, by the limit of open files and
 //! per address (`address_limit`); the time until a connection is used, and for the head of a request; the time without
-//! progress of a request (`request_body`) and of a response (`stalled_responses`); HTTP/2 frames without content
+//! progress of a request (`request_body`) and of a response (crate `http2`); HTTP/2 frames without content
 //! ([`http2::Budget`]); the size of headers. `docs/security.md` lists all limits.
 
 mod address_limit;
@@ -32,7 +32,6 @@ mod router;
 mod runtimes;
 mod secure;
 mod serve;
-mod stalled_responses;
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -45,6 +44,10 @@ use dialer::NameError;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 use thiserror::Error;
+
+#[cfg(test)]
+pub(crate) use network_body::BodySender;
+pub(crate) use network_body::NetworkBody;
 
 use crate::http::Port;
 use log_format::fields::json;

@@ -19,9 +19,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ALLOW, HeaderValue};
-use http::{Method, Request, StatusCode};
+use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
 use prost::Message;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
@@ -35,6 +34,7 @@ use crate::cluster::leader_requests;
 use crate::cluster::member_client::is_from_other_history;
 use crate::cluster::nospace::{self, STORE_SIZE_PATH};
 use crate::cluster::versions::{self, OLDEST_PATH};
+use crate::listen::NetworkBody;
 use crate::node::Node;
 use crate::rpc::promote_here;
 
@@ -43,31 +43,30 @@ pub const DOWNGRADE_ENABLED: &str = "/downgrade/enabled";
 
 /// Maximum size of a request body. Requests contain only a few numbers.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
-/// Timeout for receiving a request body.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handles requests of other members.
 #[derive(Clone)]
 pub struct PeerEndpoints(pub Node);
 
 impl PeerEndpoints {
-    pub async fn respond(&self, request: Request<Incoming>) -> HttpResponse {
+    pub(crate) async fn respond(&self, request: Request<NetworkBody>) -> HttpResponse {
         if is_from_other_history(&self.0, request.headers()) {
             return text(StatusCode::PRECONDITION_FAILED, peer::HISTORY_MISMATCH);
         }
-        let path = request.uri().path().to_owned();
-        match (path.as_str(), request.method()) {
+        let (request, body) = request.into_parts();
+        let body = read_body(body, self.0.config.peer_read_timeout);
+        let path = request.uri.path();
+        match (path, &request.method) {
             ("/members", &Method::GET) => self.with_cluster(self.members()),
             ("/members", _) => self.with_cluster(method_not_allowed(Some("GET"))),
             (HASH_KV_PATH, &Method::GET) => {
-                let cluster = request.headers().get(CLUSTER_ID).and_then(|id| id.to_str().ok());
-                let cluster = cluster.map(str::to_owned);
-                match read_body(request).await {
-                    Ok(body) => corruption::hash_kv(&self.0, cluster.as_deref(), &body).await,
+                let cluster = request.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
+                match body.await {
+                    Ok(body) => corruption::hash_kv(&self.0, cluster, &body).await,
                     Err(refusal) => refusal,
                 }
             }
-            (STATE_HASH_PATH, &Method::GET) => match read_body(request).await {
+            (STATE_HASH_PATH, &Method::GET) => match body.await {
                 Ok(body) => corruption::state_hash(&self.0, &body),
                 Err(refusal) => refusal,
             },
@@ -79,7 +78,7 @@ impl PeerEndpoints {
             }
             (DOWNGRADE_ENABLED, &Method::GET) => versions::downgrade_enabled(&self.0).await,
             (DOWNGRADE_ENABLED, _) => self.with_cluster(method_not_allowed(Some("GET"))),
-            ("/leases" | "/leases/internal", &Method::POST) => match read_body(request).await {
+            ("/leases" | "/leases/internal", &Method::POST) => match body.await {
                 Ok(body) if path == "/leases" => self.renew(body).await,
                 Ok(body) => self.time_to_live(body).await,
                 Err(refusal) => refusal,
@@ -87,7 +86,7 @@ impl PeerEndpoints {
             ("/leases" | "/leases/internal", _) => method_not_allowed(None),
             (path, method) => match path.strip_prefix("/members/promote/") {
                 Some(_) if method != Method::POST => self.with_cluster(method_not_allowed(Some("POST"))),
-                Some(id) => self.with_cluster(self.promote(authorization(&request), id).await),
+                Some(id) => self.with_cluster(self.promote(authorization(&request.headers), id).await),
                 None => not_found(),
             },
         }
@@ -160,14 +159,14 @@ impl PeerEndpoints {
 }
 
 /// The token of the user whose request another member has forwarded.
-fn authorization(request: &Request<Incoming>) -> Option<&str> {
-    let header = request.headers().get(http::header::AUTHORIZATION)?;
+fn authorization(headers: &HeaderMap) -> Option<&str> {
+    let header = headers.get(http::header::AUTHORIZATION)?;
     Some(header.to_str().unwrap_or_default())
 }
 
-async fn read_body(request: Request<Incoming>) -> Result<Bytes, HttpResponse> {
-    let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect();
-    let Ok(body) = timeout(REQUEST_TIMEOUT, body).await else {
+async fn read_body(body: NetworkBody, read_timeout: Duration) -> Result<Bytes, HttpResponse> {
+    let body = Limited::new(body, REQUEST_BYTES_MAX).collect();
+    let Ok(body) = timeout(read_timeout, body).await else {
         return Err(text(StatusCode::REQUEST_TIMEOUT, "request body took too long\n"));
     };
     match body {
@@ -207,4 +206,41 @@ fn method_not_allowed(allow: Option<&'static str>) -> HttpResponse {
 fn internal_error() -> HttpResponse {
     let body = r#"{"message":"Internal Server Error"}"#;
     typed(StatusCode::INTERNAL_SERVER_ERROR, "application/json", body)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use proto::etcdserverpb::LeaseTimeToLiveRequest;
+
+    use super::*;
+    use crate::listen::BodySender;
+
+    #[tokio::test(start_paused = true)]
+    async fn honest_member_sends_a_small_request_within_the_read_timeout() {
+        const READ_TIMEOUT: Duration = Duration::from_secs(20);
+        let request = LeaseInternalRequest {
+            lease_time_to_live_request: Some(LeaseTimeToLiveRequest { id: -1, keys: true }),
+        };
+        for (request, delay_secs, refusal) in [
+            (request.encode_to_vec(), 19, None),
+            (request.encode_to_vec(), 21, Some(StatusCode::REQUEST_TIMEOUT)),
+            (vec![b' '; REQUEST_BYTES_MAX], 0, None),
+            (
+                vec![b' '; REQUEST_BYTES_MAX + 1],
+                0,
+                Some(StatusCode::PAYLOAD_TOO_LARGE),
+            ),
+        ] {
+            let (mut sender, body) = BodySender::new(Waker::noop().clone());
+            let send = async {
+                tokio::time::sleep(Duration::from_secs(delay_secs)).await;
+                sender.send(&request, true)
+            };
+            let (read, _) = tokio::join!(read_body(NetworkBody::Http2(body), READ_TIMEOUT), send);
+            let expected = refusal.map_or(Ok(Bytes::from(request)), Err);
+            assert_eq!(read.map_err(|response| response.status()), expected);
+        }
+    }
 }

@@ -14,6 +14,7 @@ use tls::{ClientCertificate, RevocationWatch, TlsStream};
 use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 
 use super::address_limit::{AddressLimit, AddressPermit};
@@ -318,13 +319,7 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
             let Some(tls) = security.tls else {
                 return serve_connection(Box::new(socket), client(), router, &limits, guard).await;
             };
-            let negotiate = async {
-                match security.plain && !begins_tls(&socket).await? {
-                    true => Ok(HttpSocket::Plain(socket)),
-                    false => accept_tls(&tls, socket).await,
-                }
-            };
-            match timeout(limits.handshake_timeout, negotiate).await {
+            match negotiate(&tls, security.plain, socket, &limits).await {
                 Ok(Ok(HttpSocket::Plain(socket))) => {
                     serve_connection(Box::new(socket), client(), router, &limits, guard).await;
                 }
@@ -419,9 +414,21 @@ enum HttpSocket<S> {
     Tls(Box<TlsStream<S>>, ClientCertificate),
 }
 
-async fn accept_tls<S: Peek>(tls: &TlsAcceptor, socket: S) -> io::Result<HttpSocket<S>> {
-    let (stream, certificate) = tls.server.accept(socket).await?;
-    Ok(HttpSocket::Tls(Box::new(stream), certificate))
+/// Does the TLS handshake, unless the port `allows_plain` connections and the client begins without one.
+async fn negotiate<S: Peek>(
+    tls: &TlsAcceptor,
+    allows_plain: bool,
+    socket: S,
+    limits: &Limits,
+) -> Result<io::Result<HttpSocket<S>>, Elapsed> {
+    let handshake = async {
+        if allows_plain && !begins_tls(&socket).await? {
+            return Ok(HttpSocket::Plain(socket));
+        }
+        let (stream, certificate) = tls.server.accept(socket).await?;
+        Ok(HttpSocket::Tls(Box::new(stream), certificate))
+    };
+    timeout(limits.handshake_timeout, handshake).await
 }
 
 /// Whether the connection begins with a TLS handshake. No HTTP request begins with the same byte.
@@ -510,6 +517,74 @@ impl ConnectionGuard {
             _permits: Arc::new(permits),
             stopping,
             revocations: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use testkit::certificates::{self, Authority, Template};
+    use tls::{Identity, Settings, Trust};
+    use tokio::io::DuplexStream;
+
+    use super::*;
+    use crate::listen::tests::simulated::{MODEM, slow};
+
+    impl Peek for DuplexStream {
+        async fn peek_byte(&self) -> io::Result<Option<u8>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn local_address(&self) -> Option<SocketAddr> {
+            None
+        }
+    }
+
+    /// The certificates of both sides name 500 hosts, and TCP has to repeat the first packet twice.
+    #[tokio::test(start_paused = true)]
+    async fn honest_client_completes_a_large_tls_handshake_over_a_slow_and_lossy_link() {
+        const RETRANSMISSIONS: Duration = Duration::from_secs(1 + 2);
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name| dir.path().join(name);
+        let hosts: Vec<_> = (0..500).map(|n| format!("node-{n}.cluster.example")).collect();
+        let template = Template {
+            hosts: hosts.clone(),
+            ..Template::new("node", 1)
+        };
+        let authority = Authority::new("ca").unwrap();
+        certificates::write(&path("ca"), authority.pem()).unwrap();
+        authority
+            .sign(&template)
+            .unwrap()
+            .write(dir.path(), "node")
+            .unwrap();
+        let identity = Identity {
+            cert: path("node.pem"),
+            key: path("node.key"),
+        };
+        let settings = Settings {
+            identity: Some(identity.clone()),
+            trust: Trust::Authorities(path("ca")),
+            requires_certificate: true,
+            ..Settings::default()
+        };
+        let client = tls::Client::new(&settings, tls::HTTP).unwrap();
+        let acceptor = TlsAcceptor {
+            server: tls::Server::new(&settings, &identity, tls::HTTP).unwrap(),
+            checks_address: false,
+        };
+        let limits = Limits::new(&Config::default());
+        for (delay, is_served) in [(RETRANSMISSIONS, true), (limits.handshake_timeout, false)] {
+            let (near, far) = tokio::io::duplex(64 << 10);
+            let connect = async {
+                sleep(delay).await;
+                client.connect(&hosts[0], slow(near, MODEM)).await
+            };
+            let (accepted, _connected) = tokio::join!(negotiate(&acceptor, false, far, &limits), connect);
+            let has_certificate = accepted.ok().map(|accepted| {
+                matches!(accepted.unwrap(), HttpSocket::Tls(_, client) if client.certificate.is_some())
+            });
+            assert_eq!(has_certificate, is_served.then_some(true), "after {delay:?}");
         }
     }
 }

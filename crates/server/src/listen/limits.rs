@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use http2_limits::{FrameLimits, PROTOCOL_RESETS_MAX};
+use http2_limits::FrameLimits;
+use hyper::server::conn::http1::Builder;
 use hyper_util::rt::TokioTimer;
-use hyper_util::server::conn::auto::Builder;
 
 use settings::Config;
 
@@ -37,11 +37,6 @@ const STREAMS_MAX: u32 = 16_384;
 
 /// Maximum size of a request's headers. The largest header is a token.
 const HEADERS_BYTES_MAX: u32 = 64 << 10;
-
-/// Streams of a connection that the client may reset before the server has handled them. A client may cancel
-/// all its calls at once. Until then, each stream needs a little memory. [`FrameLimits`] limits the cost of
-/// many resets (rapid reset, CVE-2023-44487).
-const PENDING_RESETS_MAX: usize = STREAMS_MAX as usize;
 
 /// Flow-control windows for the data that a client sends on one stream and on one connection. They hold a few
 /// of the largest requests, so that a single stream can use a fast network fully.
@@ -77,29 +72,15 @@ impl Limits {
         }
     }
 
-    pub(super) fn http_builder<E>(&self, executor: E) -> Builder<E> {
-        // The timeout for the response to a ping, if none is configured.
-        const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
-        let mut builder = Builder::new(executor);
+    pub(super) fn http1_builder(&self) -> Builder {
+        let mut builder = Builder::new();
         builder
-            .http1()
             .timer(TokioTimer::new())
             // A client may close its side after its last request and still read the response.
             .half_close(true)
             // As Go writes them. Scripts search for `Content-Type` in the output of curl.
             .title_case_headers(true)
             .header_read_timeout(self.request_head_timeout);
-        builder
-            .http2()
-            .timer(TokioTimer::new())
-            .max_concurrent_streams(self.streams_max)
-            .max_header_list_size(HEADERS_BYTES_MAX)
-            .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-            .max_local_error_reset_streams(PROTOCOL_RESETS_MAX)
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .keep_alive_interval(self.keepalive.interval)
-            .keep_alive_timeout(self.keepalive.timeout.unwrap_or(FOREVER));
         builder
     }
 }

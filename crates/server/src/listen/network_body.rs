@@ -13,7 +13,7 @@ use tonic::Status;
 
 /// The body of a request.
 pub enum NetworkBody {
-    /// From a connection that hyper serves.
+    /// From an HTTP/1 connection.
     Hyper(Incoming),
     /// From an `Http2Connection`.
     Http2(Http2Body),

@@ -124,12 +124,6 @@ impl PeerRoutes {
     }
 
     async fn respond(self, request: Request<NetworkBody>) -> Response<ResponseBody> {
-        let (head, body) = request.into_parts();
-        // Hyper serves all ports for members.
-        let NetworkBody::Hyper(body) = body else {
-            return not_found().map(ResponseBody::http);
-        };
-        let request = Request::from_parts(head, body);
         match peer::Transport::is_raft_path(request.uri().path()) {
             true => {
                 let member = request.extensions().get::<HalfClose>().cloned();

@@ -1,4 +1,4 @@
-//! Serves an accepted connection: with crate `http2` if it may carry gRPC, and otherwise with hyper.
+//! Serves an accepted connection: HTTP/2 with crate `http2`, and HTTP/1 with hyper.
 
 use std::convert::Infallible;
 use std::future::{Future, pending};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use http::header::UPGRADE;
-use http::{Request, Response, Version};
+use http::{Request, Response};
 use http2_limits::{AnySocket, HalfClose, LimitedSocket};
 use hyper::body::Incoming;
 use hyper::service::Service;
@@ -22,8 +22,7 @@ use super::http2_connection::Http2Connection;
 use super::limits::Limits;
 use super::network_body::NetworkBody;
 use super::request_body::Uploads;
-use super::router::{GrpcService, Router, may_pause};
-use super::stalled_responses::{StreamExecutor, TimedResponse};
+use super::router::{GrpcService, ResponseBody, Router};
 use crate::http::MemberStatus;
 
 /// The last part of the timeout for the first request, here a tenth, is left for closing the connection
@@ -50,43 +49,35 @@ pub(super) async fn serve_connection<G: GrpcService, M: MemberStatus>(
     };
     let uploads = Uploads::new(limits.stall_timeout);
     let router = router.for_connection(client.local_address);
-    let mut read = Vec::new();
-    if router.grpc_services().is_some() {
-        let detected = tokio::select! {
-            detected = timeout_at(deadline, detect_http2(&mut socket)) => detected,
-            _ = guard.must_close() => return,
-        };
-        // Otherwise, the client has sent too little, or has disconnected.
-        let Ok(Ok((is_http2, first_bytes))) = detected else {
-            return;
-        };
-        read = first_bytes;
-        if is_http2 {
-            // gRPC clients connect before they have a call, and may keep spare connections.
-            let deadline = Some(deadline).filter(|_| !client.has_certificate);
-            let (address, has_request) = (client.address, Arc::default());
-            let connection = Http2Connection::new(
-                socket,
-                read,
-                limits,
-                router,
-                client,
-                uploads,
-                Arc::clone(&has_request),
-            );
-            return serve_http2(connection, address, &has_request, limits, guard, deadline).await;
-        }
-        if client.tls.as_ref().is_some_and(|tls| tls.selected_http2) {
-            // An invalid preface. The client closes its side too, so there is nothing to do about an error.
-            let _closed = socket.shutdown().await;
-            return;
-        }
-    }
-    let respond = move |request: Request<NetworkBody>| -> AnyResponse {
-        let is_timed = !may_pause(request.uri().path());
-        let response = router.respond(request, &uploads);
-        Box::pin(async move { Ok(response.await?.map(|body| TimedResponse::new(body, is_timed))) })
+    let detected = tokio::select! {
+        detected = timeout_at(deadline, detect_http2(&mut socket)) => detected,
+        _ = guard.must_close() => return,
     };
+    // Otherwise, the client has sent too little, or has disconnected.
+    let Ok(Ok((is_http2, read))) = detected else {
+        return;
+    };
+    if is_http2 {
+        // gRPC clients connect before they have a call, and may keep spare connections.
+        let deadline = Some(deadline).filter(|_| !client.has_certificate);
+        let (address, has_request) = (client.address, Arc::default());
+        let connection = Http2Connection::new(
+            socket,
+            read,
+            limits,
+            router,
+            client,
+            uploads,
+            Arc::clone(&has_request),
+        );
+        return serve_http2(connection, address, &has_request, limits, guard, deadline).await;
+    }
+    if client.tls.as_ref().is_some_and(|tls| tls.selected_http2) {
+        // An invalid preface. The client closes its side too, so there is nothing to do about an error.
+        let _closed = socket.shutdown().await;
+        return;
+    }
+    let respond = move |request| -> AnyResponse { Box::pin(router.respond(request, &uploads)) };
     let service = ConnectionService {
         respond: Box::new(respond),
         client,
@@ -94,12 +85,12 @@ pub(super) async fn serve_connection<G: GrpcService, M: MemberStatus>(
         guard,
         half_close: HalfClose::default(),
     };
-    let served = serve_http(ReadAgain::new(read, socket), service, limits, deadline);
+    let served = serve_http1(ReadAgain::new(read, socket), service, limits, deadline);
     // Boxed, because it is many times as large as an idle HTTP/2 connection.
     Box::pin(served).await;
 }
 
-/// Serves one HTTP/2 connection with gRPC until it ends. The first request has to arrive before the deadline.
+/// Serves one HTTP/2 connection until it ends. The first request has to arrive before the deadline.
 async fn serve_http2<G: GrpcService, M: MemberStatus>(
     mut connection: Http2Connection<CountedSocket<AnySocket>, G, M>,
     address: Option<ClientAddress>,
@@ -120,8 +111,8 @@ async fn serve_http2<G: GrpcService, M: MemberStatus>(
     let _ = timeout(remaining_time, connection.shut_down()).await;
 }
 
-/// Serves one connection with hyper until it ends. The first request has to arrive before the deadline.
-async fn serve_http(
+/// Serves one HTTP/1 connection until it ends. The first request has to arrive before the deadline.
+async fn serve_http1(
     socket: ReadAgain<CountedSocket<AnySocket>>,
     service: ConnectionService,
     limits: &Limits,
@@ -131,8 +122,10 @@ async fn serve_http(
     let (has_request, mut guard) = (Arc::clone(&service.has_request), service.guard.clone());
     let half_close = service.half_close.clone();
     let socket = LimitedSocket::new(socket, limits.frame_limits, limits.stall_timeout, half_close);
-    let builder = limits.http_builder(StreamExecutor::new(socket.congestion(), limits.stall_timeout));
-    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(socket), service));
+    let connection = limits
+        .http1_builder()
+        .serve_connection(TokioIo::new(socket), service);
+    let mut connection = pin!(connection.with_upgrades());
     let close_timeout = limits.first_request_timeout / CLOSE_TIMEOUT_DIVISOR;
     let remaining_time = tokio::select! {
         // Connections may end in any way. The client notices errors itself.
@@ -168,7 +161,7 @@ fn log_revoked(address: Option<ClientAddress>) {
     );
 }
 
-type AnyResponse = Pin<Box<dyn Future<Output = Result<Response<TimedResponse>, Infallible>> + Send>>;
+type AnyResponse = Pin<Box<dyn Future<Output = Result<Response<ResponseBody>, Infallible>> + Send>>;
 
 /// Handles the requests of one connection. Records that there was one, and adds what is known about the
 /// client to each.
@@ -182,17 +175,14 @@ struct ConnectionService {
 }
 
 impl Service<Request<Incoming>> for ConnectionService {
-    type Response = Response<TimedResponse>;
+    type Response = Response<ResponseBody>;
     type Error = Infallible;
     type Future = AnyResponse;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         self.has_request.store(true, Relaxed);
-        let is_http1 = request.version() != Version::HTTP_2;
         let extensions = request.extensions_mut();
-        if is_http1 {
-            extensions.insert(self.half_close.clone());
-        }
+        extensions.insert(self.half_close.clone());
         if let Some(address) = self.client.address {
             extensions.insert(address);
         }

@@ -13,7 +13,7 @@ mod honest_clients;
 mod http2_calls;
 mod limits;
 mod revoked;
-mod simulated;
+pub(super) mod simulated;
 mod stalled_clients;
 
 use super::*;

@@ -33,7 +33,6 @@ use crate::listen::drain_on_drop::DRAIN_BYTES_MAX;
 use crate::listen::network_body::{BodySender, NetworkBody};
 use crate::listen::request_body::{RequestBody, Uploads, stalled};
 use crate::listen::router::{CallBody, GrpcService, ResponseBody, ResponseFuture, Router, may_pause};
-use crate::listen::stalled_responses::log_reset;
 use crate::response_memory::{release_when_parts_are_sent, release_when_sent};
 use crate::rpc::direct::{DirectCall, DirectMethod, DirectService, Message, MessageBody, MessageStream};
 use crate::rpc_metrics::Call as CallMetrics;
@@ -622,7 +621,10 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
     pub fn reset_stalled(&mut self) {
         let calls = self.http2.reset_stalled();
         if !calls.is_empty() {
-            log_reset(calls.len());
+            tracing::info!(
+                streams = calls.len(),
+                "reset streams whose client has stopped reading"
+            );
         }
         calls.into_iter().flatten().for_each(|call| self.free(call));
     }

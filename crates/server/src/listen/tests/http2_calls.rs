@@ -168,6 +168,29 @@ fn http2_client_that_expects_continue_gets_it() {
 }
 
 #[test]
+fn http2_without_grpc_accepts_any_authority_and_sends_continue() {
+    let (_server, [_, http, metrics, peer]) = limits::every_port();
+    for (address, path) in [(http, "/livez"), (metrics, "/livez"), (peer, "/version")] {
+        let mut client = RawClient::with_settings(&address, &[]);
+        let mut head_after = |request: Vec<u8>| {
+            client.send(&request);
+            let mut sent = std::iter::from_fn(|| client.next());
+            let (kind, _, head) = sent.find(|sent| matches!(sent.0, HEADERS | RST_STREAM)).unwrap();
+            assert_eq!(kind, HEADERS, "{address}");
+            head
+        };
+        let start = |method| [(":method", method), (":scheme", "http"), (":path", path)];
+        for (stream, authority) in [(1, ""), (3, "#initially=[h:1]")] {
+            let fields = [&start("GET")[..], &[(":authority", authority)]].concat();
+            // The first field is `:status: 200`.
+            assert_eq!(head_after(request_with(stream, END_STREAM, &fields))[0], 0x88);
+        }
+        let fields = [&start("POST")[..], &[("expect", "100-continue")]].concat();
+        assert!(head_after(request_with(5, 0, &fields)).ends_with(b"100"));
+    }
+}
+
+#[test]
 fn http2_head_response_has_no_body() {
     let (_server, mut client) = serve_with(RefusingServices);
     let head = [

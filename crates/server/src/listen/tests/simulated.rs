@@ -26,6 +26,8 @@ use crate::rpc::direct::{DirectCall, DirectMethod, Message, MessageBody, Message
 use crate::rpc_metrics::Metered;
 
 pub const MIB: usize = 1 << 20;
+/// Bits per second.
+pub const MODEM: usize = 56_000;
 pub const HOUR: Duration = Duration::from_secs(3600);
 
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -38,35 +40,35 @@ pub const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub const JSON_RANGE: &str = "/v3/kv/range";
 pub const JSON_PUT: &str = "/v3/kv/put";
 
-/// Which code serves HTTP/2.
+/// What a port serves.
 #[derive(Clone, Copy, Debug)]
-pub enum Stack {
-    /// Crate `http2`, on a port with gRPC.
-    Own,
-    /// Hyper, on a port without gRPC.
-    Hyper,
+pub enum PortKind {
+    /// gRPC, the gateway and HTTP endpoints.
+    Grpc,
+    /// The gateway and HTTP endpoints.
+    HttpOnly,
 }
 
-pub fn connect(stack: Stack) -> DuplexStream {
-    connect_as(stack, Client::default())
+pub fn connect(port: PortKind) -> DuplexStream {
+    connect_as(port, Client::default())
 }
 
-pub fn connect_with_certificate(stack: Stack) -> DuplexStream {
+pub fn connect_with_certificate(port: PortKind) -> DuplexStream {
     let client = Client {
         has_certificate: true,
         ..Client::default()
     };
-    connect_as(stack, client)
+    connect_as(port, client)
 }
 
-fn connect_as(stack: Stack, client: Client) -> DuplexStream {
+fn connect_as(port: PortKind, client: Client) -> DuplexStream {
     let config = Config::default();
     let metrics = Arc::new(Metrics::new(&config));
     let endpoints = HttpEndpoints::new(Port::Client, HEALTHY, Arc::clone(&metrics), &config);
     let gateway = Gateway::new(Metered::new(Services, Arc::clone(&metrics).into()), &config);
-    let router = match stack {
-        Stack::Own => Router::grpc(Services, Some(endpoints), metrics.into()).with_gateway(Some(gateway)),
-        Stack::Hyper => Router::gateway(Some(gateway), endpoints),
+    let router = match port {
+        PortKind::Grpc => Router::grpc(Services, Some(endpoints), metrics.into()).with_gateway(Some(gateway)),
+        PortKind::HttpOnly => Router::gateway(Some(gateway), endpoints),
     };
     let (near, far) = duplex(64 << 10);
     concurrency::spawn(async move {

@@ -20,23 +20,27 @@ async fn keep_busy(client: &Http2Client, path: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_response_is_reset_alone() {
-    for (stack, path, other, reason) in [
-        (Stack::Own, SNAPSHOT, RANGE, Reason::ENHANCE_YOUR_CALM),
-        (Stack::Own, RANGE, RANGE, Reason::ENHANCE_YOUR_CALM),
-        (Stack::Own, JSON_RANGE, PUT, Reason::ENHANCE_YOUR_CALM),
-        (Stack::Hyper, JSON_RANGE, JSON_RANGE, Reason::CANCEL),
+    for (port, path, other) in [
+        (PortKind::Grpc, SNAPSHOT, RANGE),
+        (PortKind::Grpc, RANGE, RANGE),
+        (PortKind::Grpc, JSON_RANGE, PUT),
+        (PortKind::HttpOnly, JSON_RANGE, JSON_RANGE),
     ] {
-        let client = Http2Client::new(connect(stack), SHARED_WINDOWS).await;
+        let client = Http2Client::new(connect(port), SHARED_WINDOWS).await;
         let paused = client.request(path, 0).await;
         keep_busy(&client, other).await;
-        assert_eq!(read(paused).await.unwrap_err().reason(), Some(reason), "{path}");
+        assert_eq!(
+            read(paused).await.unwrap_err().reason(),
+            Some(Reason::ENHANCE_YOUR_CALM),
+            "{path}"
+        );
         assert!(client.call(path, 0).await > MIB);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn stalled_backup_leaves_the_watch_of_another_client_of_a_proxy() {
-    let proxy = Http2Client::new(connect(Stack::Own), SHARED_WINDOWS).await;
+    let proxy = Http2Client::new(connect(PortKind::Grpc), SHARED_WINDOWS).await;
     let (response, mut requests) = proxy.begin(WATCH, "").await;
     let mut events = response.await.unwrap().into_body();
     let backup = proxy.request(SNAPSHOT, 0).await;
@@ -48,13 +52,13 @@ async fn stalled_backup_leaves_the_watch_of_another_client_of_a_proxy() {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_request_fails_alone() {
-    for (stack, path) in [
-        (Stack::Own, PUT),
-        (Stack::Own, USER_ADD),
-        (Stack::Own, JSON_PUT),
-        (Stack::Hyper, JSON_PUT),
+    for (port, path) in [
+        (PortKind::Grpc, PUT),
+        (PortKind::Grpc, USER_ADD),
+        (PortKind::Grpc, JSON_PUT),
+        (PortKind::HttpOnly, JSON_PUT),
     ] {
-        let client = Http2Client::new(connect(stack), SHARED_WINDOWS).await;
+        let client = Http2Client::new(connect(port), SHARED_WINDOWS).await;
         let (response, mut body) = client.begin(path, "").await;
         let mut request = request_body(path, 1000).into_iter();
         let trickle = async {
@@ -81,7 +85,7 @@ async fn stalled_request_fails_alone() {
 #[tokio::test(start_paused = true)]
 async fn stalled_or_broken_http1_request_is_not_taken_for_an_empty_one() {
     for (is_closed, status) in [(false, "HTTP/1.1 504"), (true, "HTTP/1.1 400")] {
-        let mut socket = connect(Stack::Own);
+        let mut socket = connect(PortKind::Grpc);
         socket
             .write_all(http1_post(JSON_PUT, 100).as_bytes())
             .await
@@ -110,12 +114,12 @@ async fn socket_that_is_not_read_is_closed() {
         &limits::frame(limits::HEADERS, 5, 1, b"\x83\x86\x01\x01h\x04\x0c/v3/kv/range"),
     ];
     for request in [http1, websocket, http2.concat()] {
-        for stack in [Stack::Own, Stack::Hyper] {
-            let mut socket = connect(stack);
+        for port in [PortKind::Grpc, PortKind::HttpOnly] {
+            let mut socket = connect(port);
             socket.write_all(&request).await.unwrap();
             sleep(PAUSE).await;
             let received = read_until_closed(socket).await.len();
-            assert!((MIB / 32..MIB).contains(&received), "{stack:?}: {received}");
+            assert!((MIB / 32..MIB).contains(&received), "{port:?}: {received}");
         }
     }
 }
