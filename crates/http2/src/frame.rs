@@ -109,7 +109,7 @@ pub fn goaway(last: u32, code: ErrorCode, reason: &str) -> Vec<u8> {
 }
 
 /// The payload of a DATA or HEADERS frame without its padding.
-pub(crate) fn without_padding(head: Head, payload: &[u8]) -> Result<&[u8], ConnectionError> {
+pub fn without_padding(head: Head, payload: &[u8]) -> Result<&[u8], ConnectionError> {
     if !head.has(flag::PADDED) {
         return Ok(payload);
     }

@@ -36,11 +36,11 @@ mod stall;
 
 pub use connection::{Connection, Event, Parts, Settings, Trailers};
 pub use frame::{ConnectionError, ErrorCode};
-pub use hpack::{Field, HeaderBlock};
+pub use hpack::{Decoder, Encoder, Field, HeaderBlock, Malformed};
 pub use limits::{Budget, FrameLimits};
 pub use output::Output;
 pub use request::RequestHead;
-pub use stall::{PROGRESS_BYTES, STALL_CHECKS, Stall};
+pub use stall::{PROGRESS_BYTES, STALL_CHECKS};
 
 /// The ID of a stream. Clients open streams with odd IDs, in ascending order.
 pub type StreamId = u32;

@@ -179,6 +179,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "grpc",
             "dialer",
             "tls",
+            "http2",
             "http2_limits",
             "grpc_encoding",
             "diagnostics",

@@ -4,6 +4,7 @@
 //! `members`). All other calls are forwarded unchanged, byte for byte. Whatever the proxy does for a caller,
 //! it does with the caller's token.
 
+mod authority;
 mod cache;
 mod call_metrics;
 mod calls;
@@ -44,6 +45,7 @@ use tracing::{info, warn};
 
 use crate::endpoints::{self, Discovery, TlsOrigin, discover, refuse_loops};
 use crate::{ACCEPT_PAUSE, CONNECTIONS_MAX, ProxyError};
+use authority::AnyAuthority;
 use cache::Cache;
 use call_metrics::Calls;
 use kv::KvService;
@@ -81,6 +83,9 @@ const PENDING_RESETS_MAX: usize = 16 << 10;
 /// The flow-control window for the requests of a connection, as in a member. Hyper closes a connection with more small
 /// frames unread than one for each 500 bytes of it, and a client may renew thousands of leases at once.
 const CONNECTION_WINDOW: u32 = 16 << 20;
+
+/// Maximum size of a request's headers, as in a member. The largest header is a token.
+const HEADERS_BYTES_MAX: u32 = 64 << 10;
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -332,6 +337,7 @@ impl Proxy {
             async move { Ok::<_, Infallible>(proxy.handle(request, listener_kind).await) }
         });
         let socket = LimitedSocket::new(socket, self.frame_limits, STALLED_TIMEOUT, half_close);
+        let socket = AnyAuthority::new(socket);
         // Connections may end in any way. The client notices errors itself.
         let _ = self.builder.serve_connection(TokioIo::new(socket), service).await;
     }
@@ -440,6 +446,7 @@ fn builder(config: &Config) -> Builder<TokioExecutor> {
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(config.streams_max)
+        .max_header_list_size(HEADERS_BYTES_MAX)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .max_local_error_reset_streams(PROTOCOL_RESETS_MAX)
         .initial_connection_window_size(CONNECTION_WINDOW)

@@ -1,5 +1,6 @@
 //! `etcd gateway` and `etcd grpc-proxy`, tested with servers that run as processes.
 
+mod authority;
 mod gateway;
 mod grpc_proxy;
 mod watch_end;
