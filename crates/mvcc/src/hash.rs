@@ -6,7 +6,8 @@
 //! revision, only those changes are included that are still current at the hashed revision. All later ones
 //! are included.
 //!
-//! Two peculiarities of etcd are part of the hash:
+//! Three peculiarities of etcd are part of the hash:
+//! * a restore with `--bump-revision` leaves a row without a value, which counts as a key that exists forever;
 //! * a tombstone at exactly the compact revision is not included, because not all releases keep it;
 //! * if no key exists at the hashed revision, all changes are included that the compaction kept.
 //!
@@ -18,13 +19,15 @@
 //! from the one made for a request. So a member that has compacted there returns another hash than an equal
 //! one that has not. [`HashKv::alternative`] is the other of the two.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use types::{KeyRange, Revision};
 
 use crate::range::SLICE_KEYS;
-use crate::{Change, Cursor, KeyIndex, KvRef, Mvcc, RangeError, ReadError};
+use crate::{Change, Cursor, KeyIndex, KvRef, Mvcc, RangeError, ReadError, Table};
 
 /// The name of etcd's bucket of keys.
 const BUCKET: &[u8] = b"key";
@@ -38,6 +41,15 @@ const CHANGES_PER_LOCK: usize = 64;
 /// Number of compactions whose hash is stored, as in etcd.
 const COMPACTIONS_MAX: usize = 10;
 
+/// The key in [`Table::Meta`] for the row that `--bump-revision` has left in etcd's bucket of keys. The value is the key
+/// of that row.
+pub const BUMP_ROW: &[u8] = b"bumpRevision";
+
+/// The revision of the row that `--bump-revision` has left, if there is one.
+pub fn bump_row(tables: &BTreeMap<Table, BTreeMap<Bytes, Bytes>>) -> Option<Revision> {
+    Revision::from_bolt_key(tables.get(&Table::Meta)?.get(BUMP_ROW)?)
+}
+
 /// A hash, and what it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
@@ -48,12 +60,14 @@ pub struct HashKv {
     pub compact_revision: i64,
     /// The hash that a member with the same history may return instead.
     pub alternative: Option<u32>,
+    /// The hash without the row of `--bump-revision`. Older releases of Keelson have dropped that row.
+    pub without_bump_row: u32,
 }
 
 impl HashKv {
     /// Whether a member that returns `hash` for the same revisions may have the same history.
     pub fn agrees_with(&self, hash: u32) -> bool {
-        hash == self.hash || Some(hash) == self.alternative
+        hash == self.hash || hash == self.without_bump_row || Some(hash) == self.alternative
     }
 }
 
@@ -63,6 +77,46 @@ enum HashReason {
     Request,
     /// etcd then includes what the compaction keeps, which may be just a tombstone.
     Compaction,
+}
+
+/// The CRCs of the changes so far, without and with the row of `--bump-revision`.
+struct Sums {
+    bump_row: Option<Revision>,
+    plain: u32,
+    /// `None` before the first change after the row.
+    after_bump_row: Option<u32>,
+}
+
+impl Sums {
+    fn new(bump_row: Option<Revision>) -> Self {
+        Sums {
+            bump_row,
+            plain: crc32c::crc32c(BUCKET),
+            after_bump_row: None,
+        }
+    }
+
+    fn add(&mut self, change: &Change) {
+        let append = |mut crc| {
+            crc = crc32c::crc32c_append(crc, &change.rev.to_bolt_key());
+            if change.tombstone {
+                crc = crc32c::crc32c_append(crc, b"t");
+            }
+            crc32c::crc32c_append(crc, &change.kv)
+        };
+        if self.bump_row.is_some_and(|row| row < change.rev) {
+            self.after_bump_row = Some(append(self.with_bump_row()));
+        }
+        self.plain = append(self.plain);
+    }
+
+    fn with_bump_row(&self) -> u32 {
+        match (self.after_bump_row, self.bump_row) {
+            (Some(crc), _) => crc,
+            (None, Some(row)) => crc32c::crc32c_append(self.plain, &row.to_bolt_key()),
+            (None, None) => self.plain,
+        }
+    }
 }
 
 /// The hashes computed at the last compactions, oldest first.
@@ -93,6 +147,11 @@ impl CompactionHashes {
 }
 
 impl Mvcc {
+    /// Sets the [`bump_row`] of the history, when that is loaded.
+    pub fn set_bump_row(&self, row: Option<Revision>) {
+        *self.bump_row.lock() = row;
+    }
+
     /// Hashes the history up to main revision `revision`; 0 is the current one. For the revision of one of
     /// the last compactions this returns the hash of that compaction. Reads the whole history, in slices
     /// between which other work can run, and may wait for the disk.
@@ -150,18 +209,33 @@ impl Mvcc {
         let is_empty = !self.has_live_keys(revision);
         let is_ambiguous = is_empty && revision > compacted && self.has_deletions(revision)?;
         let dead = is_empty && !(is_ambiguous && reason == HashReason::Compaction);
-        let hash = self.hash(compacted, revision, dead, pause)?;
-        let alternative = is_ambiguous.then(|| self.hash(compacted, revision, !dead, pause));
+        let bump_row = self.bump_row.lock().filter(|row| row.main <= revision);
+        let hashes = |dead| self.hash(compacted, revision, dead, bump_row, pause);
+        let sums = hashes(dead)?;
+        let alternative = is_ambiguous.then(|| hashes(!dead)).transpose()?;
+        // With the row, etcd always finds a key.
+        let with_bump_row = match dead && bump_row.is_some() {
+            true => hashes(false)?.with_bump_row(),
+            false => sums.with_bump_row(),
+        };
         Ok(HashKv {
-            hash,
+            hash: with_bump_row,
             revision,
             compact_revision: compacted,
-            alternative: alternative.transpose()?,
+            alternative: alternative.map(|sums| sums.plain),
+            without_bump_row: sums.plain,
         })
     }
 
     /// `dead`: no key exists at `revision`.
-    fn hash(&self, compacted: i64, revision: i64, dead: bool, pause: &dyn Fn()) -> Result<u32, RangeError> {
+    fn hash(
+        &self,
+        compacted: i64,
+        revision: i64,
+        dead: bool,
+        bump_row: Option<Revision>,
+        pause: &dyn Fn(),
+    ) -> Result<Sums, RangeError> {
         let counts = |index: &KeyIndex, change: &Change| -> Result<bool, ReadError> {
             if change.rev.main > compacted {
                 return Ok(true);
@@ -177,7 +251,7 @@ impl Mvcc {
                     .is_some_and(|live| live.mod_rev == change.rev),
             })
         };
-        let mut hash = crc32c::crc32c(BUCKET);
+        let mut sums = Sums::new(bump_row);
         let mut next = Some(Revision::default());
         let mut changes = vec![];
         while let Some(from) = next {
@@ -192,15 +266,11 @@ impl Mvcc {
                         .collect::<Result<Vec<_>, _>>()?
                 };
                 for (change, _) in run.iter().zip(counted).filter(|(_, counts)| *counts) {
-                    hash = crc32c::crc32c_append(hash, &change.rev.to_bolt_key());
-                    if change.tombstone {
-                        hash = crc32c::crc32c_append(hash, b"t");
-                    }
-                    hash = crc32c::crc32c_append(hash, &change.kv);
+                    sums.add(change);
                 }
             }
         }
-        Ok(hash)
+        Ok(sums)
     }
 
     /// Whether there is any key at `revision`.

@@ -40,7 +40,7 @@ mod table;
 mod values;
 
 pub use batch::{Batch, Change, SealedBatch};
-pub use hash::HashKv;
+pub use hash::{BUMP_ROW, HashKv, bump_row};
 pub use head::{Head, Put, WriteTxn};
 pub use history::History;
 pub use index::{Cursor, IndexBuilder, KeyIndex, KeyMeta, KeyParts, Restored};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use types::{ErrorKind, KeyRange, Revision};
 
 use crate::cost::Slices;
@@ -20,6 +20,7 @@ pub struct Mvcc {
     pub(crate) index: RwLock<KeyIndex>,
     pub(crate) values: Arc<dyn Values>,
     pub(crate) hashes: CompactionHashes,
+    pub(crate) bump_row: Mutex<Option<Revision>>,
     current: AtomicI64,
     compacted: AtomicI64,
 }
@@ -43,6 +44,7 @@ impl Mvcc {
             index: RwLock::new(index),
             values,
             hashes: CompactionHashes::default(),
+            bump_row: Mutex::default(),
             current: AtomicI64::new(current),
             compacted: AtomicI64::new(compacted),
         })

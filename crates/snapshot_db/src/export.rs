@@ -4,11 +4,12 @@
 //! determine the layout of the file. Then the changes are read, and the file is sent in chunks.
 
 use std::collections::BTreeMap;
+use std::iter::from_fn;
 
 use bytes::Bytes;
-use mvcc::{Change, ReadError, Table};
+use mvcc::{BUMP_ROW, Change, ReadError, Table};
 use sha2::{Digest, Sha256};
-use store::Snapshot;
+use store::{ChangeSize, Snapshot};
 use types::Revision;
 
 use crate::conf_state;
@@ -39,10 +40,9 @@ impl Buckets {
                 )
             })
             .collect();
-        tables
-            .entry(Table::Meta.name())
-            .or_default()
-            .extend(meta(snapshot, finished));
+        let rows = tables.entry(Table::Meta.name()).or_default();
+        rows.remove(BUMP_ROW);
+        rows.extend(meta(snapshot, finished));
         // A Go member that receives this file while it is running reads a missing row as 0, and would count
         // from there.
         let auth = tables.entry(Table::Auth.name()).or_default();
@@ -56,12 +56,7 @@ impl Buckets {
         let mut plan = bbolt::Plan::new();
         for (name, rows) in &self.tables {
             match *name {
-                KEY_BUCKET => plan.bucket(
-                    name,
-                    snapshot
-                        .sizes()
-                        .map(|size| (key_len(size.tombstone), size.kv_len)),
-                ),
+                KEY_BUCKET => plan.bucket(name, key_sizes(snapshot)),
                 _ => plan.bucket(name, rows.iter().map(|(key, value)| (key.len(), value.len()))),
             }
         }
@@ -92,6 +87,42 @@ fn meta(snapshot: &Snapshot, finished: i64) -> BTreeMap<Bytes, Bytes> {
         }
     }
     rows
+}
+
+/// The rows of bucket `key`: the changes, and the row of `--bump-revision` as a change without a value.
+fn key_rows(snapshot: &Snapshot) -> impl Iterator<Item = Result<Change, ReadError>> {
+    let bump_row = mvcc::bump_row(snapshot.tables()).map(|rev| Change {
+        rev,
+        tombstone: false,
+        kv: Bytes::new(),
+        offset: 0,
+    });
+    insert(snapshot.changes(), bump_row.map(Ok), |row| {
+        row.as_ref().ok().map(|row| row.rev)
+    })
+}
+
+/// The sizes of the keys and values of [`key_rows`].
+fn key_sizes(snapshot: &Snapshot) -> impl Iterator<Item = (usize, usize)> {
+    let bump_row = mvcc::bump_row(snapshot.tables()).map(|rev| ChangeSize {
+        rev,
+        tombstone: false,
+        kv_len: 0,
+    });
+    insert(snapshot.sizes(), bump_row, |size| size.rev).map(|size| (key_len(size.tombstone), size.kv_len))
+}
+
+/// Adds an item to a sequence that is sorted by `order`.
+fn insert<T, K: Ord>(
+    items: impl Iterator<Item = T>,
+    mut extra: Option<T>,
+    order: impl Fn(&T) -> K,
+) -> impl Iterator<Item = T> {
+    let mut items = items.peekable();
+    from_fn(move || {
+        let is_next = |extra: &mut T| items.peek().is_none_or(|next| order(extra) < order(next));
+        extra.take_if(is_next).or_else(|| items.next())
+    })
 }
 
 /// Size of a revision as a bbolt key. The key of a tombstone has a mark at its end.
@@ -152,7 +183,7 @@ impl Export {
             if *name != KEY_BUCKET {
                 continue;
             }
-            for change in self.snapshot.changes() {
+            for change in key_rows(&self.snapshot) {
                 let change = change?;
                 write_bolt_key(&change, &mut key);
                 self.writer.put(&key, &change.kv, &mut pending);
@@ -218,7 +249,7 @@ pub fn hash(snapshot: &Snapshot, finished: i64) -> Result<u32, ReadError> {
             crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, key), value);
         }
         if *name == KEY_BUCKET {
-            for change in snapshot.changes() {
+            for change in key_rows(snapshot) {
                 let change = change?;
                 write_bolt_key(&change, &mut key);
                 crc = crc32c::crc32c_append(crc, &key);

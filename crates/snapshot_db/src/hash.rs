@@ -32,13 +32,14 @@ pub fn hash_kv(disk: &dyn Disk, path: &Path, revision: i64, report: Report<'_>) 
     let commit = source.take_commit(&mut source.tables()?, &LogPosition::default())?;
     let compacted = commit.compact_revision;
     let (mut index, mut dropped) = (KeyIndex::new(), Vec::new());
-    let (mut read, mut last) = (0, Revision::default());
+    let (mut read, mut last, mut bump_row) = (0, Revision::default(), None);
     for row in source.rows(KEY_BUCKET)? {
         let (key, kv) = row?;
         read += row_bytes(&key, &kv);
         report(read, source.bytes());
         if kv.is_empty() {
             last = source.skipped(&key, last)?;
+            bump_row = Some(last);
             continue;
         }
         let (rev, tombstone) = source.change(&key, &kv, last)?;
@@ -55,6 +56,7 @@ pub fn hash_kv(disk: &dyn Disk, path: &Path, revision: i64, report: Report<'_>) 
     }
     let current = commit.revision.max(last.main).max(compacted);
     let mvcc = Mvcc::new(index, Arc::new(FileValues(source)), current, compacted);
+    mvcc.set_bump_row(bump_row);
     mvcc.hash_kv(revision).map_err(HashError::Range)
 }
 

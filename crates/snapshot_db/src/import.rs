@@ -2,7 +2,8 @@
 //!
 //! Every change in bucket `key` becomes a record with the same bytes, including tombstones and obsolete
 //! changes. When the store is read back, its usual rules decide what a compaction has dropped. The small
-//! buckets become tables, except for the rows of `meta` that are part of the commit record here.
+//! buckets become tables, except for the rows of `meta` that are part of the commit record here. The row
+//! without a value that `--bump-revision` leaves in bucket `key` is no change, so it becomes the row [`BUMP_ROW`] of `meta`.
 //!
 //! The pages of a bbolt file have no checksum, so the content is checked: keys must be revisions that ascend,
 //! values must belong to their revision, and buckets and versions must be known.
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
-use mvcc::{Batch, KvFields, Table};
+use mvcc::{BUMP_ROW, Batch, KvFields, Table};
 use proto::raftpb::ConfState;
 use proto::storepb::Commit;
 use store::{Load, LoadError, Loaded, OpenError, Options, Store, Tables};
@@ -170,7 +171,9 @@ pub fn load<'a>(
     let mut commit = source.take_commit(&mut tables, position)?;
     source.correct_members(&mut tables, &commit, position)?;
     let mut load = store.load()?;
-    source.copy_changes(&mut commit, &mut load)?;
+    let bump_row = source.copy_changes(&mut commit, &mut load)?;
+    let meta = tables.entry(Table::Meta).or_default();
+    meta.extend(bump_row.map(|row| (BUMP_ROW.into(), Bytes::copy_from_slice(&row.to_bolt_key()))));
     let mut batch = Batch::default();
     for (table, rows) in &tables {
         for (key, value) in rows {
@@ -307,6 +310,8 @@ impl Source {
         if let Some(version) = meta.get(STORAGE_VERSION.as_bytes()) {
             self.check_version(&String::from_utf8_lossy(version))?;
         }
+        // Older releases copy this row into their files. Only the one in bucket `key` counts for etcd.
+        meta.remove(BUMP_ROW);
         let mut number = |key: &'static str| {
             let value = meta.remove(key.as_bytes());
             let number = value.map(|value| value[..].try_into().map(u64::from_be_bytes));
@@ -403,15 +408,18 @@ impl Source {
     }
 
     /// Copies all changes and sets the revision: that of the last change, unless a compaction has removed all
-    /// newer ones.
-    fn copy_changes(&self, commit: &mut Commit, load: &mut Load<'_>) -> Result<(), ImportError> {
-        let mut last = Revision::default();
+    /// newer ones. Returns the last row of `--bump-revision`; etcd's compaction removes earlier ones.
+    fn copy_changes(
+        &self,
+        commit: &mut Commit,
+        load: &mut Load<'_>,
+    ) -> Result<Option<Revision>, ImportError> {
+        let (mut last, mut bump_row) = (Revision::default(), None);
         for row in self.rows(KEY_BUCKET)? {
             let (key, kv) = row?;
             if kv.is_empty() {
-                // A backup that was restored with `--bump-revision` skips revisions with a row that has no
-                // value.
                 last = self.skipped(&key, last)?;
+                bump_row = Some(last);
                 continue;
             }
             let (rev, tombstone) = self.change(&key, &kv, last)?;
@@ -419,7 +427,7 @@ impl Source {
             last = rev;
         }
         commit.revision = commit.revision.max(last.main).max(commit.compact_revision);
-        Ok(())
+        Ok(bump_row)
     }
 
     /// Checks a row of bucket `key` that skips revisions, and returns the last one that it skips.

@@ -49,3 +49,14 @@ const AUTH_REVISION: &str = "authRevision";
 /// one.
 const SCHEDULED_COMPACT: &str = "scheduledCompactRev";
 const FINISHED_COMPACT: &str = "finishedCompactRev";
+
+/// The revision in a row of table `meta`, if the row is about a compaction. A member is at least at that revision, even
+/// if no change has it.
+fn compact_revision(key: &[u8], value: &[u8]) -> Option<i64> {
+    let is_compaction = key == SCHEDULED_COMPACT.as_bytes() || key == FINISHED_COMPACT.as_bytes();
+    Some(
+        types::Revision::from_bolt_key(value)
+            .filter(|_| is_compaction)?
+            .main,
+    )
+}

@@ -16,7 +16,9 @@ use store::Tables;
 use types::{Index, Revision, Term};
 
 use crate::import::{ImportError, STORAGE_VERSION, Source};
-use crate::{CONF_STATE, CONSISTENT_INDEX, KEY_BUCKET, SCHEDULED_COMPACT, TERM, conf_state};
+use crate::{
+    CONF_STATE, CONSISTENT_INDEX, KEY_BUCKET, SCHEDULED_COMPACT, TERM, compact_revision, conf_state,
+};
 
 /// Bytes written at a time.
 const WRITE_BYTES: usize = 1 << 20;
@@ -55,7 +57,7 @@ pub fn rewrite(
 ) -> Result<(), ImportError> {
     let source = Source::open(disk, from)?;
     let mut tables = source.tables()?;
-    let last = last_revision(&source)?;
+    let last = last_revision(&source, &tables)?;
     let bump = apply(change, &mut tables, last)?;
     let plan = plan(&source, &tables, bump)?;
     let tmp = disk::with_suffix(to, ".tmp");
@@ -114,13 +116,17 @@ fn rows_of<'a>(tables: &'a Tables, name: &str) -> impl Iterator<Item = (&'a Byte
     table.and_then(|table| tables.get(table)).into_iter().flatten()
 }
 
-fn last_revision(source: &Source) -> Result<i64, ImportError> {
+/// The revision at which a member would start from the file.
+fn last_revision(source: &Source, tables: &Tables) -> Result<i64, ImportError> {
     let mut last = Revision::FIRST;
     for row in source.rows(KEY_BUCKET)? {
         let (key, _) = row?;
         last = Revision::from_bolt_key(&key).map_or(last, |revision| revision.main);
     }
-    Ok(last)
+    let meta = rows_of(tables, Table::Meta.name());
+    Ok(meta
+        .filter_map(|(key, value)| compact_revision(key, value))
+        .fold(last, i64::max))
 }
 
 fn plan(source: &Source, tables: &Tables, bump: Option<Revision>) -> Result<bbolt::Plan, ImportError> {

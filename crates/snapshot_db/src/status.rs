@@ -8,14 +8,14 @@ use disk::Disk;
 use mvcc::{KvFields, Table};
 use types::Revision;
 
-use crate::KEY_BUCKET;
 use crate::import::{ImportError, Report, STORAGE_VERSION, Source, row_bytes};
+use crate::{KEY_BUCKET, compact_revision};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// CRC-32C over all buckets: names, keys and values.
     pub hash: u32,
-    /// Revision of the last change.
+    /// Revision of the last change, or the compact revision if that is later.
     pub revision: i64,
     /// Number of keys that exist at that revision.
     pub keys: u64,
@@ -54,6 +54,11 @@ pub fn status(disk: &dyn Disk, path: &Path, report: Report<'_>) -> Result<Status
             status.hash = crc32c::crc32c_append(crc32c::crc32c_append(status.hash, &key), &value);
             if name == Table::Meta.name() && key == STORAGE_VERSION.as_bytes() {
                 status.version = String::from_utf8_lossy(&value).into_owned();
+            }
+            if name == Table::Meta.name()
+                && let Some(compacted) = compact_revision(&key, &value)
+            {
+                status.revision = status.revision.max(compacted);
             }
             if name != KEY_BUCKET {
                 continue;

@@ -12,7 +12,7 @@ use common::*;
 use disk::{Disk, SimDisk, sim::crash_everywhere};
 use mvcc::RangeError;
 use proto::raftpb::ConfState;
-use snapshot_db::{HashError, ImportError, LogPosition, import, load};
+use snapshot_db::{Change, HashError, ImportError, LogPosition, NewCluster, import, load};
 
 fn import_db(disk: &SimDisk, position: &LogPosition) -> Result<proto::storepb::Commit, ImportError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
@@ -404,4 +404,79 @@ fn databases_of_all_releases_survive_import_and_export() {
         }
         assert_eq!(given_back, written, "3.{minor}");
     }
+}
+
+/// Restores a member's backup with `--bump-revision=1000`, and returns the disk with the resulting file.
+fn bumped(member: &Member) -> SimDisk {
+    let (disk, _) = given_out(member);
+    let change = Change::NewCluster(NewCluster {
+        members: &[],
+        index: member.index,
+        term: 3,
+        bump: Some(1000),
+    });
+    snapshot_db::rewrite(&disk, Path::new(DB), Path::new(DB), &change, |_, _| {}).unwrap();
+    disk
+}
+
+fn imported(disk: &SimDisk) -> Member {
+    import_db(disk, &LogPosition::default()).unwrap();
+    opened(disk)
+}
+
+#[test]
+fn bump_revision_leaves_the_hashes_of_etcd_in_members_and_their_files() {
+    // What etcd 3.7.1 returned for the same calls, and what a release returned that dropped the row.
+    let check = |member: &Member, of_etcd: u32, without_row: u32| {
+        let hash = member.mvcc.hash_kv(0).unwrap();
+        assert_eq!((hash.hash, hash.without_bump_row), (of_etcd, without_row));
+        let (disk, expected) = given_out(member);
+        let of_file = snapshot_db::hash_kv(&disk, Path::new(DB), 0, &mut |_, _| {});
+        assert_eq!(of_file.unwrap(), hash);
+        let buckets = buckets_of(&disk);
+        assert_eq!(
+            buckets["key"].values().filter(|value| value.is_empty()).count(),
+            1
+        );
+        assert!(!buckets["meta"].contains_key(mvcc::BUMP_ROW));
+        let restored = imported(&disk);
+        assert_eq!(restored.mvcc.hash_kv(0).unwrap(), hash);
+        assert_eq!(seen(&restored).ranges, expected.ranges);
+        // A running member gets the file from its leader.
+        let follower = opened(&SimDisk::new());
+        let loaded = load(&disk, Path::new(DB), &LogPosition::default(), &follower.store);
+        loaded.unwrap().adopt(&follower.mvcc).unwrap();
+        assert_eq!(follower.mvcc.hash_kv(0).unwrap(), hash);
+    };
+    let mut former = opened(&SimDisk::new());
+    former.put("a", b"1", 0);
+    former.put("b", b"1", 0);
+    let mut member = imported(&bumped(&former));
+    check(&member, 1986774842, 2143169314);
+    member.put("c", b"1", 0);
+    check(&member, 1775660000, 1200270582);
+    member.delete("a", "z");
+    check(&member, 3948068256, 2524124832);
+    let at_compaction = member.mvcc.hash_compaction(1003, 1005, &|| {}).unwrap();
+    assert_eq!(
+        (at_compaction.hash, at_compaction.without_bump_row),
+        (3948068256, 2486014161)
+    );
+    member.compact(1005);
+    member.put("d", b"1", 0);
+    check(&member, 995150813, 2586833442);
+    check(&imported(&bumped(&member)), 3267194937, 2586833442);
+}
+
+#[test]
+fn status_and_bump_revision_count_a_compact_revision_after_the_last_change() {
+    let mut former = opened(&SimDisk::new());
+    former.put("a", b"1", 0);
+    let mut member = imported(&bumped(&former));
+    // As after an import by an older release.
+    member.head.table_delete(mvcc::Table::Meta, mvcc::BUMP_ROW);
+    member.commit();
+    let status = snapshot_db::status(&given_out(&member).0, Path::new(DB), &mut |_, _| {}).unwrap();
+    assert_eq!((status.revision, status.keys), (1002, 1));
+    assert_eq!(imported(&bumped(&member)).mvcc.current(), 2002);
 }

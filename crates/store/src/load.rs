@@ -297,6 +297,7 @@ impl Loaded<'_> {
                 live,
             } = found.into_parts(manifest);
             mvcc.replace(index, commit.revision, commit.compact_revision, || {
+                mvcc.set_bump_row(mvcc::bump_row(&next.tables));
                 let mut old = store.state.write();
                 *old = state;
                 store.size.store(size, Ordering::Relaxed);

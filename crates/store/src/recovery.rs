@@ -412,6 +412,7 @@ impl StoreFiles {
         });
         let values: Arc<dyn Values> = store.clone();
         let mvcc = Mvcc::new(index, values, commit.revision, commit.compact_revision);
+        mvcc.set_bump_row(mvcc::bump_row(&tables));
         let recovered = Recovered {
             mvcc,
             commit,

@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use concurrency::join_all;
-use http::{Response, StatusCode};
+use http::header::USER_AGENT;
+use http::{HeaderMap, Response, StatusCode};
 use mvcc::{HashKv, RangeError};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Member};
@@ -76,8 +77,12 @@ fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Serves `GET /members/hashkv`. `cluster` is the cluster ID in the request's header.
-pub async fn hash_kv(node: &Node, cluster: Option<&str>, body: &[u8]) -> Response<Bytes> {
+/// Serves `GET /members/hashkv`.
+///
+/// Only some Keelson members of a cluster may have the [row of `--bump-revision`](mvcc::BUMP_ROW), so they compare their
+/// hashes without it. Unlike members in Go, no release of Keelson sends a `User-Agent`.
+pub async fn hash_kv(node: &Node, headers: &HeaderMap, body: &[u8]) -> Response<Bytes> {
+    let cluster = headers.get(endpoints::CLUSTER_ID).and_then(|id| id.to_str().ok());
     if cluster.is_some_and(|cluster| cluster != node.cluster_id.to_string()) {
         return endpoints::text(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch\n");
     }
@@ -90,7 +95,10 @@ pub async fn hash_kv(node: &Node, cluster: Option<&str>, body: &[u8]) -> Respons
                 header: HashHeader {
                     revision: node.mvcc.current(),
                 },
-                hash: hash.hash,
+                hash: match headers.contains_key(USER_AGENT) {
+                    true => hash.hash,
+                    false => hash.without_bump_row,
+                },
                 compact_revision: hash.compact_revision,
                 hash_revision: hash.revision,
             };
@@ -543,6 +551,7 @@ mod tests {
             revision: 9,
             compact_revision: 5,
             alternative: Some(7),
+            without_bump_row: 8,
         };
         let response = |hash, compact_revision| {
             Some(HashResponse {
@@ -556,10 +565,16 @@ mod tests {
             (MemberId(3), response(3, 4)),
             (MemberId(4), None),
             (MemberId(5), response(7, 5)),
+            (MemberId(6), response(8, 5)),
         ];
         assert_eq!(
             comparable_hashes((MemberId(1), own), &peers),
-            [(MemberId(1), 1), (MemberId(2), 2), (MemberId(5), 1)]
+            [
+                (MemberId(1), 1),
+                (MemberId(2), 2),
+                (MemberId(5), 1),
+                (MemberId(6), 1)
+            ]
         );
     }
 }

@@ -27,7 +27,7 @@ use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use tokio::time::timeout;
 use types::{ErrorKind, LeaseId, MemberId};
 
-use super::{CLUSTER_ID, HttpResponse, not_found, text, typed, with_cluster_id};
+use super::{HttpResponse, not_found, text, typed, with_cluster_id};
 use crate::cluster::corruption::{self, HASH_KV_PATH, STATE_HASH_PATH};
 use crate::cluster::id_check::{self, CONTACTS_PATH};
 use crate::cluster::leader_requests;
@@ -59,13 +59,10 @@ impl PeerEndpoints {
         match (path, &request.method) {
             ("/members", &Method::GET) => self.with_cluster(self.members()),
             ("/members", _) => self.with_cluster(method_not_allowed(Some("GET"))),
-            (HASH_KV_PATH, &Method::GET) => {
-                let cluster = request.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
-                match body.await {
-                    Ok(body) => corruption::hash_kv(&self.0, cluster, &body).await,
-                    Err(refusal) => refusal,
-                }
-            }
+            (HASH_KV_PATH, &Method::GET) => match body.await {
+                Ok(body) => corruption::hash_kv(&self.0, &request.headers, &body).await,
+                Err(refusal) => refusal,
+            },
             (STATE_HASH_PATH, &Method::GET) => match body.await {
                 Ok(body) => corruption::state_hash(&self.0, &body),
                 Err(refusal) => refusal,
