@@ -4,6 +4,9 @@
 //! temporary copy, in which all entries of the log are then applied. That includes entries at the end which
 //! are not known to be committed: the cluster may have acknowledged them. A client whose write was not
 //! acknowledged can't know whether it was executed, so this breaks no promise.
+//!
+//! If the log is damaged or does not continue the store, as in a copy of a running member's files, the store is read alone.
+//! It is consistent by itself, but may lack the last writes.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -59,7 +62,7 @@ pub enum SourceError {
     InUse(PathBuf),
     #[error(
         "{} is not the data directory of a member: it has no member/wal; if the log is elsewhere (--wal-dir), \
-         link it there", .0.display()
+         link it there; if it is lost, name member/kv or member/snap/db to read that alone", .0.display()
     )]
     NoLog(PathBuf),
     /// The data directory can't be opened. The text has the paths of the original, not those of the temporary copy.
@@ -91,6 +94,8 @@ pub struct Backup {
     pub written: Option<SystemTime>,
     /// The file to restore from.
     pub file: PathBuf,
+    /// Why the log of a data directory was not used. The copy then counts as a backup, not as a member's.
+    pub log_error: Option<String>,
 }
 
 /// What a path leads to.
@@ -133,12 +138,7 @@ impl Source {
         let Source::Member(member) = self else {
             return None;
         };
-        let (store, database) = (member.join("kv"), member.join("snap/db"));
-        match () {
-            () if member.join("wal").is_dir() => None,
-            () if store.is_dir() => Some(Source::Store(store)),
-            () => database.exists().then_some(Source::File(database)),
-        }
+        state_of(member).filter(|_| !member.join("wal").is_dir())
     }
 
     /// Reads the data. Unless it is a file, its backup is written in `scratch`, a directory that must not exist.
@@ -148,6 +148,15 @@ impl Source {
             Source::Member(member) => read_member(member, scratch, now),
             Source::Store(store) => read_store(store, scratch),
         }
+    }
+}
+
+/// The store of a member, or else its database.
+fn state_of(member: &Path) -> Option<Source> {
+    let (store, database) = (member.join("kv"), member.join("snap/db"));
+    match store.is_dir() {
+        true => Some(Source::Store(store)),
+        false => database.exists().then_some(Source::File(database)),
     }
 }
 
@@ -170,6 +179,7 @@ fn read_file(file: &Path) -> Result<Backup, SourceError> {
         },
         written: written(file),
         file: file.to_owned(),
+        log_error: None,
     })
 }
 
@@ -201,13 +211,42 @@ fn read_member(member: &Path, scratch: &Path, now: SystemTime) -> Result<Backup,
     // What is repaired and moved in the copy would read like changes of the original.
     let open = || Storage::open(disk, &dir, Options::default(), None, now);
     let storage = tracing::subscriber::with_default(NoSubscriber::default(), open);
-    let storage = storage.map_err(|error| storage_error(&error, &dir.member(), member))?;
-    let history = HistoryFiles::new(storage.disk.clone(), &dir).of_store();
+    let history = HistoryFiles::new(Arc::new(RealDisk), &dir).of_store();
+    let history = history.map(|history| history.id);
+    let storage = match storage {
+        Ok(storage) => storage,
+        Err(cause) => {
+            let error = storage_error(&cause, &dir.member(), member);
+            let Some(state) = state_of(member).filter(|_| is_log_unusable(&cause)) else {
+                return Err(error);
+            };
+            drop(copied);
+            let mut alone = state.read(scratch, now)?;
+            alone.copy.history = alone.copy.history.or(history);
+            alone.log_error = Some(error.to_string());
+            return Ok(alone);
+        }
+    };
     Ok(Backup {
-        copy: apply_log(storage, history.map(|history| history.id), &file)?,
+        copy: apply_log(storage, history, &file)?,
         written: last_written(&wal, ".wal")?,
         file,
+        log_error: None,
     })
+}
+
+/// Whether the content of the log is the cause. After other errors, such as a full disk, another attempt may read it.
+fn is_log_unusable(error: &StorageError) -> bool {
+    use wal::OpenError::{Damaged, Missing, NoSnapshot};
+    matches!(
+        error,
+        StorageError::Log(Damaged { .. } | Missing { .. } | NoSnapshot { .. })
+            | StorageError::NoMetadata(_)
+            | StorageError::LogMissing { .. }
+            | StorageError::GoLogMissing(_)
+            | StorageError::SnapshotMissing { .. }
+            | StorageError::Misfit { .. }
+    )
 }
 
 /// Returns a directory for the temporary copy, and the path for the backup. The former is removed first, as its space

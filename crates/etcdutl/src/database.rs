@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use data_dir::removal::NewDir;
-use data_dir::source::Source;
+use data_dir::source::{Backup, Source};
 
 use crate::Failure;
 
@@ -41,11 +41,26 @@ impl Database {
         }
         let scratch = scratch(data_dir)?;
         let backup = source.read(&scratch.path().join("member"), SystemTime::now())?;
+        if let Some(warning) = unused_log(path, &backup) {
+            eprintln!("Warning: {warning}");
+        }
         Ok(Database {
             file: backup.file,
             _scratch: Some(scratch),
         })
     }
+}
+
+/// Says what may be missing, if the data directory at `path` was read without its log.
+pub fn unused_log(path: &Path, backup: &Backup) -> Option<String> {
+    let error = backup.log_error.as_ref()?;
+    Some(format!(
+        "{} was read without its raft log, so writes after revision {} (log entry {}) may be missing. \
+         The log can't be used: {error}",
+        path.display(),
+        backup.copy.revision,
+        backup.copy.last.1,
+    ))
 }
 
 /// Creates a directory for temporary files. They may be large, so it is beside the new data directory if possible.

@@ -10,6 +10,7 @@ mod arguments;
 mod database;
 mod log;
 mod output;
+mod owner;
 mod progress;
 mod recover;
 
@@ -28,6 +29,7 @@ use database::Database;
 use disk::RealDisk;
 use initial_cluster::{Url, parse_initial_cluster};
 use output::{Output, render};
+use owner::KeepOwner;
 use snapshot_db::{HashError, ImportError};
 use types::VERSION;
 use types::go;
@@ -229,6 +231,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             render(format, &Output::Hash(hash)).map_err(Failure::feature)
         }
         Command::Defrag { data_dir } => {
+            let _owner = KeepOwner::of_existing(&DataDir::new(&data_dir, None));
             let began = Instant::now();
             let mut progress = progress::Progress::default();
             let done = retry_while_locked(arguments.timeout, || {
@@ -256,6 +259,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             force,
         } => {
             let target = target(&target_version)?;
+            let _owner = KeepOwner::of_existing(&DataDir::new(&data_dir, None));
             let done = retry_while_locked(arguments.timeout, || maintain::migrate(&data_dir, target, force))?;
             if done == maintain::Outcome::Unchanged {
                 eprintln!("storage version up-to-date");
@@ -275,6 +279,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
                 },
                 SystemTime::now(),
             );
+            let _owner = KeepOwner::of_existing(&dir);
             let report = match to {
                 Layout::Bolt => to_bolt(&dir, target_version, now)?,
                 Layout::Native => to_native(&dir, now)?,
@@ -378,13 +383,18 @@ fn restore_backup(flags: Restore) -> Result<String, Failure> {
         bump_revision: Some(flags.bump_revision).filter(|bump| *bump > 0),
         now: SystemTime::now(),
     };
+    create_data_dir(&request)?;
+    Ok(String::new())
+}
+
+fn create_data_dir(request: &data_dir::restore::Restore) -> Result<(), Failure> {
+    let owner = KeepOwner::of_empty(&DataDir::new(&request.data_dir, request.wal_dir.as_deref()));
     let mut progress = progress::Progress::default();
-    let restored = restore(&request, &mut |what, done, total| {
+    let restored = restore(request, &mut |what, done, total| {
         progress.update(what, done, total);
     });
-    drop(progress);
-    restored.map_err(|error| restore_failure(&error))?;
-    Ok(String::new())
+    drop((progress, owner));
+    restored.map_err(|error| restore_failure(&error))
 }
 
 #[cfg(test)]

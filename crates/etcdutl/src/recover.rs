@@ -12,9 +12,8 @@ use serde_json::json;
 use types::print::{self, Format};
 
 use crate::arguments::Recover;
-use crate::database::{check_no_stream, scratch};
-use crate::progress::Progress;
-use crate::{Failure, initial_cluster_failure, restore_failure};
+use crate::database::{check_no_stream, scratch, unused_log};
+use crate::{Failure, create_data_dir, initial_cluster_failure};
 
 /// The copies that could be read, and the errors of the others.
 struct Sources {
@@ -83,12 +82,7 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
             bump_revision: Some(flags.bump_revision),
             now: SystemTime::now(),
         };
-        let mut progress = Progress::default();
-        let restored = restore::restore(&request, &mut |what, done, total| {
-            progress.update(what, done, total)
-        });
-        drop(progress);
-        restored.map_err(|error| restore_failure(&error))?;
+        create_data_dir(&request)?;
         created = Some((
             flags.data_dir,
             best.copy.revision.saturating_add_unsigned(flags.bump_revision),
@@ -136,8 +130,11 @@ fn to_text(sources: &Sources, histories: &[History], created: Option<(String, i6
         let copy = &found.copy;
         vec![
             path.display().to_string(),
-            copy.owner
-                .map_or("backup".into(), |(_, member)| format!("{member:x}")),
+            match copy.owner {
+                Some((_, member)) => format!("{member:x}"),
+                None if found.log_error.is_some() => "no log".into(),
+                None => "backup".into(),
+            },
             copy.last.0.to_string(),
             copy.last.1.to_string(),
             copy.revision.to_string(),
@@ -158,6 +155,13 @@ fn to_text(sources: &Sources, histories: &[History], created: Option<(String, i6
     let mut text = print::table(&header, &rows);
     for (path, reason) in &sources.failed {
         text += &format!("{} was left out: {reason}\n", path.display());
+    }
+    for warning in sources
+        .found
+        .iter()
+        .filter_map(|(path, found)| unused_log(path, found))
+    {
+        text += &format!("{warning}\n");
     }
     let [only] = histories else {
         for (number, history) in (1..).zip(histories) {
@@ -227,6 +231,7 @@ fn to_json(sources: &Sources, histories: &[History], created: Option<(String, i6
             "revision": found.copy.revision,
             "keys": found.copy.keys,
             "lastWritten": written(found),
+            "logError": found.log_error,
         })
     };
     let only = histories.first().filter(|_| histories.len() == 1);

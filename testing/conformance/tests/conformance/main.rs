@@ -16,6 +16,7 @@ mod crash;
 mod data_dir;
 mod discovery;
 mod etcdctl;
+mod etcdutl;
 mod full_disk;
 mod histories;
 mod jwt;
@@ -49,6 +50,7 @@ fn main() -> ExitCode {
         ("data_dir", data_dir::trials()),
         ("discovery", discovery::trials()),
         ("etcdctl", etcdctl::trials()),
+        ("etcdutl", etcdutl::trials()),
         ("full_disk", full_disk::trials()),
         ("histories", histories::trials()),
         ("json_gateway", script::trials::of_directory("gateway")),
