@@ -56,7 +56,7 @@ async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
     let received = received.unwrap_or_else(|_| Err(interrupted("context deadline exceeded")));
     if let Target::File { part } = &target {
         match received {
-            Ok(_) => rename(part, path).map_err(|error| write_failure(path, &error))?,
+            Ok(_) => rename(part, path).map_err(|error| write_failure(path, &error, None))?,
             // An incomplete backup is useless.
             Err(_) => drop(remove_file(part)),
         }
@@ -129,9 +129,10 @@ impl Target {
         }
     }
 
-    fn failure(&self, error: &io::Error) -> Failure {
+    /// `bytes` is the size of the backup, once that is known.
+    fn failure(&self, error: &io::Error, bytes: Option<u64>) -> Failure {
         match self {
-            Target::File { part } => write_failure(part, error),
+            Target::File { part } => write_failure(part, error, bytes),
             Target::Special(path) => interrupted(format!("cannot write {}: {error}", path.display())),
             Target::Stdout => interrupted(format!("cannot write to standard output: {error}")),
         }
@@ -152,12 +153,13 @@ fn interrupted(text: impl std::fmt::Display) -> Failure {
     Failure::new(Status::Interrupted, text)
 }
 
-fn write_failure(path: &Path, error: &io::Error) -> Failure {
+fn write_failure(path: &Path, error: &io::Error, bytes: Option<u64>) -> Failure {
     let failure = interrupted(format!("cannot write {}: {error}", path.display()));
-    match error.kind() {
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => failure.advice(
-            "The incomplete file was deleted. `etcdctl endpoint status` shows how large a backup becomes.",
-        ),
+    match (error.kind(), bytes) {
+        (ErrorKind::StorageFull | ErrorKind::QuotaExceeded, Some(bytes)) => failure.advice(format!(
+            "The incomplete file was deleted. The backup needs {}.",
+            types::print::size(bytes)
+        )),
         _ => failure,
     }
 }
@@ -174,9 +176,9 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
         status: Status::Interrupted as u8,
         ..error.into()
     };
-    let write = |error: io::Error| target.failure(&error);
+    let write = |bytes| move |error: io::Error| target.failure(&error, bytes);
     let to_open = target.clone();
-    let file = Arc::new(blocking(move || to_open.open()).await.map_err(write)?);
+    let file = Arc::new(blocking(move || to_open.open()).await.map_err(write(None))?);
     let mut sum = Checksum::default();
     let mut progress: Option<Progress> = None;
     let (mut received, mut version) = (0, String::new());
@@ -184,9 +186,11 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
     while let Some(piece) = pieces.next().await {
         let piece = piece.map_err(broken)?;
         let (file, blob) = (file.clone(), piece.blob.clone());
-        blocking(move || (&*file).write_all(&blob)).await.map_err(write)?;
         received += piece.blob.len() as u64;
         let total = received + piece.remaining_bytes;
+        blocking(move || (&*file).write_all(&blob))
+            .await
+            .map_err(write(Some(total)))?;
         progress
             .get_or_insert_with(|| Progress::new("saving", Unit::Bytes, total))
             .set_done(received);
@@ -202,7 +206,7 @@ async fn receive(client: &Client, target: &Target) -> Result<String, Failure> {
     match file.sync_all() {
         // Pipes and most devices have nothing to sync.
         Err(error) if error.kind() == ErrorKind::InvalidInput && !matches!(target, Target::File { .. }) => {}
-        synced => synced.map_err(write)?,
+        synced => synced.map_err(write(Some(received)))?,
     }
     Ok(version)
 }
@@ -230,6 +234,16 @@ impl Checksum {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn snapshot_save_on_a_full_disk_names_the_size_of_the_backup() {
+        let failure = write_failure(
+            Path::new("b.part"),
+            &ErrorKind::StorageFull.into(),
+            Some(2_500_000),
+        );
+        assert!(failure.advice.unwrap().ends_with("The backup needs 2.5 MB."));
+    }
 
     #[test]
     fn snapshot_checksum_is_verified_for_any_chunk_size() {
