@@ -16,6 +16,7 @@ use crate::effects::{Append, Effects, Leadership, ReadState, Role, promises};
 use crate::log::Log;
 use crate::reads::{Origin, ReadRequests};
 use crate::rng::Rng;
+use crate::served::ServedFollowers;
 use crate::validate::{StepError, validate, within_log};
 
 /// Bytes of entries that were sent to one follower and are not yet acknowledged, at most. At the limit it is
@@ -207,6 +208,7 @@ pub struct Consensus {
     announced: Index,
     /// Followers that have reached [`INFLIGHT_BYTES_MAX`].
     throttled: BTreeSet<u64>,
+    served: ServedFollowers,
     /// Numbers of the appends that were handed out and are not yet reported as persisted.
     appending: VecDeque<u64>,
     /// The number of the last `Ready` taken from raft-rs.
@@ -275,6 +277,7 @@ impl Consensus {
             forwarded_bytes: 0,
             announced: 0,
             throttled: BTreeSet::new(),
+            served: ServedFollowers::default(),
             appending: VecDeque::new(),
             number: 0,
             vote_written,
@@ -490,6 +493,14 @@ impl Consensus {
         } else {
             SnapshotStatus::Failure
         };
+        // The state that has arrived is newer than the snapshot that raft-rs named. If the log no longer reaches back to
+        // that one, raft-rs would send the next snapshot without asking the follower.
+        let base = self.node.store().first() - 1;
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(id.0)
+            && progress.state == ProgressState::Snapshot
+        {
+            progress.pending_snapshot = progress.pending_snapshot.max(base);
+        }
         self.node.report_snapshot(id.0, status);
         self.finish_input();
     }
@@ -572,7 +583,8 @@ impl Consensus {
 
     /// Reports a durable snapshot of the state machine, at or before the applied index. Drops older entries
     /// from memory, except for the last `catch_up` before the snapshot, or fewer if these are large. Followers
-    /// that need dropped entries get the snapshot.
+    /// that need dropped entries get the snapshot. Unless `catch_up` is 0, a leader also keeps what a follower needs
+    /// that was sent a snapshot and has not caught up.
     pub fn compact(&mut self, snapshot: SnapshotMetadata, catch_up: u64) {
         let raft = &mut self.node.raft;
         let old = raft.store().snapshot_index();
@@ -580,8 +592,9 @@ impl Consensus {
             return;
         }
         let upto = snapshot.index.saturating_sub(catch_up);
+        let served = self.served.needed_after(raft).filter(|_| catch_up > 0);
         raft.mut_store()
-            .compact(convert::metadata_to_eraftpb(snapshot), upto);
+            .compact(convert::metadata_to_eraftpb(snapshot), upto, served);
     }
 
     // Outputs.
@@ -851,6 +864,7 @@ impl Consensus {
         if self.announced < committed {
             self.announced = committed;
             self.node.raft.bcast_append();
+            self.served.update(&self.node.raft);
             self.node.store().refill_burst();
         }
     }
@@ -895,6 +909,7 @@ impl Consensus {
             self.reads.clear();
             self.early_reads.clear();
             self.waiting_changes.clear();
+            self.served = ServedFollowers::default();
             self.timeout_now = None;
             self.take_forwarded();
             self.announced = committed;
@@ -913,6 +928,7 @@ impl Consensus {
             self.step_early_reads();
             self.step_waiting_change();
             self.throttle();
+            self.served.update(&self.node.raft);
         }
         self.node.store().refill_burst();
     }

@@ -90,6 +90,7 @@
 //! * `reads`: gives every read-index request an ID of its own.
 //! * `validate`: rejects messages that no correct member sends, because raft-rs panics on some of them.
 //! * `log`: keeps the log in memory, and limits the bytes that are read for sending.
+//! * `served`: keeps the entries that a follower needs after its snapshot.
 //! * `consensus`: draws election timeouts from our seed; decides which messages wait for which write; lets
 //!   read-index requests wait for a new leader's first commit, where raft-rs drops them; starts no election
 //!   while the disk is busy or a snapshot is not installed; lets a lone voter send messages only when its
@@ -107,6 +108,7 @@ mod effects;
 mod log;
 mod reads;
 mod rng;
+mod served;
 mod validate;
 
 pub use conf::{ConfChange, ConfChangeError, apply as apply_conf_change, change_of};

@@ -29,6 +29,10 @@ pub(crate) const SEND_BURST_BYTES_MAX: u64 = 64 << 20;
 /// Bytes of the entries that are kept before a snapshot for lagging followers.
 const CATCH_UP_BYTES_MAX: u64 = 128 << 20;
 
+/// Memory for the entries that are kept before a snapshot for a follower that was sent one and has not caught up: a
+/// minute of 20,000 small writes a second. If the follower needs more, it gets another snapshot.
+const SERVED_MEMORY_MAX: u64 = 512 << 20;
+
 /// Estimated size of an entry in addition to its data, in a message and in memory.
 const ENTRY_OVERHEAD_BYTES: u64 = 16;
 
@@ -100,13 +104,17 @@ impl Log {
     }
 
     /// Records a snapshot of this member and drops the entries up to `upto`, which it covers. Drops more of them if
-    /// the rest before the snapshot has more than [`CATCH_UP_BYTES_MAX`].
-    pub(crate) fn compact(&mut self, snapshot: SnapshotMetadata, upto: Index) {
+    /// the rest before the snapshot has more than [`CATCH_UP_BYTES_MAX`]. Keeps those after `served`, as far as they fit
+    /// into [`SERVED_MEMORY_MAX`].
+    pub(crate) fn compact(&mut self, snapshot: SnapshotMetadata, upto: Index, served: Option<Index>) {
         self.snapshot = snapshot;
         let mut upto = upto.max(self.base.0).min(self.snapshot.index);
         while self.bytes_between(upto, self.snapshot.index) > CATCH_UP_BYTES_MAX {
             upto += 1;
         }
+        let served = served.map_or(upto, |served| served.max(self.base.0));
+        let fits = |after: &Index| self.memory_between(*after, self.snapshot.index) <= SERVED_MEMORY_MAX;
+        let upto = (served..upto).find(fits).unwrap_or(upto);
         if upto <= self.base.0 {
             return;
         }
@@ -125,6 +133,11 @@ impl Log {
     /// Bytes of the entries after `after`, up to and including `upto`. Dropped entries count as zero.
     pub(crate) fn bytes_between(&self, after: Index, upto: Index) -> u64 {
         self.end(upto).saturating_sub(self.end(after))
+    }
+
+    /// Like [`bytes_between`](Self::bytes_between), with the structures that hold the entries.
+    fn memory_between(&self, after: Index, upto: Index) -> u64 {
+        self.bytes_between(after, upto) + (upto - after) * size_of::<Entry>() as u64
     }
 
     /// Lets the next call of raft-rs read [`SEND_BURST_BYTES_MAX`] for sending again.
@@ -277,22 +290,22 @@ mod tests {
     #[test]
     fn log_compaction_keeps_catch_up_entries_and_the_term_before() {
         let mut log = log(10);
-        log.compact(meta(7, 1), 4);
+        log.compact(meta(7, 1), 4, None);
         log.check();
         assert_eq!((log.first(), log.last(), log.term(4).ok()), (5, 10, Some(1)));
         assert_eq!(log.bytes_between(4, 6), 200);
         assert!(log.term(3).is_err() && log.term(11).is_err());
         assert!(log.entries(4, 6, None, GetEntriesContext::empty(false)).is_err());
-        log.compact(meta(9, 1), 2);
+        log.compact(meta(9, 1), 2, None);
         log.check();
         assert_eq!((log.first(), log.snapshot_index()), (5, 9));
-        log.compact(meta(10, 1), 10);
+        log.compact(meta(10, 1), 10, None);
         log.check();
         assert_eq!((log.first(), log.last()), (11, 10));
     }
 
-    #[test]
-    fn log_compaction_limits_the_bytes_of_catch_up_entries() {
+    /// A log of 1000 entries with 1 MiB each.
+    fn large_log() -> Log {
         let data = bytes::Bytes::from(vec![0; 1 << 20]);
         let mut log = log(0);
         log.append(
@@ -304,7 +317,23 @@ mod tests {
                 })
                 .collect(),
         );
-        log.compact(meta(900, 1), 10);
+        log
+    }
+
+    #[test]
+    fn log_compaction_limits_the_memory_for_a_served_follower() {
+        let mut log = large_log();
+        log.compact(meta(400, 1), 390, Some(20));
+        assert_eq!(log.first(), 21);
+        log.compact(meta(900, 1), 890, Some(20));
+        log.check();
+        assert_eq!(log.first(), 390);
+    }
+
+    #[test]
+    fn log_compaction_limits_the_bytes_of_catch_up_entries() {
+        let mut log = large_log();
+        log.compact(meta(900, 1), 10, None);
         log.check();
         assert_eq!((log.first(), log.last()), (774, 1000));
         assert!(log.bytes_between(773, 900) <= CATCH_UP_BYTES_MAX);

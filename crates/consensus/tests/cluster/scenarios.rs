@@ -1,5 +1,6 @@
 //! Each test sets up one situation and checks one guarantee.
 
+mod catching_up;
 mod durability;
 mod elections;
 mod invalid_messages;

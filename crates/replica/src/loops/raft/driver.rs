@@ -19,6 +19,7 @@ use types::go;
 use types::{ErrorKind, Index, MemberId, Term};
 
 use super::Command;
+use super::apply_queue::ApplyQueue;
 use super::contradictions::Contradictions;
 use super::group_commit::GroupCommit;
 use crate::loops::apply::Committed;
@@ -49,6 +50,7 @@ pub struct Outputs {
 pub struct Driver {
     node: RaftNode,
     outputs: Outputs,
+    apply_queue: ApplyQueue,
     id: MemberId,
     started: Instant,
     tick: Duration,
@@ -111,6 +113,7 @@ impl Driver {
         let is_learner = node.conf_state().learners.contains(&id.0);
         Ok(Driver {
             node,
+            apply_queue: ApplyQueue::new(outputs.committed.clone()),
             outputs,
             id,
             started,
@@ -273,14 +276,11 @@ impl Driver {
             self.outputs.log.push_unbounded(LogWrite::Append(append));
         }
         if let Some(snapshot) = effects.restore {
-            self.outputs
-                .committed
-                .push_unbounded_no_wake(Committed::Snapshot(snapshot));
+            self.apply_queue.push_snapshot(snapshot);
             self.has_entries_to_apply = true;
         }
         if !effects.committed.is_empty() {
-            let entries = effects.committed.into_iter().map(Committed::Entry);
-            self.outputs.committed.push_all_no_wake(entries);
+            self.apply_queue.push_entries(effects.committed);
             self.has_entries_to_apply = true;
         }
         for (id, outcome) in effects.reads {

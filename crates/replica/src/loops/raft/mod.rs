@@ -13,6 +13,7 @@
 //! append, which is a group commit. Under load, they wait a little longer: see module `group_commit`. The
 //! clock thread runs a round at each tick, and when another thread requests one ([`RaftLoop::send_via_clock`]).
 
+mod apply_queue;
 mod clock;
 mod command;
 mod contradictions;

@@ -1,0 +1,69 @@
+//! Passes committed entries and snapshots to the apply loop.
+//!
+//! The raft loop waits when that queue is full. After a snapshot it must not: the installation takes a while, and a
+//! follower that is silent for so long falls behind the leader's log and needs the next snapshot.
+
+use std::sync::Arc;
+
+use proto::raftpb::{Entry, Snapshot};
+
+use crate::loops::apply::Committed;
+use crate::queue::Queue;
+
+/// Memory of the first entries after a snapshot, which are queued without waiting. A leader keeps as much for a
+/// follower that catches up.
+const AFTER_SNAPSHOT_BYTES: usize = 512 << 20;
+
+pub struct ApplyQueue {
+    queue: Arc<Queue<Committed>>,
+    /// What is left of [`AFTER_SNAPSHOT_BYTES`].
+    allowance: usize,
+}
+
+impl ApplyQueue {
+    pub fn new(queue: Arc<Queue<Committed>>) -> Self {
+        ApplyQueue { queue, allowance: 0 }
+    }
+
+    /// Does not wake the apply loop.
+    pub fn push_snapshot(&mut self, snapshot: Snapshot) {
+        self.allowance = AFTER_SNAPSHOT_BYTES;
+        self.queue.push_unbounded_no_wake(Committed::Snapshot(snapshot));
+    }
+
+    /// Wakes the apply loop only if it has to wait for room.
+    pub fn push_entries(&mut self, entries: Vec<Entry>) {
+        let entries = entries.into_iter();
+        if self.allowance == 0 {
+            self.queue.push_all_no_wake(entries.map(Committed::Entry));
+            return;
+        }
+        for entry in entries {
+            let bytes = size_of::<Committed>() + entry.data.as_ref().map_or(0, |data| data.len());
+            self.allowance = self.allowance.saturating_sub(bytes);
+            self.queue.push_unbounded_no_wake(Committed::Entry(entry));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A closed queue refuses the entries that would have to wait, so the test cannot hang.
+    #[test]
+    fn entries_after_a_snapshot_do_not_wait_up_to_a_limit() {
+        let queue = Arc::new(Queue::new(1));
+        let mut sender = ApplyQueue::new(queue.clone());
+        let entry = Entry {
+            data: Some(vec![0; 1 << 20].into()),
+            ..Entry::default()
+        };
+        sender.push_snapshot(Snapshot::default());
+        queue.close();
+        (0..600).for_each(|_| sender.push_entries(vec![entry.clone()]));
+        let mut queued = vec![];
+        queue.drain_now(&mut queued);
+        assert_eq!(queued.len(), 1 + 512);
+    }
+}
