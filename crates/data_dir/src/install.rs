@@ -10,14 +10,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use disk::Disk;
+use lease::Lessor;
 use mvcc::Mvcc;
+use parking_lot::Mutex;
 use proto::raftpb::{Snapshot, SnapshotMetadata};
 use snapshot_db::{ImportError, LogPosition, v2store};
 use state_transfer::Received;
 use store::{Loaded, Store};
 use thiserror::Error;
 
-use crate::{LoadStateError, LoadedState, StateOptions, load_state};
+use crate::state::{KnownLeases, load_state_after};
+use crate::{LoadStateError, LoadedState, StateOptions};
 
 #[derive(Debug, Error)]
 pub enum InstallError {
@@ -67,30 +70,36 @@ pub fn load<'a>(
     received: &Received,
     snapshot: &Snapshot,
     store: &'a Store,
+    mvcc: &Mvcc,
 ) -> Result<Loaded<'a>, InstallError> {
     let position = log_position(snapshot);
     let index = position.index.unwrap_or_default();
     let has_database = disk.exists(database).unwrap_or(true);
     match !has_database && received.has(index).unwrap_or(true) {
-        true => Ok(received.load(index, store)?),
+        true => Ok(received.load(index, store, mvcc)?),
         false => Ok(snapshot_db::load(disk, database, &position, store)?),
     }
 }
 
 impl Installer {
-    /// Replaces the content of the store durably, and restores the state from it.
+    /// Replaces the content of the store durably, and restores the state from it. `lessor` has the leases as of the
+    /// current content.
     pub fn install(
         &self,
         snapshot: &Snapshot,
         store: &Store,
         mvcc: &Arc<Mvcc>,
+        lessor: &Mutex<Lessor>,
     ) -> Result<LoadedState, InstallError> {
         let index = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index);
         let database = snapshot_db::received(&self.snap_dir, index);
-        let loaded = load(&*self.disk, &database, &self.received, snapshot, store)?;
+        let loaded = load(&*self.disk, &database, &self.received, snapshot, store, mvcc)?;
         let commit = loaded.commit().clone();
+        let known = loaded
+            .kept_revision()
+            .map(|revision| KnownLeases { lessor, revision });
         let tables = loaded.adopt(mvcc).map_err(ImportError::from)?;
-        let state = load_state(self.options, store, mvcc, tables, commit)?;
+        let state = load_state_after(known, self.options, store, mvcc, tables, commit)?;
         let removed = snapshot_db::remove_received(&*self.disk, &self.snap_dir, index);
         if let Err(error) = removed.and_then(|()| self.received.remove_installed(store)) {
             tracing::warn!(error = %error, "failed to remove an installed snapshot file");

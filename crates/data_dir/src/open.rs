@@ -283,7 +283,7 @@ fn open_store(
             "installing the snapshot from the leader"
         );
         let file = snapshot_db::received(&snap_dir, index);
-        let loaded = install::load(&**disk, &file, received, snapshot, &store)?;
+        let loaded = install::load(&**disk, &file, received, snapshot, &store, &recovered.mvcc)?;
         recovered.commit = loaded.commit().clone();
         let adopted = loaded.adopt(&recovered.mvcc);
         recovered.tables = adopted.map_err(|error| InstallError::Import(error.into()))?;

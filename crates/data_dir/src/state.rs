@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use lease::Lessor;
 use mvcc::{KvRef, Mvcc, RangeError, ReadError, Wait};
+use parking_lot::Mutex;
 use proto::storepb::Commit;
 use state_machine::Machine;
 use store::{Store, Tables};
 use thiserror::Error;
-use types::{KeyRange, LeaseId};
+use types::{KeyRange, LeaseId, Revision};
 
 /// The settings that the state machine depends on.
 #[derive(Clone, Copy, Debug)]
@@ -39,8 +40,26 @@ pub struct LoadedState {
     pub commit: Commit,
 }
 
+/// The leases and their keys as of an earlier revision of the same history.
+pub(crate) struct KnownLeases<'a> {
+    pub lessor: &'a Mutex<Lessor>,
+    pub revision: i64,
+}
+
 /// Restores the state from the tables. If there are leases, reads the keys that are attached to one.
 pub fn load_state(
+    options: StateOptions,
+    store: &Store,
+    mvcc: &Arc<Mvcc>,
+    tables: Tables,
+    commit: Commit,
+) -> Result<LoadedState, LoadStateError> {
+    load_state_after(None, options, store, mvcc, tables, commit)
+}
+
+/// Like [`load_state`], but reads only the keys that have changed since `known`.
+pub(crate) fn load_state_after(
+    known: Option<KnownLeases<'_>>,
     options: StateOptions,
     store: &Store,
     mvcc: &Arc<Mvcc>,
@@ -58,7 +77,7 @@ pub fn load_state(
     };
     let machine = Machine::restore(settings, &mut lessor, rows)?;
     if !lessor.is_empty() {
-        attach_keys(store, mvcc, &mut lessor)?;
+        attach_keys(known, store, mvcc, &mut lessor)?;
     }
     Ok(LoadedState {
         machine,
@@ -68,9 +87,26 @@ pub fn load_state(
 }
 
 /// Attaches all keys to their leases. Every stored key contains the ID of its lease.
-fn attach_keys(store: &Store, mvcc: &Arc<Mvcc>, lessor: &mut Lessor) -> Result<(), LoadStateError> {
+fn attach_keys(
+    known: Option<KnownLeases<'_>>,
+    store: &Store,
+    mvcc: &Arc<Mvcc>,
+    lessor: &mut Lessor,
+) -> Result<(), LoadStateError> {
     let view = mvcc.view();
-    for change in store.snapshot()?.changes_with_lease() {
+    let mut from = Revision::default();
+    if let Some(known) = known {
+        from = Revision::new(known.revision + 1, 0);
+        let before = known.lessor.lock();
+        for lease in before.iter() {
+            for key in before.keys(lease.id) {
+                if view.get(key)?.is_some_and(|key| key.mod_rev < from) {
+                    state_machine::attach(lessor, key, lease.id);
+                }
+            }
+        }
+    }
+    for change in store.snapshot()?.changes_with_lease_from(from) {
         let change = change.map_err(RangeError::Read)?;
         let kv = KvRef::parse(&change.kv);
         let kv = kv.map_err(|error| RangeError::Read(ReadError::Damaged(error.to_string())))?;
@@ -85,4 +121,53 @@ fn attach_keys(store: &Store, mvcc: &Arc<Mvcc>, lessor: &mut Lessor) -> Result<(
 /// Counts the keys at the current revision.
 pub fn count_keys(mvcc: &Arc<Mvcc>) -> Result<i64, RangeError> {
     mvcc.view().count(&KeyRange::All, Wait::Yes)
+}
+
+#[cfg(test)]
+mod tests {
+    use disk::SimDisk;
+    use mvcc::Head;
+
+    use super::*;
+
+    #[test]
+    fn install_reads_only_the_leased_keys_that_have_changed() {
+        let disk = SimDisk::new();
+        let (store, recovered) =
+            Store::open(Arc::new(disk.clone()), "/kv", store::Options::default()).unwrap();
+        let mut head = Head::new(recovered.mvcc.clone());
+        let mut put = |keys: &[(&str, usize, i64)]| {
+            for (key, value_bytes, lease) in keys {
+                head.begin()
+                    .put(key.as_bytes(), &vec![0; *value_bytes], LeaseId(*lease));
+            }
+            store.append(head.seal(1, 1, None));
+            store.sync_step().unwrap();
+            recovered.mvcc.publish(head.revision(), -1);
+            head.revision()
+        };
+        let attached = |known: Option<KnownLeases<'_>>| {
+            let mut lessor = Lessor::new(lease::Config {
+                min_ttl_secs: 1,
+                revoke_retry_ms: 1,
+            });
+            for id in [1, 2] {
+                lessor.grant(LeaseId(id), 60, 0).unwrap();
+            }
+            attach_keys(known, &store, &recovered.mvcc, &mut lessor).unwrap();
+            lessor
+        };
+        let revision = put(&[("moved", 1, 1), ("detached", 1, 2), ("kept", 100_000, 1)]);
+        let lessor = &Mutex::new(attached(None));
+        put(&[("new", 1, 1), ("moved", 1, 2), ("detached", 1, 0)]);
+
+        let read_before = disk.read_bytes();
+        let after = attached(Some(KnownLeases { lessor, revision }));
+        assert!(disk.read_bytes() - read_before < 1000);
+        let leases = ["kept", "new", "moved", "detached"].map(|key| after.lease_of(key.as_bytes()));
+        assert_eq!(
+            leases,
+            [Some(1), Some(1), Some(2), None].map(|id| id.map(LeaseId))
+        );
+    }
 }

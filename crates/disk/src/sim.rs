@@ -141,6 +141,7 @@ struct State {
     /// Changes of names that are not durable yet, oldest first.
     pending_names: Vec<NameChange>,
     ops: u64,
+    read_bytes: u64,
     crash_at: Option<u64>,
     crashed: bool,
     trace: Option<Vec<Op>>,
@@ -184,6 +185,7 @@ impl SimDisk {
             nodes,
             pending_names: Vec::new(),
             ops: 0,
+            read_bytes: 0,
             crash_at: None,
             crashed: false,
             trace: None,
@@ -198,6 +200,11 @@ impl SimDisk {
     /// The number of operations so far.
     pub fn ops(&self) -> u64 {
         self.0.lock().ops
+    }
+
+    /// The number of bytes that were read so far.
+    pub fn read_bytes(&self) -> u64 {
+        self.0.lock().read_bytes
     }
 
     /// Cuts the power during the `op`-th operation from now, counted from 1. If it is a sync, it has no
@@ -751,6 +758,7 @@ impl File for SimFile {
         let from = usize::try_from(offset).unwrap_or(usize::MAX).min(live.len());
         let n = buf.len().min(live.len() - from);
         buf[..n].copy_from_slice(&live[from..from + n]);
+        state.read_bytes += n as u64;
         Ok(n)
     }
 

@@ -14,7 +14,7 @@
 //! `docs/formats/state-transfer.md` describes the messages and files.
 //!
 //! Invariants:
-//! * raft gets the message only after all live changes were found and read, and the received ones are durable;
+//! * raft gets the message only after all live changes were found, and the received ones are read and durable;
 //! * a file is removed only after the store has its changes durably;
 //! * the source keeps no state about a transfer, except for a snapshot of its store while it reads.
 //!

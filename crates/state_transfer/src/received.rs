@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::{Disk, error_at};
-use mvcc::{Change, ReadError};
+use mvcc::{Change, Mvcc, ReadError};
 use parking_lot::Mutex;
 use proto::raftpb::{Message, MessageType};
 use store::{ChangeSize, Loaded, Store, SyncError};
@@ -129,7 +129,7 @@ impl Received {
         }
     }
 
-    /// Handles the request of a leader. Reads the whole store if the request completes the state.
+    /// Handles the request of a leader.
     pub fn handle(&self, store: &Store, request: Bytes) -> Result<Handled, Refusal> {
         let _turn = self.turn.lock();
         // Listing the files for each part would take a time that grows with the square of their number.
@@ -204,7 +204,7 @@ impl Received {
     }
 
     /// Adds the state at this index to the store. [`Loaded::adopt`] then puts it into effect.
-    pub fn load<'a>(&self, index: Index, store: &'a Store) -> Result<Loaded<'a>, LoadError> {
+    pub fn load<'a>(&self, index: Index, store: &'a Store, mvcc: &Mvcc) -> Result<Loaded<'a>, LoadError> {
         let name = end_name(index);
         let damaged = |error| self.damaged(&name, error);
         let Some(RequestKind::End(end)) = self.read(&name)?.kind else {
@@ -225,7 +225,7 @@ impl Received {
             return Err(LoadError::Missing(missing));
         }
         let tables = end.tables().map_err(damaged)?;
-        Ok(extension.finish(live.iter(), &tables, end.commit)?)
+        Ok(extension.finish(mvcc, live.iter(), &tables, end.commit)?)
     }
 
     /// Removes what the store has. Does nothing while a request is handled, which does the same.
@@ -271,7 +271,8 @@ impl Received {
         }
     }
 
-    /// Reads all live changes, and compares them with those of the leader.
+    /// Compares the live changes with those of the leader. The store's own are read only if their contents have to be
+    /// compared, or to find out whether a database has to replace a damaged one.
     fn check_state(&self, store: &Store, end: &End) -> Result<(), CheckError> {
         let live = LiveChanges::parse(end.live.clone())?;
         end.tables()?;
@@ -281,21 +282,17 @@ impl Received {
         let shared = compacted.saturating_add(1)..=own.commit().revision.min(end.commit.revision);
         let mut live = live.iter().peekable();
         let (mut checksum, mut contents, mut has_own_changes) = (Checksum::default(), 0, false);
-        let mut check = |change: &Change| {
-            if let Some(missing) = live.next_if(|rev| *rev < change.rev) {
+        let mut check = |size: ChangeSize, kv: &[u8]| {
+            if let Some(missing) = live.next_if(|rev| *rev < size.rev) {
                 return Err(LoadError::Missing(missing));
             }
-            if live.next_if_eq(&change.rev).is_none() {
-                has_own_changes |= shared.contains(&change.rev.main);
+            if live.next_if_eq(&size.rev).is_none() {
+                has_own_changes |= shared.contains(&size.rev.main);
                 return Ok(());
             }
-            checksum.add(ChangeSize {
-                rev: change.rev,
-                tombstone: change.tombstone,
-                kv_len: change.kv.len(),
-            });
+            checksum.add(size);
             if end.contents.is_some() {
-                contents = crc32c::crc32c_append(contents, &change.kv);
+                contents = crc32c::crc32c_append(contents, kv);
             }
             Ok(())
         };
@@ -303,11 +300,20 @@ impl Received {
             LoadError::Missing(rev) if shared.contains(&rev.main) => CheckError::Different,
             error => error.into(),
         };
-        for change in own.changes() {
-            check(&change?).map_err(missing)?;
+        if end.contents.is_some() || store.has_known_damage() {
+            for change in own.changes() {
+                let change = change?;
+                check(ChangeSize::from(&change), &change.kv).map_err(missing)?;
+            }
+        } else {
+            own.sizes()
+                .try_for_each(|size| check(size, &[]))
+                .map_err(missing)?;
         }
-        self.for_each_change(own.commit().revision, |change| check(&change))
-            .map_err(missing)?;
+        self.for_each_change(own.commit().revision, |change| {
+            check(ChangeSize::from(&change), &change.kv)
+        })
+        .map_err(missing)?;
         let has_other_contents = end.contents.is_some_and(|expected| expected != contents);
         match live.next() {
             Some(rev) => Err(missing(LoadError::Missing(rev))),

@@ -6,30 +6,34 @@
 //! all live changes, and writes a dead checkpoint with the others. The small tables are replaced by a state
 //! checkpoint at the end of the new segments.
 //!
+//! The kept segments are not read or opened again: the new key index is a copy of the current one without the dropped
+//! changes. So the disk's work depends only on what is added. Older readers share the files' handles with the new
+//! content, which tells rewriting not to truncate a file under them.
+//!
 //! As in a [`Load`], nothing changes until a manifest with all of this replaces the current one. Until then no
 //! segment is rewritten, because the new manifest names the current ones. There is no index checkpoint
 //! afterwards: it may have keys that were deleted.
 
-use std::sync::Arc;
-
-use mvcc::Batch;
+use mvcc::{Batch, Cursor, IndexBuilder, KeyIndex, Mvcc};
 use proto::storepb::Commit;
 use types::Revision;
 
 use crate::error::LoadError;
-use crate::files::{DeadChanges, DeadFile, Manifest, write_message};
+use crate::files::{DeadFile, Manifest, write_message};
 use crate::load::{Load, Loaded};
-use crate::recovery::StoreFiles;
-use crate::revision_index::BitSet;
+use crate::recovery::{KeptContent, StoreFiles};
 use crate::segment::Segment;
 use crate::writer::state_file;
 use crate::{Store, Tables};
 
+/// Number of keys that are copied while the index is locked once: some 50 µs.
+const KEYS_PER_LOCK: usize = 250;
+
 /// A longer history that is being written. If it is dropped before it is adopted, its files are removed.
 pub struct Extension<'a> {
     load: Load<'a>,
-    /// The store's own segments, in revision order.
-    kept: Vec<Arc<Segment>>,
+    /// Copies of the store's own segments, in revision order.
+    kept: Vec<Segment>,
     /// The last revision in them.
     revision: i64,
     /// The compact revision that the last rewrite of them relied on.
@@ -40,22 +44,21 @@ impl Store {
     /// Starts to add changes after the last revision of the store. Only one load or extension may be in
     /// progress, and nothing may be appended meanwhile.
     pub fn extend(&self) -> Result<Extension<'_>, LoadError> {
-        let (kept, revision, rewritten_at) = self.write(|writer| {
+        let (sealed, open, revision, rewritten_at) = self.write(|writer| {
             writer.sync(self)?;
             writer.keeps_segments = true;
             let state = self.state.read();
-            let open = Arc::new(state.open.freeze());
-            let segments = state.sealed.iter().chain([&open]);
-            let kept = segments.filter(|segment| segment.revisions.len() > 0).cloned();
             Ok((
-                kept.collect(),
+                state.sealed.clone(),
+                state.open.freeze(),
                 state.synced.revision,
                 writer.manifest.rewritten_at,
             ))
         })?;
+        let segments = sealed.iter().map(|segment| segment.freeze()).chain([open]);
         Ok(Extension {
             load: self.load_after(revision)?,
-            kept,
+            kept: segments.filter(|segment| segment.revisions.len() > 0).collect(),
             revision,
             rewritten_at,
         })
@@ -73,65 +76,87 @@ impl<'a> Extension<'a> {
         self.load.push_change(rev, tombstone, kv)
     }
 
-    /// Completes the history as of `commit`, with these tables. Makes it durable and reads it back. `live`: the
-    /// revisions of all changes that belong to it, in ascending order.
+    /// Completes the history as of `commit`, with these tables. Makes it durable and reads the new part back. `live`:
+    /// the revisions of all changes that belong to it, in ascending order. `mvcc` must belong to this store.
     pub fn finish(
         mut self,
+        mvcc: &Mvcc,
         live: impl IntoIterator<Item = Revision>,
         tables: &Tables,
         commit: Commit,
     ) -> Result<Loaded<'a>, LoadError> {
-        let dead = self.dead_changes(live)?;
+        let dropped = self.mark_dropped(live)?;
         self.load.push(&Batch::default().seal(commit.clone()))?;
-        let (mut files, new, end) = self.load.into_segments()?;
+        let (mut files, segments, end) = self.load.into_segments()?;
         let (disk, dir) = (&*files.store.disk, &files.store.dir);
-        let kept = self.kept.iter().map(|segment| segment.entry());
-        let mut manifest = Manifest {
-            segments: kept.chain(new).collect(),
+        let added = Manifest {
+            segments,
             rewritten_at: self.rewritten_at,
             state_checkpoint: files.checkpoint("state", commit.revision)?,
             ..Manifest::default()
         };
         let state = state_file(tables, commit.clone(), end);
-        write_message(disk, &dir.join(&manifest.state_checkpoint), &state)?;
+        write_message(disk, &dir.join(&added.state_checkpoint), &state)?;
+
+        let mut manifest = added.clone();
+        manifest
+            .segments
+            .splice(..0, self.kept.iter().map(Segment::entry));
+        manifest.set_version();
+        let dead = DeadFile {
+            segments: self.kept.iter().filter_map(Segment::dead_changes).collect(),
+        };
         if !dead.segments.is_empty() {
             manifest.dead_checkpoint = files.checkpoint("dead", commit.revision)?;
             write_message(disk, &dir.join(&manifest.dead_checkpoint), &dead)?;
         }
-        manifest.set_version();
-        let found = StoreFiles::read(disk, dir, &manifest, 0)?;
+        let kept = KeptContent {
+            segments: self.kept,
+            index: index_without(mvcc, self.revision, &dropped),
+        };
         Ok(Loaded {
+            found: StoreFiles::read_after(kept, disk, dir, &added, 0)?,
             files,
             manifest,
-            found,
+            kept_revision: Some(self.revision),
         })
     }
 
-    /// Returns the changes in the kept segments that are not live.
-    fn dead_changes(&self, live: impl IntoIterator<Item = Revision>) -> Result<DeadFile, LoadError> {
+    /// Marks the changes in the kept segments that are not live. Returns those that were not marked before, in
+    /// ascending order.
+    fn mark_dropped(&self, live: impl IntoIterator<Item = Revision>) -> Result<Vec<Revision>, LoadError> {
         let kept = live.into_iter().take_while(|rev| rev.main <= self.revision);
         let mut kept = kept.peekable();
-        let mut file = DeadFile::default();
+        let mut dropped = vec![];
         for segment in &self.kept {
-            let mut dead = BitSet::default();
             for i in 0..segment.revisions.len() {
                 let rev = segment.revisions.revision(i);
-                match kept.peek() {
-                    Some(next) if *next < rev => return Err(LoadError::Missing(*next)),
-                    Some(next) if *next == rev => drop(kept.next()),
-                    _ => drop(dead.insert(i)),
+                if let Some(missing) = kept.next_if(|next| *next < rev) {
+                    return Err(LoadError::Missing(missing));
                 }
-            }
-            if !dead.words().is_empty() {
-                file.segments.push(DeadChanges {
-                    segment_id: segment.id,
-                    bits: dead.words().to_vec(),
-                });
+                if kept.next_if_eq(&rev).is_none() && segment.mark_dead_at(i) > 0 {
+                    dropped.push(rev);
+                }
             }
         }
         match kept.next() {
             Some(missing) => Err(LoadError::Missing(missing)),
-            None => Ok(file),
+            None => Ok(dropped),
         }
     }
+}
+
+/// Copies the key index up to a main revision, without the changes in `dropped`, which is sorted.
+fn index_without(mvcc: &Mvcc, upto: i64, dropped: &[Revision]) -> KeyIndex {
+    let (mut index, mut cursor, mut whole_key) = (IndexBuilder::default(), Cursor::default(), vec![]);
+    while !cursor.is_done() {
+        mvcc.export_keys(upto, &mut cursor, KEYS_PER_LOCK, |key, changes| {
+            // A compaction drops the oldest changes of a key.
+            let first = changes.partition_point(|change| dropped.binary_search(&change.rev).is_ok());
+            whole_key.clear();
+            key.write_to(&mut whole_key);
+            index.push(&whole_key, &changes[first..]);
+        });
+    }
+    index.finish()
 }

@@ -85,6 +85,7 @@ pub struct Loaded<'a> {
     pub(crate) files: NewFiles<'a>,
     pub(crate) manifest: Manifest,
     pub(crate) found: StoreFiles,
+    pub(crate) kept_revision: Option<i64>,
 }
 
 impl Store {
@@ -236,6 +237,7 @@ impl<'a> Load<'a> {
             files,
             manifest,
             found,
+            kept_revision: None,
         })
     }
 
@@ -259,6 +261,11 @@ impl Loaded<'_> {
         &self.found.commit
     }
 
+    /// The main revision up to which the store keeps its own changes. `None` if all of them are replaced.
+    pub fn kept_revision(&self) -> Option<i64> {
+        self.kept_revision
+    }
+
     /// Replaces the store's content durably, and makes the new one visible to readers of `mvcc`, which must
     /// belong to this store. Returns the small tables. Nothing may be appended meanwhile.
     ///
@@ -270,6 +277,7 @@ impl Loaded<'_> {
             mut files,
             mut manifest,
             found,
+            kept_revision,
         } = self;
         let store = files.store;
         let commit = found.commit.clone();
@@ -303,6 +311,9 @@ impl Loaded<'_> {
                 store.size.store(size, Ordering::Relaxed);
                 store.live.store(live, Ordering::Relaxed);
             });
+            if kept_revision.is_none() {
+                store.has_damage.store(false, Ordering::Relaxed);
+            }
             let old = std::mem::replace(writer, next);
             let unused = old.file_names().filter(|name| !writer.manifest.contains(name));
             unused.for_each(|name| remove_leftover(store, &name));

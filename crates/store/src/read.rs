@@ -39,6 +39,7 @@ impl Values for Store {
             cache.offer(rev, &record.kv);
             out[at] = record.kv;
         })
+        .inspect_err(|error| self.note_damage(error))
     }
 
     fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
@@ -69,7 +70,8 @@ impl Values for Store {
         let recent = self.plan_scan(&mut plan);
         read_records(&plan.locations, Wait::Yes, |i, record| {
             out.push(plan.locations[i].change(record))
-        })?;
+        })
+        .inspect_err(|error| self.note_damage(error))?;
         out.extend(recent);
         Ok(plan.full.then_some(plan.next))
     }

@@ -10,7 +10,7 @@
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use disk::{Disk, File, RemovedFiles};
@@ -259,8 +259,27 @@ pub(crate) struct StoreFiles {
     unusable_checkpoint: Option<OpenError>,
 }
 
+/// The older part of a store, which is in memory already.
+#[derive(Default)]
+pub(crate) struct KeptContent {
+    pub segments: Vec<Segment>,
+    /// Has the live changes of the segments.
+    pub index: KeyIndex,
+}
+
 impl StoreFiles {
     pub fn read(
+        disk: &dyn Disk,
+        dir: &Path,
+        manifest: &Manifest,
+        replay_from: u64,
+    ) -> Result<StoreFiles, OpenError> {
+        StoreFiles::read_after(KeptContent::default(), disk, dir, manifest, replay_from)
+    }
+
+    /// Like [`read`](Self::read), for a manifest that names only what follows `kept`.
+    pub fn read_after(
+        kept: KeptContent,
         disk: &dyn Disk,
         dir: &Path,
         manifest: &Manifest,
@@ -303,7 +322,7 @@ impl StoreFiles {
             Some(_) => IndexCoverage::unusable(),
             None => IndexCoverage::none(),
         };
-        let (mut index, mut indexed, mut changes) = (KeyIndex::new(), 0, HashMap::new());
+        let (mut index, mut indexed, mut changes) = (kept.index, 0, HashMap::new());
         if let Some(checkpoint) = checkpoint_of_index {
             (index_coverage.revision, index_coverage.bytes) = (checkpoint.revision, checkpoint.bytes);
             (index, indexed, changes) = (checkpoint.index, checkpoint.revision, checkpoint.segments);
@@ -340,6 +359,7 @@ impl StoreFiles {
             .as_ref()
             .map_or(manifest.rewritten_at, |commit| commit.compact_revision);
         let mut replay = Replay::new(state, compacted, index, indexed).map_err(damaged)?;
+        replay.segments = kept.segments;
         replay.run(segments.into_iter().zip(limits).collect())?;
         replay.finish(manifest.rewritten_at).map_err(damaged)?;
         let Replay {
@@ -408,6 +428,7 @@ impl StoreFiles {
             live: AtomicU64::new(live),
             snapshots: Arc::default(),
             removed: RemovedFiles::default(),
+            has_damage: AtomicBool::new(false),
             lock: lock.map_or_else(OnceLock::new, OnceLock::from),
         });
         let values: Arc<dyn Values> = store.clone();

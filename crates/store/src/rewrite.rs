@@ -209,11 +209,12 @@ impl Writer {
                 self.job = Some(job);
                 Ok(report(Rewriting::Working))
             }
-            Err(damage @ RewriteError::Damaged(_)) => {
+            Err(RewriteError::Damaged(damage)) => {
+                store.note_damage(&damage);
                 let segment = &job.inputs[job.input].segment;
                 self.damaged
                     .insert(segment.id, segment.liveness.lock().live_bytes);
-                Err(damage)
+                Err(damage.into())
             }
             Err(error) => Err(error),
         };

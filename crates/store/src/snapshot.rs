@@ -51,6 +51,16 @@ pub struct ChangeSize {
     pub kv_len: usize,
 }
 
+impl From<&Change> for ChangeSize {
+    fn from(change: &Change) -> Self {
+        ChangeSize {
+            rev: change.rev,
+            tombstone: change.tombstone,
+            kv_len: change.kv.len(),
+        }
+    }
+}
+
 impl Store {
     /// Takes a snapshot as of the last appended batch. Waits for a sync or rewrite step that is running.
     pub fn snapshot(&self) -> Result<Snapshot, SyncError> {
@@ -117,12 +127,7 @@ impl Snapshot {
                 kv_len: revisions.kv_len(i) as usize,
             })
         });
-        let size = |change: &Change| ChangeSize {
-            rev: change.rev,
-            tombstone: change.tombstone,
-            kv_len: change.kv.len(),
-        };
-        synced.chain(self.tail_changes().map(size))
+        synced.chain(self.tail_changes().map(ChangeSize::from))
     }
 
     /// The changes that belong to the history, in revision order. They are read in parts. The iterator ends
@@ -130,13 +135,21 @@ impl Snapshot {
     ///
     /// If a compaction is in progress, changes that it has yet to drop are included.
     pub fn changes(&self) -> Changes<'_> {
-        self.select_changes(false)
+        self.changes_from(Revision::default())
     }
 
     /// Like [`changes`](Self::changes), but only the puts that attached a key to a lease. The others are not
     /// read.
     pub fn changes_with_lease(&self) -> Changes<'_> {
-        self.select_changes(true)
+        self.changes_with_lease_from(Revision::default())
+    }
+
+    /// Like [`changes_with_lease`](Self::changes_with_lease), but only those at or after a revision.
+    pub fn changes_with_lease_from(&self, from: Revision) -> Changes<'_> {
+        Changes {
+            only_with_lease: true,
+            ..self.changes_from(from)
+        }
     }
 
     /// Like [`changes`](Self::changes), but only those at or after a revision.
@@ -145,20 +158,11 @@ impl Snapshot {
         let segment = self.segments.iter().take_while(|frozen| before(frozen)).count();
         let change = self.segments.get(segment);
         Changes {
+            snapshot: self,
+            only_with_lease: false,
             segment,
             change: change.map_or(0, |frozen| frozen.segment.revisions.seek(from)),
             tail_from: from,
-            ..self.changes()
-        }
-    }
-
-    fn select_changes(&self, only_with_lease: bool) -> Changes<'_> {
-        Changes {
-            snapshot: self,
-            only_with_lease,
-            segment: 0,
-            change: 0,
-            tail_from: Revision::default(),
             ready: VecDeque::new(),
             failed: false,
         }

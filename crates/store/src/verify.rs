@@ -59,7 +59,8 @@ impl Store {
         if let Some(mut checked) = current.take()
             && checked
                 .read(budget)
-                .map_err(|damage| ReadError::Damaged(damage.to_string()))?
+                .map_err(|damage| ReadError::Damaged(damage.to_string()))
+                .inspect_err(|error| self.note_damage(error))?
         {
             *current = Some(checked);
         }

@@ -171,7 +171,7 @@ pub fn load(
     let loaded = match has_database {
         true => snapshot_db::load(&**disk, &file, &position, store).map_err(failed("loading a state"))?,
         false => received(disk)
-            .load(index, store)
+            .load(index, store, mvcc)
             .map_err(failed("loading changes"))?,
     };
     let commit = loaded.commit().clone();

@@ -136,7 +136,11 @@ fn receive(disk: &SimDisk, database: &[u8]) -> Result<&'static str, Box<dyn std:
             learners_max: 1,
         },
     };
-    match installer.install(&snapshot, &storage.store, &storage.recovered.mvcc) {
+    let lessor = lease::Lessor::new(lease::Config {
+        min_ttl_secs: 1,
+        revoke_retry_ms: 1,
+    });
+    match installer.install(&snapshot, &storage.store, &storage.recovered.mvcc, &lessor.into()) {
         Ok(_) => Ok("installed"),
         Err(_) => Ok("recorded"),
     }

@@ -150,7 +150,7 @@ impl Member {
     }
 
     pub fn try_install(&mut self, index: Index) -> Result<(), LoadError> {
-        let loaded = self.received.load(index, &self.store)?;
+        let loaded = self.received.load(index, &self.store, &self.mvcc)?;
         self.index = loaded.commit().applied_index;
         loaded.adopt(&self.mvcc)?;
         self.head = Head::new(self.mvcc.clone());

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use common::{KV, Member};
 use disk::Disk;
 use disk::sim::{Keep, SimDisk, crash_everywhere};
+use mvcc::Wait;
 use proto::raftpb::Message;
 use state_transfer::{Handled, LoadError, Refusal, Source};
 use testkit::pods::pod;
@@ -111,6 +112,47 @@ fn transfer_continues_after_restart_and_change_of_leader() {
 }
 
 #[test]
+fn receiver_reads_what_it_lacked_whatever_the_size_of_its_store() {
+    let read_bytes = |shared_keys: u64| {
+        let (mut leader, mut follower) = (Member::with_entries(0), Member::with_entries(0));
+        for n in 0..shared_keys {
+            leader.put(format!("pods/{n}").as_bytes(), &pod(n));
+            follower.put(format!("pods/{n}").as_bytes(), &pod(n));
+        }
+        leader.apply_until(shared_keys + 60);
+        let before = follower.disk.read_bytes();
+        send_all(&leader, &follower);
+        follower.install(leader.index);
+        let read = follower.disk.read_bytes() - before;
+        assert!(follower.content() == leader.content());
+        read
+    };
+    let (small, large) = (read_bytes(20), read_bytes(200));
+    assert!(large < small + small / 4, "{small} and {large} bytes");
+}
+
+#[test]
+fn member_with_known_damage_requests_a_database() {
+    let (mut leader, mut follower) = (Member::with_entries(0), Member::with_entries(0));
+    leader.put(b"old", b"precious");
+    follower.put(b"old", b"precious");
+    leader.apply_until(20);
+    let follower = {
+        follower.store.sync_step().unwrap();
+        follower.after_crash(Keep::None)
+    };
+    for (path, content) in follower.disk.files() {
+        if let Some(at) = content.windows(8).position(|bytes| bytes == b"precious") {
+            follower.disk.flip_bit(&path, at, 0);
+        }
+    }
+    follower.mvcc.view().value(b"old", Wait::Yes).unwrap_err();
+    send_parts(&leader, &follower, usize::MAX);
+    let refused = send_end(&leader, &follower);
+    assert!(matches!(refused, Err(Refusal::NeedsDatabase(reason)) if reason.contains(".seg is damaged")));
+}
+
+#[test]
 fn part_from_another_position_is_ignored() {
     let (leader, follower) = (Member::with_entries(200), Member::with_entries(50));
     let position = follower.handle(Bytes::new()).unwrap().position;
@@ -193,7 +235,7 @@ fn damaged_files_are_named_and_never_used() {
                 assert_eq!(received_files(&disk), [""; 0]);
                 tried += 1;
             }
-            // A compaction has dropped the damaged record.
+            // The store's own records are not read, and keep failing each read.
             Ok(_) => assert!(path.extension().is_some_and(|end| end == "seg")),
             refused => panic!("{}: {refused:?}", path.display()),
         }
@@ -268,6 +310,9 @@ fn invalid_requests_change_nothing() {
         Err(Refusal::NeedsDatabase(_))
     ));
     assert_eq!(received_files(&follower.disk), [""; 0]);
-    let missing = follower.received.load(leader.index, &follower.store).map(drop);
+    let missing = follower
+        .received
+        .load(leader.index, &follower.store, &follower.mvcc)
+        .map(drop);
     assert!(matches!(missing, Err(LoadError::File { .. })));
 }

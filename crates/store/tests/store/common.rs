@@ -138,6 +138,19 @@ impl Model {
             };
             let answer = mvcc.range(&options, Wait::Yes).expect("a revision that is kept");
             assert_eq!(answer.kvs, self.range_at(at), "keys at {at} of {commit:?}");
+            // These come from the index alone.
+            for kv in &answer.kvs {
+                let kv = KvRef::parse(kv).expect("a KeyValue");
+                let indexed = mvcc.view_at(at.max(1)).expect("it is kept").get(kv.key());
+                let indexed = indexed
+                    .expect("it is kept")
+                    .map(|meta| (meta.create_rev, meta.version));
+                assert_eq!(
+                    indexed,
+                    Some((kv.create_rev, kv.version)),
+                    "at {at} of {commit:?}"
+                );
+            }
         }
         let all = self.retained(commit);
         let newer = all

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use disk::sim::{Keep, SimDisk, crash_everywhere};
 use mvcc::Head;
 use proptest::prelude::*;
-use store::{LoadError, Snapshot, Store};
+use store::{LoadError, Rewriting, Snapshot, Store};
 use types::Revision;
 
 use crate::common::{DIR, Fixture, small_options};
@@ -37,7 +37,7 @@ fn extend(store: &Store, mvcc: &mvcc::Mvcc, source: &Snapshot) -> Result<(), Loa
         extension.push(change.rev, change.tombstone, &change.kv)?;
     }
     let live = source.sizes().map(|size| size.rev);
-    let loaded = extension.finish(live, source.tables(), source.commit().clone())?;
+    let loaded = extension.finish(mvcc, live, source.tables(), source.commit().clone())?;
     loaded.adopt(mvcc).map(drop)
 }
 
@@ -59,6 +59,9 @@ proptest! {
         extend(&fixture.store, &fixture.mvcc, &source.store.snapshot().unwrap()).unwrap();
         let mut fixture = continue_as(&source, fixture);
         fixture.check();
+        let restarted = Arc::new(disk.after_crash(Keep::None));
+        let (restarted, _) = Fixture::open(restarted, Path::new(DIR), small_options()).unwrap();
+        continue_as(&source, restarted).check();
         fixture.rewrite_until_idle();
         for _ in 0..20 {
             fixture.apply(2);
@@ -114,6 +117,26 @@ fn extension_leaves_old_or_new_content_after_crash_in_any_operation() {
 }
 
 #[test]
+fn snapshot_stays_whole_while_the_store_is_extended_and_rewritten() {
+    let (_, mut source) = member(90, 1);
+    let (_, fixture) = member(90, 1);
+    source.apply(200);
+    source.compact_whole_index();
+    let backup = fixture.store.snapshot().unwrap();
+    let read = || backup.changes().collect::<Result<Vec<_>, _>>();
+    let before = read().unwrap();
+    extend(&fixture.store, &fixture.mvcc, &source.store.snapshot().unwrap()).unwrap();
+    // Small slices, as with large files: the last slice of a file is freed by closing it.
+    while fixture.store.rewrite_step(u64::MAX, &|| {}).unwrap() != Rewriting::Idle {
+        while fixture.store.removed_files().free_slice(50) {}
+    }
+    assert_eq!(read(), Ok(before));
+    assert!(fixture.store.removed_files().bytes_in_use() > 0);
+    drop(backup);
+    assert_eq!(fixture.store.removed_files().bytes_in_use(), 0);
+}
+
+#[test]
 fn extension_names_a_missing_change_and_changes_nothing() {
     let (_, source) = member(160, 1);
     let (disk, fixture) = member(90, 1);
@@ -124,7 +147,7 @@ fn extension_names_a_missing_change_and_changes_nothing() {
     let absent = Revision::new(revision, 77);
     live.insert(live.partition_point(|rev| *rev < absent), absent);
     let extension = fixture.store.extend().unwrap();
-    let failed = extension.finish(live, snapshot.tables(), snapshot.commit().clone());
+    let failed = extension.finish(&fixture.mvcc, live, snapshot.tables(), snapshot.commit().clone());
     assert!(matches!(failed, Err(LoadError::Missing(missing)) if missing == absent));
     drop(failed);
     assert!(disk.files() == before);

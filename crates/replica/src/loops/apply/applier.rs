@@ -129,7 +129,7 @@ impl Applier {
             commit,
         } = self
             .installer
-            .install(snapshot, &self.store, self.head.mvcc())
+            .install(snapshot, &self.store, self.head.mvcc(), &self.lessor)
             .map_err(|error| ("cannot install the snapshot from the leader", error.to_string()))?;
         tracing::info!("snapshot-index" = index, "applySnapshot: opened snapshot backend");
         failpoint::hit("applyAfterOpenSnapshot");
