@@ -13,7 +13,6 @@ use proto::raftpb;
 use snapshot_db::v2store;
 use state_transfer::Received;
 use store::{RewriteError, Rewriting, Store, SyncError};
-use types::Index;
 use wal::{Preparer, SnapDir};
 
 use super::Failure;
@@ -23,7 +22,7 @@ use crate::compactions::Compactions;
 use crate::disk_pace::{DiskMonitor, DiskPace, DiskUsage};
 use crate::pacer::Pacer;
 use crate::queue::Queue;
-use crate::shared_status::SharedStatus;
+use crate::shared_status::{Replicated, SharedStatus};
 use metrics::Metrics;
 use types::go;
 
@@ -55,9 +54,11 @@ const REWRITE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 pub enum MaintenanceTask {
     /// Remove the history below this revision from the key index.
     Compact(i64),
-    /// Save a raft snapshot at this index or a later one.
+    /// Save a raft snapshot of an applied entry.
     RaftSnapshot {
-        index: Index,
+        metadata: raftpb::SnapshotMetadata,
+        /// The members as of that entry.
+        replicated: Arc<Replicated>,
         /// Whether older entries must not be sent to any member after that.
         drops_all_entries: bool,
     },
@@ -123,9 +124,10 @@ impl MaintenanceLoop {
                 match task {
                     MaintenanceTask::Compact(revision) => self.compact(revision),
                     MaintenanceTask::RaftSnapshot {
-                        index,
+                        metadata,
+                        replicated,
                         drops_all_entries,
-                    } => self.save_raft_snapshot(index, drops_all_entries),
+                    } => self.save_raft_snapshot(metadata, &replicated, drops_all_entries),
                     MaintenanceTask::PrepareLog => self.prepare_log(),
                     MaintenanceTask::FreeLogFiles => {}
                 }
@@ -342,8 +344,13 @@ impl MaintenanceLoop {
         }
     }
 
-    /// Syncs the store, saves a raft snapshot of it, and has the raft log remove what is older.
-    fn save_raft_snapshot(&self, index: Index, drops_all_entries: bool) {
+    /// Syncs the store, saves a raft snapshot, and has the raft log remove what is older.
+    fn save_raft_snapshot(
+        &self,
+        metadata: raftpb::SnapshotMetadata,
+        replicated: &Replicated,
+        drops_all_entries: bool,
+    ) {
         match self.store.sync_step() {
             Ok(()) => {}
             Err(SyncError::NoSpace(error)) => {
@@ -359,19 +366,12 @@ impl MaintenanceLoop {
         if let Err(error) = self.received.remove_installed(&self.store) {
             tracing::warn!(error = %error, "failed to remove received changes that are no longer needed");
         }
-        let commit = self.store.synced();
-        debug_assert!(commit.applied_index >= index);
+        debug_assert!(self.store.synced().applied_index >= metadata.index);
         tracing::info!(
-            "local-member-applied-index" = commit.applied_index,
+            "local-member-applied-index" = metadata.index,
             "snapshot-forced" = drops_all_entries,
             "triggering snapshot"
         );
-        let replicated = self.status.replicated();
-        let metadata = raftpb::SnapshotMetadata {
-            conf_state: commit.conf_state.clone(),
-            index: commit.applied_index,
-            term: commit.term,
-        };
         let cluster_version = replicated.versions.version().map(|version| version.to_string());
         let removed = replicated.membership.removed().map(|id| id.to_string());
         let data = v2store::encode(&replicated.members, removed, cluster_version.as_deref());

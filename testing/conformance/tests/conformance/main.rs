@@ -26,6 +26,7 @@ mod metrics;
 mod mistakes;
 mod our_tools;
 mod permissions;
+mod raft_snapshots;
 mod random_requests;
 mod replacement;
 mod security;
@@ -61,6 +62,7 @@ fn main() -> ExitCode {
         ("mistakes", mistakes::trials()),
         ("our_tools", our_tools::trials()),
         ("permissions", permissions::trials()),
+        ("raft_snapshots", raft_snapshots::trials()),
         ("random_requests", random_requests::trials()),
         ("replacement", replacement::trials()),
         ("scripts", script::trials::of_directory("")),

@@ -11,7 +11,7 @@ use lease::Lessor;
 use metrics::{Histogram, Metrics};
 use mvcc::Head;
 use parking_lot::Mutex;
-use proto::raftpb::{ConfState, Entry, EntryType, Snapshot};
+use proto::raftpb::{ConfState, Entry, EntryType, Snapshot, SnapshotMetadata};
 use state_machine::history;
 use state_machine::state_hash::StateHashes;
 use state_machine::{Applied, Effect, Machine};
@@ -243,9 +243,13 @@ impl Applier {
         {
             self.snapshot_index = last.index;
             self.bytes_since_snapshot = 0;
-            let index = last.index;
             self.maintenance.push_unbounded(MaintenanceTask::RaftSnapshot {
-                index,
+                metadata: SnapshotMetadata {
+                    conf_state: Some(self.conf_state.clone()),
+                    index: last.index,
+                    term: last.term,
+                },
+                replicated: self.status.replicated(),
                 drops_all_entries: is_downgraded,
             });
         }

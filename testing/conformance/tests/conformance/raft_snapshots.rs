@@ -1,0 +1,36 @@
+//! The `.snap` files of a member.
+
+use std::fs;
+
+use conformance::trial::{self, Trial};
+use testkit::http;
+use testkit::server::Server;
+use testkit::tools::Tools;
+
+pub fn trials() -> Vec<Trial> {
+    let work = |tools: &Tools| trial::runtime()?.block_on(each_interval_gets_its_file(tools));
+    vec![Trial::new("each_interval_gets_its_file", work)]
+}
+
+/// The writes come while the maintenance loop still prepares a file for the log.
+async fn each_interval_gets_its_file(tools: &Tools) -> Result<(), String> {
+    let flags = ["--snapshot-count=10", "--max-snapshots=0"].map(str::to_owned);
+    let mut server = Server::start(&tools.ours, &flags).await?;
+    for _ in 0..55 {
+        let put = http::request(server.address(), "POST", "/v3/kv/put", r#"{"key": "YQ=="}"#).await;
+        put.map_err(|error| error.to_string())?;
+    }
+    server.stop().await?;
+    let files = fs::read_dir(server.data_dir().join("member/snap")).map_err(|error| error.to_string())?;
+    let index = |name: &str| u64::from_str_radix(name.strip_suffix(".snap")?.split_once('-')?.1, 16).ok();
+    let mut indexes: Vec<u64> = files
+        .filter_map(|file| index(file.ok()?.file_name().to_str()?))
+        .collect();
+    indexes.sort_unstable();
+    // The member's own entries may be applied together with a put.
+    let is_regular = indexes.is_sorted_by(|a, b| (11..=13).contains(&(b - a)));
+    match indexes.len() >= 4 && is_regular {
+        true => Ok(()),
+        false => Err(format!("there are snapshots at {indexes:?}")),
+    }
+}
