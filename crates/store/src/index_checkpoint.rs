@@ -1,7 +1,7 @@
 //! The file format of index checkpoints: the key index as of one revision, and where the changes are.
 //!
 //! `docs/formats/store.md` describes it. The file is written and read in parts of bounded size, so neither
-//! needs memory for a second index. `index_writer` decides when and from what it is written.
+//! needs memory for a second index. `index_schedule` decides when it is written, and `index_writer` writes it.
 
 use std::collections::HashMap;
 use std::path::Path;

@@ -22,6 +22,7 @@ use crate::Store;
 use crate::error::{DiskError, RewriteError, SyncError};
 use crate::files::{FRAME_LEN, checkpoint_name, frame_head};
 use crate::index_checkpoint::{IndexEnd, IndexPart, KeysPart};
+use crate::index_schedule::IndexAction;
 use crate::writer::{Edit, Writer, remove_leftover};
 
 /// Number of keys that are written while the index is locked once, between two pauses: some 50 µs.
@@ -61,7 +62,7 @@ impl IndexCoverage {
         }
     }
 
-    fn is_unusable(&self) -> bool {
+    pub fn is_unusable(&self) -> bool {
         self.revision == 0
     }
 }
@@ -82,7 +83,7 @@ pub(crate) struct IndexJob {
 impl Store {
     /// Continues to write an index checkpoint, if one is due, and writes about `budget` bytes. Returns
     /// whether there is more to write. Calls `pause` often, while the index is not locked. Abandons the checkpoint if
-    /// the disk is nearly full.
+    /// the disk is nearly full. A step that ends may leave tombstones for [`rewrite_step`](Self::rewrite_step) to drop.
     ///
     /// `mvcc` must belong to this store. All changes that compaction steps have dropped from its index must
     /// have been passed to [`mark_dead`](Self::mark_dead) before.
@@ -109,9 +110,14 @@ impl Writer {
                 return Ok(false);
             }
             Some(job) => job,
-            None if self.unread_bytes(store) < self.index_checkpoint_interval(store) => return Ok(false),
-            None if !self.has_room_for_checkpoint(store) => return Ok(false),
-            None => self.begin_checkpoint(store, mvcc)?,
+            None => match self.next_index_action(store)? {
+                IndexAction::Write => self.begin_checkpoint(store, mvcc)?,
+                IndexAction::Discard => {
+                    self.discard_index_checkpoint(store)?;
+                    return Ok(false);
+                }
+                IndexAction::Keep => return Ok(false),
+            },
         };
         let name = job.name.clone();
         let result = self.continue_checkpoint(store, mvcc, budget, pause, job);
@@ -123,26 +129,25 @@ impl Writer {
         result
     }
 
-    /// The size of a checkpoint is not known in advance. Each attempt that fails doubles the estimate, so there are few.
-    fn has_room_for_checkpoint(&self, store: &Store) -> bool {
-        let estimate = self.index_coverage.bytes.max(2 * self.abandoned_index_bytes);
-        !store.is_below_reserve(store.free_bytes().saturating_sub(estimate))
+    /// Continues without an index checkpoint, so that rewriting may drop all dead tombstones. Until there is a new one, a
+    /// start reads every segment.
+    pub fn discard_index_checkpoint(&mut self, store: &Store) -> Result<(), SyncError> {
+        self.abandon_index_job(store);
+        let mut manifest = self.manifest.clone();
+        manifest.index_checkpoint.clear();
+        let edit = Edit {
+            manifest,
+            state: None,
+            dead: None,
+        };
+        self.edit(store, edit)?;
+        self.index_coverage = IndexCoverage::none();
+        Ok(())
     }
 
-    /// Number of bytes in segments that a start would have to read.
-    fn unread_bytes(&self, store: &Store) -> u64 {
-        let state = store.state.read();
-        let sealed = state.sealed.iter();
-        let unread = sealed.filter(|segment| !self.index_coverage.segments.contains(&segment.id));
-        unread.map(|segment| segment.len).sum::<u64>() + state.open.len
-    }
-
-    /// There is a new checkpoint only after at least as many bytes of segments, so checkpoints at most double
-    /// the bytes written.
-    fn index_checkpoint_interval(&self, store: &Store) -> u64 {
-        match self.index_coverage.is_unusable() {
-            true => 0,
-            false => store.options.index_checkpoint_min.max(self.index_coverage.bytes),
+    pub fn abandon_index_job(&mut self, store: &Store) {
+        if let Some(job) = self.index_job.take() {
+            remove_leftover(store, &job.name);
         }
     }
 

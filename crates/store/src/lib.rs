@@ -41,6 +41,7 @@ mod error;
 mod extend;
 mod files;
 mod index_checkpoint;
+mod index_schedule;
 mod index_writer;
 mod load;
 mod lz4;

@@ -125,6 +125,9 @@ impl Store {
         let (policy, total) = self.write(|writer| {
             writer.sync(self)?;
             writer.damaged.clear();
+            if writer.kept_tombstone_bytes(self)? * THOROUGH_DEAD_PART > self.size() {
+                writer.discard_index_checkpoint(self)?;
+            }
             let open = self.state.read().open.extent(writer.tombstones_kept_after());
             if open.has_more_dead_than(THOROUGH_DEAD_PART) {
                 writer.seal(self)?;
@@ -193,7 +196,7 @@ impl Writer {
             Some(job) => job,
             None => match self.begin(store, policy)? {
                 Begun::Job(job) => *job,
-                Begun::Incompressible => return Ok(Rewriting::Done),
+                Begun::Incompressible | Begun::Sealed => return Ok(Rewriting::Done),
                 Begun::Nothing => return Ok(Rewriting::Idle),
             },
         };
@@ -230,9 +233,10 @@ impl Writer {
     }
 
     fn begin(&mut self, store: &Store, policy: RewritePolicy) -> Result<Begun, RewriteError> {
-        let (sealed, open_first) = {
+        let (sealed, open_first, open_len, open_live) = {
             let state = store.state.read();
-            (Arc::clone(&state.sealed), state.open.first)
+            let open = &state.open;
+            (Arc::clone(&state.sealed), open.first, open.len, open.live_bytes())
         };
         let extents = self.extents(&sealed, store.options.compression);
         let target = store.segment_target();
@@ -248,6 +252,11 @@ impl Writer {
             _ => None,
         };
         let is_planned = planned.is_some();
+        // The store has shrunk since the last write. If no other follows, no sync seals this segment.
+        if !is_planned && open_len >= target && open_live < open_len / 2 {
+            self.seal(store)?;
+            return Ok(Begun::Sealed);
+        }
         let Some(range) = planned.or_else(compressible) else {
             return Ok(Begun::Nothing);
         };
@@ -473,6 +482,8 @@ enum Begun {
     Job(Box<Job>),
     /// Segments were not compressed yet, but that would save too little.
     Incompressible,
+    /// The open segment was sealed, so that the next job can rewrite it.
+    Sealed,
     Nothing,
 }
 

@@ -289,19 +289,25 @@ impl Segment {
         self.revisions.tombstone(i) && self.revisions.revision(i).main > tombstones_after
     }
 
-    /// The size of the segment if tombstones after this main revision must be kept.
-    pub fn extent(&self, tombstones_after: i64) -> Extent {
-        let liveness = self.liveness.lock();
-        let mut live = liveness.live_bytes;
+    /// Bytes of the dead tombstones after this main revision.
+    pub fn kept_tombstone_bytes(&self, tombstones_after: i64) -> u64 {
         if self
             .revisions
             .last()
-            .is_some_and(|last| last.main > tombstones_after)
+            .is_none_or(|last| last.main <= tombstones_after)
         {
-            let dead = self.revisions.tombstones().filter(|i| liveness.dead.contains(*i));
-            let kept = dead.filter(|i| self.is_kept(*i, tombstones_after));
-            live += kept.map(|i| self.revisions.record_len(i)).sum::<u64>();
+            return 0;
         }
+        let liveness = self.liveness.lock();
+        let dead = self.revisions.tombstones().filter(|i| liveness.dead.contains(*i));
+        let kept = dead.filter(|i| self.is_kept(*i, tombstones_after));
+        kept.map(|i| self.revisions.record_len(i)).sum()
+    }
+
+    /// The size of the segment if tombstones after this main revision must be kept.
+    pub fn extent(&self, tombstones_after: i64) -> Extent {
+        // In this order, a tombstone that dies in between is not counted twice.
+        let live = self.kept_tombstone_bytes(tombstones_after) + self.live_bytes();
         Extent {
             id: self.id,
             payload: self.len - self.file.records_start(),

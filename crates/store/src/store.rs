@@ -94,6 +94,8 @@ pub struct Store {
     /// Bytes of all segments and unsynced batches. `live` counts only the live records.
     pub(crate) size: AtomicU64,
     pub(crate) live: AtomicU64,
+    /// Number of calls of [`mark_dead`](Self::mark_dead) that have ended.
+    pub(crate) dead_marks: AtomicU64,
     /// Cloned by each snapshot, so that the reference count is the number of snapshots plus one.
     pub(crate) snapshots: Arc<()>,
     pub(crate) removed: RemovedFiles,
@@ -151,6 +153,7 @@ impl Store {
             let bytes: u64 = revs.iter().map(|rev| state.mark_dead(*rev)).sum();
             self.live.fetch_sub(bytes, Ordering::Relaxed);
         }
+        self.dead_marks.fetch_add(1, Ordering::Release);
     }
 
     /// Bytes of the segment files, including what the next sync will add.

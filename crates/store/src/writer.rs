@@ -14,6 +14,7 @@ use crate::error::{DiskError, SyncError};
 use crate::files::{
     DeadFile, MANIFEST_NEXT, Manifest, StateFile, TableEntry, checkpoint_name, segment_name, write_message,
 };
+use crate::index_schedule::KeptTombstones;
 use crate::index_writer::{IndexCoverage, IndexJob};
 use crate::rewrite::Job;
 use crate::segment::{SEGMENT_HEADER, Segment, SegmentFile};
@@ -38,6 +39,7 @@ pub(crate) struct Writer {
     pub checkpoint_bytes: u64,
     pub bytes_since_checkpoint: u64,
     pub index_coverage: IndexCoverage,
+    pub kept_tombstones: Option<KeptTombstones>,
     /// IDs of segments that are not compressed because it would save too little.
     pub incompressible: HashSet<u64>,
     /// IDs of segments in which a job could not read a live record, and their live bytes at that time. Such a
@@ -194,7 +196,7 @@ impl Writer {
         segments.chain(checkpoints.cloned()).chain(job).chain(index_job)
     }
 
-    fn edit(&mut self, store: &Store, edit: Edit) -> Result<(), SyncError> {
+    pub fn edit(&mut self, store: &Store, edit: Edit) -> Result<(), SyncError> {
         let staged = self.stage(store, edit).map_err(SyncError::retryable)?;
         self.publish(store, staged)
     }

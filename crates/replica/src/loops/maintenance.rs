@@ -201,12 +201,18 @@ impl MaintenanceLoop {
     /// is no more to write.
     fn write_step(&mut self) -> Result<Option<Duration>, RewriteError> {
         let pace = self.disk.pace();
-        let (started, budget) = (Instant::now(), pace.step_bytes());
+        let budget = pace.step_bytes();
+        // First, because this may free tombstones for rewriting. An error of one step does not prevent the other.
+        let checkpointed = self
+            .store
+            .checkpoint_step(&self.mvcc, budget, &|| self.pacer.pause());
+        let started = Instant::now();
         let rewriting = self.store.rewrite_step(budget, &|| self.pace_rewriting())?;
         let took = started.elapsed();
-        let is_checkpointing = self
-            .store
-            .checkpoint_step(&self.mvcc, budget, &|| self.pacer.pause())?;
+        let is_checkpointing = match checkpointed {
+            Err(_) if matches!(rewriting, Rewriting::Working | Rewriting::Done) => false,
+            checkpointed => checkpointed?,
+        };
         let revision = self.mvcc.current();
         let has_writes = std::mem::replace(&mut self.last_revision, revision) != revision;
         let pause = pace.step_pause();

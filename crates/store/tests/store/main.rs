@@ -8,3 +8,4 @@ mod formats;
 mod full_disk;
 mod model;
 mod readers;
+mod space;

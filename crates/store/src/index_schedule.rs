@@ -1,0 +1,103 @@
+//! Decides when an index checkpoint is written, and when one is given up.
+//!
+//! A checkpoint shortens the start, but takes space: its own, and that of the later tombstones, which rewriting has to
+//! keep for it. When that is much, a new checkpoint replaces it. If the disk has no room for one, the store does without.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::Store;
+use crate::error::SyncError;
+use crate::writer::Writer;
+
+pub(crate) enum IndexAction {
+    Keep,
+    Write,
+    Discard,
+}
+
+/// The bytes of dead tombstones that are kept for the index checkpoint. Counting them takes a while.
+#[derive(Clone, Copy)]
+pub(crate) struct KeptTombstones {
+    /// [`Writer::tombstones_kept_after`] and [`Store::dead_marks`] at the time of the count.
+    as_of: (i64, u64),
+    bytes: u64,
+}
+
+impl Writer {
+    pub fn next_index_action(&mut self, store: &Store) -> Result<IndexAction, SyncError> {
+        let kept = self.kept_tombstone_bytes(store)?;
+        let (bytes, negligible) = (self.index_coverage.bytes, store.options.segment_bytes_min);
+        // A change takes less space in a checkpoint than in its record, so most of these changes are gone.
+        let is_oversized = bytes > negligible + 2 * plain_bytes(store);
+        let frees_space = is_oversized || kept >= negligible;
+        // A new checkpoint is worth its cost if it frees about as much as it takes.
+        let is_due = is_oversized
+            || kept >= negligible.max(bytes.min(store.size_in_use()))
+            || self.unread_bytes(store) >= self.index_checkpoint_interval(store);
+        if !is_due && !frees_space {
+            return Ok(IndexAction::Keep);
+        }
+        Ok(match self.has_room_for_checkpoint(store) {
+            true if is_due => IndexAction::Write,
+            false if frees_space => IndexAction::Discard,
+            _ => IndexAction::Keep,
+        })
+    }
+
+    /// Bytes of the dead tombstones that rewriting has to keep.
+    pub fn kept_tombstone_bytes(&mut self, store: &Store) -> Result<u64, SyncError> {
+        let after = self.tombstones_kept_after();
+        if after == i64::MAX {
+            return Ok(0);
+        }
+        let as_of = (after, store.dead_marks.load(Ordering::Acquire));
+        if let Some(kept) = self.kept_tombstones.filter(|kept| kept.as_of == as_of) {
+            return Ok(kept.bytes);
+        }
+        // Some may not be in a segment yet.
+        self.sync(store)?;
+        let (sealed, open) = {
+            let state = store.state.read();
+            (Arc::clone(&state.sealed), state.open.freeze())
+        };
+        let segments = sealed.iter().map(|segment| &**segment).chain([&open]);
+        let bytes = segments.map(|segment| segment.kept_tombstone_bytes(after)).sum();
+        self.kept_tombstones = Some(KeptTombstones { as_of, bytes });
+        Ok(bytes)
+    }
+
+    /// The size of a checkpoint is not known in advance. Each attempt that fails doubles the estimate, so there are few.
+    fn has_room_for_checkpoint(&self, store: &Store) -> bool {
+        let estimate = self.index_coverage.bytes.max(2 * self.abandoned_index_bytes);
+        !store.is_below_reserve(store.free_bytes().saturating_sub(estimate))
+    }
+
+    /// Number of bytes in segments that a start would have to read.
+    fn unread_bytes(&self, store: &Store) -> u64 {
+        let state = store.state.read();
+        let sealed = state.sealed.iter();
+        let unread = sealed.filter(|segment| !self.index_coverage.segments.contains(&segment.id));
+        unread.map(|segment| segment.len).sum::<u64>() + state.open.len
+    }
+
+    /// There is a new checkpoint only after at least as many bytes of segments, so checkpoints at most double
+    /// the bytes written.
+    fn index_checkpoint_interval(&self, store: &Store) -> u64 {
+        match self.index_coverage.is_unusable() {
+            true => 0,
+            false => store.options.index_checkpoint_min.max(self.index_coverage.bytes),
+        }
+    }
+}
+
+/// Bytes that the changes in all segments would have without compression.
+fn plain_bytes(store: &Store) -> u64 {
+    let state = store.state.read();
+    state
+        .sealed
+        .iter()
+        .map(|segment| segment.plain_bytes)
+        .sum::<u64>()
+        + state.open.plain_bytes
+}
