@@ -17,6 +17,7 @@ use wal::{Preparer, SnapDir};
 
 use super::Failure;
 use super::log::{LogWrite, save_snapshot};
+use super::maintenance_schedule::Schedule;
 use super::raft::{Command, RaftLoop};
 use crate::compactions::Compactions;
 use crate::disk_pace::{DiskMonitor, DiskPace, DiskUsage};
@@ -115,11 +116,12 @@ impl MaintenanceLoop {
     /// Runs until the queue is closed.
     pub fn run(mut self) {
         let mut tasks = Vec::new();
-        let mut pause = Duration::ZERO;
+        let mut schedule = Schedule::new(Instant::now());
         if self.disk.is_disk_nearly_full() {
             warn_of_full_disk();
         }
-        while self.queue.drain(&mut tasks, Some(Instant::now() + pause)) {
+        while self.queue.drain(&mut tasks, Some(schedule.next())) {
+            let has_tasks = !tasks.is_empty();
             for task in tasks.drain(..) {
                 match task {
                     MaintenanceTask::Compact(revision) => self.compact(revision),
@@ -137,20 +139,30 @@ impl MaintenanceLoop {
             if self.needs_log_file {
                 self.prepare_log();
             }
-            pause = match self.write_step() {
-                Ok(Some(pause)) => pause,
-                Ok(None) if self.verify_step() => VERIFY_PAUSE,
-                Ok(None) if self.store.removed_files().bytes_in_use() > 0 => READERS_CHECK_INTERVAL,
-                Ok(None) => REWRITE_CHECK_INTERVAL,
-                Err(error) => {
-                    tracing::warn!(error = %error, "failed to rewrite files of the store; will try again");
-                    match error {
-                        // The next step leaves the damaged segment out.
-                        RewriteError::Damaged(_) => VERIFY_PAUSE,
-                        _ => REWRITE_CHECK_INTERVAL,
-                    }
+            if has_tasks || schedule.is_write_due(Instant::now()) {
+                let pause = self.write();
+                schedule.write_at = Instant::now() + pause;
+            }
+            if schedule.is_verification_due(Instant::now()) {
+                schedule.verify_at = self.verify_step().then(|| Instant::now() + VERIFY_PAUSE);
+            }
+        }
+    }
+
+    /// Does a step of writing. Returns the pause before the next one.
+    fn write(&mut self) -> Duration {
+        match self.write_step() {
+            Ok(Some(pause)) => pause,
+            Ok(None) if self.store.removed_files().bytes_in_use() > 0 => READERS_CHECK_INTERVAL,
+            Ok(None) => REWRITE_CHECK_INTERVAL,
+            Err(error) => {
+                tracing::warn!(error = %error, "failed to rewrite files of the store; will try again");
+                match error {
+                    // The next step leaves the damaged segment out.
+                    RewriteError::Damaged(_) => VERIFY_PAUSE,
+                    _ => REWRITE_CHECK_INTERVAL,
                 }
-            };
+            }
         }
     }
 
