@@ -361,7 +361,9 @@ impl StoreFiles {
         let mut replay = Replay::new(state, compacted, index, indexed).map_err(damaged)?;
         replay.segments = kept.segments;
         replay.run(segments.into_iter().zip(limits).collect())?;
-        replay.finish(manifest.rewritten_at).map_err(damaged)?;
+        // The length of all other files is known, so only the open segment can end too early.
+        let too_short = |what| Damage::new(&file.path, end.offset, format_args!("{}, so {what}", end.why));
+        replay.finish(manifest.rewritten_at).map_err(too_short)?;
         let Replay {
             segments: mut sealed,
             index,

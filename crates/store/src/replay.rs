@@ -185,7 +185,7 @@ impl Replay {
     }
 
     /// Compacts the index and counts live bytes as of the last commit. `rewritten_at`: the compact revision
-    /// that the last rewrite relied on.
+    /// that the last rewrite relied on. An error says what the open segment has lost.
     pub fn finish(&mut self, rewritten_at: i64) -> Result<(), &'static str> {
         let Commit {
             revision,
@@ -198,10 +198,10 @@ impl Replay {
             .filter_map(|segment| segment.revisions.last())
             .next_back();
         if last.is_some_and(|last| revision < last.main) {
-            return Err("its segments have revisions after the last commit");
+            return Err("the commit of a change in the store is missing");
         }
         if compact_revision.max(0) < rewritten_at {
-            return Err("it lists segments that were rewritten for a missing compaction");
+            return Err("a compaction is missing for which segments were rewritten");
         }
         let mut cursor = Cursor::default();
         while compact_revision > self.compacted && !cursor.is_done() {

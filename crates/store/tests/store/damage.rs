@@ -129,6 +129,36 @@ fn flipped_bit_in_any_file_is_reported_with_path_and_offset() {
 }
 
 #[test]
+fn damage_before_a_compaction_in_the_open_segment_names_that_segment() {
+    let disk = SimDisk::new();
+    let options = Options {
+        segment_bytes_min: 2000,
+        ..small_options()
+    };
+    let mut fixture = open(&disk, options.clone()).unwrap();
+    let mut missing_compactions = 0;
+    for _ in 0..200 {
+        fixture.apply(2);
+        fixture.sync();
+        fixture.compact_whole_index();
+        fixture.rewrite_until_idle();
+        let (image, path) = (disk.after_crash(Keep::None), open_segment(&disk));
+        if image.contents(&path).len() > 40 {
+            image.flip_bit(&path, 40, 0);
+        }
+        if let Err(error) = open(&image, options.clone()) {
+            let message = error.to_string();
+            assert!(
+                message.starts_with(&format!("{} is damaged at byte 32", path.display())),
+                "{message}"
+            );
+            missing_compactions += usize::from(message.contains("compaction"));
+        }
+    }
+    assert!(missing_compactions > 0);
+}
+
+#[test]
 fn store_that_fails_to_open_is_unchanged() {
     let disk = SimDisk::new();
     let replay_from = used_store(&disk).commit().applied_index + 1;
