@@ -771,9 +771,8 @@ impl File for SimFile {
 
     fn write_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
         self.writable()?;
-        let mut bytes: Vec<u8> = parts.iter().flat_map(|part| part.iter().copied()).collect();
         let mut state = self.disk.0.lock();
-        let len = bytes.len() as u64;
+        let len = parts.iter().map(|part| part.len() as u64).sum();
         let powered = state.begin(|| Op::Write {
             path: self.path.clone(),
             offset,
@@ -785,7 +784,8 @@ impl File for SimFile {
             .saturating_add(free_bytes)
             .saturating_sub(offset)
             .min(len);
-        bytes.truncate(fits as usize);
+        let bytes = parts.iter().flat_map(|part| part.iter().copied());
+        let bytes: Vec<u8> = bytes.take(fits as usize).collect();
         if !bytes.is_empty() {
             content.write(op, offset as usize, &bytes);
         }

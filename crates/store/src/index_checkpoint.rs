@@ -61,6 +61,13 @@ pub(crate) struct SegmentChanges {
     pub live_bytes: u64,
     #[prost(fixed64, repeated, tag = "12")]
     pub with_lease: Vec<u64>,
+    /// The upper bits of `starts`, `gaps` and `end`, see [`Offsets`](crate::offsets::Offsets).
+    #[prost(uint64, repeated, tag = "13")]
+    pub start_wraps: Vec<u64>,
+    #[prost(uint64, repeated, tag = "14")]
+    pub gap_wraps: Vec<u64>,
+    #[prost(uint32, tag = "15")]
+    pub end_high: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]

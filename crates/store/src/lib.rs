@@ -45,6 +45,7 @@ mod index_schedule;
 mod index_writer;
 mod load;
 mod lz4;
+mod offsets;
 mod read;
 mod read_cache;
 mod recovery;

@@ -9,7 +9,7 @@
 //! Changes are compressed as they are written. Otherwise the new content could take several times the disk space and the
 //! quota that it takes on the other member.
 
-use std::io::{self, IoSlice};
+use std::io::IoSlice;
 use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
@@ -137,7 +137,7 @@ impl Load<'_> {
             compact_revision: -1,
             ..Commit::default()
         });
-        if !self.has_room_for(&batch) {
+        if self.is_segment_full() {
             self.seal(self.dictionary_for(&batch))?;
         }
         let Some(compressor) = &mut self.compressor else {
@@ -173,17 +173,15 @@ impl Load<'_> {
     pub fn push(&mut self, batch: &SealedBatch) -> Result<(), LoadError> {
         self.flush()?;
         // Compressed segments have no table records and commits.
-        if self.compressor.is_some() || !self.has_room_for(batch) {
+        if self.compressor.is_some() || self.is_segment_full() {
             self.seal(vec![])?;
         }
         self.write(batch, &batch.bytes)
     }
 
-    fn has_room_for(&self, batch: &SealedBatch) -> bool {
+    fn is_segment_full(&self) -> bool {
         let target = self.files.store.segment_target_of(self.size);
-        self.open.len < target
-            && self.open.plain_bytes < COMPRESSED_TOGETHER * target
-            && self.open.len + batch.bytes.len() as u64 <= u64::from(u32::MAX)
+        self.open.len >= target || self.open.plain_bytes >= COMPRESSED_TOGETHER * target
     }
 
     /// Writes the records of a batch, compressed or not.
@@ -191,11 +189,7 @@ impl Load<'_> {
         debug_assert!(batch.changes.iter().all(|change| change.rev.main > self.revision));
         let len = records.len() as u64;
         let SegmentFile { path, file, .. } = &*self.open.file;
-        let too_large = self.open.len + len > u64::from(u32::MAX);
-        let written = match too_large {
-            true => Err(io::ErrorKind::FileTooLarge.into()),
-            false => file.write_at(&[IoSlice::new(records)], self.open.len),
-        };
+        let written = file.write_at(&[IoSlice::new(records)], self.open.len);
         written.map_err(DiskError::at("writing", path))?;
         self.open.len += len;
         self.open.plain_bytes += batch.bytes.len() as u64;

@@ -164,7 +164,7 @@ impl Replay {
             self.unread.insert(segment.id);
         }
         for KeyChange { key, change, .. } in changes {
-            let key = &keys[key.start as usize..key.end as usize];
+            let key = &keys[key];
             if change.rev.main > self.indexed {
                 self.index.restore(key, change, self.compacted, &mut self.dropped);
             } else if !self.index.retains(key, change.rev, self.compacted) {
@@ -239,7 +239,7 @@ struct KeyChange {
     /// The first 8 bytes after the prefix that all keys share. Most comparisons need only these.
     head: u64,
     /// Where the key is in [`SegmentContents::keys`].
-    key: Range<u32>,
+    key: Range<usize>,
     change: Restored,
 }
 
@@ -291,11 +291,6 @@ impl SegmentContents {
     }
 
     fn read(segment: Segment, limits: &Limits) -> Result<SegmentContents, OpenError> {
-        if limits.end > u64::from(u32::MAX) {
-            return Err(
-                Damage::new(&segment.file.path, 0, "it exceeds the maximum size of a segment").into(),
-            );
-        }
         let mut scanner = Scanner::new(Arc::clone(&segment.file), u64::from(SEGMENT_HEADER), limits.end);
         let mut contents = SegmentContents::new(segment);
         let damaged = |segment: &Segment, at, what| Damage::new(&segment.file.path, at, what);
@@ -324,7 +319,7 @@ impl SegmentContents {
             changes,
             ..
         } = self;
-        let key = |at: &Range<u32>| &keys[at.start as usize..at.end as usize];
+        let key = |at: &Range<usize>| &keys[at.clone()];
         for change in changes.iter_mut() {
             let rest = &key(&change.key)[*shared..];
             let mut head = [0; 8];
@@ -380,11 +375,10 @@ impl SegmentContents {
                         return Ok(());
                     }
                 }
-                // Keys are part of a segment, whose offsets have 32 bits.
-                let start = self.keys.len() as u32;
+                let start = self.keys.len();
                 self.shared = match self.changes.first() {
                     None => kv.key.len(),
-                    Some(first) => shared_len(&self.keys[first.key.start as usize..][..self.shared], kv.key),
+                    Some(first) => shared_len(&self.keys[first.key.start..][..self.shared], kv.key),
                 };
                 self.keys.extend_from_slice(kv.key);
                 let change = Restored {
@@ -393,7 +387,7 @@ impl SegmentContents {
                     version: kv.version,
                     tombstone,
                 };
-                let key = start..self.keys.len() as u32;
+                let key = start..self.keys.len();
                 self.changes.push(KeyChange { head: 0, key, change });
             }
             Kind::Dictionary => {}

@@ -18,6 +18,7 @@ use mvcc::record::HEADER_LEN;
 use types::Revision;
 
 use crate::index_checkpoint::{Base, SegmentChanges};
+use crate::offsets::Offsets;
 
 /// A growing set of small integers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,13 +86,13 @@ pub(crate) struct RevisionIndex {
     bases: Vec<(usize, i64)>,
     mains: Vec<u32>,
     subs: Vec<u32>,
-    starts: Vec<u32>,
-    gaps: Vec<u32>,
+    starts: Offsets,
+    gaps: Offsets,
     /// Sizes of the `KeyValue`s before compression. Empty: nothing is compressed.
     lengths: Vec<u32>,
     tombstones: BitSet,
     with_lease: BitSet,
-    end: u32,
+    end: u64,
 }
 
 impl RevisionIndex {
@@ -101,12 +102,12 @@ impl RevisionIndex {
             bases: Vec::new(),
             mains: Vec::new(),
             subs: Vec::new(),
-            starts: Vec::new(),
-            gaps: Vec::new(),
+            starts: Offsets::default(),
+            gaps: Offsets::default(),
             lengths: Vec::new(),
             tombstones: BitSet::default(),
             with_lease: BitSet::default(),
-            end: start,
+            end: start.into(),
         }
     }
 
@@ -125,9 +126,18 @@ impl RevisionIndex {
             ..
         } = changes;
         let count = mains.len();
+        let starts = Offsets {
+            low: starts,
+            wraps: changes.start_wraps,
+        };
+        let gaps = Offsets {
+            low: gaps,
+            wraps: changes.gap_wraps,
+        };
+        let last_end = u64::from(changes.end_high) << 32 | u64::from(changes.end);
         let bases: Vec<(usize, i64)> = bases.iter().map(|base| (base.from as usize, base.main)).collect();
         let ends = bases.iter().skip(1).map(|(from, _)| *from).chain([count]);
-        let is_valid = starts.len() == count
+        let is_valid = starts.low.len() == count
             && (subs.is_empty() || subs.len() == count)
             && (lengths.is_empty() || lengths.len() == count)
             && bases.first().is_none_or(|(from, _)| *from == 0)
@@ -138,11 +148,13 @@ impl RevisionIndex {
                 .iter()
                 .zip(ends)
                 .all(|((from, _), end)| mains.get(*from..end).is_some_and(|mains| mains.is_sorted()))
-            && starts.first().is_none_or(|first| *first >= start)
-            && starts.is_sorted_by(|a, b| a < b)
-            && starts.last().is_none_or(|last| *last < changes.end)
-            && gaps.is_sorted()
-            && u64::from(changes.end) <= end;
+            && starts.is_valid()
+            && starts.get(0).is_none_or(|first| first >= u64::from(start))
+            && starts
+                .get(count.saturating_sub(1))
+                .is_none_or(|last| last < last_end)
+            && gaps.is_valid()
+            && last_end <= end;
         is_valid.then_some(RevisionIndex {
             bases,
             mains,
@@ -152,7 +164,7 @@ impl RevisionIndex {
             lengths,
             tombstones: BitSet::from_words(tombstones),
             with_lease: BitSet::from_words(with_lease),
-            end: changes.end,
+            end: last_end,
         })
     }
 
@@ -166,7 +178,10 @@ impl RevisionIndex {
             bases: self.bases.iter().map(base).collect(),
             tombstones: self.tombstones.words().to_vec(),
             with_lease: self.with_lease.words().to_vec(),
-            end: self.end,
+            end: self.end as u32,
+            end_high: (self.end >> 32) as u32,
+            start_wraps: self.starts.wraps.clone(),
+            gap_wraps: self.gaps.wraps.clone(),
             ..SegmentChanges::default()
         };
         let piece = move |start: usize| {
@@ -174,20 +189,25 @@ impl RevisionIndex {
             SegmentChanges {
                 mains: of(&self.mains),
                 subs: of(&self.subs),
-                starts: of(&self.starts),
-                gaps: of(&self.gaps),
+                starts: of(&self.starts.low),
+                gaps: of(&self.gaps.low),
                 lengths: of(&self.lengths),
                 ..SegmentChanges::default()
             }
         };
-        let starts = (0..self.len().max(self.gaps.len())).step_by(piece_len);
+        let starts = (0..self.len().max(self.gaps.low.len())).step_by(piece_len);
         std::iter::once(first).chain(starts.map(piece))
     }
 
     /// Adds a change after all others: revisions and offsets ascend.
     pub fn push(&mut self, change: NewChange) {
-        let NewChange { rev, len, kv_len, .. } = change;
-        let start = u32::try_from(change.start).expect("a segment is sealed long before 4 GiB");
+        let NewChange {
+            rev,
+            start,
+            len,
+            kv_len,
+            ..
+        } = change;
         debug_assert!(start >= self.end && self.last().is_none_or(|last| last < rev));
         let base = self.bases.last().map(|(_, base)| rev.main - base);
         let main = base.and_then(|main| u32::try_from(main).ok()).unwrap_or_else(|| {
@@ -217,7 +237,7 @@ impl RevisionIndex {
         }
         self.mains.push(main);
         self.starts.push(start);
-        self.end = start + len;
+        self.end = start + u64::from(len);
     }
 
     pub fn len(&self) -> usize {
@@ -255,13 +275,9 @@ impl RevisionIndex {
 
     /// Byte range of the `i`th change's record.
     pub fn bytes(&self, i: usize) -> Range<u64> {
-        let start = self.starts[i];
-        let mut end = self.starts.get(i + 1).copied().unwrap_or(self.end);
-        let gap = self.gaps.partition_point(|&gap| gap <= start);
-        if let Some(&gap) = self.gaps.get(gap) {
-            end = end.min(gap);
-        }
-        u64::from(start)..u64::from(end)
+        let start = self.starts.get(i).expect("the number of a change");
+        let next = self.starts.get(i + 1).unwrap_or(self.end);
+        start..self.gaps.first_above(start).map_or(next, |gap| gap.min(next))
     }
 
     pub fn record_len(&self, i: usize) -> u64 {
@@ -277,9 +293,9 @@ impl RevisionIndex {
 
     /// Bytes that all records would have without compression; at most that many if there are gaps.
     pub fn plain_bytes(&self) -> u64 {
-        match (self.starts.first(), self.lengths.len()) {
+        match (self.starts.get(0), self.lengths.len()) {
             (None, _) => 0,
-            (Some(first), 0) => u64::from(self.end - first),
+            (Some(first), 0) => self.end - first,
             (_, count) => {
                 (count * HEADER_LEN) as u64 + self.lengths.iter().map(|len| u64::from(*len)).sum::<u64>()
             }
@@ -326,8 +342,8 @@ impl RevisionIndex {
     pub fn shrink(&mut self) {
         self.mains.shrink_to_fit();
         self.subs.shrink_to_fit();
-        self.starts.shrink_to_fit();
-        self.gaps.shrink_to_fit();
+        self.starts.low.shrink_to_fit();
+        self.gaps.low.shrink_to_fit();
         self.lengths.shrink_to_fit();
         self.tombstones.0.shrink_to_fit();
         self.with_lease.0.shrink_to_fit();
@@ -373,7 +389,7 @@ mod tests {
                 (
                     prop_oneof![20 => 0i64..3, 1 => Just(1i64 << 32)],
                     0u32..3,
-                    prop_oneof![Just(0u32), 1..200u32],
+                    prop_oneof![10 => Just(0u64), 10 => 1..200u64, 1 => (1u64 << 32) - 500..1 << 32, 1 => 0u64..1 << 34],
                     25..90u32,
                     any::<bool>(),
                 ),
@@ -382,7 +398,7 @@ mod tests {
         ) {
             let mut revisions = RevisionIndex::new(32);
             let mut model = BTreeMap::new();
-            let (mut rev, mut offset) = (Revision::new(7, 0), 32);
+            let (mut rev, mut offset) = (Revision::new(7, 0), 32u64);
             for (i, (main, sub, between, len, compressed)) in steps.into_iter().enumerate() {
                 rev = match (i, main) {
                     (0, main) => Revision::new(7 + main, sub),
@@ -395,18 +411,18 @@ mod tests {
                     rev,
                     tombstone: len % 2 == 0,
                     has_lease: len % 3 == 0,
-                    start: offset.into(),
+                    start: offset,
                     len,
                     kv_len,
                 });
-                let bytes = u64::from(offset)..u64::from(offset + len);
+                let bytes = offset..offset + u64::from(len);
                 model.insert(rev, (bytes, len % 2 == 0, len % 3 == 0, kv_len));
-                offset += len;
+                offset += u64::from(len);
             }
             revisions.shrink();
             let encoded: Vec<u8> = revisions.changes(7).flat_map(|piece| prost::Message::encode_to_vec(&piece)).collect();
             let merged = prost::Message::decode(&encoded[..]).expect("pieces of one message");
-            let revisions = RevisionIndex::restore(merged, 32, offset.into()).expect("its own arrays");
+            let revisions = RevisionIndex::restore(merged, 32, offset).expect("its own arrays");
             prop_assert_eq!(revisions.last(), model.keys().next_back().copied());
             for main in model.keys().flat_map(|rev| rev.main - 1..rev.main + 2) {
                 for sub in 0..8 {

@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use crate::segment::Extent;
 
-/// Most bytes that a segment may have without compression. Offsets have 32 bits, and if compression is turned
-/// off, the records must fit into a segment again.
+/// Most bytes that merged segments may have without compression. If compression is turned off, the records must fit
+/// into a segment of less than 4 GiB again, the largest that older releases read.
 const PLAIN_BYTES_MAX: u64 = 1 << 30;
 
 /// Segments are compressed together if they have at most this many times the bytes of a full one: the output is

@@ -70,12 +70,10 @@ impl State {
         let mut end = self.open.len;
         let mut batches = vec![];
         for batch in self.tail.unsynced() {
-            let len = batch.bytes.len() as u64;
-            // Offsets in a segment have 32 bits.
-            if end >= target || end + len > u64::from(u32::MAX) {
+            if end >= target {
                 break;
             }
-            end += len;
+            end += batch.bytes.len() as u64;
             batches.push(Arc::clone(batch));
         }
         let idle = self.tail.unsynced().next().is_none();

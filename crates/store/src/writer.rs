@@ -1,7 +1,7 @@
 //! Changes the files of the store: syncs batches, seals segments and writes checkpoints.
 
 use std::collections::{HashMap, HashSet};
-use std::io::{self, IoSlice};
+use std::io::IoSlice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -17,7 +17,7 @@ use crate::files::{
 use crate::index_schedule::KeptTombstones;
 use crate::index_writer::{IndexCoverage, IndexJob};
 use crate::rewrite::Job;
-use crate::segment::{SEGMENT_HEADER, Segment, SegmentFile};
+use crate::segment::{Segment, SegmentFile};
 use crate::state::{PendingWrite, Position};
 use crate::{Store, Tables};
 
@@ -89,9 +89,6 @@ impl Writer {
             };
             if !work.batches.is_empty() {
                 self.write_batches(store, &work)?;
-            } else if work.at == u64::from(SEGMENT_HEADER) {
-                let too_large = DiskError::at("adding a batch to", &work.file.path);
-                return Err(SyncError::Disk(too_large(io::ErrorKind::FileTooLarge.into())));
             }
             if work.batches.is_empty() || store.state.read().open.len >= target {
                 self.seal(store)?;

@@ -6,6 +6,7 @@ mod damage;
 mod extend;
 mod formats;
 mod full_disk;
+mod huge_batch;
 mod model;
 mod readers;
 mod space;
