@@ -21,6 +21,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -183,13 +184,21 @@ impl Mvcc {
     /// Hashes the history for the compaction to `revision`, before the first
     /// [`compact_step`](Self::compact_step) for it. `previous` is the compact revision before, and that
     /// compaction must be complete. The hash is stored. Calls `pause` often, while the index is not locked.
+    ///
+    /// Fails with [`RangeError::Compacted`] if a history that is compacted further has [replaced](Self::replace) this
+    /// one, before the call or during it.
     pub fn hash_compaction(
         &self,
         previous: i64,
         revision: i64,
         pause: &dyn Fn(),
     ) -> Result<HashKv, RangeError> {
-        let hash = self.hash_at(previous, revision, HashReason::Compaction, pause)?;
+        let hash = self.hash_at(previous, revision, HashReason::Compaction, pause);
+        let _not_replacing = self.index.read();
+        if self.replaced_at.load(Ordering::Relaxed) > previous {
+            return Err(RangeError::Compacted);
+        }
+        let hash = hash?;
         self.hashes.remember(hash);
         Ok(hash)
     }
@@ -487,6 +496,35 @@ mod tests {
             .map(|hash| hash.revision)
             .collect();
         assert_eq!(kept, (10..20).rev().collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn compaction_is_not_hashed_across_an_install() {
+        for is_installed_before in [true, false] {
+            let mut store = Store::new(true);
+            for _ in 0..3 {
+                store.put(b"key", &[0; SLICE_BYTES]);
+            }
+            // The installed history is compacted to its last put.
+            let install = || {
+                let mut index = KeyIndex::new();
+                index.put(b"key", Revision::new(4, 0));
+                let dropped = [Revision::new(2, 0), Revision::new(3, 0)];
+                store.mvcc.replace(index, 4, 4, || store.values.remove(&dropped));
+            };
+            let once = std::sync::Once::new();
+            if is_installed_before {
+                once.call_once(install);
+            }
+            let hash = store.mvcc.hash_compaction(-1, 3, &|| once.call_once(install));
+            assert_eq!(hash, Err(RangeError::Compacted));
+            assert_eq!(store.mvcc.compaction_hashes(), []);
+
+            store.head = Head::new(store.mvcc.clone());
+            store.put(b"key", b"later");
+            store.compact(5);
+            assert_eq!(store.mvcc.compaction_hashes().len(), 1);
+        }
     }
 
     #[test]

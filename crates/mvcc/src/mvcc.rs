@@ -23,6 +23,8 @@ pub struct Mvcc {
     pub(crate) bump_row: Mutex<Option<Revision>>,
     current: AtomicI64,
     compacted: AtomicI64,
+    /// The compact revision of the last history that replaced this one; -1 if none did.
+    pub(crate) replaced_at: AtomicI64,
 }
 
 /// The result of one step of a compaction.
@@ -47,6 +49,7 @@ impl Mvcc {
             bump_row: Mutex::default(),
             current: AtomicI64::new(current),
             compacted: AtomicI64::new(compacted),
+            replaced_at: AtomicI64::new(-1),
         })
     }
 
@@ -93,6 +96,7 @@ impl Mvcc {
         swap();
         let old = std::mem::replace(&mut *live, index);
         self.hashes.clear();
+        self.replaced_at.store(compacted, Ordering::Relaxed);
         // In this order, so that a reader that is refused and tries again finds a revision that can be read.
         self.current.store(current, Ordering::Release);
         self.compacted.store(compacted, Ordering::Release);

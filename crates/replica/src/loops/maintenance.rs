@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use disk::RemovedFiles;
-use mvcc::{Cursor, Mvcc};
+use mvcc::{Cursor, Mvcc, RangeError};
 use proto::raftpb;
 use snapshot_db::v2store;
 use state_transfer::Received;
@@ -356,6 +356,8 @@ impl MaintenanceLoop {
                 "compact-revision" = hash.compact_revision,
                 "storing new hash"
             ),
+            // A snapshot was installed meanwhile.
+            Err(RangeError::Compacted) => {}
             Err(error) => {
                 tracing::warn!(error = %error, revision, "failed to hash the history of a compaction")
             }
