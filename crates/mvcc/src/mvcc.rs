@@ -168,6 +168,12 @@ impl Mvcc {
         self.index.read().retains(key, rev, self.compacted())
     }
 
+    /// Compares the index with the record of a put, see [`KeyIndex::correct`]. Returns whether the index was wrong.
+    pub fn correct(&self, key: &[u8], put: &Restored) -> bool {
+        let is_wrong = self.index.read().contradicts(key, put);
+        is_wrong && self.index.write().correct(key, put)
+    }
+
     /// Visits a part of the index, see [`KeyIndex::export`]. The index is locked for reading meanwhile.
     pub fn export_keys(
         &self,

@@ -54,12 +54,17 @@ impl IndexCoverage {
         }
     }
 
-    /// There is a checkpoint that could not be read. A later start might be able to.
+    /// There is a checkpoint that is wrong or could not be read. A later start might use it.
     pub fn unusable() -> IndexCoverage {
         IndexCoverage {
             revision: 0,
             ..IndexCoverage::none()
         }
+    }
+
+    /// Whether there is a checkpoint with the changes of this main revision.
+    pub fn has(&self, main: i64) -> bool {
+        self.bytes > 0 && main <= self.revision
     }
 
     pub fn is_unusable(&self) -> bool {

@@ -68,3 +68,4 @@ pub use recovery::{Cut, Recovered, UnopenedStore};
 pub use rewrite::Rewriting;
 pub use snapshot::{ChangeSize, Changes, Snapshot};
 pub use store::{Backlog, Options, SEGMENTS, Store, Tables, UNSYNCED_BYTES_MAX};
+pub use verify::Verified;

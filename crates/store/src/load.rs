@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
 use mvcc::{Batch, Mvcc, SealedBatch};
+use parking_lot::MutexGuard;
 use proto::storepb::Commit;
 use types::Revision;
 
@@ -25,6 +26,7 @@ use crate::recovery::{StoreFiles, StoreParts};
 use crate::rewrite_plan::COMPRESSED_TOGETHER;
 use crate::segment::{Segment, SegmentFile};
 use crate::state::Position;
+use crate::verify::Verification;
 use crate::writer::remove_leftover;
 use crate::{Store, Tables};
 
@@ -51,6 +53,8 @@ pub struct Load<'a> {
 pub(crate) struct NewFiles<'a> {
     pub store: &'a Store,
     names: Vec<String>,
+    /// Locked, so that the key index is not corrected while it is copied or replaced.
+    verification: MutexGuard<'a, Verification>,
 }
 
 impl Drop for NewFiles<'_> {
@@ -99,6 +103,7 @@ impl Store {
         let mut files = NewFiles {
             store: self,
             names: Vec::new(),
+            verification: self.verification.lock(),
         };
         let open = files.segment(revision + 1, vec![])?;
         Ok(Load {
@@ -306,6 +311,7 @@ impl Loaded<'_> {
                 store.live.store(live, Ordering::Relaxed);
             });
             if kept_revision.is_none() {
+                *files.verification = Verification::default();
                 store.has_damage.store(false, Ordering::Relaxed);
             }
             let old = std::mem::replace(writer, next);

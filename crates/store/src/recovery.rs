@@ -418,7 +418,7 @@ impl StoreFiles {
             live,
         } = self.into_parts(manifest);
         let (commit, tables) = (state.synced.clone(), Tables::clone(&writer.tables));
-        let verification = Verification::new(&writer.index_coverage);
+        let verification = Verification::new(&state, &writer.index_coverage);
         let store = Arc::new(Store {
             disk,
             dir,

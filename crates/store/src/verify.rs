@@ -1,86 +1,123 @@
-//! Checks the segments that the last start did not read.
+//! Checks what the last start took from an index checkpoint.
 //!
 //! A start that uses an index checkpoint reads only the newest segments. Damage in the others is found when a
 //! record is read, which may be years later. So they are read once in the background after each start.
+//!
+//! The versions in the key index are compared with the records, too. Older releases could count them wrongly after a
+//! crash, and each checkpoint passes them on to the next.
 
 use std::sync::Arc;
 
-use mvcc::ReadError;
-use mvcc::record::Kind;
+use bytes::BytesMut;
+use mvcc::record::{Frame, Kind};
+use mvcc::{KvFields, Mvcc, ReadError, Restored};
 
 use crate::Store;
+use crate::compression::decompress;
 use crate::error::Damage;
 use crate::index_writer::IndexCoverage;
+use crate::revision_index::BitSet;
 use crate::segment::{SEGMENT_HEADER, Scanned, Scanner, Segment};
+use crate::state::{State, segment_of};
+
+/// The result of [`Store::verify_step`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Verified {
+    pub has_more: bool,
+    /// Number of keys whose version in the index was wrong, and is right now.
+    pub corrected_keys: u64,
+}
 
 /// The remaining segments.
+#[derive(Default)]
 pub(crate) struct Verification {
-    /// IDs of the segments, the next one last. Those that no longer exist are skipped: their records were
-    /// checked when they were copied.
-    segments: Vec<u64>,
+    /// IDs and first revisions of the segments, the next one last.
+    segments: Vec<(u64, i64)>,
     current: Option<Current>,
+    /// ID of the last segment that was begun.
+    begun: Option<u64>,
 }
 
 /// A segment that is being checked.
 struct Current {
     segment: Arc<Segment>,
+    dead: BitSet,
     scanner: Scanner,
     /// Number of changes that were read.
     changes: usize,
 }
 
 impl Verification {
-    /// Starts with the segments that were not read because an index checkpoint describes them.
-    pub fn new(unread: &IndexCoverage) -> Verification {
-        let mut segments: Vec<u64> = unread.segments.iter().copied().collect();
-        segments.sort_unstable_by(|a, b| b.cmp(a));
+    /// Starts with the segments that the index checkpoint describes, or from which it has changes.
+    pub fn new(state: &State, coverage: &IndexCoverage) -> Verification {
+        let all = state.sealed.iter().map(|segment| &**segment).chain([&state.open]);
+        let covered =
+            all.filter(|segment| coverage.segments.contains(&segment.id) || coverage.has(segment.first));
         Verification {
-            segments,
-            current: None,
+            segments: covered.rev().map(|segment| (segment.id, segment.first)).collect(),
+            ..Verification::default()
         }
+    }
+
+    /// Returns the next segment, or the one that it was rewritten to unless that was checked.
+    fn next_segment(&mut self, state: &State) -> Option<Arc<Segment>> {
+        let (id, first) = self.segments.pop()?;
+        if id == state.open.id {
+            return Some(Arc::new(state.open.freeze()));
+        }
+        let same = state.sealed.iter().find(|segment| segment.id == id);
+        let segment = same.or_else(|| segment_of(&state.sealed, first))?;
+        (self.begun.replace(segment.id) != Some(segment.id)).then(|| Arc::clone(segment))
     }
 }
 
 impl Store {
-    /// Checks about `budget` bytes of the segments that were not read when the store was opened. Returns
-    /// whether there is more to check. Damage is reported once, with file and offset; the next call continues
-    /// with the next segment.
-    pub fn verify_step(&self, budget: u64) -> Result<bool, ReadError> {
-        let mut verification = self.verification.lock();
-        let Verification { segments, current } = &mut *verification;
-        if current.is_none() {
-            let Some(id) = segments.pop() else {
-                return Ok(false);
-            };
-            let sealed = Arc::clone(&self.state.read().sealed);
-            let segment = sealed.iter().find(|segment| segment.id == id).cloned();
-            *current = segment.map(Current::new);
+    /// Checks about `budget` bytes of the segments that the index checkpoint covered when the store was opened. `mvcc`
+    /// must belong to this store. Damage is reported once, with file and offset; the next call continues with the next
+    /// segment.
+    pub fn verify_step(&self, mvcc: &Mvcc, budget: u64) -> Result<Verified, ReadError> {
+        let mut verified = Verified {
+            has_more: true,
+            corrected_keys: 0,
+        };
+        // A load has the lock until it ends.
+        let Some(mut verification) = self.verification.try_lock() else {
+            return Ok(verified);
+        };
+        let current = verification.current.take();
+        let next = || verification.next_segment(&self.state.read()).map(Current::new);
+        if let Some(mut current) = current.or_else(next) {
+            let read = current.read(mvcc, budget, &mut verified.corrected_keys);
+            if verified.corrected_keys > 0 {
+                let mut writer = self.writer.lock();
+                writer.abandon_index_job(self);
+                writer.index_coverage = IndexCoverage::unusable();
+            }
+            let read = read.map_err(|damage| ReadError::Damaged(damage.to_string()));
+            let has_more = read.inspect_err(|error| self.note_damage(error))?;
+            verification.current = has_more.then_some(current);
         }
-        if let Some(mut checked) = current.take()
-            && checked
-                .read(budget)
-                .map_err(|damage| ReadError::Damaged(damage.to_string()))
-                .inspect_err(|error| self.note_damage(error))?
-        {
-            *current = Some(checked);
-        }
-        Ok(current.is_some() || !segments.is_empty())
+        verified.has_more = verification.current.is_some() || !verification.segments.is_empty();
+        Ok(verified)
     }
 }
 
 impl Current {
     fn new(segment: Arc<Segment>) -> Current {
+        let dead = segment.liveness.lock().dead.clone();
         Current {
             scanner: Scanner::new(Arc::clone(&segment.file), u64::from(SEGMENT_HEADER), segment.len),
+            dead,
             segment,
             changes: 0,
         }
     }
 
     /// Reads about `budget` bytes. Returns whether there are more.
-    fn read(&mut self, budget: u64) -> Result<bool, Damage> {
+    fn read(&mut self, mvcc: &Mvcc, budget: u64, corrected_keys: &mut u64) -> Result<bool, Damage> {
         let Current {
             segment,
+            dead,
             scanner,
             changes,
         } = self;
@@ -90,15 +127,19 @@ impl Current {
             match scanner.next() {
                 Ok(Scanned::Record { at, frame, .. }) => {
                     read += frame.len() as u64;
-                    if matches!(frame.kind, Kind::Put | Kind::Tombstone) {
-                        let number = *changes;
-                        *changes += 1;
-                        let is_expected = number < segment.revisions.len()
-                            && segment.revisions.revision(number) == frame.rev
-                            && segment.revisions.bytes(number).start == at;
-                        if !is_expected {
-                            return Err(damaged(at, &"a different record was found here"));
-                        }
+                    if !matches!(frame.kind, Kind::Put | Kind::Tombstone) {
+                        continue;
+                    }
+                    let number = *changes;
+                    *changes += 1;
+                    if !segment.revisions.is_at(number, frame.rev)
+                        || segment.revisions.bytes(number).start != at
+                    {
+                        return Err(damaged(at, &"a different record was found here"));
+                    }
+                    if frame.kind == Kind::Put && !dead.contains(number) {
+                        let corrected = correct_index(mvcc, frame, &segment.file.dictionary);
+                        *corrected_keys += u64::from(corrected.map_err(|what| damaged(at, &what))?);
                     }
                 }
                 Ok(Scanned::End) if *changes == segment.revisions.len() => return Ok(false),
@@ -109,4 +150,21 @@ impl Current {
         }
         Ok(true)
     }
+}
+
+/// Compares the index with the record of a put. Returns whether the index was wrong.
+fn correct_index(mvcc: &Mvcc, put: Frame<'_>, dictionary: &[u8]) -> Result<bool, &'static str> {
+    let decompressed = put
+        .is_compressed
+        .then(|| decompress(put.body, dictionary, &mut BytesMut::new()))
+        .transpose()?;
+    let kv = KvFields::parse(decompressed.as_deref().unwrap_or(put.body));
+    let kv = kv.map_err(|_| "the record does not contain a KeyValue")?;
+    let put = Restored {
+        rev: put.rev,
+        create_rev: kv.create_rev,
+        version: kv.version,
+        tombstone: false,
+    };
+    Ok(mvcc.correct(kv.key, &put))
 }

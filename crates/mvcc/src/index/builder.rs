@@ -24,17 +24,7 @@ impl IndexBuilder {
         if !self.is_empty() && *key <= *self.last {
             return false;
         }
-        let pool = &mut self.index.older_revisions;
-        let mut slot = match first.tombstone {
-            true => Slot::first(first.rev, first.rev.main, 0, pool),
-            false => Slot::first(first.rev, first.create_rev, first.version.max(1), pool),
-        };
-        for change in later {
-            match change.tombstone {
-                true => drop(slot.tombstone(change.rev, pool)),
-                false => drop(slot.put(change.rev, pool)),
-            }
-        }
+        let slot = Slot::of_changes(first, later, &mut self.index.older_revisions);
         self.pending.push(key, slot);
         self.last.clear();
         self.last.extend_from_slice(key);

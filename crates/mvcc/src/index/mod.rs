@@ -318,6 +318,32 @@ impl KeyIndex {
         }
     }
 
+    /// Whether `put` is the key's oldest change, and the index has another version or create revision for it. Those of
+    /// later changes are counted from there.
+    pub fn contradicts(&self, key: &[u8], put: &Restored) -> bool {
+        let oldest = self.slot(key).and_then(|slot| slot.oldest(&self.older_revisions));
+        oldest.is_some_and(|oldest| {
+            oldest.mod_rev == put.rev
+                && (oldest.create_rev, oldest.version) != (put.create_rev, put.version.max(1))
+        })
+    }
+
+    /// Counts the key's versions from `put`, if the index [contradicts](Self::contradicts) it. Returns whether it did.
+    pub fn correct(&mut self, key: &[u8], put: &Restored) -> bool {
+        let Place { branch, leaf } = self.locate(key);
+        let is_wrong = self.contradicts(key, put);
+        let (leaf, pool) = (&mut self.branches[branch].leaves[leaf], &mut self.older_revisions);
+        if is_wrong && let Ok(at) = leaf.find(key) {
+            leaf.update(at, |slot| {
+                let mut changes = vec![];
+                slot.changes(i64::MAX, pool, &mut changes);
+                slot.forget(pool);
+                *slot = Slot::of_changes(put, &changes[1..], pool);
+            });
+        }
+        is_wrong
+    }
+
     /// Drops the history that a compaction to `compacted` makes obsolete, from `cursor` on, in about `budget`
     /// steps of work. The dropped revisions are appended to `dropped`. Returns how many keys were passed; a
     /// whole walk passes each key once.

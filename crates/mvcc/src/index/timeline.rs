@@ -172,6 +172,21 @@ impl Slot {
         slot
     }
 
+    /// A key with these changes. The versions of the later ones are counted from the first.
+    pub fn of_changes(first: &Restored, later: &[Restored], pool: &mut OlderRevisionsPool) -> Self {
+        let mut slot = match first.tombstone {
+            true => Slot::first(first.rev, first.rev.main, 0, pool),
+            false => Slot::first(first.rev, first.create_rev, first.version.max(1), pool),
+        };
+        for change in later {
+            match change.tombstone {
+                true => drop(slot.tombstone(change.rev, pool)),
+                false => drop(slot.put(change.rev, pool)),
+            }
+        }
+        slot
+    }
+
     /// Whether a compaction may find something to drop here.
     pub fn is_aged(&self) -> bool {
         self.newest.is_tombstone() || self.older != OlderRevisionsId::NONE
@@ -209,6 +224,14 @@ impl Slot {
         let older = self.older(pool)?;
         let after = older.entries.partition_point(|entry| entry.main <= at);
         older.meta(&self, after.checked_sub(1)?)
+    }
+
+    /// The key's state after its oldest change.
+    pub fn oldest(&self, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
+        match self.older(pool) {
+            Some(older) => older.meta(self, 0),
+            None => self.live(pool),
+        }
     }
 
     /// The newest change up to main revision `at`.

@@ -242,14 +242,25 @@ impl MaintenanceLoop {
 
     /// Checks a part of the segments that the start did not read. Returns whether there is more to check.
     fn verify_step(&self) -> bool {
-        self.store.verify_step(self.disk.pace().step_bytes()).unwrap_or_else(|error| {
-            tracing::error!(
-                error = %error,
-                "the store is damaged; this member returns errors for the damaged keys; remove it from the \
-                 cluster and add it again with an empty data directory, or restore a backup"
-            );
-            true
-        })
+        match self.store.verify_step(&self.mvcc, self.disk.pace().step_bytes()) {
+            Ok(verified) => {
+                if verified.corrected_keys > 0 {
+                    tracing::warn!(
+                        keys = verified.corrected_keys,
+                        "corrected wrong versions in the key index; compare the hashes of the members"
+                    );
+                }
+                verified.has_more
+            }
+            Err(error) => {
+                tracing::error!(
+                    error = %error,
+                    "the store is damaged; this member returns errors for the damaged keys; remove it from the \
+                     cluster and add it again with an empty data directory, or restore a backup"
+                );
+                true
+            }
+        }
     }
 
     fn measure_disk(&mut self) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use disk::sim::{Keep, SimDisk};
 use disk::{Disk, RealDisk};
-use mvcc::{ReadError, Values, Wait};
+use mvcc::{Cursor, ReadError, Restored, Values, Wait};
 use store::{OpenError, Options, Recovered, RewriteError, Rewriting, SyncError};
 use types::Revision;
 
@@ -60,9 +60,9 @@ fn reported_later(fixture: &Fixture, recovered: &Recovered) -> String {
         return error.to_string();
     }
     loop {
-        match fixture.store.verify_step(300) {
-            Ok(true) => {}
-            Ok(false) => return "nothing".into(),
+        match fixture.store.verify_step(&fixture.mvcc, 300) {
+            Ok(verified) if verified.has_more => {}
+            Ok(_) => return "nothing".into(),
             Err(error) => return error.to_string(),
         }
     }
@@ -156,6 +156,62 @@ fn damage_before_a_compaction_in_the_open_segment_names_that_segment() {
         }
     }
     assert!(missing_compactions > 0);
+}
+
+#[test]
+fn wrong_versions_in_an_index_checkpoint_are_corrected() {
+    let disk = SimDisk::new();
+    let mut faulty = open(&disk, small_options()).unwrap();
+    faulty.keys = 60;
+    for _ in 0..60 {
+        faulty.apply(2);
+        faulty.sync();
+    }
+    faulty.compact_whole_index();
+    let mut oldest = vec![];
+    faulty
+        .mvcc
+        .export_keys(i64::MAX, &mut Cursor::default(), usize::MAX, |parts, changes| {
+            let mut key = vec![];
+            parts.write_to(&mut key);
+            oldest.push((key, changes[0]));
+        });
+    let falsify = |(key, put): &&(Vec<u8>, Restored)| {
+        let wrong = Restored {
+            version: put.version + 7,
+            create_rev: 1,
+            ..*put
+        };
+        faulty.mvcc.correct(key, &wrong)
+    };
+    let wrong_keys = oldest.iter().filter(falsify).count() as u64;
+    assert!(wrong_keys > 20);
+    while faulty.checkpoint(500) {}
+
+    // Returns the number of keys that were corrected.
+    let verify = |fixture: &Fixture| {
+        let mut corrected = 0;
+        loop {
+            let verified = fixture.store.verify_step(&fixture.mvcc, 300).unwrap();
+            corrected += verified.corrected_keys;
+            if !verified.has_more {
+                return corrected;
+            }
+        }
+    };
+    for is_rewritten_first in [false, true] {
+        let disk = disk.after_crash(Keep::None);
+        let mut fixture = open(&disk, small_options()).unwrap();
+        fixture.model = faulty.model.clone();
+        if is_rewritten_first {
+            fixture.store.rewrite_all(|_, _| {}).unwrap();
+        }
+        assert_eq!(verify(&fixture), wrong_keys);
+        fixture.check();
+        while fixture.checkpoint(500) {}
+        let restarted = open(&disk.after_crash(Keep::None), small_options()).unwrap();
+        assert_eq!(verify(&restarted), 0, "a new checkpoint has the right versions");
+    }
 }
 
 #[test]

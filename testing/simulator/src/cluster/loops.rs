@@ -250,8 +250,9 @@ impl Cluster {
                     .store
                     .checkpoint_step(&process.data.mvcc, budget, &|| {});
                 unless_full(written.map(drop).map_err(failed("writing an index checkpoint")))?;
-                let verified = process.data.store.verify_step(budget);
-                verified.map_err(failed("verifying the store"))?;
+                let verified = process.data.store.verify_step(&process.data.mvcc, budget);
+                let verified = verified.map_err(failed("verifying the store"))?;
+                assert_eq!(verified.corrected_keys, 0, "the index agrees with the records");
             }
         }
         Ok(())
