@@ -23,7 +23,7 @@ use crate::queue::Queue;
 pub use self::applier::Applier;
 
 /// Maximum number of queued entries. It is larger than the backlog at which requests are refused. So clients
-/// get an error before the raft loop has to wait.
+/// get an error before the raft loop has to wait. After a snapshot there may be more, see `raft::apply_queue`.
 pub const COMMITTED_MAX: usize = 2 * raft_node::BACKLOG_MAX as usize;
 
 /// Maximum number of entries that the log thread applies itself, and of their bytes. That takes a fraction of a
