@@ -226,6 +226,8 @@ pub struct Consensus {
     acknowledged: Index,
     /// The term of the last leader with acknowledgements of lost entries.
     acknowledged_in: Term,
+    /// A term that has had two leaders, and the contradiction that has shown it. See [`Self::refuse_after_split`].
+    split: Option<(u64, StepError)>,
     /// The leader's snapshot, to be installed once the append with this number is durable.
     restoring: Option<(u64, raftpb::Snapshot)>,
     /// Effects that do not come from raft-rs.
@@ -286,6 +288,7 @@ impl Consensus {
             held: Vec::new(),
             acknowledged: 0,
             acknowledged_in: 0,
+            split: None,
             restoring: None,
             pending_effects: Effects::default(),
         };
@@ -324,7 +327,7 @@ impl Consensus {
             self.acknowledged_in = message.term;
             self.report_lost_entries(&message, *last);
         }
-        validated?;
+        self.refuse_after_split(&message, validated)?;
         if matches!(kind, MessageType::MsgVote | MessageType::MsgPreVote)
             && self.has_lost_entries()
             && message.index < self.acknowledged
@@ -370,6 +373,29 @@ impl Consensus {
             raft::Error::StepPeerNotFound => StepError::UnknownMember(from),
             _ => StepError::Dropped,
         })
+    }
+
+    /// If the leader of this log's last term contradicts the log, that term has had two leaders: a member has forgotten its
+    /// vote. Then index and term no longer identify an entry, and a later leader could continue this log with its own.
+    fn refuse_after_split(
+        &mut self,
+        message: &Message,
+        validated: Result<(), StepError>,
+    ) -> Result<(), StepError> {
+        let last_term = self.node.raft.raft_log.last_term();
+        match (&validated, &self.split) {
+            (Err(error @ StepError::Contradiction { .. }), _) if message.term == last_term => {
+                self.split = Some((last_term, error.clone()));
+                validated
+            }
+            (Ok(()), Some((term, error)))
+                if *term == last_term
+                    && matches!(message.r#type(), MessageType::MsgApp | MessageType::MsgSnap) =>
+            {
+                Err(error.clone())
+            }
+            _ => validated,
+        }
     }
 
     /// Whether a proposal would be accepted now.

@@ -39,6 +39,9 @@ pub enum StepError {
         /// Term of the entry in the leader's log.
         theirs: u64,
     },
+    /// The entries up to this index are committed here, but none of them has the leader's term.
+    #[error("read index {0} is not known to have the same entry here as in the leader's log")]
+    UnprovenReadIndex(u64),
     /// The candidate lacks entries that this member has acknowledged and lost.
     #[error(
         "vote refused: the candidate's log ends at {index}, but this member has acknowledged entries up to \
@@ -91,12 +94,13 @@ pub(crate) fn validate(message: &Message, raft: &Raft<Log>) -> Result<(), StepEr
         MsgApp => validate_append(message, raft),
         MsgSnap => validate_snapshot(message, raft),
         MsgProp => validate_proposal(message),
-        MsgReadIndex | MsgReadIndexResp => {
-            require(message.entries.len() == 1, "expected exactly one read context")
+        MsgReadIndex | MsgReadIndexResp if message.entries.len() != 1 => {
+            Err(StepError::Malformed("expected exactly one read context"))
         }
+        MsgReadIndexResp => validate_read_index(message, raft),
         MsgHeartbeat if message.term >= raft.term => within_log(message.commit, raft),
         MsgAppResp if leads_in(message.term, raft) && !message.reject => within_log(message.index, raft),
-        MsgAppResp | MsgHeartbeat | MsgVote | MsgVoteResp | MsgPreVote | MsgPreVoteResp
+        MsgAppResp | MsgHeartbeat | MsgVote | MsgVoteResp | MsgPreVote | MsgPreVoteResp | MsgReadIndex
         | MsgHeartbeatResp | MsgTransferLeader | MsgTimeoutNow => Ok(()),
         MsgHup | MsgBeat | MsgUnreachable | MsgSnapStatus | MsgCheckQuorum | MsgStorageAppend
         | MsgStorageAppendResp | MsgStorageApply | MsgStorageApplyResp | MsgForgetLeader => {
@@ -150,6 +154,17 @@ fn matches_committed(entries: impl Iterator<Item = (u64, u64)>, raft: &Raft<Log>
         }
     }
     Ok(())
+}
+
+/// A read index is that of an entry of the leader's term. If this member has committed that far with older entries, its
+/// log contradicts the leader's, and a read would return its own state at once. The next append reports the
+/// contradiction.
+fn validate_read_index(message: &Message, raft: &Raft<Log>) -> Result<(), StepError> {
+    let (committed, term) = raft.raft_log.commit_info();
+    match message.index <= committed && term < message.term {
+        true => Err(StepError::UnprovenReadIndex(message.index)),
+        false => Ok(()),
+    }
 }
 
 fn validate_snapshot(message: &Message, raft: &Raft<Log>) -> Result<(), StepError> {

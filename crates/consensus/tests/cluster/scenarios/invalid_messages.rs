@@ -160,6 +160,55 @@ fn append_that_contradicts_a_committed_entry_is_refused() {
     assert_eq!(raft.status().last, 4);
 }
 
+/// A member with an old copy of its data can vote twice in a term. The entries of both leaders then look the same.
+#[test]
+fn append_is_refused_after_a_term_has_had_two_leaders() {
+    let mut raft = follower(4);
+    let append = |term: u64, index: u64, log_term: u64| Message {
+        r#type: MessageType::MsgApp as i32,
+        to: 1,
+        from: 2,
+        term,
+        index,
+        log_term,
+        entries: vec![Entry {
+            index: index + 1,
+            term,
+            ..Entry::default()
+        }],
+        ..Message::default()
+    };
+    raft.step(append(3, 4, 1)).expect("the first leader of term 3");
+    let (index, ours, theirs) = (3, 1, 3);
+    for message in [append(3, 2, 1), append(4, 5, 3)] {
+        assert_eq!(
+            raft.step(message),
+            Err(StepError::Contradiction { index, ours, theirs })
+        );
+    }
+    assert_eq!(raft.status().last, 5);
+}
+
+/// Before the first append shows the contradiction, a read would return the state of this member's own history.
+#[test]
+fn read_index_of_a_leader_that_contradicts_a_committed_entry_is_refused() {
+    let mut raft = follower(4);
+    raft.take_effects();
+    let response = |index| Message {
+        r#type: MessageType::MsgReadIndexResp as i32,
+        to: 1,
+        from: 2,
+        term: 3,
+        index,
+        entries: vec![Entry::default()],
+        ..Message::default()
+    };
+    assert_eq!(raft.step(response(3)), Err(StepError::UnprovenReadIndex(3)));
+    assert!(!raft.has_effects());
+    // This read waits until the leader's entry 4 has arrived.
+    raft.step(response(4)).expect("not committed yet");
+}
+
 /// The members of a restored cluster have a short log of high terms. A member with the former log must not
 /// acknowledge their entries only because it has committed more of its own.
 #[test]
