@@ -8,9 +8,9 @@ use proto::raftpb::{Entry, EntryType};
 use state_machine::MemberChange;
 use types::MemberId;
 
-/// Removes all other members from the cluster. Entries that were not committed are dropped. The others are
-/// removed by new entries, which count as committed from the start. Returns these entries; they have to be
-/// written to the log together with the new hard state. The member ID and the cluster ID stay the same.
+/// Removes all other members from the cluster, by new entries that count as committed from the start. Returns these
+/// entries; they have to be written to the log together with the new hard state. The member ID and the cluster ID stay the
+/// same.
 ///
 /// `listed` are the members in the store. In a data directory of Go etcd, they can differ from the members
 /// that raft knows. Members that are only in the store are removed by entries too. Entries can't remove
@@ -20,7 +20,12 @@ pub fn remove_other_members(
     restored: &mut Restored,
     mut listed: BTreeSet<MemberId>,
 ) -> Result<Vec<Entry>, ConfChangeError> {
-    let committed = restored.hard_state.commit.max(restored.applied);
+    // The commit index on disk lags, so later entries may have been acknowledged too. The log is cut only before a
+    // pending change of the members, which could remove this one.
+    let known = restored.hard_state.commit.max(restored.applied);
+    let later = restored.entries.iter().filter(|entry| entry.index > known);
+    let kept = later.take_while(|entry| change_of(entry).is_none()).last();
+    let committed = kept.map_or(known, |entry| entry.index);
     restored.entries.retain(|entry| entry.index <= committed);
     let term = restored
         .entries
@@ -83,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn force_new_cluster_keeps_committed_entries_and_removes_others() {
+    fn force_new_cluster_keeps_entries_up_to_a_pending_member_change_and_removes_others() {
         let members = [
             member(1, "http://a:1"),
             member(2, "http://b:1"),
@@ -97,11 +102,18 @@ mod tests {
                 ..Entry::default()
             });
         }
+        entries[5].r#type = EntryType::EntryConfChange as i32;
+        entries[5].data = Some(
+            MemberChange::Remove(MemberId(2))
+                .to_conf_change(0)
+                .encode_to_vec()
+                .into(),
+        );
         let mut restored = Restored {
             hard_state: HardState {
                 term: 3,
                 vote: 2,
-                commit: 5,
+                commit: 4,
             },
             entries,
             applied: 2,
@@ -119,7 +131,7 @@ mod tests {
             .map(|entry| change_of(entry).unwrap().unwrap().changes[0].node_id)
             .collect();
         assert_eq!(removed, [1, 3, 9]);
-        assert_eq!(added[0].index, 6, "in place of what was not committed");
+        assert_eq!(added[0].index, 6, "in place of the pending change");
         assert_eq!(restored.hard_state.commit, 8);
         assert_eq!(restored.entries.len(), 8);
         // After a crash before anything was applied, the second call has nothing left to do.
