@@ -160,6 +160,11 @@ impl Storage {
             }
             go_data::import(&disk, dir, &log.snapshot, &log.wal.replay.entries)?;
         }
+        // A store that ends before the log begins has the leftovers of the install that is repeated below.
+        let start = log.snapshot.metadata.as_ref().map_or(0, |start| start.index);
+        if let Some(store) = store.as_ref().filter(|it| it.commit().applied_index >= start) {
+            removal::set_segments_aside(&*disk, dir, &store.unlisted_segments()?, now)?;
+        }
         let snaps = open_snapshots(&disk, dir, &log)?;
         let (wal, replay) = log.wal.open(options.of_log())?;
         if let Some(repaired) = &replay.repaired {

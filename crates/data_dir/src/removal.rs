@@ -1,6 +1,6 @@
 //! Every removal of a member's data, and every move.
 //!
-//! What may be the only copy of something is never removed or overwritten. It is moved aside: renamed to a name with
+//! Data that may be the only copy is never removed or overwritten. It is moved aside: renamed to a name with
 //! the time, which nothing reads. The new name is in the same directory, so the move is atomic, needs no space, and
 //! works if that directory is a mount point or the only one that the process may change.
 //!
@@ -68,6 +68,37 @@ pub(crate) fn set_aside(
     move_to_free_name(disk, path, &aside)?;
     log_move(disk, path, &aside, reason);
     Ok(aside)
+}
+
+/// Moves files of the store into a new directory beside it.
+pub(crate) fn set_segments_aside(
+    disk: &dyn Disk,
+    dir: &DataDir,
+    segments: &[PathBuf],
+    now: SystemTime,
+) -> Result<(), StorageError> {
+    if segments.is_empty() {
+        return Ok(());
+    }
+    let aside = aside_name(disk, &dir.store(), now)?;
+    let created = disk
+        .create_dir_all(&aside)
+        .and_then(|()| disk.sync_dir(&dir.member()));
+    created.map_err(StorageError::at(&aside))?;
+    for segment in segments {
+        move_to_free_name(
+            disk,
+            segment,
+            &aside.join(segment.file_name().unwrap_or_default()),
+        )?;
+    }
+    log_move(
+        disk,
+        &dir.store(),
+        &aside,
+        "the store does not use these segments: another store was copied over theirs, or a crash has left them",
+    );
+    Ok(())
 }
 
 fn aside_name(disk: &dyn Disk, path: &Path, now: SystemTime) -> Result<PathBuf, StorageError> {

@@ -221,6 +221,14 @@ pub(crate) fn segment_name(first_revision: i64, id: u64) -> String {
     format!("{first_revision:016x}-{id:08x}.seg")
 }
 
+/// The first revision and the ID in the name of a segment.
+pub(crate) fn parse_segment_name(name: &str) -> Option<(i64, u64)> {
+    let (first, id) = name.strip_suffix(".seg")?.split_once('-')?;
+    i64::from_str_radix(first, 16)
+        .ok()
+        .zip(u64::from_str_radix(id, 16).ok())
+}
+
 /// Name of a checkpoint. Tables can change without a new revision, so the name needs the ID to be unique.
 pub(crate) fn checkpoint_name(kind: &str, revision: i64, id: u64) -> String {
     format!("{kind}-{revision:016x}-{id:08x}.ckpt")

@@ -27,6 +27,7 @@ use crate::files::{
 };
 use crate::index_checkpoint::IndexCheckpoint;
 use crate::index_writer::IndexCoverage;
+use crate::leftovers::unlisted_segments;
 use crate::replay::{Limits, Replay, find_last_batch};
 use crate::segment::{SEGMENT_HEADER, Segment};
 use crate::state::{Position, State};
@@ -106,7 +107,7 @@ impl Store {
 pub struct UnopenedStore {
     store: Arc<Store>,
     recovered: Recovered,
-    /// Where the last complete batch ends, and what follows it.
+    /// The end of the last complete batch, and a description of the bytes after it.
     end: Damage,
     /// Length of the open segment's file.
     file_len: u64,
@@ -128,6 +129,13 @@ impl UnopenedStore {
             damage: self.end.clone(),
             replay_from,
         }
+    }
+
+    /// The segments in this directory that may be of another store, or of a load that a crash has interrupted.
+    /// [`open`](Self::open) would remove them.
+    pub fn unlisted_segments(&self) -> Result<Vec<PathBuf>, OpenError> {
+        let manifest = &self.store.writer.lock().manifest;
+        Ok(unlisted_segments(&*self.store.disk, &self.store.dir, manifest)?)
     }
 
     /// Cuts off what follows the last complete batch, and removes leftovers.
@@ -246,7 +254,7 @@ pub(crate) struct StoreFiles {
     open: Segment,
     /// Length of the open segment's file. What follows the last complete batch is not valid.
     file_len: u64,
-    /// Where the last complete batch ends, and what follows it.
+    /// The end of the last complete batch, and a description of the bytes after it.
     end: Damage,
     pub commit: Commit,
     tables: Tables,

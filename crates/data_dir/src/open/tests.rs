@@ -377,6 +377,29 @@ fn data_dir_copied_over_another_keeps_the_old_store_after_power_loss_at_every_st
 }
 
 #[test]
+fn data_dir_copied_over_another_keeps_the_segments_that_it_has_not_overwritten() {
+    let (source, _) = used("older", 3, 3);
+    let (target, _) = used("newer", 6, 6);
+    let later = contents(&target, ".seg");
+    write(
+        &target,
+        "/data/member/kv/0000000000000008-00000002.seg",
+        &later[0],
+    );
+    copy(&source, "/data", &target);
+    crash_everywhere(
+        1,
+        || target.after_crash(Keep::All),
+        |disk| drop(open(Arc::new(disk.clone()))),
+        |(), disk| {
+            let storage = open(Arc::new(disk.clone())).unwrap();
+            assert_eq!(storage.recovered.commit.revision, 4);
+            assert!(contents(&disk, "/kv.set-aside.").contains(&later[0]));
+        },
+    );
+}
+
+#[test]
 fn data_dir_uses_the_newer_state_and_overwrites_nothing_after_go_etcd_was_started() {
     let (used, databases) = used("value", 6, 4);
     write(

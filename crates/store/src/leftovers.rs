@@ -1,0 +1,78 @@
+//! Finds the segments in a store's directory that may belong to another store.
+//!
+//! If a data directory is copied over a used one, the copy's manifest replaces the old one, and the old segments with
+//! other names stay. They may have the only copy of their changes.
+
+use std::path::{Path, PathBuf};
+
+use disk::Disk;
+
+use crate::error::DiskError;
+use crate::files::{Manifest, parse_segment_name};
+use crate::segment::SEGMENT_HEADER;
+
+/// The segments with records that the manifest does not list, except the output of an unfinished rewrite. The IDs of two
+/// stores can't be compared, so this includes the rare segment that a crash has left just after it was replaced.
+pub(crate) fn unlisted_segments(
+    disk: &dyn Disk,
+    dir: &Path,
+    manifest: &Manifest,
+) -> Result<Vec<PathBuf>, DiskError> {
+    let (mut rewrites, mut others) = (Vec::new(), Vec::new());
+    for name in disk.list(dir).map_err(DiskError::at("listing", dir))? {
+        let Some((first, id)) = parse_segment_name(&name).filter(|_| !manifest.contains(&name)) else {
+            continue;
+        };
+        let path = dir.join(name);
+        let len = disk.open(&path).and_then(|file| file.len());
+        if len.map_err(DiskError::at("opening", &path))? <= u64::from(SEGMENT_HEADER) {
+            continue;
+        }
+        match may_be_rewrite(manifest, first, id) {
+            true => rewrites.push(path),
+            false => others.push(path),
+        }
+    }
+    // Beside other segments, a rewrite may be one of another store. It comes first, so that it is never left alone.
+    Ok(if others.is_empty() {
+        others
+    } else {
+        [rewrites, others].concat()
+    })
+}
+
+/// Whether a segment is newer than a sealed one that begins with the same revision.
+fn may_be_rewrite(manifest: &Manifest, first: i64, id: u64) -> bool {
+    let mut sealed = manifest.segments.iter().filter(|listed| !listed.is_open());
+    sealed.any(|listed| listed.first_revision == first && listed.id < id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::ManifestSegment;
+
+    #[test]
+    fn leftover_of_a_rewrite_is_newer_than_a_sealed_segment() {
+        let segment = |first_revision, id, length| ManifestSegment {
+            id,
+            first_revision,
+            length,
+            is_compressed: false,
+        };
+        let manifest = Manifest {
+            segments: vec![segment(2, 7, 900), segment(50, 4, 0)],
+            ..Manifest::default()
+        };
+        for (first, id, expected) in [
+            (2, 1, false),
+            (20, 2, false),
+            (2, 8, true),
+            (20, 8, false),
+            (50, 8, false),
+            (70, 5, false),
+        ] {
+            assert_eq!(may_be_rewrite(&manifest, first, id), expected, "{first} {id}");
+        }
+    }
+}
