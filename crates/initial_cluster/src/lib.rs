@@ -9,6 +9,7 @@ mod url;
 use std::collections::BTreeMap;
 
 use state_machine::Member;
+use state_machine::history::Identity;
 use state_machine::membership::{cluster_id, member_id};
 use thiserror::Error;
 use types::{ClusterId, MemberId};
@@ -38,6 +39,8 @@ pub struct Bootstrap {
     pub members: Vec<Member>,
     /// Whether these members found a new cluster. Otherwise, this member joins a running one.
     pub is_new_cluster: bool,
+    /// The identity that the members of a running cluster have reported.
+    pub history: Identity,
 }
 
 impl Bootstrap {
@@ -63,6 +66,7 @@ impl Bootstrap {
             cluster_id: cluster_id(members.iter().map(|member| member.id)),
             members,
             is_new_cluster: true,
+            history: Identity::Unknown,
         }
     }
 }

@@ -139,6 +139,9 @@ pub trait Incoming: Send + Sync + 'static {
     fn admits(&self, _id: MemberId, _urls: Vec<String>, _history: Option<&HeaderValue>) -> bool {
         true
     }
+    /// A request was refused because its sender has another cluster ID. The arguments are those of
+    /// [`admits`](Self::admits).
+    fn other_cluster(&self, _id: MemberId, _urls: Vec<String>, _history: Option<&HeaderValue>) {}
     /// Whether that member was removed from the cluster.
     fn is_removed(&self, id: MemberId) -> bool;
     /// A message to that member was lost.

@@ -20,7 +20,9 @@ use types::MemberId;
 
 use crate::changes::{CHANGES_PATH, ChangesError};
 use crate::codec::{Codec, MAX_MESSAGE_BYTES, ReceiveBuffer};
-use crate::handshake::{self, CLUSTER_ID, HISTORY_HEADER, HISTORY_MISMATCH, RAFT_TO, SERVER_VERSION};
+use crate::handshake::{
+    self, CLUSTER_ID, CLUSTER_MISMATCH, HISTORY_HEADER, HISTORY_MISMATCH, RAFT_TO, SERVER_VERSION,
+};
 use crate::outbox::Stream;
 use crate::peer::Shared;
 use crate::snapshot::{self, snapshot_index};
@@ -171,6 +173,13 @@ impl Transport {
         }
         let logged = &self.shared.logged_refusals;
         let checked = handshake::check(&self.shared.config, &head.headers, logged);
+        if let (Err(CLUSTER_MISMATCH), Some(id)) = (checked, handshake::sender(&head.headers)) {
+            let (urls, history) = (
+                handshake::sender_urls(&head.headers),
+                head.headers.get(HISTORY_HEADER),
+            );
+            self.shared.incoming.other_cluster(id, urls, history);
+        }
         let mut response = match checked {
             Err(reason) => error_response(StatusCode::PRECONDITION_FAILED, reason),
             Ok(()) if !self.admits_sender(&head) => {

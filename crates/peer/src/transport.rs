@@ -157,6 +157,16 @@ impl Transport {
             .await
     }
 
+    /// Tells a member of another cluster that this one expects a peer at its URL: see [`Incoming::other_cluster`]. The
+    /// request has no message, and is refused.
+    pub async fn introduce(&self, url: &str, timeout: Duration) {
+        let mut request = Request::new(Bytes::new());
+        *request.method_mut() = http::Method::POST;
+        *request.uri_mut() = http::Uri::from_static("/raft");
+        *request.headers_mut() = self.shared.headers();
+        let _refused = self.call(url, request, timeout, 0).await;
+    }
+
     /// Ends all tasks and streams. No member can be added afterwards.
     pub fn stop(&self) {
         let mut members = self.members.write();

@@ -28,6 +28,7 @@ pub struct Histories {
     state: Mutex<State>,
     met: Notify,
     entry_applied: Notify,
+    called_by_other_cluster: Notify,
 }
 
 /// The parts of a member that describe its history.
@@ -39,6 +40,8 @@ pub struct Sources {
     pub metrics: Arc<Metrics>,
     /// Whether this process began with a log that has it as the only founder.
     pub founds_alone: bool,
+    /// Whether this process began with a log that has at most the founders.
+    pub began_empty: bool,
 }
 
 struct State {
@@ -50,6 +53,10 @@ struct State {
     contacts: BTreeMap<MemberId, Contact>,
     /// The members whose data has turned out to differ, although no identity shows it.
     refused: BTreeSet<MemberId>,
+    /// The members that have confirmed the ID of this one.
+    confirmers: BTreeSet<MemberId>,
+    /// The last caller with another cluster ID, until it is asked for its members.
+    other_cluster: Option<Contact>,
 }
 
 /// The last request or response of another member.
@@ -59,7 +66,22 @@ pub struct Contact {
     pub urls: Vec<String>,
     /// `None` for a member in Go or of an older release.
     pub summary: Option<Summary>,
+    /// Whether its cluster has another ID, and lists a member with the name and the peer URLs of this one.
+    is_of_other_cluster: bool,
     at: Instant,
+}
+
+impl Contact {
+    /// `header` is the value of [`peer::HISTORY_HEADER`].
+    pub fn new(id: MemberId, urls: Vec<String>, header: Option<&HeaderValue>) -> Self {
+        Contact {
+            id,
+            urls,
+            summary: parse(header),
+            is_of_other_cluster: false,
+            at: Instant::now(),
+        }
+    }
 }
 
 /// A contact with a member that has another history.
@@ -78,12 +100,15 @@ impl Histories {
             has_asked: false,
             contacts: BTreeMap::new(),
             refused: BTreeSet::new(),
+            confirmers: BTreeSet::new(),
+            other_cluster: None,
         };
         Histories {
             sources,
             state: Mutex::new(state),
             met: Notify::new(),
             entry_applied: Notify::new(),
+            called_by_other_cluster: Notify::new(),
         }
     }
 
@@ -93,7 +118,25 @@ impl Histories {
 
     /// Whether this member is founding a cluster of one, and has not served clients yet.
     pub fn is_founding_alone(&self) -> bool {
-        self.sources.founds_alone && matches!(self.identity(), Identity::Founding(_))
+        self.sources.founds_alone && self.identity().is_founding()
+    }
+
+    /// Whether this member is the only voter. Then it has applied every change of the membership, which no other member
+    /// can be sure of.
+    fn is_alone(&self) -> bool {
+        self.is_founding_alone() || self.sources.status.raft().lone_leader
+    }
+
+    /// Records that a member has confirmed the ID of this one. See [`crate::id_check`].
+    pub fn add_confirmer(&self, id: MemberId) {
+        self.state.lock().confirmers.insert(id);
+    }
+
+    /// Whether this member accepts raft messages from another one. Until identities can be compared, it accepts only those
+    /// of members that have confirmed its ID: a founder may have lost its data, and other such founders would confirm it.
+    pub fn listens_to(&self, id: MemberId) -> bool {
+        let state = self.state.lock();
+        !state.identity.is_founding() || state.confirmers.contains(&id)
     }
 
     pub fn summary(&self) -> Summary {
@@ -124,18 +167,30 @@ impl Histories {
     pub fn apply_entry(&self, history: History) -> Vec<MemberId> {
         let others = self.update(|state| {
             state.entries += 1;
-            state.identity.after_entry(history, state.has_asked)
+            self.complete_from_leader(state.identity.after_entry(history, state.has_asked), state)
         });
         self.entry_applied.notify_one();
         others
     }
 
-    /// Handles a snapshot from the leader.
-    pub fn skip_entries(&self) {
+    /// Handles a snapshot from the leader, before it is installed. The result is that of [`adopt`](Self::adopt).
+    pub fn skip_entries(&self) -> Vec<MemberId> {
         self.update(|state| {
             (state.entries, state.has_asked) = (state.entries + 1, false);
-            state.identity.after_snapshot()
-        });
+            self.complete_from_leader(state.identity.after_snapshot(), state)
+        })
+    }
+
+    /// Replaces an unknown identity by the leader's, if this member began without data. Otherwise it would have the
+    /// leader's data without an identity until it can ask the others, and could pass them to another history.
+    fn complete_from_leader(&self, identity: Identity, state: &State) -> Identity {
+        let leader = self.sources.status.raft().leader;
+        match leader.and_then(|id| state.contacts.get(&id)?.summary?.identity.history()) {
+            Some(history) if identity == Identity::Unknown && self.sources.began_empty => {
+                Identity::Known(history)
+            }
+            _ => identity,
+        }
     }
 
     /// Takes the identity that the other members have, and waits until it is stored. Returns the members whose history
@@ -198,18 +253,46 @@ impl Histories {
     /// Records a request or a response of another member. Returns whether it may have the same history.
     pub fn admit(&self, id: MemberId, urls: Vec<String>, header: Option<&HeaderValue>) -> bool {
         // A server that proposes its replacement has no URLs and no history.
-        if urls.is_empty() && header.is_none() {
-            return true;
+        urls.is_empty() && header.is_none() || self.record(Contact::new(id, urls, header))
+    }
+
+    /// Records a request of a member with another cluster ID. That ID follows from the founders, so it also differs between
+    /// a cluster that has grown and its restored backup.
+    pub fn record_other_cluster(&self, contact: Contact) {
+        let mut state = self.state.lock();
+        let earlier = state.contacts.get(&contact.id);
+        if earlier.is_some_and(|it| it.is_of_other_cluster && it.at.elapsed() < MEETING_TIMEOUT) {
+            drop(state);
+            self.meet(contact);
+        } else {
+            state.other_cluster = Some(contact);
+            self.called_by_other_cluster.notify_one();
         }
-        let contact = Contact {
-            id,
-            urls,
-            summary: parse(header),
-            at: Instant::now(),
-        };
+    }
+
+    /// Waits for a request of a member with another cluster ID, whose cluster may have this member too.
+    pub async fn wait_for_other_cluster(&self) -> Contact {
+        loop {
+            self.called_by_other_cluster.notified().await;
+            if let Some(contact) = self.state.lock().other_cluster.take() {
+                return contact;
+            }
+        }
+    }
+
+    /// Treats a member with another cluster ID as one with another history of this cluster.
+    pub fn meet(&self, contact: Contact) {
+        self.record(Contact {
+            is_of_other_cluster: true,
+            ..contact
+        });
+    }
+
+    /// Returns whether the contact may have the same history.
+    fn record(&self, contact: Contact) -> bool {
         let has_other_history = self.has_other_history(&contact);
         let mut state = self.state.lock();
-        state.contacts.insert(id, contact);
+        state.contacts.insert(contact.id, contact);
         if state.contacts.len() > CONTACTS_MAX
             && let Some(silent) = state
                 .contacts
@@ -242,16 +325,19 @@ impl Histories {
         summary.is_some_and(|other| state.identity.history().is_none() || other.identity != state.identity)
     }
 
+    /// Whether this member is the only voter, and has never heard of that one.
+    pub fn is_stranger(&self, id: MemberId) -> bool {
+        self.is_alone() && {
+            let membership = &self.sources.status.replicated().membership;
+            membership.get(id).is_none() && !membership.is_removed(id)
+        }
+    }
+
     fn has_other_history(&self, contact: &Contact) -> bool {
-        let status = &self.sources.status;
-        // The only voter has applied every change of the membership. Any other member may lag behind one.
-        let is_stranger = (self.is_founding_alone() || status.raft().lone_leader) && {
-            let membership = &status.replicated().membership;
-            membership.get(contact.id).is_none() && !membership.is_removed(contact.id)
-        };
         let is_refused = self.state.lock().refused.contains(&contact.id);
-        is_stranger
+        self.is_stranger(contact.id)
             || is_refused
+            || contact.is_of_other_cluster
             || contact
                 .summary
                 .is_some_and(|other| other.identity.differs_from(self.identity()))
@@ -264,10 +350,24 @@ impl Histories {
         let own = self.summary();
         let meeting = |other: Contact| Meeting {
             own,
-            reaction: own.reaction(other.summary.as_ref()),
+            reaction: self.reaction(&own, &other),
             other,
         };
         contacts.into_iter().map(meeting).collect()
+    }
+
+    /// Another cluster ID is deliberate, as with a new token. The exception is a single member beside a restored backup: it
+    /// may be the first member of a cluster that had grown, whose flags list only itself.
+    fn reaction(&self, own: &Summary, other: &Contact) -> Reaction {
+        let is_restored = matches!(
+            other.summary.and_then(|it| it.identity.origin()),
+            Some(Origin::Backup { .. })
+        );
+        let is_former_cluster = is_restored && self.is_alone();
+        match other.is_of_other_cluster && !is_former_cluster {
+            true => Reaction::Continue,
+            false => own.reaction(other.summary.as_ref()),
+        }
     }
 
     /// Halts this member or lets it continue, as the current meetings require, and returns them.

@@ -15,6 +15,9 @@
 //!
 //! In all other cases, the log has what the member has promised, and it asks nobody.
 //!
+//! Several members without data confirm each other. So a founder goes on asking, and accepts messages only from the members
+//! that have confirmed it, until its history has an identity.
+//!
 //! Reports of other members may be outdated, and those of Go members have less information. The reasons to
 //! refuse an ID stay true: a member that has published its client URLs has taken part in raft. Only the owner
 //! of a peer URL can change, so [`most_current`] selects the reports to use for that.
@@ -22,7 +25,7 @@
 use std::fmt;
 
 use state_machine::Member;
-use state_machine::history::Identity;
+use state_machine::history::{Identity, Origin};
 use types::{ClusterId, MemberId};
 
 use settings::Config;
@@ -76,7 +79,7 @@ pub struct PeerReport {
     pub promised_by: Vec<MemberId>,
     /// Members that are connected to the reporting member. Go members do not report this.
     pub connected: Vec<MemberId>,
-    /// What the reporting member knows about its history. Go members and older releases do not report this.
+    /// The identity of the reporting member's history. Go members and older releases do not report this.
     pub history: Option<Identity>,
     /// The URL that the report comes from.
     pub url: String,
@@ -101,6 +104,8 @@ pub enum Reason {
     RunsAlready(Vec<String>),
     /// It has no data, and the flags of the member with this ID, which is running.
     IdIsAlive(MemberId),
+    /// It would found a cluster, but is expected in one with other founders, whose members have these URLs.
+    ExpectedElsewhere(Vec<String>),
 }
 
 /// A member that may not take part in raft. The error text says what to do.
@@ -145,6 +150,20 @@ impl PeerReport {
         self.members.iter().find(|member| member.id == id)
     }
 
+    /// The ID of the reporting member.
+    pub fn reporter(&self) -> Option<MemberId> {
+        let mut members = self.members.iter();
+        members
+            .find(|it| it.peer_urls.contains(&self.url))
+            .map(|it| it.id)
+    }
+
+    /// The peer URLs of all listed members except the unconfirmed one.
+    pub fn other_urls(&self) -> impl Iterator<Item = &String> {
+        let others = self.members.iter().filter(|it| Some(it.id) != self.owner_of_urls);
+        others.flat_map(|it| &it.peer_urls)
+    }
+
     /// Whether this report confirms a member that seems to start for the first time.
     fn confirm_first_start(&self, member: &UnconfirmedMember) -> Result<bool, Reason> {
         let lost = |id| match member.data {
@@ -166,6 +185,9 @@ impl PeerReport {
             None if member.data != LocalData::Restored && here.is_some_and(has_taken_part) => {
                 lost(here.map_or(member.id, |here| here.id))
             }
+            None if member.data == LocalData::New && !is_same_cluster && self.expects(member) => {
+                Err(Reason::ExpectedElsewhere(self.other_urls().cloned().collect()))
+            }
             // A report lists all founders, unless the reporting member has just started and not read its log
             // yet.
             None if !is_same_cluster || !self.members.iter().any(has_published) => Ok(false),
@@ -174,6 +196,14 @@ impl PeerReport {
                 here => Err(Reason::Removed(here.map(|member| member.id))),
             },
         }
+    }
+
+    /// Whether the reporting cluster has run or was restored, and has a member with these peer URLs and no other name.
+    fn expects(&self, member: &UnconfirmedMember) -> bool {
+        let origin = self.history.and_then(Identity::origin);
+        let exists = self.members.iter().any(has_published) || matches!(origin, Some(Origin::Backup { .. }));
+        let here = self.owner_of_urls.and_then(|id| self.find(id));
+        exists && here.is_some_and(|here| here.name.is_empty() || here.name == member.name)
     }
 
     /// Whether this report confirms a member whose peer URLs have changed.
@@ -268,6 +298,12 @@ impl fmt::Display for Refusal {
                  machine, or of its configuration. Keep this process stopped, or give it a --name and peer URLs of its \
                  own and add it with `etcdctl member add`. If it is to take the place of that member, stop the member \
                  first"
+            ),
+            Reason::ExpectedElsewhere(urls) => write!(
+                f,
+                "the cluster at {} exists already, and waits for this member: move its data directory away, and start \
+                 it with --initial-cluster-state=existing and the members that `etcdctl member list` shows",
+                urls.join(",")
             ),
             Reason::RunsAlready(urls) => write!(
                 f,

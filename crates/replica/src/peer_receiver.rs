@@ -15,7 +15,7 @@ use state_transfer::{Handled, Progress, Received, Refusal, encode_position};
 use store::Store;
 use types::MemberId;
 
-use crate::histories::Histories;
+use crate::histories::{Contact, Histories};
 use crate::loops::raft::{Command, RaftLoop};
 use crate::shared_status::SharedStatus;
 
@@ -72,6 +72,13 @@ impl PeerReceiver {
         let raft = self.raft.get().and_then(Weak::upgrade).ok_or(Refused)?;
         raft.submit(command).map_err(|_| Refused)
     }
+
+    fn submit_message(&self, message: Message) -> Result<(), Refused> {
+        match self.histories.listens_to(MemberId(message.from)) {
+            true => self.submit(Command::Message(Box::new(message))),
+            false => Err(Refused),
+        }
+    }
 }
 
 /// Logs the progress of a transfer each time another tenth has arrived.
@@ -104,7 +111,7 @@ impl Incoming for PeerReceiver {
         if is_promise(&message) && !self.promised_by.read().contains(&from) {
             self.promised_by.write().insert(from);
         }
-        self.submit(Command::Message(Box::new(message)))
+        self.submit_message(message)
     }
 
     fn snapshot_path(&self, message: &Message) -> PathBuf {
@@ -133,7 +140,7 @@ impl Incoming for PeerReceiver {
 
     fn snapshot_received(&self, message: Message, _: PathBuf) -> Result<(), Refused> {
         // The apply loop finds the database by the index of the snapshot.
-        self.submit(Command::Message(Box::new(message)))
+        self.submit_message(message)
     }
 
     fn receive_changes(&self, request: Bytes) -> Result<ChangesReceived, ChangesError> {
@@ -170,8 +177,7 @@ impl Incoming for PeerReceiver {
                 "received all missing changes"
             );
             // The apply loop finds the changes by the index of the snapshot.
-            self.submit(Command::Message(Box::new(message)))
-                .map_err(|error| failed(&error))?;
+            self.submit_message(message).map_err(|error| failed(&error))?;
             *self.receiving_since.lock() = None;
         }
         Ok(ChangesReceived {
@@ -186,6 +192,11 @@ impl Incoming for PeerReceiver {
 
     fn admits(&self, id: MemberId, urls: Vec<String>, history: Option<&HeaderValue>) -> bool {
         self.histories.admit(id, urls, history)
+    }
+
+    fn other_cluster(&self, id: MemberId, urls: Vec<String>, history: Option<&HeaderValue>) {
+        self.histories
+            .record_other_cluster(Contact::new(id, urls, history));
     }
 
     fn is_removed(&self, id: MemberId) -> bool {

@@ -156,6 +156,10 @@ impl Peers {
         }
     }
 
+    pub fn takes_part(&self) -> bool {
+        self.known.lock().takes_part
+    }
+
     /// The members that have voted for this one or acknowledged entries to it since it started.
     pub fn promised_by(&self) -> BTreeSet<MemberId> {
         self.receiver.promised_by()

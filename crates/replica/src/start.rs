@@ -146,7 +146,9 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         lessor,
         commit,
     } = load_state(state_options, &store, &mvcc, recovered.tables, recovered.commit)?;
+    let joined_history = bootstrap.as_ref().map_or(Identity::Unknown, |it| it.history);
     let unconfirmed = unconfirmed_data(&config, id, &restored, commit.revision, machine.membership())
+        .or(joined_history.is_founding().then_some(LocalData::Empty))
         .map(|data| UnconfirmedMember::new(&config, id, cluster_id, data));
     let lessor = Arc::new(Mutex::new(lessor));
 
@@ -183,9 +185,12 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
     metrics.debugging_mvcc_keys_total.set(keys);
 
     let files = HistoryFiles::new(disk.clone(), &dir);
+    if let Some(history) = joined_history.history() {
+        files.save(&history).map_err(StorageError::History)?;
+    }
     let history = match (files.of_store(), founder_count(&restored)) {
         (Some(history), _) => Identity::Known(history),
-        (None, None) => Identity::Unknown,
+        (None, None) => joined_history,
         (None, Some(_)) if is_new(&restored, commit.revision) => Identity::Founding(Origin::Nothing),
         (None, Some(_)) => Identity::Founding(Origin::Backup {
             revision: commit.revision,
@@ -199,6 +204,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         lessor: lessor.clone(),
         metrics: metrics.clone(),
         founds_alone: founder_count(&restored) == Some(1),
+        began_empty: history.is_founding() || restored.entries.is_empty() && commit.applied_index == 0,
     };
     let histories = Arc::new(Histories::new(history, sources));
 
@@ -372,6 +378,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         state_hashes,
         ids,
         process: random_seed(),
+        may_have_published: false.into(),
         started,
     });
     let running = Running {

@@ -29,6 +29,7 @@ use settings::{
     parse_initial_cluster, show_cluster,
 };
 use state_machine::Member;
+use state_machine::history::{self, Identity};
 use thiserror::Error;
 use types::{ClusterId, MemberId};
 
@@ -349,8 +350,12 @@ async fn join_cluster(
     if reports.is_empty() {
         return Err(BootstrapError::NoResponse(urls.join(",")));
     }
-    // The flags of a member that has lost its data list the members as they were when it joined.
-    let has_lost_data = |listed: &Bootstrap| confirm(&unconfirmed(listed, config), &reports).is_err();
+    // The flags of a member that has lost its data list the members as they were when it joined. A restored cluster
+    // lists this member by name, but not as one that has taken part.
+    let has_lost_data = |listed: &Bootstrap| {
+        let is_named = |member: &Member| member.id == listed.id && member.name == config.name;
+        listed.members.iter().any(is_named) || confirm(&unconfirmed(listed, config), &reports).is_err()
+    };
     let bootstrap = find_added_member(config, &most_current(&reports))
         .or_else(|error| find_by_own_urls(&reports).filter(has_lost_data).ok_or(error))?;
     join_as(config, client, waiting, &urls, bootstrap, reports).await
@@ -364,6 +369,7 @@ fn find_by_own_urls(reports: &[PeerReport]) -> Option<Bootstrap> {
             cluster_id: report.cluster_id,
             members: report.members,
             is_new_cluster: false,
+            history: Identity::Unknown,
         })
     })
 }
@@ -379,8 +385,14 @@ async fn join_as(
 ) -> Result<Bootstrap, BootstrapError> {
     let knows = |report: &PeerReport| report.members.iter().any(|member| member.id == bootstrap.id);
     let reports: Vec<PeerReport> = reports.into_iter().filter(knows).collect();
-    if let Err(refusal) = confirm(&unconfirmed(&bootstrap, config), &reports) {
-        bootstrap = replacement::replace(config, client, waiting, urls, refusal).await?;
+    match confirm(&unconfirmed(&bootstrap, config), &reports) {
+        Ok(_) => {
+            let own = reports
+                .iter()
+                .filter(|report| report.cluster_id == bootstrap.cluster_id);
+            bootstrap.history = history::inherited(own.filter_map(|report| report.history));
+        }
+        Err(refusal) => bootstrap = replacement::replace(config, client, waiting, urls, refusal).await?,
     }
     check_versions(client, bootstrap).await
 }
@@ -443,6 +455,7 @@ fn match_members(
         cluster_id,
         members,
         is_new_cluster: false,
+        history: Identity::Unknown,
     })
 }
 

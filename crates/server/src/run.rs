@@ -1,5 +1,6 @@
 //! Starts a server, runs it and stops it.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use thiserror::Error;
 use crate::access::TokenProvider;
 use crate::access::jwt::JwtError;
 use crate::bootstrap::{self, BootstrapError};
-use crate::cluster::id_check::{self, STARTING_TIMEOUT};
+use crate::cluster::id_check::{IdCheck, STARTING_TIMEOUT};
 use crate::cluster::member_client::MemberClient;
 use crate::cluster::{corruption, full_disk, history, learners, nospace, replacement, versions};
 use crate::confine::confine_if_enabled;
@@ -31,7 +32,7 @@ use crate::waiting::{CATCHING_UP, OPENING, Waiting};
 use crate::write_coalescing;
 use data_dir::Storage;
 use metrics::Metrics;
-use replica::id_check::{LocalData, Refusal, UnconfirmedMember};
+use replica::id_check::{LocalData, Reason, Refusal};
 use replica::prefix_counts::count_prefixes;
 use replica::request_ids::random_seed;
 use replica::tasks;
@@ -122,7 +123,7 @@ enum End {
     Restart(Restart),
 }
 
-/// Why a member starts again in the same process.
+/// The reason for a restart within the same process.
 enum Restart {
     /// It founded a cluster in which it had taken part before it lost its data. Its new log is removed, so it can
     /// be replaced.
@@ -231,20 +232,15 @@ async fn run_member(
     }
     runtimes.spawn(replica.clone().expire_proposals());
 
-    let mut unconfirmed = running.unconfirmed.clone();
-    let is_founder =
-        |member: &&UnconfirmedMember| matches!(member.data, LocalData::New | LocalData::Restored);
-    if has_data && let Some(founder) = unconfirmed.as_ref().filter(is_founder) {
-        match id_check::check_once(node, founder, STARTING_TIMEOUT).await {
-            // A further check could see this member's own publication, and refuse it.
-            Ok(true) => unconfirmed = None,
-            Ok(false) => {}
-            Err(refusal) => {
-                metrics_ports.stop().await;
-                running.stop();
-                return end_refused(&config, refusal);
-            }
-        }
+    let unconfirmed = running.unconfirmed.clone();
+    let mut id_check = unconfirmed.map(|member| IdCheck::new(node, member));
+    if has_data
+        && let Some(check) = id_check.as_mut().filter(|check| check.is_of_founder())
+        && let Err(refusal) = check.run_once(STARTING_TIMEOUT).await
+    {
+        metrics_ports.stop().await;
+        running.stop();
+        return end_refused(&config, refusal, &check.urls);
     }
     let member_client = MemberClient::of(node);
     if has_data
@@ -293,6 +289,7 @@ async fn run_member(
         member_client.clone(),
     ));
     runtimes.spawn(learners::promote_when_ready(node.clone(), member_client));
+    runtimes.spawn(history::check_other_clusters(node.clone()));
     runtimes.spawn(insight::collect(node.clone()));
     runtimes.spawn(count_prefixes(replica.clone()));
     runtimes.spawn(tasks::expire_leases(replica.clone()));
@@ -331,8 +328,8 @@ async fn run_member(
         std::future::pending::<()>().await
     };
     let refused = async {
-        match &unconfirmed {
-            Some(member) => id_check::wait_for_refusal(node, member).await,
+        match &mut id_check {
+            Some(check) => check.wait_for_refusal().await,
             None => std::future::pending().await,
         }
     };
@@ -363,8 +360,8 @@ async fn run_member(
     node.peers.stop();
     peer_ports.stop().await;
     running.stop();
-    if let Some(refusal) = refusal {
-        return end_refused(&config, refusal);
+    if let Some((refusal, check)) = refusal.zip(id_check) {
+        return end_refused(&config, refusal, &check.urls);
     }
     if let Some(urls) = yielded_to {
         let own = node.histories.summary();
@@ -376,13 +373,18 @@ async fn run_member(
     failed.map_or(Ok(End::Stopped), Err)
 }
 
-/// Ends a member that may not take part in raft.
-fn end_refused(config: &Config, refusal: Refusal) -> Result<End, RunError> {
+/// Ends a member that may not take part in raft. `urls` are those of the other members.
+fn end_refused(config: &Config, refusal: Refusal, urls: &BTreeSet<String>) -> Result<End, RunError> {
     // A registration with a discovery service can't be repeated.
     let is_registered = matches!(config.discovery, Some(Discovery::Service(_)));
-    if refusal.member.data != LocalData::New || is_registered || config.auto_replace_delay.is_none() {
-        return Err(BootstrapError::from(refusal).into());
-    }
+    let may_restart = !is_registered && config.auto_replace_delay.is_some();
+    let restart = match (refusal.member.data, &refusal.reason) {
+        // With its empty log, the next start would ask nobody.
+        (LocalData::Empty, _) => Restart::Yielded(urls.iter().cloned().collect()),
+        (LocalData::New, Reason::ExpectedElsewhere(urls)) if may_restart => Restart::Yielded(urls.clone()),
+        (LocalData::New, _) if may_restart => Restart::DataLost(refusal),
+        _ => return Err(BootstrapError::from(refusal).into()),
+    };
     empty_data_dir::discard_unused(config)?;
-    Ok(End::Restart(Restart::DataLost(refusal)))
+    Ok(End::Restart(restart))
 }

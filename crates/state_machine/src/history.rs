@@ -35,7 +35,7 @@ pub enum Origin {
     Earlier,
 }
 
-/// What a member knows about its history.
+/// The identity of a member's history, as far as the member knows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Identity {
@@ -79,6 +79,10 @@ impl Identity {
         }
     }
 
+    pub fn is_founding(self) -> bool {
+        matches!(self, Identity::Founding(_))
+    }
+
     pub fn history(self) -> Option<History> {
         match self {
             Identity::Known(history) => Some(history),
@@ -105,7 +109,7 @@ impl Identity {
     }
 }
 
-/// What a member reports to others about its history.
+/// The description of a history that a member sends to others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     pub identity: Identity,
@@ -156,6 +160,17 @@ pub fn agreed(identities: impl IntoIterator<Item = Identity>) -> Option<History>
     let mut known = identities.into_iter().filter_map(Identity::history);
     let first = known.next()?;
     known.all(|other| other == first).then_some(first)
+}
+
+/// The identity of a member without data that joins members with these identities. If they are all still founding their
+/// history, it is one of the founders.
+pub fn inherited(identities: impl IntoIterator<Item = Identity>) -> Identity {
+    let identities: Vec<Identity> = identities.into_iter().collect();
+    match (agreed(identities.iter().copied()), identities.first()) {
+        (Some(history), _) => Identity::Known(history),
+        (None, Some(first)) if identities.iter().all(|other| other == first) => *first,
+        (None, _) => Identity::Unknown,
+    }
 }
 
 /// A request that publishes a member, and perhaps proposes an identity for its history.
@@ -307,6 +322,16 @@ mod tests {
         assert_eq!(agreed([Unknown, Known(one), Known(one)]), Some(one));
         assert_eq!(agreed([Known(one), Known(other)]), None);
         assert_eq!(agreed([Unknown, Founding(Nothing)]), None);
+    }
+
+    #[test]
+    fn history_of_a_joining_member_is_that_of_the_others() {
+        let (one, other) = (Known(history(1, Nothing)), Known(history(2, Nothing)));
+        assert_eq!(inherited([Founding(Nothing), one]), one);
+        assert_eq!(inherited([Founding(BACKUP), Founding(BACKUP)]), Founding(BACKUP));
+        for unclear in [vec![], vec![one, other], vec![Founding(BACKUP), Unknown]] {
+            assert_eq!(inherited(unclear), Unknown);
+        }
     }
 
     #[test]

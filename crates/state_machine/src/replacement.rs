@@ -45,7 +45,7 @@ pub struct Replacement {
     pub new: Member,
 }
 
-/// What the ID of a member says if a replacement has added it.
+/// The information in the ID of a member that a replacement has added.
 ///
 /// The low half of the ID is a hash of the stamp and the peer URLs. The high half is the time, XORed with the low
 /// half. Any other ID, such as one from `member add`, has a stamp with a probability of 2^-31. A member whose peer

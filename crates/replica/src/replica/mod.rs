@@ -6,6 +6,7 @@ mod read;
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use auth::Identity;
@@ -76,6 +77,8 @@ pub struct Inner {
     pub ids: RequestIds,
     /// A random number that identifies this process. It shows that a response comes from the process itself.
     pub process: u64,
+    /// Set before this process first proposes its name and client URLs.
+    pub may_have_published: AtomicBool,
     /// When the process started. Lease times count from here.
     pub started: Instant,
 }

@@ -4,6 +4,7 @@ mod compaction;
 mod leases;
 mod quota;
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proto::etcdserverpb::InternalRaftRequest;
@@ -90,6 +91,7 @@ pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> P
             origin,
         }),
     };
+    replica.may_have_published.store(true, Ordering::SeqCst);
     replica.propose(publication).await
 }
 

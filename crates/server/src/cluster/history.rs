@@ -15,7 +15,7 @@ use crate::node::Node;
 const LEARN_PAUSE_MIN: Duration = Duration::from_millis(500);
 const LEARN_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// How often a meeting is checked for its end, and how often it is logged.
+/// The intervals at which a meeting is checked for its end, and at which it is logged.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -47,15 +47,7 @@ async fn ask_members(node: &Node) {
         .iter()
         .flat_map(|member| member.peer_urls.clone())
         .collect();
-    let query = ReportQuery {
-        client: node.peers.client(),
-        peer_urls: &node.config.advertise_peer,
-        recorded_urls: &[],
-        process: Some(node.process),
-        timeout: RUNNING_TIMEOUT,
-        wants_current: true,
-    };
-    let mut reports = query.send(&urls).await.reports;
+    let mut reports = request_reports(node, &urls, true).await;
     let lists_this = |report: &PeerReport| report.members.iter().any(|member| member.id == node.id);
     reports.retain(|report| report.is_current && report.cluster_id == node.cluster_id && lists_this(report));
     let has_none = |urls: &[String]| {
@@ -71,6 +63,38 @@ async fn ask_members(node: &Node) {
         // After an error, the next attempt proposes it again.
         let _ = tasks::propose_publication(node, Some(Origin::Earlier)).await;
     }
+}
+
+/// Asks callers with another cluster ID for their members. If one of these has the name and the peer URLs of this member,
+/// their cluster is another history of this one. Otherwise they only have an outdated address.
+pub async fn check_other_clusters(node: Node) {
+    let lists_this = |report: &PeerReport| {
+        let mut members = report.members.iter();
+        members.any(|member| Some(member.id) == report.owner_of_urls && member.name == node.config.name)
+    };
+    loop {
+        let caller = node.histories.wait_for_other_cluster().await;
+        match request_reports(&node, &caller.urls, false)
+            .await
+            .iter()
+            .any(lists_this)
+        {
+            true => node.histories.meet(caller),
+            false => tokio::time::sleep(CHECK_INTERVAL).await,
+        }
+    }
+}
+
+async fn request_reports(node: &Node, urls: &[String], wants_current: bool) -> Vec<PeerReport> {
+    let query = ReportQuery {
+        client: node.peers.client(),
+        peer_urls: &node.config.advertise_peer,
+        recorded_urls: &[],
+        process: Some(node.process),
+        timeout: RUNNING_TIMEOUT,
+        wants_current,
+    };
+    query.send(urls).await.reports
 }
 
 /// Logs meetings with other histories, and lets this member continue after them. Returns only if this member has to

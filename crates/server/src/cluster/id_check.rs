@@ -8,6 +8,9 @@
 //! * [`CONTACTS_PATH`] returns the members whose votes and acknowledgements a member has received, and those
 //!   that are connected to it. Only Keelson has it.
 
+use std::collections::BTreeSet;
+use std::slice;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -182,68 +185,115 @@ pub fn contacts(node: &Node) -> Response<Bytes> {
     )
 }
 
-/// Requests reports once. If one of them confirms this member, the member takes part in raft from now on.
-pub async fn check_once(node: &Node, member: &UnconfirmedMember, timeout: Duration) -> Result<bool, Refusal> {
-    let mut reports = request_reports(node, member, timeout).await.reports;
-    // A member of another history can refuse this one, but not confirm it.
-    confirm(member, &reports)?;
-    let own = node.histories.identity();
-    reports.retain(|report| !report.history.is_some_and(|other| other.differs_from(own)));
-    let is_confirmed = confirm(member, &reports)?;
-    match is_confirmed {
-        true => {
-            node.waiting.set(CATCHING_UP);
-            node.take_part();
+/// The check of a running member's ID.
+pub struct IdCheck<'a> {
+    node: &'a Node,
+    member: UnconfirmedMember,
+    /// The peer URLs of the other members. A late founder learns of members that were added from the reports.
+    pub urls: BTreeSet<String>,
+}
+
+impl<'a> IdCheck<'a> {
+    pub fn new(node: &'a Node, member: UnconfirmedMember) -> Self {
+        IdCheck {
+            node,
+            member,
+            urls: BTreeSet::new(),
         }
-        false => node.waiting.set(cure(member)),
     }
-    Ok(is_confirmed)
+
+    /// Whether the member has a log with only the founders.
+    pub fn is_of_founder(&self) -> bool {
+        matches!(self.member.data, LocalData::New | LocalData::Restored)
+    }
+
+    /// Repeats the check until this member takes part in raft with all others. Returns only if it is refused.
+    pub async fn wait_for_refusal(&mut self) -> Refusal {
+        let (node, mut reminder) = (self.node, Reminder::new(Instant::now()));
+        while !node.peers.takes_part() || node.histories.identity().is_founding() {
+            if let Err(refusal) = self.run_once(RUNNING_TIMEOUT).await {
+                return refusal;
+            }
+            if !node.peers.takes_part() && reminder.is_due(Instant::now()) {
+                let received = self.request_reports(RUNNING_TIMEOUT).await;
+                log_delay(&self.member, &received);
+            }
+            tokio::time::sleep(ROUND_PAUSE).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Requests reports once. This member takes part in raft as soon as one of them confirms it.
+    pub async fn run_once(&mut self, timeout: Duration) -> Result<(), Refusal> {
+        let mut reports = self.request_reports(timeout).await.reports;
+        let (node, member) = (self.node, &self.member);
+        if node.peers.takes_part() {
+            // Members that have confirmed this process may report its own votes.
+            reports.retain(|report| report.reporter().is_none_or(|id| !node.histories.listens_to(id)));
+        }
+        // Any member may report the publication of this process, which looks like that of an earlier one.
+        if !node.may_have_published.load(Ordering::SeqCst) {
+            confirm(member, &reports)?;
+        }
+        for other in reports.iter().filter(|it| it.cluster_id != member.cluster_id) {
+            let transport = node.peers.transport();
+            transport.introduce(&other.url, STARTING_TIMEOUT).await;
+        }
+        // A member of another history can refuse this one, but not confirm it.
+        let own = node.histories.identity();
+        reports.retain(|report| !report.history.is_some_and(|other| other.differs_from(own)));
+        let confirms = |reports: &[PeerReport]| confirm(member, reports) == Ok(true);
+        for report in reports.iter().filter(|it| confirms(slice::from_ref(it))) {
+            report
+                .reporter()
+                .into_iter()
+                .for_each(|id| node.histories.add_confirmer(id));
+        }
+        match (node.peers.takes_part(), confirms(&reports)) {
+            (true, _) => {}
+            (false, true) => {
+                node.waiting.set(CATCHING_UP);
+                node.take_part();
+            }
+            (false, false) => node.waiting.set(cure(member)),
+        }
+        Ok(())
+    }
+
+    async fn request_reports(&mut self, timeout: Duration) -> Reports {
+        let (node, member) = (self.node, &self.member);
+        let (own, others): (Vec<_>, Vec<_>) = node.members().into_iter().partition(|it| it.id == member.id);
+        self.urls
+            .extend(others.into_iter().flat_map(|other| other.peer_urls));
+        let has_moved = member.data == LocalData::UrlsChanged;
+        let recorded = own.first().filter(|_| has_moved);
+        let recorded_urls = recorded.map_or(&[][..], |recorded| &recorded.peer_urls);
+        let query = ReportQuery {
+            client: node.peers.client(),
+            peer_urls: &node.config.advertise_peer,
+            recorded_urls,
+            process: Some(node.process),
+            timeout,
+            // In a cluster of two there is no quorum without this member, so no report can be up to date.
+            wants_current: has_moved && self.urls.len() > 1,
+        };
+        let urls: Vec<String> = self.urls.iter().chain(recorded_urls).cloned().collect();
+        let received = query.send(&urls).await;
+        let of_founders = |report: &&PeerReport| !has_moved && report.cluster_id == member.cluster_id;
+        let listed = received
+            .reports
+            .iter()
+            .filter(of_founders)
+            .flat_map(PeerReport::other_urls);
+        self.urls.extend(listed.cloned());
+        received
+    }
 }
 
 fn cure(member: &UnconfirmedMember) -> &'static str {
     match member.data {
         LocalData::UrlsChanged => UNCONFIRMED_URLS,
         _ => UNCONFIRMED_FOUNDER,
-    }
-}
-
-async fn request_reports(node: &Node, member: &UnconfirmedMember, timeout: Duration) -> Reports {
-    let replicated = node.status.replicated();
-    let recorded = replicated.membership.get(member.id);
-    let recorded_urls = recorded
-        .filter(|_| member.data == LocalData::UrlsChanged)
-        .map_or(&[][..], |recorded| &recorded.peer_urls);
-    let others = replicated
-        .membership
-        .members()
-        .filter(|other| other.id != member.id);
-    let mut urls: Vec<String> = others.flat_map(|other| other.peer_urls.clone()).collect();
-    let query = ReportQuery {
-        client: node.peers.client(),
-        peer_urls: &node.config.advertise_peer,
-        recorded_urls,
-        process: Some(node.process),
-        timeout,
-        // In a cluster of two there is no quorum without this member, so no report can be up to date.
-        wants_current: member.data == LocalData::UrlsChanged && urls.len() > 1,
-    };
-    urls.extend_from_slice(recorded_urls);
-    query.send(&urls).await
-}
-
-/// Repeats the check until it has a result. Returns only if this member is refused.
-pub async fn wait_for_refusal(node: &Node, member: &UnconfirmedMember) -> Refusal {
-    let mut reminder = Reminder::new(Instant::now());
-    loop {
-        match check_once(node, member, RUNNING_TIMEOUT).await {
-            Ok(true) => return std::future::pending().await,
-            Ok(false) => {}
-            Err(refusal) => return refusal,
-        }
-        if reminder.is_due(Instant::now()) {
-            log_delay(member, &request_reports(node, member, RUNNING_TIMEOUT).await);
-        }
-        tokio::time::sleep(ROUND_PAUSE).await;
     }
 }
 

@@ -91,10 +91,13 @@ pub fn identify(sender: &Replica, headers: &mut HeaderMap) {
 }
 
 /// Whether a request comes from another history. A removed member may have one with the same identity: after
-/// `--force-new-cluster`, the others go on until they learn of their removal.
+/// `--force-new-cluster`, the others go on until they learn of their removal. So may a stranger, if this member has an
+/// old copy of its data.
 pub fn is_from_other_history(receiver: &Replica, headers: &HeaderMap) -> bool {
-    let is_removed = |id| receiver.status.replicated().membership.is_removed(id);
-    receiver.histories.is_other(headers.get(HISTORY_HEADER)) || peer::sender(headers).is_some_and(is_removed)
+    let is_no_member =
+        |id| receiver.status.replicated().membership.is_removed(id) || receiver.histories.is_stranger(id);
+    receiver.histories.is_other(headers.get(HISTORY_HEADER))
+        || peer::sender(headers).is_some_and(is_no_member)
 }
 
 #[cfg(test)]

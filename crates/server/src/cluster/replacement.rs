@@ -22,6 +22,7 @@ use peer::Proposer;
 use replica::id_check::{LocalData, PeerReport, Reason, Refusal, UnconfirmedMember, confirm};
 use serde::{Deserialize, Serialize};
 use settings::{Config, VERSION};
+use state_machine::history;
 use state_machine::replacement::{INTERVAL, Limits, Observation, Obstacle, Replacement, Stamp, Step};
 use state_machine::{Member, MemberChange};
 use types::{ClusterId, ErrorKind, MemberId};
@@ -235,6 +236,7 @@ impl<'a> Driver<'a> {
                             cluster_id: current.cluster_id,
                             members: current.members,
                             is_new_cluster: false,
+                            history: history::inherited(current.history),
                         });
                     }
                 }
@@ -435,7 +437,7 @@ impl<'a> Driver<'a> {
     }
 }
 
-/// What a member waits for, and what an operator can do about it.
+/// The reason for a member's wait, and its cure.
 fn advice(obstacle: Obstacle) -> &'static str {
     match obstacle {
         Obstacle::Delay => {

@@ -32,6 +32,36 @@ pub fn trials() -> Vec<Trial> {
             "member_of_a_cluster_restored_with_another_token_is_replaced",
             |tools| trial::runtime()?.block_on(wipe_after_restore(tools)),
         ),
+        Trial::new(
+            "wiped_founders_that_confirm_each_other_elect_no_member_with_data",
+            |tools| trial::runtime()?.block_on(wipe_half_while_the_others_are_down(tools)),
+        ),
+        Trial::new(
+            "first_member_of_a_grown_cluster_joins_its_restored_backup",
+            |tools| trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 0, false)),
+        ),
+        Trial::new(
+            "second_member_of_a_grown_cluster_joins_its_restored_backup",
+            |tools| trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 1, false)),
+        ),
+        Trial::new(
+            "single_member_ignores_another_cluster_that_has_only_its_address",
+            |tools| trial::runtime()?.block_on(reuse_address(tools)),
+        ),
+        Trial::new("member_with_outdated_flags_joins_a_restored_backup", |tools| {
+            trial::runtime()?.block_on(restore_grown_cluster_but_for(tools, 1, true))
+        }),
+        Trial::new(
+            "member_left_out_of_a_restore_with_another_token_names_both_histories",
+            |tools| trial::runtime()?.block_on(restore_with_another_token_but_for_the_first(tools)),
+        ),
+        Trial::new(
+            "member_that_joins_a_restored_one_elects_no_member_of_the_former_history",
+            |tools| trial::runtime()?.block_on(join_restored_while_the_others_are_down(tools)),
+        ),
+        Trial::new("late_founder_follows_a_leader_that_was_added", |tools| {
+            trial::runtime()?.block_on(start_founder_late(tools))
+        }),
         Trial::new("forced_cluster_gives_its_former_members_no_hashes", |tools| {
             trial::runtime()?.block_on(request_hashes_after_force(tools))
         }),
@@ -146,6 +176,143 @@ async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
     members.0[0].add_flag("--force-new-cluster".to_owned());
     members.0[0].launch().await?;
     has_keys(tools, &members, 0, "old\n1\n").await
+}
+
+/// The first member lacks a write, and would get the votes of the two that have lost it.
+async fn wipe_half_while_the_others_are_down(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start([tools.ours.as_path(); 4]).await?;
+    // It has applied the publications of all members when it returns from a read.
+    has_keys(tools, &members, 0, "").await?;
+    members.0[0].stop().await?;
+    eventually("a write is acknowledged", async || {
+        members.etcdctl(tools, 1, &["put", "kept", "1"]).await
+    })
+    .await?;
+    members.0.iter_mut().for_each(Server::kill);
+    for server in &mut members.0[2..] {
+        server.remove_data()?;
+        server.spawn()?;
+    }
+    for server in &members.0[2..] {
+        wait_for_health(server, &["RAFT NO LEADER"]).await?;
+    }
+    members.0[0].spawn()?;
+    for server in &members.0[2..] {
+        wait_for_health(server, &["the other voters have no quorum"]).await?;
+    }
+    Ok(())
+}
+
+/// The restored member confirms the one without data, which would make a quorum with the first two.
+async fn join_restored_while_the_others_are_down(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start([tools.ours.as_path(); 5]).await?;
+    let backup = members.0[0].directory().join("backup.db").display().to_string();
+    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
+    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    members.0[0].stop().await?;
+    members.0.iter_mut().for_each(Server::kill);
+    members.0[2..4].iter().try_for_each(Server::remove_data)?;
+    members.restore(&tools.with_our_tools(), 2, &backup, &[])?;
+    members.0[2].spawn()?;
+    wait_for_health(&members.0[2], &["no other member has confirmed"]).await?;
+    members.join_existing_as(3);
+    members.0[3].spawn()?;
+    wait_for_health(&members.0[3], &["RAFT NO LEADER"]).await?;
+    members.0[2].kill();
+    members.0[..2].iter_mut().try_for_each(Server::spawn)?;
+    wait_for_health(&members.0[3], &["the other voters have no quorum"]).await
+}
+
+/// The flags of the third founder do not list the leader.
+async fn start_founder_late(tools: &Tools) -> Result<(), String> {
+    let ports = [(); 4].map(|()| Ports::free());
+    let listed: Vec<_> = (1..)
+        .zip(ports)
+        .map(|(n, ports)| format!("m{n}={}", ports.peer_url()))
+        .collect();
+    let mut members = Members(Vec::new());
+    for (number, ports) in ports.into_iter().enumerate() {
+        let member = MemberConfig {
+            initial_cluster: listed[..number.max(LAST) + 1].join(","),
+            joins: number > LAST,
+            ..MemberConfig::discovered(&format!("m{}", number + 1), ports)
+        };
+        let flags = ["--strict-reconfig-check=false".to_owned()];
+        members.0.push(Server::new(&tools.ours, &flags, ports, member)?);
+    }
+    members.0[1].spawn()?;
+    members.0[0].launch().await?;
+    let urls = format!("--peer-urls={}", ports[3].peer_url());
+    members.etcdctl(tools, 0, &["member", "add", "m4", &urls]).await?;
+    members.0[3].launch().await?;
+    let added = members.id_of(tools, 3).await?;
+    eventually("the added member leads", async || {
+        let first = members.etcdctl(tools, 0, &["move-leader", &added]).await;
+        first
+            .or(members.etcdctl(tools, 1, &["move-leader", &added]).await)
+            .or(members.etcdctl(tools, 3, &["move-leader", &added]).await)
+    })
+    .await?;
+    members.0[LAST].launch().await
+}
+
+/// The flags of the member without the backup list only those before it, so it computes another cluster ID.
+async fn restore_grown_cluster_but_for(tools: &Tools, empty: usize, joins: bool) -> Result<(), String> {
+    let (mut members, backup) = back_up_and_wipe(tools).await?;
+    let backup = backup.path().display().to_string();
+    for number in (0..=LAST).filter(|number| *number != empty) {
+        members.restore(&tools.with_our_tools(), number, &backup, &[])?;
+        members.0[number].spawn()?;
+    }
+    members.0[LAST].ready().await?;
+    let all = members.initial_cluster();
+    let server = &mut members.0[empty];
+    server.set_member(MemberConfig {
+        initial_cluster: all.split(',').take(empty + 1).collect::<Vec<_>>().join(","),
+        joins,
+        ..MemberConfig::discovered(server.name(), server.ports)
+    });
+    server.spawn()?;
+    eventually("the member has the data", async || {
+        has_keys(tools, &members, empty, "saved\nkept\n").await
+    })
+    .await
+}
+
+async fn restore_with_another_token_but_for_the_first(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
+    let backup = members.0[0].directory().join("backup.db").display().to_string();
+    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    for number in 1..=LAST {
+        members.0[number].kill();
+        members.0[number].remove_data()?;
+    }
+    for number in 1..=LAST {
+        let token = "--initial-cluster-token=restored";
+        members.restore(&tools.with_our_tools(), number, &backup, &[token])?;
+        members.0[number].spawn()?;
+    }
+    wait_for_health(&members.0[0], &["TWO HISTORIES", "restored from a backup"]).await?;
+    has_keys(tools, &members, LAST, "saved\nkept\n").await
+}
+
+/// The other members go on calling an address that now belongs to a cluster of one with another name.
+async fn reuse_address(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.etcdctl(tools, 0, &["put", "theirs", "1"]).await?;
+    let server = &mut members.0[LAST];
+    server.kill();
+    server.remove_data()?;
+    server.set_member(MemberConfig::alone(server.ports));
+    server.launch().await?;
+    eventually("the other cluster calls", async || {
+        let is_called = members.0[LAST].has_logged("cluster ID mismatch");
+        is_called.then_some(()).ok_or("no request is refused".to_owned())
+    })
+    .await?;
+    members.etcdctl(tools, LAST, &["put", "own", "1"]).await?;
+    has_keys(tools, &members, LAST, "own\n1\n").await
 }
 
 /// The former members may still lead, and would raise alarm CORRUPT in their own data.

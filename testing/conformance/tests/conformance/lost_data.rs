@@ -499,11 +499,11 @@ pub async fn check_contradicting_logs(tools: &Tools) -> Result<(), String> {
     (kept == "yes\n").then_some(()).ok_or(format!("it has {kept:?}"))
 }
 
-/// Three members without relays between them.
+/// Members without relays between them.
 pub struct Members(pub Vec<Server>);
 
 impl Members {
-    pub async fn start(binaries: [&Path; 3]) -> Result<Self, String> {
+    pub async fn start<const N: usize>(binaries: [&Path; N]) -> Result<Self, String> {
         let ports = binaries.map(|_| Ports::free());
         let named = ports.iter().enumerate();
         let all: Vec<String> = named

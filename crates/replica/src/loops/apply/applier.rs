@@ -123,6 +123,7 @@ impl Applier {
         self.metrics.server_snapshot_apply_in_progress_total.set(1);
         failpoint::hit("raftBeforeApplySnap");
         failpoint::hit("applyBeforeOpenSnapshot");
+        self.peers.reconnect(&self.histories.skip_entries());
         let LoadedState {
             machine,
             lessor,
@@ -134,7 +135,6 @@ impl Applier {
         tracing::info!("snapshot-index" = index, "applySnapshot: opened snapshot backend");
         failpoint::hit("applyAfterOpenSnapshot");
         failpoint::hit("raftAfterApplySnap");
-        self.histories.skip_entries();
         self.machine = machine;
         self.head = Head::new(self.head.mvcc().clone());
         // The new lessor is not primary. It becomes so only after this member has applied an entry of its own
