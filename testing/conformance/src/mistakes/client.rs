@@ -54,13 +54,13 @@ impl Client {
         let marks = self.ledger.borrow().marks(self.process);
         let marks = marks
             .iter()
-            .map(|mark| put(format!("{MARK_PREFIX}{mark}"), String::new()));
+            .map(|mark| put(format!("{MARK_PREFIX}{mark}"), Vec::new()));
         let mut operations: Vec<_> = marks.collect();
         operations.push(put(format!("{WRITE_PREFIX}{number:06}"), disks::value(number)));
         operations.push(RequestOp {
             request: Some(Request::RequestRange(range("branch/", "branch0"))),
         });
-        let founding = put(FOUNDING_KEY.into(), number.to_string());
+        let founding = put(FOUNDING_KEY.into(), number.to_string().into());
         let request = TxnRequest {
             compare: vec![Compare {
                 key: FOUNDING_KEY.into(),
@@ -115,7 +115,7 @@ async fn repeat<F: Future>(call: impl Fn() -> F) {
     }
 }
 
-fn put(key: String, value: String) -> RequestOp {
+fn put(key: String, value: Vec<u8>) -> RequestOp {
     let put = PutRequest {
         key: key.into(),
         value: value.into(),

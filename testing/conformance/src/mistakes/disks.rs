@@ -1,7 +1,7 @@
 //! Finds writes on a disk, and copies and removes directories.
 //!
 //! A write is on a disk if any file has its value. So the search needs no code of the server, and it finds data
-//! that was moved aside. The stores are too small to be compressed.
+//! that was moved aside. Values look random, so compression leaves them as they are.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -10,15 +10,20 @@ use std::path::Path;
 use super::ledger::{Number, Writes};
 use crate::command::run_on_thread;
 
-const VALUE_PREFIX: &str = "<write ";
-const VALUE_DIGITS: usize = 6;
+/// Precedes the scrambled number in a value.
+const MARKER: u8 = b'<';
+/// Multiplication by the first scrambles a number, and by the second restores it.
+const SCRAMBLE: [u64; 2] = [0x9e37_79b9_7f4a_7c15, 0xf1de_83e1_9937_733d];
+const NUMBER_MAX: Number = 1 << 20;
 
 /// Log files and databases are allocated in advance. This many zeros are the end of their content.
 const ZEROS: &[u8] = &[0; 64 << 10];
 
-/// The value of a write. All have the same length.
-pub fn value(number: Number) -> String {
-    format!("{VALUE_PREFIX}{number:0VALUE_DIGITS$}>")
+/// The value of a write. The padding takes the ends of the repetitions that compression finds around it.
+pub fn value(number: Number) -> Vec<u8> {
+    let scrambled = number.wrapping_mul(SCRAMBLE[0]).to_be_bytes();
+    let padding = number.wrapping_mul(SCRAMBLE[1]).to_be_bytes();
+    [&padding[..4], &[MARKER], &scrambled, &padding[4..]].concat()
 }
 
 /// The writes in all files below a path. A running member may rename a file meanwhile, which is then missed.
@@ -31,7 +36,7 @@ pub fn find_writes(path: &Path) -> Result<Writes, String> {
 fn search(path: &Path, writes: &mut Writes) -> io::Result<()> {
     ignore_missing(match path.is_dir() {
         true => fs::read_dir(path).and_then(|mut all| all.try_for_each(|it| search(&it?.path(), writes))),
-        false => content(path).map(|bytes| writes.extend(bytes.split(|it| *it == b'<').filter_map(parse))),
+        false => content(path).map(|bytes| writes.extend(parse_all(&bytes))),
     })
 }
 
@@ -46,12 +51,12 @@ fn content(path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Parses a value without its first byte.
-fn parse(bytes: &[u8]) -> Option<Number> {
-    let digits = bytes
-        .strip_prefix(&VALUE_PREFIX.as_bytes()[1..])?
-        .get(..VALUE_DIGITS)?;
-    str::from_utf8(digits).ok()?.parse().ok()
+fn parse_all(bytes: &[u8]) -> impl Iterator<Item = Number> {
+    let scrambled = bytes
+        .windows(9)
+        .filter_map(|it| it.strip_prefix(&[MARKER])?.first_chunk());
+    let numbers = scrambled.map(|bytes| u64::from_be_bytes(*bytes).wrapping_mul(SCRAMBLE[1]));
+    numbers.filter(|number| (1..NUMBER_MAX).contains(number))
 }
 
 /// Copies the files of a directory into another, where files with other names stay.

@@ -8,7 +8,8 @@
 //!
 //! * The operator has ordered a new beginning from data that lacks the write.
 //! * The write is of another branch, and the read is not of an accidental history that was founded later.
-//! * Old copies of data directories may have formed a quorum without the write, which no member can detect.
+//! * Old copies of data directories may have formed a quorum without the write, or without a write that the reader has.
+//!   No member can be sure to detect that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,7 +32,7 @@ pub struct Branch {
     pub marks: BTreeSet<Number>,
 }
 
-/// What a data directory is known to have. It may have more.
+/// The known contents of a data directory. It may have more.
 #[derive(Clone, Debug, Default)]
 pub struct Data {
     pub writes: Writes,
@@ -270,7 +271,12 @@ impl Ledger {
         let processes = self.processes.iter().enumerate();
         let reached = processes.filter(|(id, process)| *id == read.process.0 || has_met(process));
         let mut reached = reached.map(|(_, process)| process);
-        reached.find(|process| process.had(number, read.begin) && prevails(process))
+        // A quorum of old copies can repeat a term. Then raft does not see that the reader has other entries.
+        let has_outvoted_reader = |witness: &Process| {
+            let mut outvoted = reader.data.writes.intersection(&self.outvoted);
+            is_same_founding && outvoted.any(|it| !witness.had(*it, Duration::MAX))
+        };
+        reached.find(|it| it.had(number, read.begin) && prevails(it) && !has_outvoted_reader(it))
     }
 }
 

@@ -60,7 +60,7 @@ pub struct Machine {
     /// Whether the last directory that was copied here is of Go.
     pub has_log_of_go: bool,
     disk: PathBuf,
-    /// What the directories have, by their names. That of a running process is in the ledger.
+    /// The contents of the directories, by their names. That of a running process is in the ledger.
     directories: BTreeMap<String, Data>,
     process: Option<Process>,
     /// The logs of the processes before the last one.
@@ -183,6 +183,19 @@ impl Machine {
         }
     }
 
+    /// Whether the last process ended between the two steps of its replacement, and the next one founds a cluster of one.
+    /// No member calls it then, so it can't know of its former cluster.
+    pub fn has_left_its_cluster(&self) -> bool {
+        let log = self.log();
+        let mut since_raft = log
+            .iter()
+            .rev()
+            .take_while(|line| !line.contains("raft state changed"));
+        since_raft.any(|line| line.contains("removing the ID of this member"))
+            && !self.settings.initial_cluster.contains(',')
+            && !self.data_dir().join("member").exists()
+    }
+
     pub fn is_running(&mut self) -> bool {
         let process = self.process.as_mut();
         process.is_some_and(|process| matches!(process.server.try_exit_status(), Ok(None)))
@@ -208,7 +221,7 @@ impl Machine {
         self.path(self.settings.data_dir)
     }
 
-    /// What the data directory has.
+    /// The contents of the data directory.
     pub fn data(&self) -> Data {
         self.data_in(self.settings.data_dir)
     }

@@ -33,7 +33,7 @@ pub enum ClusterState {
     Existing,
 }
 
-/// What happens to the files that a data directory has when others arrive.
+/// The treatment of a data directory's files when others are copied there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
     Replacing,

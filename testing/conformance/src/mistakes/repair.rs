@@ -42,6 +42,8 @@ pub async fn repair(site: &mut Site) -> Result<(), String> {
         }
         let advised = read_advice(site, serving.as_ref(), &followed).await;
         let Some(advice) = advised.iter().map(|(_, advice)| *advice).min() else {
+            // A start that has failed while other members were starting may succeed now.
+            followed.retain(|it| it.1 != Advice::Restart || serving.is_none());
             continue;
         };
         let members: Vec<_> = advised

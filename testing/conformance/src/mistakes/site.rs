@@ -38,14 +38,14 @@ pub struct Site {
     pub machines: Vec<Machine>,
     pub twin: Option<Machine>,
     pub ledger: Rc<RefCell<Ledger>>,
-    /// What was done, with the times.
+    /// The steps so far, with their times.
     pub journal: Vec<String>,
     /// The checks that have failed without ending the sequence.
     pub faults: Vec<String>,
     twin_ports: Ports,
     backup: Data,
     old_copies: BTreeMap<Member, Data>,
-    /// What was last copied over the directory of each member.
+    /// The data that was last copied over the directory of each member.
     merged: BTreeMap<Member, Data>,
     epoch: Instant,
     /// It has the disks, the backup and the old copies, and is removed after the processes have ended.
@@ -188,6 +188,14 @@ impl Site {
         for member in members {
             let machine = &mut self.machines[member.0];
             if !machine.is_running() {
+                if machine.has_left_its_cluster() {
+                    let mut data = Data {
+                        is_isolated: true,
+                        ..Data::default()
+                    };
+                    self.ledger.borrow_mut().order(&mut data);
+                    machine.set_data(data);
+                }
                 machine.start(&self.tools)?;
             }
         }
