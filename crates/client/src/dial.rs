@@ -59,7 +59,7 @@ const CONNECTION_WINDOW: u32 = 8 << 20;
 /// for attackers, and close the connection.
 const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
-/// How long an attempt to connect continues at least, even if it has been reported as failed. With a short
+/// The minimum duration of an attempt to connect, even if it has been reported as failed. With a short
 /// timeout, no attempt would ever succeed over a slow link. This is gRPC's minimum.
 const ATTEMPT_MIN: Duration = Duration::from_secs(20);
 

@@ -1,4 +1,4 @@
-//! Why a member can't start from its data directory, and what the operator can do.
+//! Errors of a start from a data directory, each with its cure.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use types::{Index, Term};
 
 use crate::{DataDir, InstallError};
 
-/// How to go on if the data is of no use.
+/// The cure for data that is of no use.
 const REPLACE: &str = "remove this member from the cluster, move its data directory aside, and add it again, or restore a backup";
 
 #[derive(Debug, Error)]

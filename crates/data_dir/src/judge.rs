@@ -15,13 +15,13 @@ use types::{Index, Term};
 
 use crate::overlap::Overlap;
 
-/// What a data directory has.
+/// The contents of a data directory.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     pub log: Option<Log>,
     pub store: Option<State>,
     pub database: Option<State>,
-    /// How the contents of store and database compare.
+    /// The result of comparing store and database.
     pub overlap: Overlap,
 }
 
@@ -56,7 +56,7 @@ pub struct State {
     pub is_blank: bool,
 }
 
-/// Where the state of the member comes from. Whichever of store and database is not used is moved aside.
+/// The source of the member's state. Whichever of store and database is not used is moved aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plan {
     /// The member is new, and needs a log.
@@ -78,7 +78,7 @@ pub enum Refusal {
     TwoStates,
 }
 
-/// Why a log does not continue a state.
+/// The reason why a log does not continue a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misfit {
     /// The state ends before the log begins.

@@ -48,7 +48,7 @@ pub struct Copy {
     pub voters: BTreeSet<u64>,
 }
 
-/// What is known of a log entry.
+/// The known properties of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
     /// 0 if it is unknown.
@@ -107,7 +107,7 @@ pub enum Completeness {
     Backup,
 }
 
-/// What two copies show about each other.
+/// The relation between two copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Relation {
     Different,

@@ -45,7 +45,7 @@ const STATE_OPTIONS: StateOptions = StateOptions {
     learners_max: usize::MAX,
 };
 
-/// Why a copy can't be used.
+/// The reason why a copy can't be used.
 #[derive(Debug, Error)]
 pub enum SourceError {
     #[error("cannot read {}: {error}", path.display())]
@@ -98,7 +98,7 @@ pub struct Backup {
     pub log_error: Option<String>,
 }
 
-/// What a path leads to.
+/// The kind of data at a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     /// A backup, or the database of Go etcd. It may be missing.

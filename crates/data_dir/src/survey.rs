@@ -54,7 +54,7 @@ impl Survey {
         Ok(Survey { facts, log, store })
     }
 
-    /// What to do with the directory.
+    /// Decides how to start from the directory.
     pub fn plan(&self, dir: &DataDir) -> Result<Plan, StorageError> {
         judge(&self.facts).map_err(|refusal| self.explain(refusal, dir))
     }

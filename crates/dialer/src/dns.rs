@@ -28,7 +28,7 @@ pub struct Dns {
     /// The number of queries to each server, and the timeout of each query.
     attempts: usize,
     timeout: Duration,
-    /// How long a server is waited for before the next one is queried too.
+    /// The delay before the next server is queried too.
     head_start: Duration,
     /// Whether all queries use TCP.
     uses_tcp: bool,

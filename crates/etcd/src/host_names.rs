@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use settings::{Config, Url};
 use tracing::warn;
 
-/// How long a name may be unknown, as in etcd. After that the start reports the URLs as different.
+/// The timeout for resolving a name, as in etcd. After that the start reports the URLs as different.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

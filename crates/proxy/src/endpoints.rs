@@ -31,7 +31,7 @@ pub struct Discovery {
     pub authorities: Option<PathBuf>,
 }
 
-/// Where the TLS connection to a member begins.
+/// The end point that opens the TLS connection to a member.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TlsOrigin {
     /// The proxy gives its callers' tokens and data to whatever the records name, so it must check that.

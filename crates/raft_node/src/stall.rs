@@ -5,7 +5,7 @@
 
 use types::{ErrorKind, Index};
 
-/// Why writes do not complete.
+/// The reason why writes do not complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stall {
     /// An append to this member's log is not durable after the request timeout.
@@ -23,7 +23,7 @@ impl From<Stall> for ErrorKind {
     }
 }
 
-/// What a member waits for at a tick.
+/// The operations that are pending at a tick.
 pub(crate) struct Waits {
     /// When the oldest append that is not durable was handed out.
     pub appending_since_ms: Option<u64>,

@@ -103,7 +103,7 @@ pub trait MemberStatus: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = HttpResponse> + Send;
 }
 
-/// What a caller that is not refused gets from a route.
+/// The content that a route serves to an accepted caller.
 pub struct Grant {
     /// Why the response must have no details. `None` if it may have them.
     pub hidden: Option<Denial>,

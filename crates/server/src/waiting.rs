@@ -1,4 +1,4 @@
-//! What a member waits for before it serves clients.
+//! The reason why a member does not serve clients yet.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -22,7 +22,7 @@ use super::message::{Name, Query, Record, RecordType};
 use crate::Problem;
 use crate::dial::race;
 
-/// How long a server is waited for alone.
+/// The delay before the next server is queried too.
 pub const HEAD_START: Duration = Duration::from_secs(3);
 
 /// A query is sent again after this time, in case it was lost. A response to the first one still counts.

@@ -110,7 +110,7 @@ pub fn warn_adjusted(flag: &str, reason: &str) {
     );
 }
 
-/// What is odd about the value of a flag, if that can be seen from its text.
+/// Describes a likely mistake in the value of a flag, if its text shows one.
 fn oddity(flag: &Flag, text: &str) -> Option<&'static str> {
     let is_time = flag.kind == Kind::Duration || flag.field == "auto_compaction_retention";
     let has_urls = flag.field.ends_with("_urls") || flag.field == "initial_cluster";

@@ -1,4 +1,4 @@
-//! Who sees what: every path of the server's table, on every port, for every kind of caller.
+//! Tests access to every path of the server's table, on every port, for every kind of caller.
 //!
 //! Each port takes connections with TLS and without, so that callers with and without a certificate can be compared.
 

@@ -13,10 +13,10 @@ use super::context::print_log_line;
 use crate::advice::{connection_failure, with_creation_status};
 use crate::failure::{Failure, Status};
 
-/// How often the client is checked while it connects in the background.
+/// The interval at which the client is checked while it connects in the background.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long a command waits for a connection.
+/// The timeout of a command for connecting.
 #[derive(Clone, Copy, Debug)]
 pub struct Wait {
     /// The limit for any cause.

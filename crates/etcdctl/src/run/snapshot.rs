@@ -20,7 +20,7 @@ use crate::failure::{Failure, Status};
 /// Length of the SHA-256 at the end of a backup.
 const CHECKSUM_BYTES: usize = 32;
 
-/// How long a backup waits by default for a server that is down. That covers a restart. etcd's etcdctl waits
+/// The default time that a backup waits for a server that is down. That covers a restart. etcd's etcdctl waits
 /// without end, so that a job that runs regularly never reports its failure.
 const SERVER_WAIT: Duration = Duration::from_secs(60);
 
@@ -74,7 +74,7 @@ async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where a backup is written.
+/// The destination of a backup.
 #[derive(Clone)]
 enum Target {
     /// A temporary file, which gets its name when the backup is complete.

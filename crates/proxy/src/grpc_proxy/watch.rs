@@ -58,7 +58,7 @@ pub struct Sources {
     pub events: Arc<AtomicU64>,
 }
 
-/// What watchers must have in common to share a source.
+/// The properties that watchers must have in common to share a source.
 #[derive(PartialEq, Eq, Hash)]
 struct SourceKey {
     key: Bytes,

@@ -26,10 +26,10 @@ use crate::listen::ClientAddress;
 use crate::node::Node;
 use crate::rpc::{Auth, status};
 
-/// How long a diagnosis waits for the log entry that created a token. Without a quorum it may never arrive.
+/// The time that a diagnosis waits for the log entry that created a token. Without a quorum it may never arrive.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a diagnosis waits for the check of a password. Prometheus gives up after 10 s by default.
+/// The time that a diagnosis waits for the check of a password. Prometheus gives up after 10 s by default.
 const PASSWORD_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The user who makes a request while authentication is on.

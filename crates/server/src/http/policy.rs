@@ -1,4 +1,4 @@
-//! Who may see what: one function for all routes and ports.
+//! Access control for all routes and ports, in one function.
 //!
 //! The rule is that **no listener shows a caller more than the client port would**. Figures for monitoring are public.
 //! Everything else needs a caller that the client port would accept:
@@ -21,7 +21,7 @@ use settings::{Config, Url};
 use super::Port;
 use super::routes::{ConsoleRoute, Route};
 
-/// What is known about the sender of a request.
+/// The known properties of a request's sender.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     pub port: Port,
@@ -33,7 +33,7 @@ pub struct Caller {
     pub login: Login,
 }
 
-/// How far away a caller is, or can be. The nearest comes first.
+/// The network distance of a caller. The nearest comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Distance {
     UnixSocket,
@@ -60,7 +60,7 @@ pub enum Decision {
     Serve,
 }
 
-/// Why a caller does not get something. The console has a text for each.
+/// The reason for a denial. The console has a text for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Denial {
@@ -171,7 +171,7 @@ impl Distance {
         }
     }
 
-    /// How far away the callers of a listener can be.
+    /// The largest network distance of a listener's callers.
     fn served_by(url: &Url) -> Self {
         match url.ip() {
             _ if url.scheme().is_unix() => Distance::UnixSocket,

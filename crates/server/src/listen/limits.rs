@@ -21,7 +21,7 @@ pub struct Limits {
     pub shutdown_timeout: Duration,
     /// Interval for checking whether the certificates of connected clients have been revoked.
     pub revocation_check_interval: Duration,
-    /// How long a request or a response may wait for its client without progress.
+    /// The time that a request or a response may wait for its client without progress.
     pub stall_timeout: Duration,
     /// Maximum number of concurrent HTTP/2 streams per connection.
     pub streams_max: u32,

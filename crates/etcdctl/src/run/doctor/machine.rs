@@ -9,7 +9,7 @@ use rustix::fs::statfs;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// What this machine shows of a member that runs on it.
+/// Local observations of a member that runs on this machine.
 pub struct LocalMember {
     /// Its environment, as `NAME=value`. That of another user's process can be read by root only.
     pub variables: Option<Vec<String>>,

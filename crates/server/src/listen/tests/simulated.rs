@@ -103,7 +103,7 @@ pub fn slow(socket: DuplexStream, bits_per_sec: usize) -> DuplexStream {
 /// The flow-control windows of a client, for each stream and for the connection.
 pub type Windows = (u32, u32);
 
-/// What every connection begins with.
+/// The initial state of every connection.
 pub const SMALL_WINDOWS: Windows = (65_535, 65_535);
 /// As with a proxy that does not let one stream block the others.
 pub const SHARED_WINDOWS: Windows = (65_535, 1 << 30);

@@ -1,4 +1,4 @@
-//! What the console shows and saves is what is stored, and a logout leaves nothing of it.
+//! The console shows and saves values exactly as they are stored, and a logout clears the page.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
