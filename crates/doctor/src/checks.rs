@@ -50,6 +50,7 @@ const DISK_FREE_CRITICAL: u64 = 100 << 20;
 /// Finds what is wrong, the most urgent first.
 pub fn examine(facts: &Facts) -> Vec<Finding> {
     let checks = [
+        damaged_stores,
         split::histories,
         split::leaders,
         split::member_lists,
@@ -75,6 +76,17 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
     let mut findings: Vec<_> = checks.iter().flat_map(|check| check(facts)).collect();
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.gravity));
     findings
+}
+
+fn damaged_stores(facts: &Facts) -> Vec<Finding> {
+    let is_damaged = |member: &&Member| {
+        let mut errors = member.status.iter().flat_map(|status| &status.errors);
+        errors.any(|error| error.starts_with("DAMAGED STORE:"))
+    };
+    let damaged = facts.members.iter().filter(is_damaged);
+    damaged
+        .map(|member| about(member, Critical, Problem::DamagedStore))
+        .collect()
 }
 
 /// A finding about one member.

@@ -51,6 +51,7 @@ pub enum Problem {
         /// A description of both histories, in English, as the member reports it.
         sides: String,
     },
+    DamagedStore,
     Replaced {
         ago_secs: i64,
     },
@@ -160,6 +161,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::TwoLeaders { .. } => "two-leaders",
         Problem::MemberListsDiffer { .. } => "member-lists-differ",
         Problem::TwoHistories { .. } => "two-histories",
+        Problem::DamagedStore => "damaged-store",
         Problem::Replaced { .. } => "member-replaced",
         Problem::NoResponse { .. } => "no-response",
         Problem::NeverStarted { .. } => "never-started",

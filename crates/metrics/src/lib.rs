@@ -62,6 +62,8 @@ macro_rules! metrics {
             pub log_syncs: Latencies,
             /// `keelson_replaced_time_seconds`, which etcd lacks.
             replaced_secs: Gauge,
+            /// `keelson_store_damaged`, which etcd lacks.
+            pub store_damaged: Gauge,
         }
 
         impl Metrics {
@@ -76,6 +78,7 @@ macro_rules! metrics {
                     grpc: grpc::Grpc::new(extensive),
                     log_syncs: Latencies::default(),
                     replaced_secs: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
+                    store_damaged: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
                 }
             }
 
@@ -388,6 +391,11 @@ impl Metrics {
             let help = "Unix time at which this member replaced one that had lost its data.";
             text.family("keelson_replaced_time_seconds", Gauge::KIND, help);
             self.replaced_secs.write(&mut text);
+        }
+        if self.store_damaged.get() > 0 {
+            let help = "Whether this member has found damaged records in its store.";
+            text.family("keelson_store_damaged", Gauge::KIND, help);
+            self.store_damaged.write(&mut text);
         }
         self.grpc.write(&mut text);
         for (metric, value) in diagnostics::process::values() {

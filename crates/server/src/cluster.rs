@@ -15,6 +15,7 @@
 //! The other end of these requests is [`PeerEndpoints`](crate::http::PeerEndpoints).
 
 pub mod corruption;
+pub mod damage;
 pub mod full_disk;
 pub mod history;
 pub mod id_check;
@@ -24,3 +25,11 @@ pub mod member_client;
 pub mod nospace;
 pub mod replacement;
 pub mod versions;
+
+/// The texts about another history and about damage, for `/health` and `endpoint status`.
+pub fn notices(node: &crate::node::Node) -> Vec<String> {
+    history::notice(node)
+        .into_iter()
+        .chain(damage::notice(node))
+        .collect()
+}

@@ -73,9 +73,9 @@ pub trait MemberStatus: Clone + Send + Sync + 'static {
     fn waits_for(&self) -> Option<String> {
         None
     }
-    /// Describes a member with another history that this one is in contact with.
-    fn other_history(&self) -> Option<String> {
-        None
+    /// Describes the problems that need an operator, but do not by themselves keep this member from serving.
+    fn notices(&self) -> Vec<String> {
+        Vec::new()
     }
     /// Checks whether this member can serve a read now.
     fn probe(&self, linearizable: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send;
@@ -135,8 +135,8 @@ impl MemberStatus for Node {
         }
     }
 
-    fn other_history(&self) -> Option<String> {
-        crate::cluster::history::notice(self)
+    fn notices(&self) -> Vec<String> {
+        crate::cluster::notices(self)
     }
 
     fn probe(&self, linearizable: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {

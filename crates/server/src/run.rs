@@ -14,7 +14,7 @@ use crate::access::jwt::JwtError;
 use crate::bootstrap::{self, BootstrapError};
 use crate::cluster::id_check::{IdCheck, STARTING_TIMEOUT};
 use crate::cluster::member_client::MemberClient;
-use crate::cluster::{corruption, full_disk, history, learners, nospace, replacement, versions};
+use crate::cluster::{corruption, damage, full_disk, history, learners, nospace, replacement, versions};
 use crate::confine::confine_if_enabled;
 use crate::empty_data_dir;
 use crate::http::{EarlyEndpoints, HttpEndpoints, PeerEndpoints, Port};
@@ -290,6 +290,7 @@ async fn run_member(
     ));
     runtimes.spawn(learners::promote_when_ready(node.clone(), member_client));
     runtimes.spawn(history::check_other_clusters(node.clone()));
+    runtimes.spawn(damage::monitor(node.clone()));
     runtimes.spawn(insight::collect(node.clone()));
     runtimes.spawn(count_prefixes(replica.clone()));
     runtimes.spawn(tasks::expire_leases(replica.clone()));

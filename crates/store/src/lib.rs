@@ -43,6 +43,7 @@ mod files;
 mod index_checkpoint;
 mod index_schedule;
 mod index_writer;
+mod known_damage;
 mod leftovers;
 mod load;
 mod lz4;

@@ -312,7 +312,7 @@ impl Loaded<'_> {
             });
             if kept_revision.is_none() {
                 *files.verification = Verification::default();
-                store.has_damage.store(false, Ordering::Relaxed);
+                store.damage.forget();
             }
             let old = std::mem::replace(writer, next);
             let unused = old.file_names().filter(|name| !writer.manifest.contains(name));

@@ -39,7 +39,7 @@ impl Values for Store {
             cache.offer(rev, &record.kv);
             out[at] = record.kv;
         })
-        .inspect_err(|error| self.note_damage(error))
+        .inspect_err(|error| self.damage.note(error))
     }
 
     fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
@@ -71,7 +71,7 @@ impl Values for Store {
         read_records(&plan.locations, Wait::Yes, |i, record| {
             out.push(plan.locations[i].change(record))
         })
-        .inspect_err(|error| self.note_damage(error))?;
+        .inspect_err(|error| self.damage.note(error))?;
         out.extend(recent);
         Ok(plan.full.then_some(plan.next))
     }

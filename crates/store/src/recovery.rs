@@ -10,7 +10,7 @@
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use disk::{Disk, File, RemovedFiles};
@@ -27,6 +27,7 @@ use crate::files::{
 };
 use crate::index_checkpoint::IndexCheckpoint;
 use crate::index_writer::IndexCoverage;
+use crate::known_damage::KnownDamage;
 use crate::leftovers::unlisted_segments;
 use crate::replay::{Limits, Replay, find_last_batch};
 use crate::segment::{SEGMENT_HEADER, Segment};
@@ -439,7 +440,7 @@ impl StoreFiles {
             dead_marks: AtomicU64::new(0),
             snapshots: Arc::default(),
             removed: RemovedFiles::default(),
-            has_damage: AtomicBool::new(false),
+            damage: KnownDamage::default(),
             lock: lock.map_or_else(OnceLock::new, OnceLock::from),
         });
         let values: Arc<dyn Values> = store.clone();

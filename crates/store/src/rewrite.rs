@@ -213,7 +213,7 @@ impl Writer {
                 Ok(report(Rewriting::Working))
             }
             Err(RewriteError::Damaged(damage)) => {
-                store.note_damage(&damage);
+                store.damage.note(&damage);
                 let segment = &job.inputs[job.input].segment;
                 self.damaged
                     .insert(segment.id, segment.liveness.lock().live_bytes);

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use disk::{Disk, File, RemovedFiles};
-use mvcc::{ReadError, SealedBatch, Table};
+use mvcc::{SealedBatch, Table};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use proto::storepb::Commit;
 use types::Revision;
 
 use crate::error::SyncError;
+use crate::known_damage::KnownDamage;
 use crate::segment::{SEGMENT_HEADER, Segment};
 use crate::state::State;
 use crate::verify::Verification;
@@ -99,7 +100,7 @@ pub struct Store {
     /// Cloned by each snapshot, so that the reference count is the number of snapshots plus one.
     pub(crate) snapshots: Arc<()>,
     pub(crate) removed: RemovedFiles,
-    pub(crate) has_damage: AtomicBool,
+    pub(crate) damage: KnownDamage,
     /// Locks the directory as long as the store exists. It is set when the store is open.
     pub(crate) lock: OnceLock<Arc<dyn File>>,
 }
@@ -173,15 +174,9 @@ impl Store {
         Arc::strong_count(&self.snapshots) - 1
     }
 
-    /// Whether a read, a rewrite or the verification has found damage. The record may be dead by now.
+    /// Whether a read, a snapshot, a rewrite or the verification has found damage. The record may be dead by now.
     pub fn has_known_damage(&self) -> bool {
-        self.has_damage.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn note_damage(&self, error: &ReadError) {
-        if let ReadError::Damaged(_) = error {
-            self.has_damage.store(true, Ordering::Relaxed);
-        }
+        self.damage.is_found()
     }
 
     /// Checks the invariants, for tests. Nothing may be appended meanwhile. Reads no files.

@@ -94,7 +94,7 @@ impl Store {
                 writer.index_coverage = IndexCoverage::unusable();
             }
             let read = read.map_err(|damage| ReadError::Damaged(damage.to_string()));
-            let has_more = read.inspect_err(|error| self.note_damage(error))?;
+            let has_more = read.inspect_err(|error| self.damage.note(error))?;
             verification.current = has_more.then_some(current);
         }
         verified.has_more = verification.current.is_some() || !verification.segments.is_empty();

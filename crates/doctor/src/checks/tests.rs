@@ -209,6 +209,17 @@ fn member_lists_must_be_equal() {
 }
 
 #[test]
+fn damaged_store_is_critical() {
+    let plant = |facts: &mut Facts, at: usize| {
+        let status = facts.members[at].status.as_mut().unwrap();
+        status
+            .errors
+            .push("DAMAGED STORE: this member has found damaged records".into());
+    };
+    assert_eq!(found(plant), second("damaged-store", Critical));
+}
+
+#[test]
 fn two_histories_are_reported_with_both_sides() {
     let notice = "TWO HISTORIES: this member has A; member 1 has B. Choose one history. Stop the others";
     let plant = |facts: &mut Facts, at: usize| {

@@ -44,6 +44,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             format!("兩方不交換任何資料。它回報：{sides}"),
             CHOOSE_HISTORY.to_owned(),
         ),
+        Problem::DamagedStore => (
+            format!("{member} 的儲存區已損壞"),
+            "磁碟上有紀錄未通過校驗。讀取這些鍵會傳回錯誤，它也無法備份，或將狀態傳送給其他成員。".to_owned(),
+            "請檢查它的磁碟，並以 `etcdctl member replace` 替換它。若它是唯一的成員，請還原備份。".to_owned(),
+        ),
         Problem::Replaced { ago_secs } => (
             format!("{member} 沒有資料，已於 {}前被替換", span(*ago_secs, UNITS)),
             "它的磁碟遺失，或啟動時 --data-dir 有誤、未掛載磁碟區。預設情況下，一小時內遺失資料的另一個成員會等待管理員處理。".to_owned(),

@@ -49,6 +49,14 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             format!("The two sides exchange nothing. It reports: {sides}"),
             CHOOSE_HISTORY.to_owned(),
         ),
+        Problem::DamagedStore => (
+            format!("The store of {member} is damaged"),
+            "Records on its disk fail their checksums. It returns errors for their keys, and can neither be backed up \
+             nor send its state to another member."
+                .to_owned(),
+            "Check its disk, and replace it with `etcdctl member replace`. If it is the only member, restore a backup."
+                .to_owned(),
+        ),
         Problem::Replaced { ago_secs } => (
             format!("{member} had no data, and was replaced {} ago", span(*ago_secs, UNITS)),
             "Its disk was lost, or it was started with a wrong --data-dir or without its volume. By default, another \

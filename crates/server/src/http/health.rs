@@ -90,14 +90,8 @@ impl<M: MemberStatus> Inner<M> {
             return method_not_allowed();
         }
         let problem = self.health_problem(&Query::of(request)).await;
-        // A member that continues beside another history is healthy, but says so too.
-        let other_history = self.member.other_history();
-        let reason = problem
-            .iter()
-            .chain(&other_history)
-            .cloned()
-            .collect::<Vec<_>>()
-            .join("; ");
+        let reasons: Vec<_> = problem.iter().cloned().chain(self.member.notices()).collect();
+        let reason = reasons.join("; ");
         match problem {
             None => {
                 self.metrics.server_health_success.inc();

@@ -111,7 +111,12 @@ fn facts(status: &MemberStatus) -> Member {
             quota: report.quota,
             term: report.term,
             cluster_id: None,
-            errors: report.two_histories.iter().cloned().collect(),
+            errors: report
+                .two_histories
+                .iter()
+                .chain(&report.damage)
+                .cloned()
+                .collect(),
         }),
         set_aside: report.map(|report| report.set_aside.clone()).unwrap_or_default(),
         measurements: report.map(measurements).unwrap_or_default(),

@@ -94,6 +94,9 @@ pub struct MemberReport {
     /// The notice about another history that the member has met.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub two_histories: Option<String>,
+    /// The notice about damage in the member's store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
 }
 
 impl Report {
@@ -189,6 +192,7 @@ impl MemberReport {
             watchers: node.watches.counts().watchers as u64,
             leases: node.lessor.lock().len() as u64,
             two_histories,
+            damage: crate::cluster::damage::notice(node),
         }
     }
 }

@@ -92,7 +92,7 @@ impl maintenance_server::Maintenance for Maintenance {
                 .stall()
                 .map(|stall| ErrorKind::from(stall).to_string()),
         );
-        errors.extend(crate::cluster::history::notice(node));
+        errors.extend(crate::cluster::notices(node));
         errors.extend(replicated.alarms.iter().map(alarm_text));
         let progress = node.received.progress(node.mvcc.current());
         errors.extend(progress.map(|progress| format!("receiving missing changes: {progress}")));

@@ -504,6 +504,13 @@ pub struct Members(pub Vec<Server>);
 
 impl Members {
     pub async fn start<const N: usize>(binaries: [&Path; N]) -> Result<Self, String> {
+        Self::start_with_flags(binaries, &[]).await
+    }
+
+    pub async fn start_with_flags<const N: usize>(
+        binaries: [&Path; N],
+        flags: &[String],
+    ) -> Result<Self, String> {
         let ports = binaries.map(|_| Ports::free());
         let named = ports.iter().enumerate();
         let all: Vec<String> = named
@@ -515,7 +522,7 @@ impl Members {
                 initial_cluster: all.join(","),
                 ..MemberConfig::discovered(&format!("m{}", number + 1), ports)
             };
-            members.0.push(Server::new(binary, &[], ports, member)?);
+            members.0.push(Server::new(binary, flags, ports, member)?);
         }
         for server in &mut members.0 {
             server.spawn()?;

@@ -13,6 +13,7 @@ mod config_file;
 mod console;
 mod corruption;
 mod crash;
+mod damage;
 mod data_dir;
 mod discovery;
 mod etcdctl;
@@ -63,6 +64,7 @@ fn main() -> ExitCode {
         ("our_tools", our_tools::trials()),
         ("permissions", permissions::trials()),
         ("raft_snapshots", raft_snapshots::trials()),
+        ("damage", damage::trials()),
         ("random_requests", random_requests::trials()),
         ("replacement", replacement::trials()),
         ("scripts", script::trials::of_directory("")),

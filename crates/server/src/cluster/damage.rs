@@ -1,0 +1,100 @@
+//! Reports damage in the store of this member, and keeps it from leading.
+//!
+//! A leader sends its state to members that lag. With one damaged record it can't, and none of them catches up.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use consensus::Progress;
+use types::MemberId;
+
+use crate::node::Node;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause after a transfer doubles up to this limit. If all voters are damaged, they pass the leadership around.
+const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// Crate `doctor` recognizes its beginning.
+const NOTICE: &str = "DAMAGED STORE: this member has found damaged records, and returns errors for their keys. Its log \
+    names the files. Replace it with `etcdctl member replace`, or restore a backup if it is the only member";
+
+/// Describes the damage for `/health` and `endpoint status`.
+pub fn notice(node: &Node) -> Option<String> {
+    node.store.has_known_damage().then(|| NOTICE.to_owned())
+}
+
+/// Keeps the metric up to date, and transfers the leadership while the store is damaged.
+pub async fn monitor(node: Node) {
+    let (mut transfer_at, mut pause) = (Instant::now(), CHECK_INTERVAL);
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let is_damaged = node.store.has_known_damage();
+        node.metrics.store_damaged.set(is_damaged.into());
+        if !is_damaged || Instant::now() < transfer_at {
+            continue;
+        }
+        let Some(to) = successor(node.id, &node.progress().await.unwrap_or_default()) else {
+            continue;
+        };
+        tracing::warn!(
+            "new-leader-member-id" = %to,
+            "the store of this member is damaged; transferring the leadership"
+        );
+        // After a failure, this member still leads and tries again.
+        let _ = node.transfer_leader(to).await;
+        pause = (2 * pause).min(TRANSFER_PAUSE_MAX);
+        transfer_at = Instant::now() + pause;
+    }
+}
+
+/// The responding voter with the longest log. Writes wait during a transfer, so it must not have to catch up first.
+fn successor(own: MemberId, progress: &BTreeMap<MemberId, Progress>) -> Option<MemberId> {
+    let is_ready = |it: &Progress| !it.learner && it.recently_active && !it.awaits_snapshot && !it.is_probed;
+    let candidates = progress.iter().filter(|(id, it)| **id != own && is_ready(it));
+    candidates.max_by_key(|(_, it)| it.matched).map(|(id, _)| *id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn successor_of_a_damaged_leader_is_a_voter_that_keeps_up() {
+        let at = |matched| Progress {
+            matched,
+            next: matched + 1,
+            learner: false,
+            recently_active: true,
+            awaits_snapshot: false,
+            is_probed: false,
+        };
+        let mut progress = BTreeMap::from([
+            (MemberId(1), at(9)),
+            (
+                MemberId(2),
+                Progress {
+                    learner: true,
+                    ..at(9)
+                },
+            ),
+            (
+                MemberId(3),
+                Progress {
+                    recently_active: false,
+                    ..at(9)
+                },
+            ),
+            (
+                MemberId(4),
+                Progress {
+                    awaits_snapshot: true,
+                    ..at(1)
+                },
+            ),
+        ]);
+        assert_eq!(successor(MemberId(1), &progress), None);
+        progress.extend([(MemberId(5), at(8)), (MemberId(6), at(7))]);
+        assert_eq!(successor(MemberId(1), &progress), Some(MemberId(5)));
+    }
+}
