@@ -350,24 +350,13 @@ impl Histories {
         let own = self.summary();
         let meeting = |other: Contact| Meeting {
             own,
-            reaction: self.reaction(&own, &other),
+            reaction: match other.is_of_other_cluster {
+                true => own.reaction_to_other_cluster(other.summary.as_ref(), self.is_alone()),
+                false => own.reaction(other.summary.as_ref()),
+            },
             other,
         };
         contacts.into_iter().map(meeting).collect()
-    }
-
-    /// Another cluster ID is deliberate, as with a new token. The exception is a single member beside a restored backup: it
-    /// may be the first member of a cluster that had grown, whose flags list only itself.
-    fn reaction(&self, own: &Summary, other: &Contact) -> Reaction {
-        let is_restored = matches!(
-            other.summary.and_then(|it| it.identity.origin()),
-            Some(Origin::Backup { .. })
-        );
-        let is_former_cluster = is_restored && self.is_alone();
-        match other.is_of_other_cluster && !is_former_cluster {
-            true => Reaction::Continue,
-            false => own.reaction(other.summary.as_ref()),
-        }
     }
 
     /// Halts this member or lets it continue, as the current meetings require, and returns them.

@@ -30,6 +30,7 @@ use settings::{
 };
 use state_machine::Member;
 use state_machine::history::{self, Identity};
+use state_machine::replacement::Stamp;
 use thiserror::Error;
 use types::{ClusterId, MemberId};
 
@@ -350,11 +351,12 @@ async fn join_cluster(
     if reports.is_empty() {
         return Err(BootstrapError::NoResponse(urls.join(",")));
     }
-    // The flags of a member that has lost its data list the members as they were when it joined. A restored cluster
-    // lists this member by name, but not as one that has taken part.
+    // The flags of a member that has lost its data list the members as they were when it joined. It has not published
+    // itself in a restored cluster, or under the ID of an interrupted replacement.
+    let is_returning = |member: &Member| member.name == config.name || Stamp::of(member).is_some();
     let has_lost_data = |listed: &Bootstrap| {
-        let is_named = |member: &Member| member.id == listed.id && member.name == config.name;
-        listed.members.iter().any(is_named) || confirm(&unconfirmed(listed, config), &reports).is_err()
+        let own = listed.members.iter().find(|member| member.id == listed.id);
+        own.is_some_and(is_returning) || confirm(&unconfirmed(listed, config), &reports).is_err()
     };
     let bootstrap = find_added_member(config, &most_current(&reports))
         .or_else(|error| find_by_own_urls(&reports).filter(has_lost_data).ok_or(error))?;

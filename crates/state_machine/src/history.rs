@@ -153,6 +153,23 @@ impl Summary {
             _ => Reaction::Continue,
         }
     }
+
+    /// The reaction to a history with another cluster ID, which is deliberate, as with a new token. The exception is a
+    /// single voter beside a restored backup: it may be the first member of a cluster that had grown, whose flags list only
+    /// itself. If the backup has a higher revision, it is not a backup of this history, whichever is older.
+    pub fn reaction_to_other_cluster(&self, other: Option<&Summary>, is_alone: bool) -> Reaction {
+        match other.and_then(|other| other.identity.origin()) {
+            Some(Origin::Backup { revision, .. }) if is_alone => match self.reaction(other) {
+                Reaction::Continue
+                    if self.identity.origin() == Some(Origin::Nothing) && self.revision < revision =>
+                {
+                    Reaction::Halt
+                }
+                reaction => reaction,
+            },
+            _ => Reaction::Continue,
+        }
+    }
 }
 
 /// The identity on which these members agree, for one that does not know it. `None` if none knows it, or they differ.
@@ -295,6 +312,28 @@ mod tests {
         }
         assert_eq!(real.reaction(Some(&again(true))), Reaction::Continue);
         assert_eq!(real.reaction(Some(&real)), Reaction::Halt, "an old copy");
+    }
+
+    #[test]
+    fn history_gives_way_to_another_cluster_only_if_it_is_alone_beside_a_backup_of_other_data() {
+        let (restored, founded) = (
+            summary(Founding(BACKUP), true),
+            summary(Known(history(1, Nothing)), true),
+        );
+        let own = |revision| Summary {
+            revision,
+            ..summary(Known(history(7, Nothing)), revision > 1)
+        };
+        for (revision, other, is_alone, expected) in [
+            (1, restored, true, Reaction::Yield),
+            (8, restored, true, Reaction::Halt),
+            (9, restored, true, Reaction::Continue),
+            (1, restored, false, Reaction::Continue),
+            (1, founded, true, Reaction::Continue),
+        ] {
+            let reaction = own(revision).reaction_to_other_cluster(Some(&other), is_alone);
+            assert_eq!(reaction, expected, "{revision} {other:?} {is_alone}");
+        }
     }
 
     #[test]

@@ -336,7 +336,11 @@ async fn raise_alarm(node: &Node, what: &str, verdict: Verdict) {
         if node.alarms().contains(&raised) {
             continue;
         }
-        tracing::error!("corrupt-member-id" = %member, "{what}; raising alarm CORRUPT");
+        tracing::error!(
+            "corrupt-member-id" = %member,
+            cure = "replace the member whose data differs, then run `etcdctl alarm disarm`",
+            "{what}; raising alarm CORRUPT"
+        );
         let request = AlarmRequest {
             action: AlarmAction::Activate.into(),
             member_id: member.0,

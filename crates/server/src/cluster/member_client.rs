@@ -90,14 +90,16 @@ pub fn identify(sender: &Replica, headers: &mut HeaderMap) {
     }
 }
 
-/// Whether a request comes from another history. A removed member may have one with the same identity: after
-/// `--force-new-cluster`, the others go on until they learn of their removal. So may a stranger, if this member has an
-/// old copy of its data.
+/// Whether a request comes from another history. That can have the same identity: after `--force-new-cluster`, the removed
+/// members go on for a while, and an old copy of a member's data can lack members, or contradict the leader's log.
 pub fn is_from_other_history(receiver: &Replica, headers: &HeaderMap) -> bool {
-    let is_no_member =
-        |id| receiver.status.replicated().membership.is_removed(id) || receiver.histories.is_stranger(id);
-    receiver.histories.is_other(headers.get(HISTORY_HEADER))
-        || peer::sender(headers).is_some_and(is_no_member)
+    let (status, histories) = (&receiver.status, &receiver.histories);
+    let has_diverged = |id| {
+        status.replicated().membership.is_removed(id)
+            || histories.is_stranger(id)
+            || status.raft().contradicted
+    };
+    histories.is_other(headers.get(HISTORY_HEADER)) || peer::sender(headers).is_some_and(has_diverged)
 }
 
 #[cfg(test)]

@@ -13,6 +13,8 @@ pub enum Advice {
     MoveAway,
     /// Remove the member from the cluster, and add it without data.
     Replace,
+    /// Replace the members that have alarm CORRUPT, and disarm it.
+    Disarm,
     /// Stop all members, make a new cluster from their data, and add the others.
     Recover,
     /// Move all data directories away, and found an empty cluster.
@@ -41,6 +43,7 @@ const PHRASES: &[(&str, Advice)] = &[
     ("etcdctl member add", Advice::Replace),
     ("etcdctl member replace", Advice::Replace),
     ("add it again", Advice::Replace),
+    ("etcdctl alarm disarm", Advice::Disarm),
     ("etcdutl recover", Advice::Recover),
     ("or restore a backup", Advice::Recover),
     ("begin with an empty cluster", Advice::BeginEmpty),

@@ -4,7 +4,7 @@
 //! that was moved aside. Values look random, so compression leaves them as they are.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, BufRead, ErrorKind, Read};
 use std::path::Path;
 
 use super::ledger::{Number, Writes};
@@ -51,11 +51,11 @@ fn content(path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-fn parse_all(bytes: &[u8]) -> impl Iterator<Item = Number> {
-    let scrambled = bytes
-        .windows(9)
-        .filter_map(|it| it.strip_prefix(&[MARKER])?.first_chunk());
-    let numbers = scrambled.map(|bytes| u64::from_be_bytes(*bytes).wrapping_mul(SCRAMBLE[1]));
+fn parse_all(mut bytes: &[u8]) -> impl Iterator<Item = Number> {
+    // Unlike a loop over the bytes, `skip_until` is fast without optimizations.
+    let scrambled =
+        std::iter::from_fn(move || bytes.skip_until(MARKER).ok().and(bytes.first_chunk().copied()));
+    let numbers = scrambled.map(|bytes| u64::from_be_bytes(bytes).wrapping_mul(SCRAMBLE[1]));
     numbers.filter(|number| (1..NUMBER_MAX).contains(number))
 }
 

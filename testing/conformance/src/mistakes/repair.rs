@@ -16,6 +16,7 @@ use super::logs;
 use super::machine::Machine;
 use super::plan::{Member, names};
 use super::site::{POLL_INTERVAL, Site, TIMEOUT};
+use crate::command::etcdctl;
 
 /// Time in which the cluster may heal by itself, before the operator reads the advice.
 const HEALING_TIME: Duration = Duration::from_secs(3);
@@ -152,6 +153,7 @@ async fn read_advice(
             Advice::CopyAgain => !is_running && site.can_copy_again(member),
             Advice::MoveAway => is_listed || serving.is_none() && is_unwanted,
             Advice::Replace => serving.is_some(),
+            Advice::Disarm => is_running && text.contains("ALARM CORRUPT"),
             Advice::Recover => serving.is_none() && !most_complete.writes.is_empty(),
             Advice::BeginEmpty => serving.is_none() && most_complete.writes.is_empty(),
         });
@@ -215,6 +217,7 @@ async fn follow(
             move_away(site, members).await?;
             site.start(members)
         }
+        (Advice::Disarm, _) => disarm(site, members[0]).await,
         (Advice::Replace, Some(serving)) => replace(site, members, serving.members[0]).await,
         (Advice::Replace | Advice::Recover, _) => recover(site).await,
     }
@@ -237,6 +240,23 @@ async fn move_away(site: &mut Site, members: &[Member]) -> Result<(), String> {
         site[*member].settings.is_go = false;
     }
     Ok(())
+}
+
+/// Members without data are replaced by themselves.
+async fn disarm(site: &mut Site, at: Member) -> Result<(), String> {
+    let address = site[at].ports.at(site[at].ports.client);
+    let alarms = etcdctl(&site.tools, address, &["alarm", "list"]).await?;
+    let mut listed = site.member_list(at).await?.members;
+    listed.retain(|member| alarms.contains(&format!("memberID:{} ", member.id)));
+    let mut corrupt = site.members();
+    corrupt.retain(|it| listed.iter().any(|listed| listed.name == it.to_string()));
+    let remaining = site.members().into_iter().find(|it| !corrupt.contains(it));
+    let ports = site[remaining.unwrap_or(at)].ports;
+    move_away(site, &corrupt).await?;
+    site.start(&corrupt)?;
+    etcdctl(&site.tools, ports.at(ports.client), &["alarm", "disarm"])
+        .await
+        .map(drop)
 }
 
 async fn replace(site: &mut Site, members: &[Member], at: Member) -> Result<(), String> {

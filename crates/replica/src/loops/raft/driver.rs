@@ -346,6 +346,8 @@ impl Driver {
                 "remote-peer-id" = %from,
                 term,
                 error = %error,
+                cure = "if the others have no quorum without that member, stop all and run `etcdutl recover DIRECTORY... \
+                        --data-dir=NEW`",
                 "the raft logs of two members contradict each other: one of them has lost acknowledged \
                  entries, or has the data of another member. Compare their data (`etcdctl get \
                  --consistency=s`, `etcdctl snapshot save`) before you replace the wrong member with \
