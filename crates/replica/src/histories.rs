@@ -352,6 +352,7 @@ impl Histories {
             own,
             reaction: match other.is_of_other_cluster {
                 true => own.reaction_to_other_cluster(other.summary.as_ref(), self.is_alone()),
+                false if self.is_stranger(other.id) => own.reaction_to_stranger(other.summary.as_ref()),
                 false => own.reaction(other.summary.as_ref()),
             },
             other,

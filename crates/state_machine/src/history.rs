@@ -154,6 +154,16 @@ impl Summary {
         }
     }
 
+    /// The reaction of the only voter to a caller that is not among its members. If both histories are older than their
+    /// identities, these prove nothing, and this member probably has an old copy of the membership.
+    pub fn reaction_to_stranger(&self, other: Option<&Summary>) -> Reaction {
+        let is_earlier = |it: &Summary| matches!(it.identity.origin(), None | Some(Origin::Earlier));
+        match is_earlier(self) && other.is_none_or(is_earlier) {
+            true => Reaction::Halt,
+            false => self.reaction(other),
+        }
+    }
+
     /// The reaction to a history with another cluster ID, which is deliberate, as with a new token. The exception is a
     /// single voter beside a restored backup: it may be the first member of a cluster that had grown, whose flags list only
     /// itself. If the backup has a higher revision, it is not a backup of this history, whichever is older.
@@ -334,6 +344,21 @@ mod tests {
             let reaction = own(revision).reaction_to_other_cluster(Some(&other), is_alone);
             assert_eq!(reaction, expected, "{revision} {other:?} {is_alone}");
         }
+    }
+
+    #[test]
+    fn history_from_before_identities_halts_beside_a_stranger_of_that_time() {
+        let (own, restored) = (
+            summary(Known(history(7, Earlier)), true),
+            summary(Known(history(8, BACKUP)), true),
+        );
+        assert_eq!(own.reaction_to_stranger(None), Reaction::Halt);
+        assert_eq!(
+            own.reaction_to_stranger(Some(&summary(Unknown, true))),
+            Reaction::Halt
+        );
+        assert_eq!(own.reaction_to_stranger(Some(&restored)), Reaction::Continue);
+        assert_eq!(restored.reaction_to_stranger(None), Reaction::Continue);
     }
 
     #[test]
