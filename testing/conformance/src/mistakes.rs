@@ -44,8 +44,12 @@ pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Resu
         let ports: SitePorts = std::array::from_fn(|_| Ports::free());
         while let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
             if let Err(report) = run_sequence(tools, &Plan::new(*seed, with_go), ports) {
-                println!("\nseed {seed}{}: {report}", if with_go { " with Go" } else { "" });
-                failed.lock().expect("no thread panics with the lock").push(*seed);
+                let report = format!("seed {seed}{}: {report}", if with_go { " with Go" } else { "" });
+                println!("\n{report}");
+                failed
+                    .lock()
+                    .expect("no thread panics with the lock")
+                    .push((*seed, report));
             }
         }
     };
@@ -56,15 +60,17 @@ pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Resu
     });
     let mut failed = failed.into_inner().expect("no thread panics with the lock");
     failed.sort_unstable();
-    let failed: Vec<_> = failed.iter().map(u64::to_string).collect();
-    match failed.len() {
-        0 => Ok(()),
-        count => Err(format!(
-            "{count} of {} sequences fail; to repeat them, set KEELSON_MISTAKE_SEEDS={}",
-            seeds.len(),
-            failed.join(",")
-        )),
-    }
+    let Some((_, first)) = failed.first() else {
+        return Ok(());
+    };
+    // A shortened log has only the errors at its end.
+    let failed: Vec<_> = failed.iter().map(|(seed, _)| seed.to_string()).collect();
+    Err(format!(
+        "{} of {} sequences fail; to repeat them, set KEELSON_MISTAKE_SEEDS={}. The first is {first}",
+        failed.len(),
+        seeds.len(),
+        failed.join(",")
+    ))
 }
 
 fn run_sequence(tools: &Tools, plan: &Plan, ports: SitePorts) -> Result<(), String> {
