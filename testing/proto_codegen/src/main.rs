@@ -1,4 +1,4 @@
-//! Generates the Rust code of the .proto files in `crates/proto/proto`: `cargo xtask proto`.
+//! Generates the Rust code of the .proto files in `crates/core/proto/proto`: `cargo xtask proto`.
 //!
 //! The code is committed, so that a build of the server does not compile a protobuf compiler first. Only
 //! this program writes the directories in [`OUTPUTS`]. `cargo fmt` leaves them as they are, because they are
@@ -18,9 +18,9 @@ type Generate = fn(&Path) -> Result<(), Box<dyn Error>>;
 
 /// The generated directories, relative to `crates`.
 const OUTPUTS: [(&str, Generate); 3] = [
-    ("proto/src/generated", messages),
-    ("grpc/src/generated/all", all_services),
-    ("grpc/src/generated/encoded", encoded_services),
+    ("core/proto/src/generated", messages),
+    ("net/grpc/src/generated/all", all_services),
+    ("net/grpc/src/generated/encoded", encoded_services),
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -42,7 +42,7 @@ fn crates_dir() -> PathBuf {
 }
 
 fn proto_dir() -> PathBuf {
-    crates_dir().join("proto/proto")
+    crates_dir().join("core/proto/proto")
 }
 
 fn proto_files() -> std::io::Result<Vec<PathBuf>> {

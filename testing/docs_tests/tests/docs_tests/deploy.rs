@@ -167,7 +167,7 @@ fn the_image() -> Told {
     }
     // Whoever adds a program for users adds it to the image.
     for program in ["etcd", "etcdctl", "etcdutl"] {
-        if repository(&format!("crates/{program}")).is_dir() {
+        if repository(&format!("crates/tools/{program}")).is_dir() {
             has(
                 &dockerfile,
                 &[&format!("--bin {program}"), &format!("bin/{program}")],
@@ -235,7 +235,7 @@ fn series(expression: &str) -> BTreeSet<String> {
 
 /// The files that declare the metrics of the server and of its process.
 fn declared() -> Result<String, String> {
-    let mut folders = ["crates/metrics/src", "crates/diagnostics/src"]
+    let mut folders = ["crates/member/metrics/src", "crates/support/diagnostics/src"]
         .map(repository)
         .to_vec();
     let mut text = String::new();
@@ -559,7 +559,7 @@ fn variables() -> Told {
         "deploy/zeabur/keelson-3.yaml",
         "deploy/zeabur/keelson-5.yaml",
     ]);
-    let flags = read("crates/etcd/src/flags/table.rs")?;
+    let flags = read("crates/tools/etcd/src/flags/table.rs")?;
     for file in files {
         for variable in variables_of(&read(file)?) {
             let flag = variable["ETCD_".len()..].to_ascii_lowercase();
@@ -576,7 +576,7 @@ fn variables() -> Told {
 }
 
 fn packages() -> Told {
-    let manifest = read("crates/etcd/Cargo.toml")?;
+    let manifest = read("crates/tools/etcd/Cargo.toml")?;
     let (_, package) = manifest
         .split_once("[package.metadata.deb]")
         .ok_or("no package")?;
@@ -585,7 +585,7 @@ fn packages() -> Told {
         &["name = \"etcd-server\"", "conf-files = [\"/etc/default/etcd\"]"],
     )?;
     // What is in target is made by the scripts.
-    let path = Regex::new(r#""\.\./\.\./((?:crates|deploy)[^"]*)""#).expect("a pattern");
+    let path = Regex::new(r#""\.\./\.\./\.\./((?:crates|deploy)[^"]*)""#).expect("a pattern");
     let paths: Vec<_> = path
         .captures_iter(package)
         .map(|found| found[1].to_owned())

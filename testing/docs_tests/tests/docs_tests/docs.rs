@@ -146,7 +146,7 @@ const TROUBLESHOOTING: [&str; 2] = ["docs/troubleshooting.md", "docs/zh-TW/troub
 const NO_ACTION: &str = include_str!("../no_action.txt");
 
 fn every_error() -> Told {
-    let source = read("crates/types/src/error.rs")?;
+    let source = read("crates/core/types/src/error.rs")?;
     let row = Regex::new(r#"\(\s*Code::\w+,\s*"([^"]+)",?\s*\)"#).expect("a pattern");
     let texts: Vec<_> = row
         .captures_iter(&source)

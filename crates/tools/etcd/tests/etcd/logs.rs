@@ -133,11 +133,18 @@ fn log_messages_that_tools_search_for_are_in_the_code() {
     }
     let mut code = String::new();
     for name in [
-        "etcd", "server", "replica", "data_dir", "settings", "peer", "tls", "proxy",
+        "tools/etcd",
+        "member/server",
+        "member/replica",
+        "member/data_dir",
+        "member/settings",
+        "net/peer",
+        "net/tls",
+        "tools/proxy",
     ] {
         read(
             &Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("..")
+                .join("../..")
                 .join(name)
                 .join("src"),
             &mut code,

@@ -374,8 +374,13 @@ mod tests {
             ("server/src/cluster/replacement", "Disk.remove("),
             ("data_dir/src/removal.rs", ""),
         ];
-        let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-        for name in ["data_dir", "replica", "server", "etcdutl"] {
+        let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        for name in [
+            "member/data_dir",
+            "member/replica",
+            "member/server",
+            "tools/etcdutl",
+        ] {
             let sources = sources(&crates.join(name).join("src"));
             assert!(!sources.is_empty(), "{name}");
             for (path, code) in sources {

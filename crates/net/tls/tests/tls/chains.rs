@@ -7,7 +7,7 @@
 //!
 //! ```sh
 //! CHAINS=/tmp cargo test -p tls --test tls chains
-//! cd crates/tls/tests/chains
+//! cd crates/net/tls/tests/chains
 //! go run verdicts.go < /tmp/verdicts > verdicts.txt
 //! go run verdicts.go < /tmp/damaged > damaged.txt
 //! ```

@@ -1,5 +1,5 @@
 //! Compares a command tree with a table of the expected commands and flags, for tests. Such a table is
-//! `crates/etcdctl/surface/etcdctl.txt`, which explains its format.
+//! `crates/tools/etcdctl/surface/etcdctl.txt`, which explains its format.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -178,7 +178,7 @@ mod tests {
     fn conformance_scripts_call_every_route() {
         let folder = concat!(
             env!("CARGO_MANIFEST_DIR"),
-            "/../../testing/conformance/scripts/gateway"
+            "/../../../testing/conformance/scripts/gateway"
         );
         let mut called = Vec::new();
         for script in std::fs::read_dir(folder).unwrap() {
