@@ -386,7 +386,7 @@ mod tests {
         assert_eq!(
             without_time(&logged[0]),
             format!(
-                "{{\"level\":\"warn\",\"ts\":\"T\",\"logger\":\"raft\",\"caller\":\"logging/mod.rs:{place}\",\"msg\":\"it is so\",\
+                "{{\"level\":\"warn\",\"ts\":\"T\",\"logger\":\"raft\",\"caller\":\"src/logging.rs:{place}\",\"msg\":\"it is so\",\
                  \"listen-urls\":[\"a\",\"b\"],\"count\":3,\"up\":true,\"share\":0.5,\"error\":\"no \\\"way\\\"\\n\",\"took\":\"1.5s\"}}"
             )
         );
@@ -437,7 +437,7 @@ mod tests {
         });
         let columns: Vec<_> = logged[0].split('\t').collect();
         assert_eq!(columns[1], "debug");
-        assert!(columns[2].starts_with("logging/mod.rs:"));
+        assert!(columns[2].starts_with("src/logging.rs:"));
         assert_eq!(
             columns[3..],
             ["two\\nlines", r#"{"a": 1, "b": ["c,d", "\"e:\\"]}"#]
