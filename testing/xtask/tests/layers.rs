@@ -13,7 +13,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("proto", &[]),
     ("grpc", &["proto", "watch"]),
-    ("cobra", &["types"]),
+    ("cli", &["types"]),
     ("terminal", &[]),
     // Core.
     ("mvcc", &["types", "proto"]),
@@ -35,20 +35,17 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("wal", &["types", "proto", "disk"]),
     ("store", &["types", "proto", "mvcc", "disk"]),
     ("bbolt", &["disk"]),
-    ("concurrency", &[]),
-    ("dialer", &["concurrency"]),
-    ("tls", &["concurrency", "dialer"]),
+    ("tasks", &[]),
+    ("dialer", &["tasks"]),
+    ("tls", &["tasks", "dialer"]),
     ("http2", &[]),
     ("http2_limits", &["http2"]),
     ("grpc_encoding", &[]),
     ("diagnostics", &["types", "proto"]),
-    (
-        "peer",
-        &["types", "proto", "disk", "concurrency", "dialer", "tls"],
-    ),
+    ("peer", &["types", "proto", "disk", "tasks", "dialer", "tls"]),
     (
         "discovery",
-        &["types", "proto", "grpc", "concurrency", "dialer", "tls", "peer"],
+        &["types", "proto", "grpc", "tasks", "dialer", "tls", "peer"],
     ),
     (
         "snapshot_db",
@@ -102,7 +99,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "replica",
         &[
-            "concurrency",
+            "tasks",
             "types",
             "proto",
             "mvcc",
@@ -130,7 +127,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "server",
         &[
-            "concurrency",
+            "tasks",
             "types",
             "proto",
             "grpc",
@@ -168,12 +165,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // Clients and programs.
     (
         "client",
-        &["types", "proto", "lock_queue", "concurrency", "dialer", "tls"],
+        &["types", "proto", "lock_queue", "tasks", "dialer", "tls"],
     ),
     (
         "proxy",
         &[
-            "concurrency",
+            "tasks",
             "types",
             "proto",
             "grpc",
@@ -189,9 +186,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "etcd",
         &[
-            "concurrency",
+            "tasks",
             "types",
-            "cobra",
+            "cli",
             "proto",
             "terminal",
             "disk",
@@ -209,14 +206,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "etcdctl",
         &[
-            "types", "proto", "doctor", "cobra", "terminal", "dialer", "tls", "client",
+            "types", "proto", "doctor", "cli", "terminal", "dialer", "tls", "client",
         ],
     ),
     (
         "etcdutl",
         &[
             "types",
-            "cobra",
+            "cli",
             "disk",
             "log_format",
             "snapshot_db",

@@ -132,7 +132,7 @@ async fn blocking<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
     work: impl FnOnce(&Store) -> Result<T, E> + Send + 'static,
 ) -> Result<T, ChangesError> {
     let store = Arc::clone(store);
-    let done = concurrency::run_blocking(move || work(&store)).await;
+    let done = tasks::run_blocking(move || work(&store)).await;
     done.map_err(failed)?.map_err(failed)
 }
 

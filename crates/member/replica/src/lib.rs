@@ -8,7 +8,7 @@
 //! * [`peers`] sends raft messages to other members, and [`peer_receiver`] receives theirs.
 //!   [`snapshot_sender`] sends a member that lags too far behind what it lacks, or the whole store; [`outgoing_transfers`] tells how far
 //!   that is.
-//! * [`tasks`] are background tasks that propose requests: they publish the client URLs, revoke expired
+//! * [`background`] are background tasks that propose requests: they publish the client URLs, revoke expired
 //!   leases, compact, and warn before the store is full.
 //! * [`pacer`] makes backups and other long jobs pause while clients write. `disk_pace` tells how fast they may
 //!   use the disk.
@@ -19,6 +19,7 @@
 // This crate uses clocks, threads and sockets.
 #![allow(clippy::disallowed_methods)]
 
+pub mod background;
 mod changes_sender;
 pub mod compactions;
 mod disk_pace;
@@ -42,7 +43,6 @@ pub mod shared_status;
 pub mod snapshot_sender;
 pub mod snapshot_stream;
 mod start;
-pub mod tasks;
 
 pub use replica::Replica;
 pub use start::{Running, StartError, StartOptions, data_dir_of, start};

@@ -81,7 +81,7 @@ impl Peers {
                 self.transport.clone(),
                 self.receiver.clone(),
             );
-            concurrency::spawn_on(&self.runtime, async move {
+            tasks::spawn_on(&self.runtime, async move {
                 let to = MemberId(message.to);
                 match snapshots.send(message, &transport).await {
                     Ok(None) => receiver.snapshot_sent(to, true),

@@ -222,7 +222,7 @@ mod tests {
     #[tokio::test]
     async fn pending_proposals_fail_by_age_and_only_once() {
         let pending = PendingRequests::new(1);
-        concurrency::spawn(pending.clone().deliver_results(0));
+        tasks::spawn(pending.clone().deliver_results(0));
         let (old, mut new) = (pending.register(1, 100), pending.register(2, 200));
         assert_eq!(pending.oldest_ms(), Some(100));
         let expire = || pending.fail(|_, began_ms| (began_ms < 150).then_some(ErrorKind::Timeout));

@@ -135,7 +135,7 @@ pub async fn count_prefixes(replica: Replica) {
                     .prefix_counts
                     .take_census(&running.mvcc, &pacer, running.now_ms())
             };
-            match concurrency::run_blocking(census).await {
+            match tasks::run_blocking(census).await {
                 Ok(Ok(())) => counted = Some(revision),
                 // It can be repeated, unless the files are damaged. Then the next reader of the value reports it.
                 Ok(Err(error)) => tracing::debug!(error = %error, "could not count the keys by prefix"),

@@ -270,7 +270,7 @@ async fn convert<T: Send + 'static>(
     if bytes.len() <= INLINE_BYTES_MAX {
         return task(bytes);
     }
-    let done = concurrency::run_blocking(move || task(bytes)).await;
+    let done = tasks::run_blocking(move || task(bytes)).await;
     done.unwrap_or_else(|_| Err(Refusal::new(14, "etcdserver: server stopped")))
 }
 

@@ -59,7 +59,7 @@ impl LargeReads {
         let permit = self.threads.acquire(requester, 1, bytes).await.map_err(status)?;
         let stopped = || status(ErrorKind::Stopped);
         let runtime = self.runtime.as_ref().ok_or_else(stopped)?;
-        let work = concurrency::run_blocking_on(runtime.handle(), move || {
+        let work = tasks::run_blocking_on(runtime.handle(), move || {
             let result = work();
             drop(permit);
             result

@@ -63,7 +63,7 @@ fn count_failure(node: &Node, api: &str, error: &Status) {
 
 /// Runs work that may wait for the disk in the blocking thread pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
-    concurrency::run_blocking(work)
+    tasks::run_blocking(work)
         .await
         .map_err(|_| status(ErrorKind::Stopped))
 }

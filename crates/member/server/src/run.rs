@@ -32,10 +32,10 @@ use crate::waiting::{CATCHING_UP, OPENING, Waiting};
 use crate::write_coalescing;
 use data_dir::Storage;
 use metrics::Metrics;
+use replica::background;
 use replica::id_check::{LocalData, Reason, Refusal};
 use replica::prefix_counts::count_prefixes;
 use replica::request_ids::random_seed;
-use replica::tasks;
 use replica::{StartError, StartOptions, data_dir_of, start};
 use settings::{Config, Discovery, Gate, Tls, Trust};
 
@@ -293,11 +293,11 @@ async fn run_member(
     runtimes.spawn(damage::monitor(node.clone()));
     runtimes.spawn(insight::collect(node.clone()));
     runtimes.spawn(count_prefixes(replica.clone()));
-    runtimes.spawn(tasks::expire_leases(replica.clone()));
-    runtimes.spawn(tasks::checkpoint_leases(replica.clone()));
-    runtimes.spawn(tasks::compact(replica.clone()));
-    runtimes.spawn(tasks::warn_before_full(replica.clone()));
-    runtimes.spawn(tasks::warn_without_leader(replica.clone()));
+    runtimes.spawn(background::expire_leases(replica.clone()));
+    runtimes.spawn(background::checkpoint_leases(replica.clone()));
+    runtimes.spawn(background::compact(replica.clone()));
+    runtimes.spawn(background::warn_before_full(replica.clone()));
+    runtimes.spawn(background::warn_without_leader(replica.clone()));
 
     let telemetry = Telemetry {
         metrics: metrics.clone(),
@@ -310,11 +310,11 @@ async fn run_member(
             ports.serve_clients(&mut listeners, services, endpoints, telemetry.clone(), &config);
         };
         let catch_up = async {
-            tasks::publish(replica.clone()).await;
+            background::publish(replica.clone()).await;
             replacement::promote(node.clone()).await;
         };
         let let_operators_read = async {
-            tasks::wait_for_contradiction(replica).await;
+            background::wait_for_contradiction(replica).await;
             serve_clients();
             std::future::pending().await
         };
@@ -341,7 +341,7 @@ async fn run_member(
             node.transfer_leader_on_shutdown().await;
             None
         }
-        () = tasks::wait_for_removal(replica.clone()) => None,
+        () = background::wait_for_removal(replica.clone()) => None,
         refused = refused => {
             refusal = Some(refused);
             None

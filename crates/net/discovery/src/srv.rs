@@ -19,8 +19,8 @@ mod tests;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use concurrency::join_all;
 use dialer::{Dns, NameError, Service};
+use tasks::join_all;
 use thiserror::Error;
 use tracing::{info, warn};
 

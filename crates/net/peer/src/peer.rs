@@ -63,7 +63,7 @@ impl Shared {
     /// Reports lost messages in a task, since the caller may hold locks that the receiver needs.
     pub fn report_unreachable(self: &Arc<Self>, id: MemberId) {
         let shared = Arc::clone(self);
-        concurrency::spawn_on(&self.handle, async move { shared.incoming.unreachable(id) });
+        tasks::spawn_on(&self.handle, async move { shared.incoming.unreachable(id) });
     }
 }
 
@@ -146,7 +146,7 @@ impl Peer {
     /// Runs a task that ends with the peer.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stopped = self.stopped();
-        concurrency::spawn_on(&self.shared.handle, async move {
+        tasks::spawn_on(&self.shared.handle, async move {
             tokio::select! {
                 () = stopped => {}
                 () = work => {}
@@ -443,7 +443,7 @@ impl Peer {
     /// Reports in a task whether a snapshot has arrived.
     pub fn report_snapshot(&self, arrived: bool) {
         let (shared, id) = (Arc::clone(&self.shared), self.id);
-        concurrency::spawn_on(&self.shared.handle, async move {
+        tasks::spawn_on(&self.shared.handle, async move {
             shared.incoming.snapshot_sent(id, arrived)
         });
     }

@@ -292,7 +292,7 @@ impl Transport {
         };
         metrics.received(body.len());
         let incoming = Arc::clone(incoming);
-        let handled = concurrency::run_blocking(move || incoming.receive_changes(body)).await;
+        let handled = tasks::run_blocking(move || incoming.receive_changes(body)).await;
         match handled.unwrap_or_else(|error| Err(ChangesError::Failed(error.to_string()))) {
             Ok(received) => {
                 if let Some(took) = received.completed_after {

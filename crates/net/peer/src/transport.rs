@@ -105,7 +105,7 @@ impl Transport {
             None => {
                 let shared = Arc::clone(&self.shared);
                 let report = async move { shared.incoming.snapshot_sent(to, false) };
-                concurrency::spawn_on(&self.shared.handle, report);
+                tasks::spawn_on(&self.shared.handle, report);
             }
         }
     }

@@ -102,7 +102,7 @@ impl<T: Send + Sync + 'static> Reloading<T> {
     /// Like [`Self::reload`], for async code.
     pub async fn current(self: &Arc<Self>) -> Arc<T> {
         let this = self.clone();
-        match concurrency::run_blocking(move || this.reload()).await {
+        match tasks::run_blocking(move || this.reload()).await {
             Ok(current) => current,
             // The runtime is shutting down, so the handshake ends as well.
             Err(_) => self.last(),

@@ -246,7 +246,7 @@ impl Subchannel {
             state: watch::Sender::new(State::Down(None)),
             task: parking_lot::Mutex::new(None),
         });
-        let task = concurrency::spawn(keep_connected(
+        let task = tasks::spawn(keep_connected(
             subchannel.endpoint.clone(),
             subchannel.state.clone(),
             dialer,

@@ -161,7 +161,7 @@ impl Dialer {
             Err(_) => return Err(Cause::NotGrpc("it closed the connection".into())),
         }
         let (ends, ended) = oneshot::channel();
-        concurrency::spawn(async move {
+        tasks::spawn(async move {
             let end = connection.await.err().map(|error| last_source(&error));
             let last_error = last_error.lock().take().or(end);
             let cause = last_error.unwrap_or_else(|| "the server closed the connection".to_owned());

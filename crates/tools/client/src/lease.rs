@@ -114,7 +114,7 @@ impl Client {
     fn keeper(&self) -> mpsc::Sender<Command> {
         // A member that is disconnected from the others can't renew leases.
         let client = self.requiring_leader();
-        let start = |commands| drop(concurrency::spawn(Keeper::new(client.clone(), commands).run()));
+        let start = |commands| drop(tasks::spawn(Keeper::new(client.clone(), commands).run()));
         self.core.lease_keepers.get_or_start(&client, COMMANDS_MAX, start)
     }
 }

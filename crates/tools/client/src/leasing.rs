@@ -412,7 +412,7 @@ impl Shared {
     fn release(&self, key: &[u8], revision: i64) {
         if let Ok(runtime) = Handle::try_current() {
             let inside = self.owner_key(key);
-            concurrency::spawn_on(
+            tasks::spawn_on(
                 &runtime,
                 delete_owner_key(self.client.clone(), inside, revision + 1),
             );
@@ -451,7 +451,7 @@ impl Leasing {
             prefix: prefix.into(),
             state: Mutex::default(),
         });
-        let task = concurrency::spawn(keep(shared.clone()));
+        let task = tasks::spawn(keep(shared.clone()));
         Leasing {
             client: client.clone(),
             shared,

@@ -49,7 +49,7 @@ impl Session {
             state: State::Contending(Box::new(contender)),
         };
         let (mut response, outcome) = oneshot::channel();
-        concurrency::spawn(async move {
+        tasks::spawn(async move {
             let granted = position.contend(&mut response, if_locked).await;
             if let Err(Error::Locked) = granted {
                 // The next attempt must not find this key. If this fails, the key is deleted when the lease
@@ -137,7 +137,7 @@ impl Drop for QueuePosition {
             return;
         };
         let client = self.client.clone();
-        concurrency::spawn_on(&runtime, async move {
+        tasks::spawn_on(&runtime, async move {
             let mut position = QueuePosition { client, state };
             // If this fails, the key is deleted when the lease expires.
             if let Err(error) = position.leave().await {

@@ -61,7 +61,7 @@ impl Session {
             lease,
             end,
             until: Arc::clone(&until),
-            keeper: concurrency::spawn(keep(kept, ends, until)),
+            keeper: tasks::spawn(keep(kept, ends, until)),
         })
     }
 

@@ -110,7 +110,7 @@ impl Tunnel {
         let socket = dialer::connect(&host, port).await;
         let socket = socket.map_err(|error| error.to_string())?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await.map_err(said)?;
-        concurrency::spawn(async move {
+        tasks::spawn(async move {
             let _ = connection.with_upgrades().await;
         });
         let mut request = Request::connect(&self.to).header(HOST, &self.to);

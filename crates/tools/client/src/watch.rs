@@ -118,7 +118,7 @@ impl Client {
     }
 
     fn hub(&self) -> mpsc::Sender<Command> {
-        let start = |commands| drop(concurrency::spawn(Hub::new(self.clone(), commands).run()));
+        let start = |commands| drop(tasks::spawn(Hub::new(self.clone(), commands).run()));
         self.core.watch_hubs.get_or_start(self, COMMANDS_MAX, start)
     }
 }

@@ -234,7 +234,7 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
         .enable_all()
         .build()
         .map_err(RunError::Threads)
-        .and_then(|runtime| concurrency::block_on(&runtime, run(config, first_user)));
+        .and_then(|runtime| tasks::block_on(&runtime, run(config, first_user)));
     match ended {
         Ok(None) => ExitCode::SUCCESS,
         Ok(Some(signal)) => end_by_signal(signal),
@@ -268,7 +268,7 @@ fn report_start_failure(error: &RunError, settings: &Settings, discovery: Option
 /// Runs the server until it ends by itself or a signal stops it. Returns that signal, if there was one.
 async fn run(config: Config, first_user: Option<FirstUser>) -> Result<Option<SignalKind>, RunError> {
     let systemd = Systemd::new(|name| std::env::var(name).ok(), std::process::id());
-    concurrency::spawn(systemd.clone().notify_watchdog());
+    tasks::spawn(systemd.clone().notify_watchdog());
     let mut caught = None;
     let stop = async {
         let (kind, name) = stop_signal().await;
@@ -276,7 +276,7 @@ async fn run(config: Config, first_user: Option<FirstUser>) -> Result<Option<Sig
         systemd.stopping();
         caught = Some(kind);
         // A second signal ends the process at once.
-        concurrency::spawn(async {
+        tasks::spawn(async {
             let (kind, _) = stop_signal().await;
             end_by_signal(kind);
         });

@@ -417,7 +417,7 @@ pub fn are_requested(args: &[String]) -> bool {
 }
 
 fn parse(words: &[impl AsRef<OsStr>]) -> Result<CommandLine, clap::Error> {
-    cobra::parse(&[], words.iter().map(|word| word.as_ref().to_owned()))
+    cli::parse(&[], words.iter().map(|word| word.as_ref().to_owned()))
 }
 
 /// Runs the proxy until it ends.
@@ -493,7 +493,7 @@ mod tests {
 
     /// The flags of a command with their defaults, sorted by name.
     fn flags(mode: &str) -> String {
-        let mut command = cobra::with_go_flags(CommandLine::command());
+        let mut command = cli::with_go_flags(CommandLine::command());
         let start = command
             .find_subcommand_mut(mode)
             .and_then(|mode| mode.find_subcommand_mut("start"))

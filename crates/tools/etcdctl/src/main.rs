@@ -27,7 +27,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprint!("{failure}");
-            let line_end = cobra::surplus::line_end_advice(&Vec::from_iter(std::env::args_os()));
+            let line_end = cli::surplus::line_end_advice(&Vec::from_iter(std::env::args_os()));
             if let Some(advice) = line_end.filter(|_| !failure.text.is_empty()) {
                 eprintln!("  {advice}");
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, Command, CommandFactory, FromArgMatches};
-use cobra::surplus;
+use cli::surplus;
 use types::go;
 
 use crate::arguments::{Command as Chosen, CommandLine, Get, Group, Put, Role, Watch};
@@ -58,7 +58,7 @@ pub fn parse(
 ) -> Result<Parsed, Failure> {
     let words: Vec<_> = words.into_iter().collect();
     let (command, from_variables) = with_variables(surplus::accept(command(), &ADDED), variable, warn);
-    let matches = match cobra::matches(command, &ADDED, words.clone()) {
+    let matches = match cli::matches(command, &ADDED, words.clone()) {
         Ok(matches) => matches,
         Err(error) => return handle_clap_error(&error, &words),
     };
@@ -186,7 +186,7 @@ pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
 
 /// The tree of all commands, with flags that follow the rules of Go's pflag.
 pub fn command() -> Command {
-    with_short_help(cobra::with_go_flags(CommandLine::command()))
+    with_short_help(cli::with_go_flags(CommandLine::command()))
 }
 
 /// Makes `-h` list only the command's own options; `--help` lists the global ones as well.
@@ -205,7 +205,7 @@ pub fn line<T: CommandFactory + FromArgMatches>(
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<T, String> {
     let words: Vec<_> = words.into_iter().collect();
-    cobra::parse(&ADDED, words.clone()).map_err(|error| explain(&error, &words).0)
+    cli::parse(&ADDED, words.clone()).map_err(|error| explain(&error, &words).0)
 }
 
 fn variable_of(flag: &str) -> String {
@@ -344,7 +344,7 @@ mod tests {
     #[test]
     fn etcdctl_commands_and_flags_match_surface_table() {
         let table = include_str!("../surface/etcdctl.txt");
-        let differences = cobra::surface::differences(&command(), table);
+        let differences = cli::surface::differences(&command(), table);
         assert!(differences.is_empty(), "{}", differences.join("\n"));
     }
 

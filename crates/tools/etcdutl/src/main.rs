@@ -152,9 +152,9 @@ fn main() -> ExitCode {
 
 /// Reads the command line, and warns of arguments that are ignored.
 fn parse() -> Result<Arguments, clap::Error> {
-    let tree = cobra::surplus::accept(cobra::with_go_flags(Arguments::command()), &ADDED);
-    let matches = cobra::matches(tree, &ADDED, std::env::args_os())?;
-    for warning in cobra::surplus::warnings(&matches) {
+    let tree = cli::surplus::accept(cli::with_go_flags(Arguments::command()), &ADDED);
+    let matches = cli::matches(tree, &ADDED, std::env::args_os())?;
+    for warning in cli::surplus::warnings(&matches) {
         eprintln!("etcdutl: {warning}");
     }
     Arguments::from_arg_matches(&matches)
@@ -162,7 +162,7 @@ fn parse() -> Result<Arguments, clap::Error> {
 
 fn failed(failure: &Failure) -> ExitCode {
     eprintln!("Error: {}", failure.text.replace('\r', "\\r"));
-    let line_end = cobra::surplus::line_end_advice(&Vec::from_iter(std::env::args_os()));
+    let line_end = cli::surplus::line_end_advice(&Vec::from_iter(std::env::args_os()));
     for advice in failure.advice.into_iter().chain(line_end) {
         eprintln!("  {advice}");
     }
@@ -292,7 +292,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
         }
         Command::Recover(flags) => recover::recover(flags, format),
         Command::Completion { shell } => {
-            let script = cobra::completion::script(shell, Arguments::command(), "etcdutl");
+            let script = cli::completion::script(shell, Arguments::command(), "etcdutl");
             Ok(String::from_utf8_lossy(&script).into_owned())
         }
         Command::Man { folder } => {
@@ -404,7 +404,7 @@ mod tests {
     #[test]
     fn etcdutl_commands_and_flags_match_surface_table() {
         let table = include_str!("../surface/etcdutl.txt");
-        let differences = cobra::surface::differences(&Arguments::command(), table);
+        let differences = cli::surface::differences(&Arguments::command(), table);
         assert!(differences.is_empty(), "{}", differences.join("\n"));
     }
 }

@@ -66,7 +66,7 @@ async fn serve(config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Result<(
         Duration::ZERO => RETRY_DELAY,
         delay => delay,
     };
-    concurrency::spawn(gateway.clone().monitor(delay));
+    tasks::spawn(gateway.clone().monitor(delay));
     gateway.accept(listener, delay).await;
     Ok(())
 }
@@ -122,7 +122,7 @@ impl Gateway {
             match listener.accept().await {
                 Ok((inbound, _)) => {
                     let gateway = self.clone();
-                    concurrency::spawn(async move {
+                    tasks::spawn(async move {
                         gateway.forward(inbound, delay).await;
                         drop(permit);
                     });

@@ -164,10 +164,10 @@ async fn serve(mut config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Resu
             (false, _) => None,
         };
         info!(address = url, "gRPC proxy listening for metrics");
-        concurrency::spawn(proxy.clone().accept(listener, ListenerKind::Pages, tls));
+        tasks::spawn(proxy.clone().accept(listener, ListenerKind::Pages, tls));
     }
     if let (Some(register), Some(address)) = (config.register, config.advertised) {
-        concurrency::spawn(members::stay_registered(
+        tasks::spawn(members::stay_registered(
             proxy.pages.client.clone(),
             register,
             address,
@@ -291,7 +291,7 @@ impl Proxy {
             match listener.accept().await {
                 Ok((socket, _)) => {
                     let (proxy, tls) = (self.clone(), tls.clone());
-                    concurrency::spawn(async move {
+                    tasks::spawn(async move {
                         proxy.secure(socket, listener_kind, tls).await;
                         drop(permit);
                     });

@@ -178,7 +178,7 @@ async fn run<T: Send + 'static>(
     core: Permit,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<(T, Permit), ErrorKind> {
-    let done = concurrency::run_blocking(move || (work(), core));
+    let done = tasks::run_blocking(move || (work(), core));
     done.await.map_err(|_| ErrorKind::Stopped)
 }
 

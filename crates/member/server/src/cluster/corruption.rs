@@ -18,7 +18,6 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use concurrency::join_all;
 use http::header::USER_AGENT;
 use http::{HeaderMap, Response, StatusCode};
 use mvcc::{HashKv, RangeError};
@@ -26,6 +25,7 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Member};
 use serde::{Deserialize, Serialize};
 use state_machine::state_hash::{Mark, Verdict, Window, compare_members};
+use tasks::join_all;
 use types::{ErrorKind, Index, MemberId};
 
 use super::member_client::MemberClient;
@@ -125,7 +125,7 @@ fn hash_error(error: &RangeError) -> String {
 pub async fn own_hash(node: &Node, revision: i64) -> Result<HashKv, RangeError> {
     let began = Instant::now();
     let mvcc = node.mvcc.clone();
-    let hash = concurrency::run_blocking(move || mvcc.hash_kv(revision)).await;
+    let hash = tasks::run_blocking(move || mvcc.hash_kv(revision)).await;
     node.metrics
         .mvcc_hash_rev_duration_seconds
         .observe_duration(began.elapsed());

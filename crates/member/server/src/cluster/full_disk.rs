@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use concurrency::{join_all, run_blocking};
 use http::StatusCode;
 use proto::etcdserverpb::{AlarmType, Member};
 use state_machine::full_disk::{DiskSpace, FullDiskDetector, QuorumSpace, quorum_space};
 use state_machine::quota::StoreSize;
+use tasks::{join_all, run_blocking};
 
 use super::member_client::MemberClient;
 use super::nospace::STORE_SIZE_PATH;

@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
+use replica::background;
 use replica::histories::Meeting;
 use replica::id_check::PeerReport;
-use replica::tasks;
 use state_machine::history::{self, History, Identity, Origin, Reaction, Summary};
 
 use super::id_check::{RUNNING_TIMEOUT, ReportQuery};
@@ -58,10 +58,10 @@ async fn ask_members(node: &Node) {
         let node = node.clone();
         let adopt = move || node.peers.reconnect(&node.histories.adopt(history));
         // It fails only while the server stops.
-        let _ = concurrency::run_blocking(adopt).await;
+        let _ = tasks::run_blocking(adopt).await;
     } else if others.iter().all(|member| has_none(&member.peer_urls)) && node.histories.found_none(began) {
         // After an error, the next attempt proposes it again.
-        let _ = tasks::propose_publication(node, Some(Origin::Earlier)).await;
+        let _ = background::propose_publication(node, Some(Origin::Earlier)).await;
     }
 }
 

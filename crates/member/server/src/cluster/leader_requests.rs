@@ -19,7 +19,7 @@ use proto::etcdserverpb::{
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use types::{ErrorKind, LeaseId, MemberId};
 
-use replica::tasks::lease_checkpoints;
+use replica::background::lease_checkpoints;
 
 use crate::node::Node;
 
@@ -287,7 +287,7 @@ mod tests {
 
     use metrics::Metrics;
     use proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest};
-    use replica::tasks::checkpoint_all;
+    use replica::background::checkpoint_all;
     use replica::{Running, StartOptions, start};
     use settings::Config;
 

@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use concurrency::join_all;
 use http::{Response, StatusCode};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Member};
 use state_machine::full_disk::QuorumSpace;
 use state_machine::quota::{RoomTimer, StoreSize};
+use tasks::join_all;
 use types::{ErrorKind, MemberId, Term};
 
 use super::full_disk::ask_voters;

@@ -16,13 +16,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use concurrency::join_all;
 use http::{Response, StatusCode};
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{InternalRaftRequest, Member};
 use proto::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use serde::Deserialize;
 use state_machine::Version;
+use tasks::join_all;
 use types::{ErrorKind, MemberId};
 
 use super::member_client::MemberClient;

@@ -91,7 +91,7 @@ pub async fn respond(node: &Node, route: KeysRoute, request: &Parts, identity: I
     let query = request.uri.query().unwrap_or_default().to_owned();
     let asked = node.clone();
     // Values and history may have to be read from the disk.
-    let response = concurrency::run_blocking(move || {
+    let response = tasks::run_blocking(move || {
         let response = respond(&asked, &identity, &Query(query))?;
         // The roles may have changed while the keys were read.
         asked.check_auth_revision(&identity)?;

@@ -7,12 +7,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use concurrency::join_all;
 use doctor::{Certificate, Member, Port, UrlFailure};
 use initial_cluster::{Scheme, Url};
 use parking_lot::Mutex;
 use proto::etcdserverpb;
 use settings::{Allowed, Config, Trust};
+use tasks::join_all;
 use types::print::without_user;
 
 use crate::node::Node;
@@ -46,7 +46,7 @@ impl Addresses {
         if known.requested.is_none_or(|at| at.elapsed() > AGE_MAX) {
             known.requested = Some(Instant::now());
             let (config, results) = (node.config.clone(), self.0.clone());
-            concurrency::spawn(async move {
+            tasks::spawn(async move {
                 let responses = addresses.into_iter().map(async |address| {
                     let response = tokio::time::timeout(TIMEOUT, connect(&config, &address));
                     let response = response.await;

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use concurrency::join_all;
 use http::StatusCode;
+use tasks::join_all;
 
 use super::MemberReport;
 use crate::cluster::member_client::MemberClient;

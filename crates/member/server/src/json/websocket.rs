@@ -82,7 +82,7 @@ pub fn open<G: GrpcService>(
         ..Caller::of(request)
     };
     let mut guard = guard;
-    concurrency::spawn(async move {
+    tasks::spawn(async move {
         let relaying = async {
             // The client has disconnected before the upgrade was complete.
             let Ok(connection) = upgrade.await else {

@@ -63,7 +63,7 @@ impl Drop for DrainOnDrop {
         }
         // Without a runtime, the server is stopping, and the connection ends anyway.
         if let Ok(runtime) = Handle::try_current() {
-            concurrency::spawn_on(&runtime, drain(body));
+            tasks::spawn_on(&runtime, drain(body));
         }
     }
 }

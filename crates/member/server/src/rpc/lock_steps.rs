@@ -188,7 +188,7 @@ pub async fn acquire<T: Send + 'static>(
     respond: impl FnOnce(Grant, i64) -> T + Send + 'static,
 ) -> Result<T, Status> {
     let (mut response, outcome) = oneshot::channel();
-    concurrency::spawn(async move {
+    tasks::spawn(async move {
         let lease = match client.lease_or_new(options.lease).await {
             Ok(lease) => lease,
             // The client may have disconnected.

@@ -200,7 +200,7 @@ impl maintenance_server::Maintenance for Maintenance {
         node.require_root(&head).await.map_err(status)?;
         let version = node.storage_version().unwrap_or_default();
         let (pieces, stream) = mpsc::channel(SNAPSHOT_QUEUE);
-        drop(concurrency::run_blocking(move || {
+        drop(tasks::run_blocking(move || {
             let started = std::time::Instant::now();
             if let Err(status) = send_backup(&node, &version, &pieces) {
                 tracing::error!(

@@ -47,7 +47,7 @@ impl watch_server::Watch for Watches {
             _counted: counted,
         };
         let responses = RequireLeader::new(&node, &head, responses);
-        concurrency::spawn(async move {
+        tasks::spawn(async move {
             if let Err(error) = forward_requests(node, stream, head, requests).await {
                 let _client_is_gone = fail.send(error);
             }

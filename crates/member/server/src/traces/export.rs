@@ -233,7 +233,7 @@ mod tests {
                 )
             }
         });
-        concurrency::spawn(async move {
+        tasks::spawn(async move {
             // The first connection breaks.
             drop(listener.accept().await);
             let socket = TokioIo::new(listener.accept().await.unwrap().0);

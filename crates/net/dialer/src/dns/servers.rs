@@ -11,9 +11,9 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use concurrency::join_all;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tasks::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::Dns;

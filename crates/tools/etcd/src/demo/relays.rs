@@ -80,7 +80,7 @@ impl Relays {
                 peer: planned.peer,
                 member_port: planned.member_port,
             };
-            concurrency::spawn(relays.clone().relay(relay, listener));
+            tasks::spawn(relays.clone().relay(relay, listener));
         }
         relays
     }
@@ -124,7 +124,7 @@ impl Relays {
 
     async fn accept(&self, listener: &TcpListener, relay: Relay) {
         while let Ok((stream, from)) = listener.accept().await {
-            concurrency::spawn(self.clone().pass(stream, from, relay));
+            tasks::spawn(self.clone().pass(stream, from, relay));
         }
     }
 

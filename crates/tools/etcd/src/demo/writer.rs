@@ -61,7 +61,7 @@ impl Writer {
             self.constant.take().inspect(JoinHandle::abort);
         } else if self.constant.is_none() {
             let (config, news) = (self.config.clone(), self.news.clone());
-            self.constant = Some(concurrency::spawn(async move {
+            self.constant = Some(tasks::spawn(async move {
                 if let Err(error) = write_constantly(config).await {
                     let _ = news.send(format!("the demo can't write: {error}"));
                 }
@@ -80,7 +80,7 @@ impl Writer {
             return;
         }
         let (config, news) = (self.config.clone(), self.news.clone());
-        self.filling = Some(concurrency::spawn(async move {
+        self.filling = Some(tasks::spawn(async move {
             if let Err(error) = fill(config, &news).await {
                 let _ = news.send(format!("the demo can't fill the store: {error}"));
             }

@@ -351,7 +351,7 @@ pub fn one_argument<'a>(words: &'a [OsString], message: &str) -> Result<&'a OsSt
 pub fn wrong_argument_count(words: &[OsString], max: usize, message: &str) -> Failure {
     let failure = Failure::arguments(message);
     match words.len() > max {
-        true if words.iter().any(cobra::surplus::is_blank) => failure.advice(format!(
+        true if words.iter().any(cli::surplus::is_blank) => failure.advice(format!(
             "There are {} arguments, but the maximum is {max}. One of them is empty: is it a variable in quotes?",
             words.len()
         )),
@@ -373,7 +373,7 @@ pub fn unknown_value(flag: &str, text: impl std::fmt::Display) -> Failure {
 pub fn no_arguments(words: &[OsString], message: &str) -> Result<(), Failure> {
     match words.is_empty() {
         true => Ok(()),
-        false if words.iter().any(cobra::surplus::is_blank) => {
+        false if words.iter().any(cli::surplus::is_blank) => {
             Err(Failure::arguments(message).advice("An argument is empty: is it a variable in quotes?"))
         }
         false => Err(Failure::arguments(message)),

@@ -39,7 +39,7 @@ fn script(shell: Shell) -> Vec<u8> {
         Shell::Fish => clap_complete::Shell::Fish,
         Shell::Powershell => clap_complete::Shell::PowerShell,
     };
-    cobra::completion::script(kind, with_values(parse::command()), "etcdctl")
+    cli::completion::script(kind, with_values(parse::command()), "etcdctl")
 }
 
 /// The values that a flag takes; empty if they can't be listed.

@@ -219,7 +219,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 async fn get(socket: Box<dyn Socket>, target: &Target) -> Option<String> {
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await;
     let (mut sender, connection) = handshake.ok()?;
-    concurrency::spawn(async move {
+    tasks::spawn(async move {
         let _ = connection.await;
     });
     let request = Request::get("/metrics").header(http::header::HOST, target.address());

@@ -103,7 +103,7 @@ impl Watch for WatchService {
             next: 0,
             progress: JoinSet::new(),
         };
-        concurrency::spawn(watchers.serve(request.into_inner()));
+        tasks::spawn(watchers.serve(request.into_inner()));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
@@ -283,7 +283,7 @@ impl Watchers {
         };
         let begin = Arc::new(Notify::new());
         let begins = begin.clone();
-        let task = concurrency::spawn(async move {
+        let task = tasks::spawn(async move {
             begins.notified().await;
             follower.run(feed).await;
         });
@@ -386,7 +386,7 @@ impl Sources {
             progress_requested.clone(),
             self.events.clone(),
         );
-        let task = concurrency::spawn(feed);
+        let task = tasks::spawn(feed);
         let source = Arc::new(Source {
             seen,
             events,

@@ -71,7 +71,7 @@ fn connect_as(port: PortKind, client: Client) -> DuplexStream {
         PortKind::HttpOnly => Router::gateway(Some(gateway), endpoints),
     };
     let (near, far) = duplex(64 << 10);
-    concurrency::spawn(async move {
+    tasks::spawn(async move {
         let (_stop, stopping) = tokio::sync::watch::channel(false);
         let (limits, guard) = (Limits::new(&config), ConnectionGuard::new(stopping));
         serve_connection(Box::new(far), client, router, &limits, guard).await;
@@ -95,8 +95,8 @@ pub fn slow(socket: DuplexStream, bits_per_sec: usize) -> DuplexStream {
     }
     let (near, far) = duplex(64 << 10);
     let ((from_server, to_server), (from_client, to_client)) = (split(socket), split(far));
-    concurrency::spawn(copy(from_server, to_client, bits_per_sec));
-    concurrency::spawn(copy(from_client, to_server, bits_per_sec));
+    tasks::spawn(copy(from_server, to_client, bits_per_sec));
+    tasks::spawn(copy(from_client, to_server, bits_per_sec));
     near
 }
 
@@ -120,7 +120,7 @@ impl Http2Client {
             .initial_window_size(stream)
             .initial_connection_window_size(connection);
         let (client, connection) = builder.handshake(socket).await.unwrap();
-        concurrency::spawn(async move { drop(connection.await) });
+        tasks::spawn(async move { drop(connection.await) });
         Http2Client(client)
     }
 

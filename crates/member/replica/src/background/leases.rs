@@ -31,7 +31,7 @@ pub async fn expire_leases(replica: Replica) {
             .expired(replica.now_ms(), EXPIRED_PER_INTERVAL);
         for leases in expired.chunks(REVOKES_IN_FLIGHT) {
             let revokes = leases.iter().map(|lease| revoke(&replica, term, *lease));
-            concurrency::join_all(revokes).await;
+            tasks::join_all(revokes).await;
         }
     }
 }
