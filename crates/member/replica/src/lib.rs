@@ -8,7 +8,7 @@
 //! * [`peers`] sends raft messages to other members, and [`peer_receiver`] receives theirs.
 //!   [`snapshot_sender`] sends a member that lags too far behind what it lacks, or the whole store; [`outgoing_transfers`] tells how far
 //!   that is.
-//! * [`background`] are background tasks that propose requests: they publish the client URLs, revoke expired
+//! * [`background`] has the tasks that propose requests: they publish the client URLs, revoke expired
 //!   leases, compact, and warn before the store is full.
 //! * [`pacer`] makes backups and other long jobs pause while clients write. `disk_pace` tells how fast they may
 //!   use the disk.
