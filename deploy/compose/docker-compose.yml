@@ -6,7 +6,7 @@
 # From this machine: clients at 127.0.0.1:2379, 2389 and 2399, metrics at 2381, 2391 and 2401, Prometheus at 9090,
 # Grafana at 3000 (admin, and GF_SECURITY_ADMIN_PASSWORD). Members reach each other by name on a network of their own;
 # the peer port is not published. What is published is on the loopback only: put TLS and users in front before that
-# changes (docs/tls.md, docs/auth.md).
+# changes (docs/operating/tls.md, docs/operating/auth.md).
 name: keelson
 
 x-member: &member

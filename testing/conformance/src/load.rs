@@ -72,7 +72,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The deadline of the client that repeats writes. Two request timeouts of a server fit into it.
 const REPEATING_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Errors after which a write has no effect, as `docs/write-errors.md` promises.
+/// Errors after which a write has no effect, as `docs/reference/write-errors.md` promises.
 const NO_EFFECT: [&str; 4] = [
     "etcdserver: no leader",
     "etcdserver: too many requests",

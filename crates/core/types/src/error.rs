@@ -163,7 +163,7 @@ pub enum ErrorKind {
 
 impl ErrorKind {
     /// The errors after which a write may have taken effect, or may still do so. After any other error it has
-    /// not, and never will. `docs/write-errors.md` is the table for users.
+    /// not, and never will. `docs/reference/write-errors.md` is the table for users.
     pub const UNKNOWN_OUTCOME: [ErrorKind; 4] = [
         ErrorKind::Timeout,
         ErrorKind::TimeoutDueToLeaderFail,

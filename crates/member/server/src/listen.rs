@@ -16,7 +16,7 @@
 //! Everything that a client can occupy is limited: the number of connections, by the limit of open files and
 //! per address (`address_limit`); the time until a connection is used, and for the head of a request; the time without
 //! progress of a request (`request_body`) and of a response (crate `http2`); HTTP/2 frames without content
-//! ([`http2::Budget`]); the size of headers. `docs/security.md` lists all limits.
+//! ([`http2::Budget`]); the size of headers. `docs/operating/security.md` lists all limits.
 
 mod address_limit;
 mod clean_path;

@@ -1,5 +1,5 @@
 //! The known differences between our responses and those of etcd 3.5.30, with their reasons. Most exist
-//! because we implement 3.7.1. Some are intended, and described in docs/compat.md.
+//! because we implement 3.7.1. Some are intended, and described in docs/reference/compat.md.
 //!
 //! A step of a script names its differences as tags: `range a keys_only=true [keys-only-lease]`. There our
 //! response has to be what [`Difference::expected`] makes of the real one, and the two have to differ. All

@@ -1,7 +1,7 @@
 //! The intended differences between the output of our `etcdctl` and `etcdutl`, and that of 3.5.30.
 //!
 //! Our tools are those of 3.7, and their errors name the cause. [`in_common`] removes the differences from
-//! the output of both, so that the rest has to be equal. Each rule describes what it removes; docs/compat.md
+//! the output of both, so that the rest has to be equal. Each rule describes what it removes; docs/reference/compat.md
 //! lists the differences for users.
 
 use std::sync::LazyLock;

@@ -16,7 +16,7 @@ use regex::Regex;
 type Told = Result<(), Failed>;
 
 /// Pages that are for whatever `etcdctl` a reader has: their commands are run with etcd's own, too.
-const FOR_ANY_TOOL: [&str; 2] = ["docs/ports.md", "docs/zh-TW/ports.md"];
+const FOR_ANY_TOOL: [&str; 2] = ["docs/operating/ports.md", "docs/zh-TW/ports.md"];
 
 /// `lacks` says why the commands can't run on this machine, if so.
 pub fn trials(
@@ -139,7 +139,10 @@ fn elsewhere() -> Told {
 }
 
 /// The page that explains errors and warnings.
-const TROUBLESHOOTING: [&str; 2] = ["docs/troubleshooting.md", "docs/zh-TW/troubleshooting.md"];
+const TROUBLESHOOTING: [&str; 2] = [
+    "docs/operating/troubleshooting.md",
+    "docs/zh-TW/troubleshooting.md",
+];
 
 /// Warnings and errors of the log that the pages leave out, because they say what to do, or the server recovers without
 /// help.

@@ -1,9 +1,10 @@
 # The book, rendered: each page is there, and each link leads to a file of it and to a heading in that file.
 mdbook build docs -d "$HERE/book"
-for page in docs/*.md; do
-    test "$page" = docs/SUMMARY.md || test -s "$HERE/book/$(basename "$page" .md).html"
+for page in docs/*/*.md; do
+    page=${page#docs/}
+    test -s "$HERE/book/${page%.md}.html"
 done
-grep -q 'etcdctl' "$HERE/book/first-steps.html"
+grep -q 'etcdctl' "$HERE/book/start/first-steps.html"
 python3 - "$HERE/book" <<'END'
 import sys
 from html.parser import HTMLParser

@@ -219,7 +219,7 @@ fn tracing_flags_are_ignored_while_tracing_is_off() {
 
 #[test]
 fn flags_without_effect_are_in_the_compat_page() {
-    let page = include_str!("../../../../../docs/compat.md");
+    let page = include_str!("../../../../../docs/reference/compat.md");
     let inert = FLAGS
         .iter()
         .filter(|flag| matches!(flag.support, Support::Inert(_)));
@@ -230,7 +230,7 @@ fn flags_without_effect_are_in_the_compat_page() {
 
 #[test]
 fn feature_gates_are_in_the_compat_page() {
-    let page = include_str!("../../../../../docs/compat.md");
+    let page = include_str!("../../../../../docs/reference/compat.md");
     for gate in Gate::ALL {
         assert!(page.contains(&format!("`{}`", gate.name())), "{}", gate.name());
     }
