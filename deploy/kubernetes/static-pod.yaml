@@ -1,6 +1,7 @@
 # /etc/kubernetes/manifests/etcd.yaml of a control-plane node, as kubeadm writes it: same flags, certificates and probes.
 # Here the node is cp1, 192.0.2.11. Only the image differs from etcd's. kubeadm takes its tag for the version of etcd, and
-# writes this file again at an upgrade, so set the image in kubeadm's configuration, not only here: see docs/operating/kubernetes.md.
+# writes this file again at an upgrade, so set the image in kubeadm's configuration, not only here:
+# see docs/operating/kubernetes.md.
 apiVersion: v1
 kind: Pod
 metadata:
