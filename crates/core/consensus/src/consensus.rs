@@ -228,6 +228,8 @@ pub struct Consensus {
     acknowledged_in: Term,
     /// A term that has had two leaders, and the contradiction that has shown it. See [`Self::refuse_after_split`].
     split: Option<(u64, StepError)>,
+    /// Followers that have acknowledged entries that this leader lacks, with the term. See [`Self::refuse_diverged`].
+    diverged: BTreeMap<u64, (Term, StepError)>,
     /// The leader's snapshot, to be installed once the append with this number is durable.
     restoring: Option<(u64, raftpb::Snapshot)>,
     /// Effects that do not come from raft-rs.
@@ -289,6 +291,7 @@ impl Consensus {
             acknowledged: 0,
             acknowledged_in: 0,
             split: None,
+            diverged: BTreeMap::new(),
             restoring: None,
             pending_effects: Effects::default(),
         };
@@ -327,6 +330,7 @@ impl Consensus {
             self.acknowledged_in = message.term;
             self.report_lost_entries(&message, *last);
         }
+        let validated = self.refuse_diverged(&message, validated);
         self.refuse_after_split(&message, validated)?;
         if matches!(kind, MessageType::MsgVote | MessageType::MsgPreVote)
             && self.has_lost_entries()
@@ -394,6 +398,27 @@ impl Consensus {
             {
                 Err(error.clone())
             }
+            _ => validated,
+        }
+    }
+
+    /// A follower that acknowledges more than this leader's log has committed other entries. Once the log has grown past
+    /// them, the same response would look valid, and the follower would get this log's entries on top of its own.
+    fn refuse_diverged(
+        &mut self,
+        message: &Message,
+        validated: Result<(), StepError>,
+    ) -> Result<(), StepError> {
+        if message.r#type() != MessageType::MsgAppResp {
+            return validated;
+        }
+        if let Err(error @ StepError::BeyondLog { .. }) = &validated
+            && self.node.raft.prs().get(message.from).is_some()
+        {
+            self.diverged.insert(message.from, (message.term, error.clone()));
+        }
+        match self.diverged.get(&message.from) {
+            Some((term, error)) if *term == message.term => Err(error.clone()),
             _ => validated,
         }
     }

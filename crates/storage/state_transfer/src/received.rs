@@ -178,9 +178,9 @@ impl Received {
                 let index = check_message(&end)?;
                 if let Err(error) = self.check_state(store, &end) {
                     self.discard().map_err(failed)?;
-                    return Err(match (error, end.contents) {
-                        (CheckError::Different, Some(_)) => Refusal::OtherHistory(MemberId(end.message.from)),
-                        (error, _) => Refusal::NeedsDatabase(error.to_string()),
+                    return Err(match error {
+                        CheckError::Different => Refusal::OtherHistory(MemberId(end.message.from)),
+                        error => Refusal::NeedsDatabase(error.to_string()),
                     });
                 }
                 // The state also consists of what the store has, so that must be durable too.

@@ -243,8 +243,9 @@ fn damaged_files_are_named_and_never_used() {
     assert!(tried > 5);
 }
 
+/// Old copies of members' data can form a quorum, and continue the history differently under the same identity.
 #[test]
-fn members_with_different_histories_are_detected() {
+fn member_whose_changes_differ_keeps_them_without_a_comparison_of_contents() {
     let mut leader = Member::with_entries(100);
     let mut follower = Member::with_entries(100);
     follower.put(b"key", b"only here");
@@ -252,7 +253,7 @@ fn members_with_different_histories_are_detected() {
     leader.apply_until(150);
     send_parts(&leader, &follower, usize::MAX);
     let refused = send_end(&leader, &follower);
-    assert!(matches!(refused, Err(Refusal::NeedsDatabase(reason)) if reason.contains("differs")));
+    assert!(matches!(refused, Err(Refusal::OtherHistory(_))));
 }
 
 #[test]

@@ -103,6 +103,30 @@ fn malformed_messages_are_refused() {
     assert_eq!(cluster.raft(leader).status(), before);
 }
 
+#[test]
+fn follower_that_acknowledged_more_than_the_log_stays_refused_when_the_log_grows() {
+    let mut cluster = Cluster::new(3, 0, 1);
+    let leader = cluster.elect();
+    let raft = cluster.raft(leader);
+    let before = raft.status();
+    let response = |from| Message {
+        r#type: MessageType::MsgAppResp as i32,
+        to: leader,
+        from,
+        term: before.leadership.term,
+        index: before.last + 1,
+        ..Message::default()
+    };
+    let (diverged, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let refused = raft.step(response(diverged));
+    assert!(matches!(refused, Err(StepError::BeyondLog { .. })));
+
+    raft.propose(vec![Bytes::from_static(b"entry")])
+        .expect("a leader");
+    assert_eq!(raft.step(response(diverged)), refused);
+    assert_eq!(raft.step(response(other)), Ok(()));
+}
+
 /// Member 1 of three with a log of entries 1 to `last` of term 1, of which three are committed.
 fn follower(last: u64) -> Consensus {
     let entry = |index| Entry {
