@@ -409,16 +409,19 @@ impl Run<'_> {
             self.tools.with_our_tools(),
             self.cluster.server(number).name().to_owned(),
         );
-        let replace =
+        let mut replace =
             tokio::spawn(async move { etcdctl(&tools, endpoint, &["member", "replace", &name]).await });
-        eventually("a learner is added", async || {
+        let added = eventually("a learner is added", async || {
             let members = self.cluster.member_list().await?;
             match members.iter().any(|member| member.is_learner) {
                 true => Ok(()),
                 false => Err(format!("the members are {members:?}")),
             }
-        })
-        .await?;
+        });
+        tokio::select! {
+            added = added => added?,
+            ended = &mut replace => return Err(format!("the command has ended without a learner: {ended:?}")),
+        }
         self.cluster.launch_joined(number).await?;
         replace.await.map_err(|error| error.to_string())?.map(drop)
     }
