@@ -12,6 +12,9 @@ use libtest_mimic::{Arguments, Completion, Failed};
 use testkit::tools::Tools;
 use tokio::runtime::Runtime;
 
+/// Trials spend most of their time waiting for the timers of servers.
+const TRIALS_PER_CORE: usize = 2;
+
 /// Why a trial did not finish.
 #[derive(Debug)]
 pub enum TrialError {
@@ -115,7 +118,10 @@ pub fn run(trials: impl IntoIterator<Item = Trial>) -> ExitCode {
             .with_kind(kind)
             .with_ignored_flag(trial.needs_etcd)
     });
-    libtest_mimic::run(&Arguments::from_args(), trials.collect()).exit_code()
+    let mut arguments = Arguments::from_args();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    arguments.test_threads.get_or_insert(TRIALS_PER_CORE * cores);
+    libtest_mimic::run(&arguments, trials.collect()).exit_code()
 }
 
 /// The runtime for a trial's futures.
