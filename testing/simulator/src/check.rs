@@ -6,4 +6,5 @@ pub mod history;
 pub mod lease;
 pub mod log;
 pub mod model;
+pub(crate) mod storage;
 pub mod watch;

@@ -23,7 +23,7 @@ use crate::check::lease::Promises;
 use crate::check::model::EntryResult;
 use crate::check::watch::Watched;
 use crate::cluster::{CLIENTS, Cluster, Event, Task};
-use crate::plan::Plan;
+use crate::plan::{Plan, RequestKind};
 use crate::process::Process;
 use crate::rng::Rng;
 
@@ -137,32 +137,6 @@ fn key(rng: &mut Rng, plan: &Plan) -> Vec<u8> {
     format!("k{:02}", rng.below(plan.keys)).into_bytes()
 }
 
-#[derive(Clone, Copy)]
-enum Kind {
-    Put,
-    Delete,
-    Swap,
-    Read,
-    Local,
-    Grant,
-    Renew,
-    Revoke,
-    Compact,
-}
-
-/// The requests that clients send, and how often.
-const KINDS: [(u64, Kind); 9] = [
-    (30, Kind::Put),
-    (6, Kind::Delete),
-    (12, Kind::Swap),
-    (35, Kind::Read),
-    (8, Kind::Local),
-    (3, Kind::Grant),
-    (10, Kind::Renew),
-    (1, Kind::Revoke),
-    (2, Kind::Compact),
-];
-
 impl Cluster {
     /// Schedules the first request of every client, and the start of every watcher.
     pub fn start_clients(&mut self) {
@@ -176,15 +150,15 @@ impl Cluster {
         }
     }
 
-    /// Sends the next request of a client, if this is a phase with faults.
+    /// Sends the next request of a client, if this is a phase with load.
     pub fn client(&mut self, client: u64) {
-        if !self.has_faults {
+        if !self.has_load {
             return self.after(20_000, Event::Client(client));
         }
         let id = self.clients.new_request();
         let kinds = match client < self.plan.clients {
-            true => &KINDS[..],
-            false => &[(1, Kind::Read)],
+            true => &self.plan.requests[..],
+            false => &[(1, RequestKind::Read)],
         };
         let kind = self.clients.rng.weighted(kinds);
         let request = self.make_request(id, kind);
@@ -245,7 +219,7 @@ impl Cluster {
         id
     }
 
-    fn make_request(&mut self, id: u64, kind: Kind) -> Request {
+    fn make_request(&mut self, id: u64, kind: RequestKind) -> Request {
         let (plan, floor) = (self.plan.clone(), self.history.floor.revision);
         let rng = &mut self.clients.rng;
         let key = Bytes::from(key(rng, &plan));
@@ -264,11 +238,11 @@ impl Cluster {
             ..Default::default()
         };
         let request = match kind {
-            Kind::Put => InternalRaftRequest {
+            RequestKind::Put => InternalRaftRequest {
                 put: Some(put),
                 ..Default::default()
             },
-            Kind::Delete => {
+            RequestKind::Delete => {
                 let range_end = if rng.one_in(6) {
                     Bytes::from_static(b"l")
                 } else {
@@ -284,7 +258,7 @@ impl Cluster {
                     ..Default::default()
                 }
             }
-            Kind::Swap => {
+            RequestKind::Swap => {
                 let last = self
                     .model
                     .at(&key, i64::MAX)
@@ -311,7 +285,7 @@ impl Cluster {
                     ..Default::default()
                 }
             }
-            Kind::Read | Kind::Local => {
+            RequestKind::Read | RequestKind::Local => {
                 let range_end = if rng.one_in(3) {
                     Bytes::from_static(b"l")
                 } else {
@@ -320,7 +294,7 @@ impl Cluster {
                 return Request::Read(RangeRequest {
                     key,
                     range_end,
-                    serializable: matches!(kind, Kind::Local),
+                    serializable: matches!(kind, RequestKind::Local),
                     revision: if rng.one_in(8) {
                         rng.within(1, floor.max(1) as u64) as i64
                     } else {
@@ -329,7 +303,7 @@ impl Cluster {
                     ..Default::default()
                 });
             }
-            Kind::Grant => {
+            RequestKind::Grant => {
                 let grant = LeaseGrantRequest {
                     id: id as i64,
                     ttl: rng.within(1, 2) as i64,
@@ -339,12 +313,12 @@ impl Cluster {
                     ..Default::default()
                 }
             }
-            Kind::Renew => return Request::Renew(known),
-            Kind::Revoke => InternalRaftRequest {
+            RequestKind::Renew => return Request::Renew(known),
+            RequestKind::Revoke => InternalRaftRequest {
                 lease_revoke: Some(LeaseRevokeRequest { id: known }),
                 ..Default::default()
             },
-            Kind::Compact => {
+            RequestKind::Compact => {
                 let revision = (floor - rng.below(20) as i64).max(1);
                 let compaction = CompactionRequest {
                     revision,

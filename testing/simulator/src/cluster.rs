@@ -4,7 +4,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::path::Path;
-use std::sync::Arc;
 
 use disk::{Disk, SimDisk};
 use prost::Message as _;
@@ -17,11 +16,12 @@ use crate::Mutant;
 use crate::check::history::History;
 use crate::check::log::{LogCheck, Mirror, Written};
 use crate::check::model::Model;
+use crate::check::storage::check_index;
 use crate::clients::{Clients, Response};
 use crate::counts::Counts;
 use crate::faults::End;
 use crate::network::Network;
-use crate::plan::Plan;
+use crate::plan::{Fault, Plan};
 use crate::process::{Process, ProcessError, Start, Work, Write, description, failed, unless_full};
 use crate::rng::Rng;
 use crate::trace::{Note, Trace};
@@ -75,8 +75,10 @@ pub struct Cluster {
     pub hosts: BTreeMap<u64, Host>,
     pub network: Network,
     pub clients: Clients,
-    /// Whether this is a phase with faults, in which clients send requests.
+    /// Whether this is a phase with faults.
     pub has_faults: bool,
+    /// Whether clients send requests.
+    pub has_load: bool,
     pub log: LogCheck,
     pub model: Model,
     pub history: History,
@@ -103,8 +105,12 @@ impl Cluster {
         let mut rng = Rng::new(seed);
         let plan = Plan::new(&mut rng.fork());
         let clients = Clients::new(&plan, &mut rng);
+        let founder = |id| state_machine::Member {
+            name: "m".repeat(plan.name_bytes),
+            ..description(id)
+        };
         Cluster {
-            first: (1..=plan.members).map(description).collect(),
+            first: (1..=plan.members).map(founder).collect(),
             log: LogCheck::new(plan.members),
             plan,
             rng,
@@ -113,6 +119,7 @@ impl Cluster {
             network: Network::default(),
             clients,
             has_faults: false,
+            has_load: false,
             model: Model::default(),
             history: History::default(),
             trace,
@@ -215,6 +222,8 @@ impl Cluster {
     /// Starts a host's process, unless it runs.
     pub fn start(&mut self, id: u64) {
         let seed = self.rng.number();
+        // For this process, any disk is too full for optional work.
+        let lacks_room = self.plan.faults.contains(&Fault::FullDisk) && self.rng.one_in(2);
         let host = self.hosts.get_mut(&id).expect("a host");
         if host.process.is_some() || host.is_lost {
             return;
@@ -227,6 +236,11 @@ impl Cluster {
             first: if host.is_first { &self.first } else { &[] },
             number: process_number,
             seed,
+            disk_reserve: if lacks_room {
+                u64::MAX
+            } else {
+                self.plan.store.disk_reserve
+            },
             now_us: self.now,
         };
         let opened = match Process::open(&host.disk, &start) {
@@ -236,6 +250,7 @@ impl Cluster {
         opened
             .found
             .check_recovered(&host.synced, &host.unsynced, self.plan.members);
+        check_index(&self.model, id, &opened.process.data);
         self.log.started(id, opened.found.hard_state.term);
         host.synced = opened.found;
         host.unsynced.clear();
@@ -355,8 +370,7 @@ impl Cluster {
             Task::Hub => self.with(id, |_, process| loops::turn_hub(process)),
             Task::Message(message) => self.deliver(id, message),
             Task::Image(message, image) => self.with(id, |world, process| {
-                let disk: Arc<dyn Disk> = Arc::new(world.host(id).disk.clone());
-                match transfer::receive(&disk, &image, &message, &process.data.store) {
+                match transfer::receive(&process.installer, &image, &message, &process.data.store) {
                     Ok(Arrival::Database) => {}
                     Ok(Arrival::Changes) => world.counts.sent_changes += 1,
                     broken => {

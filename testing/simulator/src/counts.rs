@@ -53,6 +53,8 @@ counts! {
     interrupted: "transfers that were interrupted",
     installed: "whole states installed",
     compactions: "compactions",
+    backups: "backups read",
+    emptied: "clusters that were emptied, and whose space came back",
     written: "writes acknowledged",
     read: "linearizable reads",
     read_locally: "other reads",

@@ -6,6 +6,7 @@ use raft_node::Input;
 use state_machine::{MemberChange, Membership};
 use types::MemberId;
 
+use crate::check::storage::{check_index, is_compact};
 use crate::clients::Request;
 use crate::cluster::{Cluster, Event, Task};
 use crate::counts::{Counts, THIN};
@@ -38,17 +39,22 @@ impl Cluster {
         self.start_clients();
         self.become_quiet();
         for _ in 0..self.plan.rounds {
-            self.has_faults = true;
+            (self.has_faults, self.has_load) = (true, true);
             self.after(0, Event::Fault);
             self.run_until(self.now + self.plan.faults_ms * 1000);
             self.has_faults = false;
             self.heal();
+            self.run_until(self.now + self.plan.steady_ms * 1000);
+            self.has_load = false;
             self.become_quiet();
         }
         if self.rng.one_in(8) {
             self.outlive_leases();
         }
         self.empty_full_stores();
+        if self.rng.one_in(3) {
+            self.check_that_space_comes_back();
+        }
         self.note("all lose power", 0, [0; 3]);
         let ids: Vec<u64> = self.hosts.keys().copied().collect();
         ids.into_iter().for_each(|id| self.lose_power(id));
@@ -64,6 +70,31 @@ impl Cluster {
             self.run_until(self.now + 100_000);
         }
         self.become_quiet();
+    }
+
+    /// Deletes all keys and their history, and waits until the stores are about as small as empty ones.
+    fn check_that_space_comes_back(&mut self) {
+        let deadline = self.now + 30_000_000;
+        let oversized = |this: &Self| {
+            let running = |id| Some((id, this.hosts[&id].process.as_ref()?.data.store.clone()));
+            let mut stores = this.members().into_iter().filter_map(running);
+            let (id, store) = stores.find(|(_, store)| !is_compact(store, &this.plan.store))?;
+            Some(format!(
+                "{id} has {} bytes, {} in use",
+                store.size(),
+                store.size_in_use()
+            ))
+        };
+        while self.model.compacted < self.model.revision || !self.model.range(b"k", b"l", i64::MAX).is_empty()
+        {
+            assert!(self.now < deadline, "the keys cannot be deleted");
+            self.delete_everything();
+        }
+        while let Some(store) = oversized(self) {
+            assert!(self.now < deadline, "space does not come back: {store}");
+            self.run_until(self.now + 100_000);
+        }
+        self.counts.emptied += 1;
     }
 
     /// Returns the statistics of the run, even if it has failed.
@@ -391,6 +422,7 @@ impl Cluster {
                 continue;
             };
             let data = &process.data;
+            check_index(&self.model, id, data);
             let lessor = data.lessor.lock();
             data.machine
                 .check(&lessor, &data.conf_state)

@@ -12,8 +12,8 @@
 //!             └─ faults, sizes, delays        └─► hosts: raft, wal, apply, store, watch ─► checkers
 //! ```
 //!
-//! The production code runs behind its usual interfaces: [`raft_node`] with inputs and effects, [`wal`] and
-//! [`store`] on a [`disk::SimDisk`], [`state_machine`] and [`mvcc`] in the apply loop, [`watch`] after it,
+//! The production code runs behind its usual interfaces: [`raft_node`] with inputs and effects, [`data_dir`],
+//! [`wal`] and [`store`] on a [`disk::SimDisk`], [`state_machine`] and [`mvcc`] in the apply loop, [`watch`] after it,
 //! and [`state_transfer`] and [`snapshot_db`] for snapshots that are sent to a follower. Only the threads,
 //! queues and sockets of the server are replaced.
 //!

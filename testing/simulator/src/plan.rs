@@ -55,6 +55,32 @@ pub const FAULTS: [Fault; 14] = [
     Fault::LostDisk,
 ];
 
+#[derive(Clone, Copy, Debug)]
+pub enum RequestKind {
+    Put,
+    Delete,
+    Swap,
+    Read,
+    Local,
+    Grant,
+    Renew,
+    Revoke,
+    Compact,
+}
+
+/// The requests that clients send, and how often. A run makes some kinds more frequent.
+const REQUESTS: [(u64, RequestKind); 9] = [
+    (30, RequestKind::Put),
+    (6, RequestKind::Delete),
+    (12, RequestKind::Swap),
+    (35, RequestKind::Read),
+    (8, RequestKind::Local),
+    (3, RequestKind::Grant),
+    (10, RequestKind::Renew),
+    (1, RequestKind::Revoke),
+    (2, RequestKind::Compact),
+];
+
 /// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -95,7 +121,19 @@ pub struct Plan {
     /// Number of snapshot files that are kept.
     pub snapshots_kept: usize,
     pub wal_segment_bytes: u64,
-    pub store_segment_bytes: u64,
+    pub store: store::Options,
+    /// Size of a part of the changes that a lagging member is sent.
+    pub part_bytes: usize,
+    /// Longest time that a snapshot takes to arrive.
+    pub transfer_us: u64,
+    /// Members make backups, one after the other, and read a part in one of this many steps of their maintenance.
+    pub backup_slowness: Option<u64>,
+    /// Length of the name of a first member. Long ones make the tables larger than a segment.
+    pub name_bytes: usize,
+    /// For how long clients go on after the faults have ended, while members catch up.
+    pub steady_ms: u64,
+    /// The kinds of requests that clients send, each with its weight.
+    pub requests: Vec<(u64, RequestKind)>,
     /// Mean time that a write of the log takes.
     pub sync_us: u64,
     /// Settings for comparing the leader's disk with others.
@@ -107,7 +145,7 @@ pub struct Plan {
 impl Plan {
     pub fn new(rng: &mut Rng) -> Self {
         let faults = FAULTS.into_iter().filter(|_| rng.permille(350)).collect();
-        Plan {
+        let plan = Plan {
             members: rng.weighted(&[(1, 1), (1, 2), (14, 3), (1, 4), (4, 5)]),
             tick_ms: rng.pick(&[10, 10, 20]),
             rounds: rng.within(1, 3),
@@ -128,13 +166,53 @@ impl Plan {
             catch_up: rng.pick(&[0, 5, 50]),
             snapshots_kept: rng.pick(&[1, 2]),
             wal_segment_bytes: rng.pick(&[4 << 10, 16 << 10, 64 << 10]),
-            store_segment_bytes: rng.pick(&[1 << 10, 4 << 10, 16 << 10]),
+            store: store_options(rng),
+            part_bytes: rng.pick(&[100, 400, 4000]),
+            transfer_us: rng.pick(&[50_000, 200_000]),
+            backup_slowness: rng.pick(&[None, Some(1), Some(30), Some(100)]),
+            name_bytes: rng.pick(&[0, 0, 500, 3000]),
+            steady_ms: rng.pick(&[0, 0, 0, 500]),
+            requests: Vec::from(REQUESTS.map(|(weight, kind)| (weight * rng.pick(&[1, 1, 1, 8]), kind))),
             sync_us: rng.pick(&[200, 1_000, 4_000]),
             disk_comparison: rng.one_in(2).then_some(DiskComparisonConfig {
                 period_ms: 20,
                 samples_min: 2,
             }),
             quota_bytes: rng.pick(&[None, None, None, Some(32 << 10), Some(128 << 10)]),
+        };
+        match rng.one_in(8) {
+            true => plan.with_many_writes(rng),
+            false => plan,
         }
+    }
+
+    /// Clients mostly wait for members that have failed. These give up soon, so the stores have much to do.
+    fn with_many_writes(self, rng: &mut Rng) -> Self {
+        Plan {
+            clients: 6,
+            readers: 0,
+            think_us: 500,
+            timeout_us: 50_000,
+            keys: rng.pick(&[5, 20, 300]),
+            loss: 0,
+            steady_ms: 1000,
+            quota_bytes: None,
+            ..self
+        }
+    }
+}
+
+/// The sizes are small, so that a run of seconds seals, rewrites, compresses and checkpoints many times.
+fn store_options(rng: &mut Rng) -> store::Options {
+    let segment_bytes = rng.pick(&[256, 1 << 10, 4 << 10, 16 << 10]);
+    store::Options {
+        segment_bytes_min: segment_bytes,
+        segment_bytes_max: rng.pick(&[1, 4, 16]) * segment_bytes,
+        index_checkpoint_min: rng.pick(&[1, 2, 16, 1 << 20]) * segment_bytes,
+        compression: !rng.one_in(4),
+        tail_bytes: rng.pick(&[0, 1, 8]) * segment_bytes,
+        // Half of the most that a full disk has left.
+        disk_reserve: 8 << 10,
+        ..store::Options::default()
     }
 }

@@ -4,34 +4,38 @@
 //! the scheduled time. The loops call production code.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::{Duration, UNIX_EPOCH};
 
-use consensus::{Append, Restored};
-use disk::{Disk, SimDisk};
+use consensus::Append;
+use data_dir::{DataDir, Installer, LoadedState, StateOptions, Storage};
+use disk::SimDisk;
+use initial_cluster::Bootstrap;
 use lease::Lessor;
-use mvcc::{Change, Cursor, Head, KvRef, Mvcc, Wait};
+use mvcc::{Change, Cursor, Head, Mvcc};
 use parking_lot::Mutex;
-use prost::Message as _;
-use proto::raftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
-use proto::storepb::Commit;
-use proto::{etcdserverpb, walpb};
+use proto::raftpb::{ConfState, Entry, Snapshot, SnapshotMetadata};
 use raft_node::{RaftNode, ReadId};
 use state_machine::Machine;
-use state_machine::membership::bootstrap_entries;
+use state_machine::history;
 use state_machine::quota::RoomTimer;
-use store::{Store, Tables};
-use types::{KeyRange, LeaseId, MemberId};
+use store::Store;
+use types::{ClusterId, MemberId};
 use wal::{Preparer, SnapDir, Wal};
 use watch::{Hub, Identity, Opener};
 
 use crate::check::log::Mirror;
+use crate::check::storage::Backup;
 use crate::plan::Plan;
 use crate::transfer;
 
-/// The directory of a member's files.
-pub const MEMBER: &str = "/data/member";
+const REQUEST_TIMEOUT_MS: u64 = 1000;
+
+pub fn data_dir() -> DataDir {
+    DataDir::new(Path::new("/data"), None)
+}
 
 /// Learners that a cluster may have.
 pub const LEARNERS_MAX: usize = 2;
@@ -119,6 +123,11 @@ pub struct Process {
     /// The log with all appends that were handed out.
     pub log: Mirror,
     pub data: Data,
+    pub installer: Installer,
+    /// The snapshots that were installed under a steady load, since an entry was last applied.
+    pub installs_in_a_row: u64,
+    /// A backup that is being read.
+    pub backup: Option<Backup>,
     /// The queue of the apply loop.
     pub work: VecDeque<Work>,
     /// Whether the apply loop is running.
@@ -158,6 +167,8 @@ pub struct Start<'a> {
     /// The number of this process among those of its host.
     pub number: u64,
     pub seed: u64,
+    /// See [`store::Options::disk_reserve`].
+    pub disk_reserve: u64,
     pub now_us: u64,
 }
 
@@ -168,16 +179,27 @@ pub struct Opened {
     pub found: Mirror,
 }
 
-pub fn store_options(plan: &Plan, replay_from: u64) -> store::Options {
-    store::Options {
-        replay_from,
-        segment_bytes_min: plan.store_segment_bytes,
-        segment_bytes_max: 4 * plan.store_segment_bytes,
-        compression: true,
-        index_checkpoint_min: 2 * plan.store_segment_bytes,
-        tail_bytes: plan.store_segment_bytes,
-        // Half of the most that a full disk has left.
-        disk_reserve: 8 << 10,
+impl Start<'_> {
+    fn options(&self) -> data_dir::Options {
+        data_dir::Options {
+            wal_files_max: Some(2),
+            force_new_cluster: false,
+            log_segment_bytes: self.plan.wal_segment_bytes,
+            store: store::Options {
+                disk_reserve: self.disk_reserve,
+                ..self.plan.store.clone()
+            },
+        }
+    }
+
+    fn bootstrap(&self) -> Bootstrap {
+        Bootstrap {
+            id: MemberId(self.id),
+            cluster_id: ClusterId(1),
+            members: self.first.to_vec(),
+            is_new_cluster: !self.first.is_empty(),
+            history: history::Identity::Unknown,
+        }
     }
 }
 
@@ -193,40 +215,44 @@ pub fn description(id: u64) -> state_machine::Member {
 impl Process {
     /// Opens a member's disk and starts its process.
     pub fn open(disk: &SimDisk, start: &Start<'_>) -> Result<Opened, ProcessError> {
-        let sim = disk;
-        let disk: Arc<dyn Disk> = Arc::new(sim.clone());
-        let member_dir = Path::new(MEMBER);
-        disk.create_dir_all(member_dir)
-            .map_err(failed("making the folder"))?;
-        disk.sync_dir(Path::new("/data"))
-            .map_err(failed("syncing the folder"))?;
-        let snaps = SnapDir::open(disk.clone(), &member_dir.join("snap")).map_err(failed("snapshots"))?;
-        let (wal, replay, saved) = open_log(&disk, start, &snaps)?;
-        let snapshot = transfer::metadata(&saved);
+        let dir = data_dir();
+        let has_log = Storage::is_initialized(disk, &dir).map_err(failed("looking for the log"))?;
+        let bootstrap = (!has_log).then(|| start.bootstrap());
+        let now = UNIX_EPOCH + Duration::from_micros(start.now_us);
+        let disk = Arc::new(disk.clone());
+        let Storage {
+            disk,
+            wal,
+            snaps,
+            store,
+            received,
+            recovered,
+            restored,
+            ..
+        } = Storage::open(disk, &dir, start.options(), bootstrap.as_ref(), now)
+            .map_err(failed("opening the data directory"))?;
+        let snapshot = restored.snapshot.clone();
         let found = Mirror::found(
             (snapshot.index, snapshot.term),
-            &replay.entries,
-            replay.hard_state,
+            &restored.entries,
+            restored.hard_state,
         );
-
-        let data = Data::open(&disk, start.plan, &saved)?;
-        let last = replay.entries.last().map_or(snapshot.index, |entry| entry.index);
-        assert!(
-            data.applied <= last,
-            "the store of {} is ahead of its log: {} > {last}",
-            start.id,
-            data.applied
-        );
-        let restored = Restored {
-            hard_state: replay.hard_state,
-            snapshot: snapshot.clone(),
-            entries: replay.entries,
-            applied: data.applied,
-            conf_state: data.conf_state.clone(),
+        let options = StateOptions {
+            election_timeout_ms: 10 * start.plan.tick_ms,
+            request_timeout_ms: REQUEST_TIMEOUT_MS,
+            learners_max: LEARNERS_MAX,
         };
+        let state = data_dir::load_state(
+            options,
+            &store,
+            &recovered.mvcc,
+            recovered.tables,
+            recovered.commit,
+        );
+        let data = Data::new(store, recovered.mvcc, state.map_err(failed("loading the state"))?);
         let raft = consensus::Config::new(MemberId(start.id), 10, start.seed);
         let config = raft_node::Config {
-            request_timeout_ms: 1000,
+            request_timeout_ms: REQUEST_TIMEOUT_MS,
             snapshot_catchup_entries: start.plan.catch_up,
             disk_comparison: start.plan.disk_comparison,
             removed: data.removed.iter().copied().collect(),
@@ -259,6 +285,14 @@ impl Process {
             pending_reads: BTreeMap::new(),
             rounds: 0,
             data,
+            installer: Installer {
+                disk,
+                snap_dir: dir.snapshots(),
+                received,
+                options,
+            },
+            installs_in_a_row: 0,
+            backup: None,
         };
         Ok(Opened { process, found })
     }
@@ -269,16 +303,20 @@ impl Process {
     }
 
     /// Replaces the state by that of a snapshot that was received.
-    pub fn install(&mut self, disk: &SimDisk, snapshot: &Snapshot) -> Result<(), ProcessError> {
+    pub fn install(&mut self, snapshot: &Snapshot) -> Result<(), ProcessError> {
         let data = &mut self.data;
         assert!(!data.lessor.lock().is_primary(), "a leader is sent no snapshot");
         let index = transfer::metadata(snapshot).index;
-        let disk: &Arc<dyn Disk> = &(Arc::new(disk.clone()) as _);
-        let (commit, tables) = transfer::load(disk, snapshot, &data.store, &data.mvcc)?;
-        assert_eq!(commit.applied_index, index, "the state is that of its entry");
-        let (revision, compacted) = (commit.revision, commit.compact_revision);
-        *data = Data::revive(data.store.clone(), data.mvcc.clone(), commit, tables)?;
-        transfer::clear(disk, index, &data.store)?;
+        let state = self
+            .installer
+            .install(snapshot, &data.store, &data.mvcc, &data.lessor);
+        let state = state.map_err(failed("installing a state"))?;
+        assert_eq!(
+            state.commit.applied_index, index,
+            "the state is that of its entry"
+        );
+        let (revision, compacted) = (state.commit.revision, state.commit.compact_revision);
+        *data = Data::new(data.store.clone(), data.mvcc.clone(), state);
         self.lost = self.lost.max(revision);
         self.feed.push_back(News::Compacted(compacted));
         self.snapshot_index = index;
@@ -296,59 +334,17 @@ impl Process {
 }
 
 impl Data {
-    /// Opens the store. Loads the snapshot at the start of the log if the store is older.
-    fn open(disk: &Arc<dyn Disk>, plan: &Plan, snapshot: &Snapshot) -> Result<Data, ProcessError> {
-        let index = transfer::metadata(snapshot).index;
-        let has_arrived = disk
-            .exists(&snapshot_db::received(&transfer::snap_dir(), index))
-            .and_then(|has_database| Ok(has_database || transfer::received(disk).has(index)?))
-            .map_err(failed("looking for a snapshot"))?;
-        let options = store_options(plan, if has_arrived { 0 } else { index + 1 });
-        let (store, recovered) =
-            Store::open(disk.clone(), transfer::store_dir(), options).map_err(failed("opening the store"))?;
-        let (mut commit, mut tables) = (recovered.commit, recovered.tables);
-        if commit.applied_index < index {
-            (commit, tables) = transfer::load(disk, snapshot, &store, &recovered.mvcc)?;
-        }
-        let cleared = snapshot_db::remove_incomplete(&**disk, &transfer::snap_dir());
-        cleared.map_err(failed("removing what was arriving"))?;
-        transfer::clear(disk, u64::MAX, &store)?;
-        Data::revive(store, recovered.mvcc, commit, tables)
-    }
-
-    /// Restores the state machine and the leases from the stored tables and keys.
-    fn revive(
-        store: Arc<Store>,
-        mvcc: Arc<Mvcc>,
-        commit: Commit,
-        tables: Tables,
-    ) -> Result<Data, ProcessError> {
-        let mut lessor = Lessor::new(lease::Config {
-            min_ttl_secs: 1,
-            revoke_retry_ms: 1000,
-        });
-        let rows = tables.into_iter();
-        let rows =
-            rows.flat_map(|(table, rows)| rows.into_iter().map(move |(key, value)| (table, key, value)));
-        let machine = Machine::restore(
-            state_machine::Config {
-                learners_max: LEARNERS_MAX,
-            },
-            &mut lessor,
-            rows,
-        )
-        .map_err(failed("reading the tables"))?;
-        reattach(&mvcc, &mut lessor)?;
-        Ok(Data {
-            removed: machine.membership().removed().collect(),
+    fn new(store: Arc<Store>, mvcc: Arc<Mvcc>, state: LoadedState) -> Data {
+        Data {
+            removed: state.machine.membership().removed().collect(),
             head: Head::new(mvcc.clone()),
             store,
             mvcc,
-            machine,
-            lessor: Mutex::new(lessor),
-            conf_state: commit.conf_state.unwrap_or_default(),
-            applied: commit.applied_index,
-        })
+            machine: state.machine,
+            lessor: Mutex::new(state.lessor),
+            conf_state: state.commit.conf_state.unwrap_or_default(),
+            applied: state.commit.applied_index,
+        }
     }
 }
 
@@ -373,62 +369,4 @@ fn new_hub(id: u64, mvcc: &Mvcc) -> Hub {
         options,
         Waker::noop().clone(),
     )
-}
-
-fn open_log(
-    disk: &Arc<dyn Disk>,
-    start: &Start<'_>,
-    snaps: &SnapDir,
-) -> Result<(Wal, wal::Replay, Snapshot), ProcessError> {
-    let dir: PathBuf = Path::new(MEMBER).join("wal");
-    let options = wal::Options {
-        segment_bytes: start.plan.wal_segment_bytes,
-        files_max: 2,
-    };
-    if !Wal::exists(&**disk, &dir).map_err(failed("looking for the log"))? {
-        let metadata = etcdserverpb::Metadata {
-            node_id: start.id,
-            cluster_id: 1,
-        };
-        Wal::create(disk.clone(), &dir, &metadata.encode_to_vec(), options)
-            .map_err(failed("making the log"))?;
-    }
-    let valid = Wal::snapshots(&**disk, &dir).map_err(failed("looking for snapshots"))?;
-    let loaded = snaps.load_newest(&valid).map_err(failed("reading snapshots"))?;
-    let saved = loaded.snapshot.unwrap_or_default();
-    let snapshot = transfer::metadata(&saved);
-    let from = walpb::Snapshot {
-        index: snapshot.index,
-        term: snapshot.term,
-        conf_state: None,
-    };
-    let (mut wal, mut replay) =
-        Wal::open(disk.clone(), &dir, &from, options).map_err(failed("opening the log"))?;
-    if snapshot.index == 0 && replay.entries.is_empty() && !start.first.is_empty() {
-        replay.entries = bootstrap_entries(start.first);
-        replay.hard_state = HardState {
-            term: 1,
-            vote: 0,
-            commit: replay.entries.len() as u64,
-        };
-        wal.append(&replay.entries, Some(&replay.hard_state));
-        wal.sync().map_err(failed("writing the first entries"))?;
-    }
-    Ok((wal, replay, saved))
-}
-
-/// Attaches all stored keys to their leases.
-fn reattach(mvcc: &Arc<Mvcc>, lessor: &mut Lessor) -> Result<(), ProcessError> {
-    let view = mvcc.view();
-    let mut cursor = Cursor::default();
-    while !cursor.is_done() {
-        let chunk = view.chunk(&KeyRange::All, false, &mut cursor, 100, Wait::Yes);
-        for kv in chunk.map_err(failed("reading keys with leases"))? {
-            let kv = KvRef::parse(&kv).expect("what is stored are key-value pairs");
-            if kv.lease != 0 {
-                state_machine::attach(lessor, kv.key(), LeaseId(kv.lease));
-            }
-        }
-    }
-    Ok(())
 }

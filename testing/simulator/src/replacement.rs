@@ -13,7 +13,7 @@ use crate::check::log::Mirror;
 use crate::clients::Request;
 use crate::cluster::{Cluster, Event};
 use crate::faults::{End, HOSTS_MAX};
-use crate::process::{MEMBER, description};
+use crate::process::{data_dir, description};
 use crate::{Mutant, process};
 
 /// The limits of [`process`]'s state machines. No operator replaces members.
@@ -53,7 +53,7 @@ impl Cluster {
             let host = self.host(id);
             host.disk = SimDisk::new();
             host.disk
-                .create_dir_all(std::path::Path::new(MEMBER))
+                .create_dir_all(&data_dir().member())
                 .expect("a new disk works");
             host.disk.sync_all();
             host.synced = Mirror::default();

@@ -130,33 +130,38 @@ impl Cluster {
                 self.now < deadline,
                 "the stores have room, but alarm NOSPACE stays"
             );
-            let delete = DeleteRangeRequest {
-                key: Bytes::from_static(b"k"),
-                range_end: Bytes::from_static(b"l"),
-                ..Default::default()
-            };
-            let compaction = CompactionRequest {
-                revision: self.model.revision,
-                physical: false,
-            };
-            let requests = [
-                InternalRaftRequest {
-                    delete_range: Some(delete),
-                    ..Default::default()
-                },
-                InternalRaftRequest {
-                    compaction: Some(compaction),
-                    ..Default::default()
-                },
-            ];
-            let host = self.leader().unwrap_or(1);
-            for request in requests {
-                let id = self.clients.new_request();
-                self.submit(id, None, host, write(id, request));
-            }
-            self.run_until(self.now + 500_000);
+            self.delete_everything();
         }
         self.become_quiet();
+    }
+
+    /// Requests to delete all keys and to compact what is deleted already, and waits a while.
+    pub fn delete_everything(&mut self) {
+        let delete = DeleteRangeRequest {
+            key: Bytes::from_static(b"k"),
+            range_end: Bytes::from_static(b"l"),
+            ..Default::default()
+        };
+        let compaction = CompactionRequest {
+            revision: self.model.revision,
+            physical: false,
+        };
+        let requests = [
+            InternalRaftRequest {
+                delete_range: Some(delete),
+                ..Default::default()
+            },
+            InternalRaftRequest {
+                compaction: Some(compaction),
+                ..Default::default()
+            },
+        ];
+        let host = self.leader().unwrap_or(1);
+        for request in requests {
+            let id = self.clients.new_request();
+            self.submit(id, None, host, write(id, request));
+        }
+        self.run_until(self.now + 500_000);
     }
 }
 

@@ -240,6 +240,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "store",
             "snapshot_db",
             "state_transfer",
+            "initial_cluster",
+            "data_dir",
         ],
     ),
     ("conformance", &["proto", "grpc", "tls", "testkit"]),

@@ -112,7 +112,7 @@ pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Resul
         return nothing_to_do(&*disk, dir, db);
     }
     // If there is a database too, it is judged as at a start, and not overwritten.
-    let (storage, _) = Storage::open_existing(disk.clone(), dir, Options::default(), now)?;
+    let (storage, _) = Storage::open_existing(disk.clone(), dir, &Options::default(), now)?;
     let Storage {
         mut wal,
         snaps,
@@ -192,7 +192,7 @@ pub fn to_native(dir: &DataDir, now: SystemTime) -> Result<Report, ConvertError>
     if !exists(&*disk, &dir.database())? {
         return nothing_to_do(&*disk, dir, dir.store());
     }
-    let (_, old_database) = Storage::open_existing(disk, dir, Options::default(), now)?;
+    let (_, old_database) = Storage::open_existing(disk, dir, &Options::default(), now)?;
     Ok(Report {
         database: dir.store(),
         old_database,

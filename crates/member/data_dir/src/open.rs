@@ -50,19 +50,32 @@ pub fn founder_count(restored: &Restored) -> Option<u64> {
     (restored.hard_state.term == BOOTSTRAP_TERM || is_restored).then_some(last)
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Options {
     /// Number of log files that are kept. `None`: all.
     pub wal_files_max: Option<usize>,
     /// `--force-new-cluster`: removes all other members from the cluster.
     pub force_new_cluster: bool,
+    pub log_segment_bytes: u64,
+    pub store: store::Options,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Options {
+            wal_files_max: None,
+            force_new_cluster: false,
+            log_segment_bytes: LOG_SEGMENT_BYTES,
+            store: store::Options::default(),
+        }
+    }
 }
 
 impl Options {
-    fn of_log(self) -> wal::Options {
+    fn of_log(&self) -> wal::Options {
         wal::Options {
             files_max: self.wal_files_max.unwrap_or(0),
-            segment_bytes: LOG_SEGMENT_BYTES,
+            segment_bytes: self.log_segment_bytes,
         }
     }
 }
@@ -93,7 +106,7 @@ impl Storage {
     /// that can't be undone: its log may be in another directory than `--wal-dir`, or a volume may be mounted late.
     pub fn check_no_data(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<(), StorageError> {
         let has_log = Self::is_initialized(&**disk, dir).map_err(StorageError::unchecked(dir))?;
-        match has_log || Survey::of(disk, dir)?.plan(dir)? != Plan::Create {
+        match has_log || Survey::of(disk, dir, &Options::default())?.plan(dir)? != Plan::Create {
             true => Err(StorageError::DataAppeared(dir.path.clone())),
             false => Ok(()),
         }
@@ -114,7 +127,7 @@ impl Storage {
             removal::clear_for_new_log(&*disk, dir, now)?;
             create_log(&disk, &dir.wal(), bootstrap, options.of_log())?;
         }
-        let (mut storage, _) = Self::open_existing(disk, dir, options, now)?;
+        let (mut storage, _) = Self::open_existing(disk, dir, &options, now)?;
         if options.force_new_cluster {
             storage.force_new_cluster()?;
         }
@@ -125,13 +138,13 @@ impl Storage {
     pub(crate) fn open_existing(
         disk: Arc<dyn Disk>,
         dir: &DataDir,
-        options: Options,
+        options: &Options,
         now: SystemTime,
     ) -> Result<(Storage, Option<PathBuf>), StorageError> {
         let pinned = Arc::new(Pinned::new(disk));
         let pin = |dir: PathBuf| pinned.pin(&dir).map_err(StorageError::at(&dir));
         let disk: Arc<dyn Disk> = pinned.clone();
-        let survey = Survey::of(&disk, dir)?;
+        let survey = Survey::of(&disk, dir, options)?;
         let plan = survey.plan(dir)?;
         let Survey {
             facts,
@@ -176,7 +189,7 @@ impl Storage {
             );
         }
         let received = Arc::new(Received::new(disk.clone(), &dir.store()));
-        let (store, recovered) = open_store(&disk, dir, store, &log.snapshot, &received)?;
+        let (store, recovered) = open_store(&disk, dir, options, store, &log.snapshot, &received)?;
         pin(dir.store())?;
         if facts
             .store
@@ -260,6 +273,7 @@ fn open_snapshots(disk: &Arc<dyn Disk>, dir: &DataDir, log: &ReadLog) -> Result<
 fn open_store(
     disk: &Arc<dyn Disk>,
     dir: &DataDir,
+    options: &Options,
     read: Option<UnopenedStore>,
     snapshot: &raftpb::Snapshot,
     received: &Received,
@@ -269,7 +283,7 @@ fn open_store(
     snapshot_db::remove_incomplete(&**disk, &snap_dir).map_err(StorageError::Snapshots)?;
     let (store, mut recovered) = match read {
         Some(read) => read.open()?,
-        None => Store::open(disk.clone(), dir.store(), store::Options::default())?,
+        None => Store::open(disk.clone(), dir.store(), options.store.clone())?,
     };
     if let Some(error) = &recovered.unusable_checkpoint {
         tracing::warn!(error = %error, "cannot use the index checkpoint; all segments of the store were read instead");

@@ -14,7 +14,7 @@ use wal::{SnapDir, UnopenedWal, Wal};
 
 use crate::error::{Found, StorageError};
 use crate::judge::{Facts, Log, Misfit, Plan, Refusal, State, judge};
-use crate::open::{BOOTSTRAP_TERM, exists};
+use crate::open::{BOOTSTRAP_TERM, Options, exists};
 use crate::overlap::{self, Overlap};
 use crate::{DataDir, HistoryFiles};
 
@@ -36,10 +36,10 @@ pub struct ReadLog {
 }
 
 impl Survey {
-    pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<Survey, StorageError> {
+    pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir, options: &Options) -> Result<Survey, StorageError> {
         let has_log = Wal::exists(&**disk, &dir.wal())?;
         let log = has_log.then(|| ReadLog::of(disk, dir)).transpose()?;
-        let store = Store::read(disk.clone(), &dir.store(), store::Options::default())?;
+        let store = Store::read(disk.clone(), &dir.store(), options.store.clone())?;
         let mut facts = Facts {
             log: log.as_ref().map(|log| log.facts(disk, dir)).transpose()?,
             store: store

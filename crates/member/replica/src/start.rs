@@ -123,6 +123,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
     let storage_options = data_dir::Options {
         wal_files_max: config.max_wal_files,
         force_new_cluster: config.force_new_cluster,
+        ..data_dir::Options::default()
     };
     let Storage {
         disk,

@@ -12,9 +12,13 @@ use super::{Cluster, Task};
 use crate::Mutant;
 use crate::check::log::Written;
 use crate::check::model::EntryResult;
+use crate::check::storage::{Backup, check_index};
 use crate::clients::Response;
 use crate::process::{Chore, News, Process, ProcessError, Work, Write, failed, unless_full};
 use crate::transfer;
+
+/// A follower needs one snapshot to catch up. Others may have been on their way when the faults ended.
+const INSTALLS_IN_A_ROW_MAX: u64 = 3;
 
 impl Cluster {
     /// Starts the log loop and the apply loop, if they have work.
@@ -130,7 +134,16 @@ impl Cluster {
         self.note("installs a state", id, [index, 0, 0]);
         self.counts.installed += 1;
         self.counts.watched_across += self.watchers_of(id);
-        process.install(&self.host(id).disk, snapshot)?;
+        process.install(snapshot)?;
+        check_index(&self.model, id, &process.data);
+        // A leader that is to keep no entries for followers keeps none for this one either.
+        if self.has_load && !self.has_faults && self.plan.loss == 0 && self.plan.catch_up > 0 {
+            process.installs_in_a_row += 1;
+            assert!(
+                process.installs_in_a_row <= INSTALLS_IN_A_ROW_MAX,
+                "{id} does not catch up under a steady load"
+            );
+        }
         self.log.applied(id, index, &process.data.conf_state);
         let wait = self.rng.within(10, 2000);
         self.task(wait, id, process.number, Task::Hub);
@@ -187,6 +200,7 @@ impl Cluster {
             last = Some((entry.index, entry.term));
         }
         let Some((index, term)) = last else { return Ok(()) };
+        process.installs_in_a_row = 0;
         self.publish(id, process, index, term);
         if compacted {
             let compacted = process.data.mvcc.compacted();
@@ -226,6 +240,7 @@ impl Cluster {
     pub(super) fn chore(&mut self, id: u64, process: &mut Process) -> Result<(), ProcessError> {
         let wait = self.rng.within(1_000, 10_000);
         self.task(wait, id, process.number, Task::Chore);
+        unless_full(self.continue_backup(process))?;
         match process.chores.pop_front() {
             Some(Chore::Compact(mut cursor)) => {
                 let step = process
@@ -243,17 +258,35 @@ impl Cluster {
             }
             None => {
                 let budget = self.rng.within(100, 4000);
-                let rewritten = process.data.store.rewrite_step(budget, &|| {}).map(drop);
+                let (store, mvcc) = (&process.data.store, &process.data.mvcc);
+                let written = store.checkpoint_step(mvcc, budget, &|| {}).map(drop);
+                unless_full(written.map_err(failed("writing an index checkpoint")))?;
+                let rewritten = store.rewrite_step(budget, &|| {}).map(drop);
                 unless_full(rewritten.map_err(failed("rewriting")))?;
-                let written = process
-                    .data
-                    .store
-                    .checkpoint_step(&process.data.mvcc, budget, &|| {});
-                unless_full(written.map(drop).map_err(failed("writing an index checkpoint")))?;
-                let verified = process.data.store.verify_step(&process.data.mvcc, budget);
+                let verified = store.verify_step(mvcc, budget);
                 let verified = verified.map_err(failed("verifying the store"))?;
                 assert_eq!(verified.corrected_keys, 0, "the index agrees with the records");
             }
+        }
+        Ok(())
+    }
+
+    /// Begins a backup now and then, and reads it slowly while the store changes.
+    fn continue_backup(&mut self, process: &mut Process) -> Result<(), ProcessError> {
+        if !self
+            .plan
+            .backup_slowness
+            .is_some_and(|steps| self.rng.one_in(steps))
+        {
+            return Ok(());
+        }
+        if let Some(backup) = &mut process.backup {
+            if backup.read(&self.model, self.rng.within(1, 20) as usize)? {
+                process.backup = None;
+                self.counts.backups += 1;
+            }
+        } else if self.has_load {
+            process.backup = Some(Backup::begin(&process.data.store)?);
         }
         Ok(())
     }

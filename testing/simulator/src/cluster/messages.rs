@@ -98,12 +98,16 @@ impl Cluster {
         mut message: Message,
     ) -> Result<(), ProcessError> {
         let to = message.to;
-        let image = Arc::new(transfer::take(&process.data.store, process.compacted())?);
+        let image = Arc::new(transfer::take(
+            &process.data.store,
+            process.compacted(),
+            self.plan.part_bytes,
+        )?);
         message.snapshot = Some(image.snapshot.clone());
         let SnapshotMetadata { index, term, .. } = transfer::metadata(&image.snapshot);
         self.note("sends a state", id, [to, index, term]);
         self.counts.sent += 1;
-        let took = self.rng.within(1_000, 50_000);
+        let took = self.rng.within(1_000, self.plan.transfer_us);
         let is_lost = !self.network.is_open(id, to) || self.rng.permille(self.plan.loss);
         match is_lost || !self.hosts.contains_key(&to) {
             true => self.snapshot_sent(id, to, false),
