@@ -250,7 +250,8 @@ async fn disarm(site: &mut Site, at: Member) -> Result<(), String> {
     listed.retain(|member| alarms.contains(&format!("memberID:{} ", member.id)));
     let mut corrupt = site.members();
     corrupt.retain(|it| listed.iter().any(|listed| listed.name == it.to_string()));
-    let remaining = site.members().into_iter().find(|it| !corrupt.contains(it));
+    let mut others = site.members().into_iter().filter(|it| !corrupt.contains(it));
+    let remaining = others.find(|it| site[*it].is_running());
     let ports = site[remaining.unwrap_or(at)].ports;
     move_away(site, &corrupt).await?;
     site.start(&corrupt)?;

@@ -322,10 +322,16 @@ pub async fn check_compactions(node: Node, client: MemberClient) {
 
 /// Raises alarm CORRUPT for the members that are wrong, unless it is already raised for them.
 async fn raise_alarm(node: &Node, what: &str, verdict: Verdict) {
-    let wrong = match verdict {
+    let (wrong, cure) = match verdict {
         Verdict::Equal => return,
-        Verdict::Wrong(wrong) => wrong,
-        Verdict::Undecided => vec![MemberId(0)],
+        Verdict::Wrong(wrong) => (
+            wrong,
+            "replace the member whose data differs, then run `etcdctl alarm disarm`",
+        ),
+        Verdict::Undecided => (
+            vec![MemberId(0)],
+            "no quorum of members agrees: stop all, and compare their data with `etcdutl recover`",
+        ),
     };
     for member in wrong {
         let alarm = AlarmType::Corrupt.into();
@@ -338,7 +344,7 @@ async fn raise_alarm(node: &Node, what: &str, verdict: Verdict) {
         }
         tracing::error!(
             "corrupt-member-id" = %member,
-            cure = "replace the member whose data differs, then run `etcdctl alarm disarm`",
+            cure,
             "{what}; raising alarm CORRUPT"
         );
         let request = AlarmRequest {
