@@ -86,8 +86,9 @@ async fn running_without(
         return Err(is_running(""));
     }
     let deadline = Instant::now() + CONNECTIONS_END_WITHIN;
+    let mut first_reports = None;
     loop {
-        let reports = join_all(responding.iter().map(|member| connected_to(context, member))).await;
+        let reports = join_all(responding.iter().map(|member| metrics_of(context, member))).await;
         if reports.iter().all(Option::is_none) {
             let text = format!(
                 "cannot tell whether {} is running: no other member serves /metrics",
@@ -96,33 +97,57 @@ async fn running_without(
             return Err(Failure::new(Status::Error, text)
                 .advice(format!("Nothing is changed. If it is stopped, {}.", steps(lost))));
         }
-        let mut running: BTreeSet<u64> = reports.into_iter().flatten().flatten().collect();
-        if !running.contains(&lost.id) {
-            running.extend(responding.iter().map(Responding::id));
-            return Ok(running);
+        let mut running: BTreeSet<u64> = reports.iter().flatten().flat_map(connected_peers).collect();
+        if running.contains(&lost.id) {
+            let Some(first) = first_reports.as_deref().filter(|_| Instant::now() >= deadline) else {
+                first_reports.get_or_insert(reports);
+                sleep(RETRY_PAUSE).await;
+                continue;
+            };
+            if !was_silent(lost.id, first, &reports) {
+                return Err(is_running(": other members are connected to it"));
+            }
+            running.remove(&lost.id);
         }
-        if Instant::now() >= deadline {
-            return Err(is_running(": other members are connected to it"));
-        }
-        sleep(RETRY_PAUSE).await;
+        running.extend(responding.iter().map(Responding::id));
+        return Ok(running);
     }
 }
 
-/// The IDs of the members that a member has connections with, according to its metrics.
-async fn connected_to(context: &Context, member: &Responding) -> Option<Vec<u64>> {
+async fn metrics_of(context: &Context, member: &Responding) -> Option<Metrics> {
     let response = http::get(context, &member.endpoint, "/metrics", None)
         .await
         .ok()?;
     let metrics = Metrics::parse(&response.body);
     // A proxy has other metrics.
     metrics.all("etcd_server_id").next()?;
-    let active = metrics
+    Some(metrics)
+}
+
+/// The IDs of the members that a member counts as connected.
+fn connected_peers(metrics: &Metrics) -> impl Iterator<Item = u64> {
+    metrics
         .all("etcd_network_active_peers")
-        .filter(|sample| sample.value > 0.0);
-    let ids: Vec<u64> = active
+        .filter(|sample| sample.value > 0.0)
         .filter_map(|sample| u64::from_str_radix(sample.label("Remote"), 16).ok())
-        .collect();
-    Some(ids)
+}
+
+/// Whether no member has received a message from `id` between two reports, although the leader is among them. A running
+/// member responds to each heartbeat.
+///
+/// A Go member that has joined a cluster can count another one as connected for ever: it counts the connection that it
+/// used before it knew the membership, and never closes that one.
+fn was_silent(id: u64, before: &[Option<Metrics>], after: &[Option<Metrics>]) -> bool {
+    let from = format!("{id:x}");
+    let received = |metrics: &Metrics| {
+        let mut samples = metrics.all("etcd_network_peer_received_bytes_total");
+        samples.find(|it| it.label("From") == from).map(|it| it.value)
+    };
+    let leads = |metrics: &Metrics| metrics.value("etcd_server_is_leader") == Some(1.0);
+    let pairs =
+        || (before.iter().zip(after)).filter_map(|(before, after)| before.as_ref().zip(after.as_ref()));
+    pairs().any(|(before, after)| leads(before) && leads(after))
+        && pairs().all(|(before, after)| received(before) == received(after))
 }
 
 /// Checks that the running voters suffice to remove `lost`, and to add a member afterwards.
@@ -257,5 +282,27 @@ async fn promote(context: &Context, client: &Client, id: u64) -> Result<(), Fail
                 _ => return Err(error.into()),
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(is_leader: bool, bytes: u64) -> Option<Metrics> {
+        Some(Metrics::parse(&format!(
+            "etcd_server_is_leader {}\netcd_network_peer_received_bytes_total{{From=\"a\"}} {bytes}\n",
+            u8::from(is_leader)
+        )))
+    }
+
+    #[test]
+    fn member_to_replace_is_silent_only_if_the_leader_has_not_heard_it() {
+        let before = [report(true, 7), report(false, 3)];
+        assert!(was_silent(0xa, &before, &[report(true, 7), report(false, 3)]));
+        assert!(!was_silent(0xa, &before, &[report(true, 8), report(false, 3)]));
+        assert!(!was_silent(0xa, &before, &[report(true, 7), report(false, 4)]));
+        assert!(!was_silent(0xa, &before, &[None, report(false, 3)]));
+        assert!(!was_silent(0xa, &before, &[report(false, 7), report(true, 3)]));
     }
 }
