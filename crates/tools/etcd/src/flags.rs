@@ -731,4 +731,6 @@ impl Parser {
 }
 
 #[cfg(test)]
+mod page;
+#[cfg(test)]
 mod tests;

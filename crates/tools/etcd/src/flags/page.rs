@@ -1,0 +1,60 @@
+//! Generates the tables of `docs/reference/flags.md` from the table of flags, and tests that the page has them.
+
+use std::{env, fs};
+
+use super::{FLAGS, Flag, Support};
+
+/// Relative to the directory of this crate, in which Cargo runs its tests.
+const PAGE: &str = "../../../docs/reference/flags.md";
+/// The text before this line is written by hand.
+const MARK: &str = "<!-- The rest of this page is generated from crates/tools/etcd/src/flags/table.rs. -->\n";
+
+#[test]
+fn flags_page_is_up_to_date() {
+    let page = fs::read_to_string(PAGE).expect("the page exists");
+    let (introduction, _) = page.split_once(MARK).expect("the page has the mark");
+    let generated = format!("{introduction}{MARK}{}", tables());
+    if env::var_os("KEELSON_UPDATE_DOCS").is_some() {
+        return fs::write(PAGE, generated).expect("the page is writable");
+    }
+    assert!(
+        page == generated,
+        "docs/reference/flags.md is stale; run `KEELSON_UPDATE_DOCS=1 cargo test -p etcd --bin etcd flags_page`"
+    );
+}
+
+fn tables() -> String {
+    let table = |flags: &[Flag]| {
+        let (group, rows) = (flags[0].group, flags.iter().map(row).collect::<String>());
+        format!("\n## {group}\n\n| flag | default | meaning |\n|---|---|---|\n{rows}")
+    };
+    FLAGS.chunk_by(|a, b| a.group == b.group).map(table).collect()
+}
+
+fn row(flag: &Flag) -> String {
+    let name = flag.name();
+    let default = match flag.default {
+        "" => String::new(),
+        default => format!("`{default}`"),
+    };
+    let effect = match flag.support {
+        Support::Served => "",
+        Support::Inert(_) => "**No effect.** ",
+    };
+    let help = flag.help.split(' ').map(markdown).collect::<Vec<_>>().join(" ");
+    let key = match flag.key() {
+        Some(key) if key != name => format!(" Key: `{key}`."),
+        None if flag.extra_keys().is_empty() => " No key.".to_owned(),
+        _ => String::new(),
+    };
+    format!("| `--{name}` | {default} | {effect}{help}{key} |\n")
+}
+
+/// A word of a help text in Markdown. The name of a flag becomes code.
+fn markdown(word: &str) -> String {
+    let (name, punctuation) = word.split_at(word.trim_end_matches(['.', ',', ';']).len());
+    match name.starts_with("--") {
+        true => format!("`{name}`{punctuation}"),
+        false => word.replace('*', r"\*").replace('|', r"\|").replace('<', r"\<"),
+    }
+}
