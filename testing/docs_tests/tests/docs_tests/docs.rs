@@ -40,6 +40,7 @@ pub fn trials(
         Trial::test("every_page_is_in_the_summary", summary),
         Trial::test("every_link_leads_somewhere", links),
         Trial::test("every_test_and_file_that_is_named_is_there", names),
+        Trial::test("rust_code_on_the_pages_is_from_crate_client", rust_code),
     ];
     for page in pages()? {
         let name = format!("the_commands_of {}", shown(&page));
@@ -72,9 +73,15 @@ fn texts() -> Result<Vec<PathBuf>, String> {
     for folder in ["docs", "deploy", "crates"] {
         texts.extend(files(folder, "md")?);
     }
-    for name in ["README.md", "ARCHITECTURE.md", "STYLE.md", "CHANGELOG.md"] {
-        texts.push(repository(name));
-    }
+    let top = [
+        "README",
+        "ARCHITECTURE",
+        "STYLE",
+        "CHANGELOG",
+        "CONTRIBUTING",
+        "SECURITY",
+    ];
+    texts.extend(top.map(|name| repository(&format!("{name}.md"))));
     Ok(texts)
 }
 
@@ -332,6 +339,34 @@ fn headings(page: &Path) -> Result<BTreeSet<String>, Failed> {
         kept.map(|kept| if kept == ' ' { '-' } else { kept }).collect()
     };
     Ok(headings.map(as_linked).collect())
+}
+
+/// Rust code on a page is an excerpt of the examples or the documentation of crate `client`, which its tests compile.
+fn rust_code() -> Told {
+    /// The lines without indentation, comment marks, and the lines that rustdoc hides.
+    fn bare(code: &str) -> String {
+        let lines = code.lines().map(|line| line.trim_start_matches("//!").trim());
+        let visible = lines.filter(|line| !line.starts_with("# "));
+        visible.collect::<Vec<_>>().join("\n")
+    }
+    let mut sources = bare(&read("crates/tools/client/src/lib.rs")?);
+    for example in files("crates/tools/client/examples", "rs")? {
+        sources += &bare(&fs::read_to_string(example)?);
+    }
+    let block = Regex::new("(?s)```rust\n(.*?)```").expect("a pattern");
+    let mut count = 0;
+    for page in pages()? {
+        for found in block.captures_iter(&fs::read_to_string(&page)?) {
+            let (page, code) = (shown(&page), &found[1]);
+            assert!(
+                sources.contains(&bare(code)),
+                "{page}: not in crate client:\n{code}"
+            );
+            count += 1;
+        }
+    }
+    assert!(count > 0, "no Rust code was found");
+    Ok(())
 }
 
 /// A test's name has four words or more; what begins with a program's name is a metric. A script's name is its file's.
