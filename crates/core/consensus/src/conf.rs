@@ -199,8 +199,9 @@ pub(crate) fn to_eraftpb(change: &ConfChangeV2) -> eraftpb::ConfChangeV2 {
             ConfChangeType::ConfChangeUpdateNode => (eraftpb::ConfChangeType::AddNode, 0),
         };
         eraftpb::ConfChangeSingle {
-            change_type: kind.into(),
+            change_type: kind,
             node_id,
+            ..Default::default()
         }
     };
     out.set_changes(change.changes.iter().map(single).collect());

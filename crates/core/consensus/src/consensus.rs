@@ -485,8 +485,8 @@ impl Consensus {
             ..Default::default()
         };
         self.step_read_request(eraftpb::Message {
-            msg_type: eraftpb::MessageType::MsgReadIndex.into(),
-            entries: vec![entry],
+            msg_type: eraftpb::MessageType::MsgReadIndex,
+            entries: vec![entry].into(),
             ..Default::default()
         });
         true
@@ -840,9 +840,9 @@ impl Consensus {
             return Ok(());
         }
         let proposed = self.propose_message(eraftpb::Message {
-            msg_type: eraftpb::MessageType::MsgPropose.into(),
+            msg_type: eraftpb::MessageType::MsgPropose,
             from: self.config.id.0,
-            entries,
+            entries: entries.into(),
             ..Default::default()
         });
         proposed.map_err(|_| ProposeError::NoLeader)
@@ -875,7 +875,7 @@ impl Consensus {
         {
             return self.propose_message(proposal);
         }
-        let entries = proposal.take_entries();
+        let entries = proposal.take_entries().into_vec();
         self.forwarded_bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         self.forwarded.extend(entries);
         if self.forwarded_bytes >= self.config.max_size_per_msg {

@@ -60,7 +60,7 @@ pub(crate) fn is_conf_change(entry: &eraftpb::Entry) -> bool {
 /// Returns `None` if raft-rs does not know the type of the message or of one of its entries.
 pub(crate) fn message_to_eraftpb(message: raftpb::Message) -> Option<eraftpb::Message> {
     let mut out = eraftpb::Message {
-        msg_type: message_type(message.r#type)?.into(),
+        msg_type: message_type(message.r#type)?,
         to: message.to,
         from: message.from,
         term: message.term,
@@ -76,12 +76,12 @@ pub(crate) fn message_to_eraftpb(message: raftpb::Message) -> Option<eraftpb::Me
         out.set_snapshot(snapshot_to_eraftpb(snapshot));
     }
     let entries: Option<Vec<_>> = message.entries.into_iter().map(entry_to_eraftpb).collect();
-    out.set_entries(entries?);
+    out.set_entries(entries?.into());
     Some(out)
 }
 
 pub(crate) fn message_from_eraftpb(mut message: eraftpb::Message) -> raftpb::Message {
-    let entries = message.take_entries();
+    let entries = message.take_entries().into_vec();
     raftpb::Message {
         r#type: message.get_msg_type() as i32,
         to: message.to,
@@ -106,7 +106,7 @@ pub(crate) fn message_from_eraftpb(mut message: eraftpb::Message) -> raftpb::Mes
 pub(crate) fn entry_to_eraftpb(entry: raftpb::Entry) -> Option<eraftpb::Entry> {
     let kind = entry_type(entry.r#type)?;
     let mut out = eraftpb::Entry {
-        entry_type: kind.into(),
+        entry_type: kind,
         term: entry.term,
         index: entry.index,
         data: entry.data.unwrap_or_default(),
@@ -165,6 +165,7 @@ pub(crate) fn hard_state_to_eraftpb(state: raftpb::HardState) -> eraftpb::HardSt
         term: state.term,
         vote: state.vote,
         commit: state.commit,
+        ..Default::default()
     }
 }
 
@@ -183,6 +184,7 @@ pub(crate) fn conf_state_to_eraftpb(state: raftpb::ConfState) -> eraftpb::ConfSt
         voters_outgoing: state.voters_outgoing,
         learners_next: state.learners_next,
         auto_leave: state.auto_leave,
+        ..Default::default()
     }
 }
 
