@@ -23,11 +23,9 @@
 //! recorded in `testing/conformance/scripts/gateway`.
 
 mod deadline;
-mod encoded;
 mod read;
 mod refusal;
 mod routes;
-mod schema;
 #[cfg(test)]
 mod tests;
 mod values;

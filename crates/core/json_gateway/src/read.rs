@@ -1,7 +1,7 @@
 //! Converts JSON to a request message.
 //!
-//! serde_json splits the text into slices, one object or list at a time. The message's type determines what
-//! they mean, and the position of a slice in the text is the position in an error.
+//! serde_json splits the text into slices, one object or list at a time. The message's descriptor determines
+//! what they mean, and the position of a slice in the text is the position in an error.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -10,11 +10,11 @@ use base64::Engine;
 use base64::alphabet::{self, Alphabet};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
+use prost::Message;
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::encoded::Encoded;
-use crate::schema::{Field, Kind, MessageType};
 use crate::values::escaped;
 use crate::{Method, Refusal};
 
@@ -45,7 +45,8 @@ impl Method {
             no_text,
         };
         let value = raw(&text).ok_or_else(|| Refusal::invalid("unexpected EOF"))?;
-        Ok(reader.message(self.request, value, DEPTH_MAX)?.into())
+        let message = reader.message(&self.request, value, DEPTH_MAX)?;
+        Ok(message.encode_to_vec().into())
     }
 }
 
@@ -103,8 +104,12 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Converts an object to an encoded message.
-    fn message(&self, kind: &MessageType, value: &'a RawValue, depth: usize) -> Result<Vec<u8>, Refusal> {
+    fn message(
+        &self,
+        descriptor: &MessageDescriptor,
+        value: &'a RawValue,
+        depth: usize,
+    ) -> Result<DynamicMessage, Refusal> {
         if depth == 0 {
             return Err(Refusal::invalid("proto: exceeded max recursion depth"));
         }
@@ -112,42 +117,54 @@ impl<'a> Reader<'a> {
             true => serde_json::from_str(value.get()).map_err(|error| Refusal::invalid(error.to_string()))?,
             false => return Err(self.unexpected(value)),
         };
-        let mut message = vec![];
+        let mut message = DynamicMessage::new(descriptor.clone());
         let (mut seen, mut chosen) = (HashSet::new(), HashSet::new());
         for (name, value) in members.0 {
-            let Some(field) = kind.field_by_name(&self.string(name)?) else {
+            let Some(field) = self.field(descriptor, name)? else {
                 self.check_strings(value)?;
                 continue;
             };
-            if !seen.insert(field.number) {
+            if !seen.insert(field.number()) {
                 return Err(self.wrong(name, &format!("duplicate field {}", name.get())));
             }
             if value.get() == "null" {
                 continue;
             }
-            if let Some(oneof) = &field.oneof
-                && !chosen.insert(oneof)
+            if let Some(oneof) = field.containing_oneof()
+                && !chosen.insert(oneof.full_name().to_owned())
             {
-                let problem = format!("error parsing {}, oneof {oneof} is already set", name.get());
+                let (name_text, oneof) = (name.get(), oneof.full_name());
+                let problem = format!("error parsing {name_text}, oneof {oneof} is already set");
                 return Err(self.wrong(name, &problem));
             }
-            let values = match field.is_list {
-                true => self.list(field, value, depth)?,
-                false => Vec::from_iter(self.single(field, value, depth)?),
+            let value = match field.is_list() {
+                true => Some(Value::List(self.list(&field, value, depth)?)),
+                false => self.single(&field, value, depth)?,
             };
-            for value in values.iter().filter(|value| !value.is_omitted(field)) {
-                value.append(field, &mut message);
+            if let Some(value) = value {
+                message.set_field(&field, value);
             }
         }
         Ok(message)
     }
 
+    /// Returns the field with this name. An unknown name is not an error and gives `None`.
+    fn field(
+        &self,
+        descriptor: &MessageDescriptor,
+        name: &RawValue,
+    ) -> Result<Option<FieldDescriptor>, Refusal> {
+        let name: String = self.string(name)?;
+        let field = descriptor.get_field_by_json_name(&name);
+        Ok(field.or_else(|| descriptor.get_field_by_name(&name)))
+    }
+
     fn list(
         &self,
-        field: &Field,
+        field: &FieldDescriptor,
         value: &'a RawValue,
         depth: usize,
-    ) -> Result<Vec<Encoded<'static>>, Refusal> {
+    ) -> Result<Vec<Value>, Refusal> {
         if !value.get().starts_with('[') {
             return Err(self.unexpected(value));
         }
@@ -160,42 +177,38 @@ impl<'a> Reader<'a> {
     /// Converts one value. Returns `None` if it is an unknown name of an enum.
     fn single(
         &self,
-        field: &Field,
+        field: &FieldDescriptor,
         value: &'a RawValue,
         depth: usize,
-    ) -> Result<Option<Encoded<'static>>, Refusal> {
+    ) -> Result<Option<Value>, Refusal> {
         let text = value.get();
         if text.starts_with('"') {
             self.check_strings(value)?;
         }
-        let read = match field.kind {
+        let read = match field.kind() {
             Kind::Message(inner) => {
-                return Ok(Some(Encoded::Bytes(
-                    self.message(inner.get(), value, depth - 1)?.into(),
-                )));
+                return Ok(Some(Value::Message(self.message(&inner, value, depth - 1)?)));
             }
             Kind::Enum(known) if text.starts_with('"') => {
-                let number = known.get().number(&self.string(value)?);
-                return Ok(number.map(signed));
+                let name = self.string(value)?;
+                let value = known.get_value_by_name(&name);
+                return Ok(value.map(|value| Value::EnumNumber(value.number())));
             }
-            Kind::String if text.starts_with('"') => {
-                Some(Encoded::Bytes(self.string(value)?.into_bytes().into()))
-            }
-            Kind::Bytes if text.starts_with('"') => {
-                bytes(&self.string(value)?).map(|bytes| Encoded::Bytes(bytes.into()))
-            }
-            Kind::Bool => serde_json::from_str(text)
-                .ok()
-                .map(|is_true: bool| Encoded::Number(is_true.into())),
-            kind if text.starts_with('"') => self.string(value).ok().and_then(|text| number(kind, &text)),
-            kind => number(kind, text),
+            Kind::String if text.starts_with('"') => Some(Value::String(self.string(value)?)),
+            Kind::Bytes if text.starts_with('"') => bytes(&self.string(value)?).map(Value::Bytes),
+            Kind::Bool => serde_json::from_str(text).ok().map(Value::Bool),
+            Kind::Enum(_) => integer(text)
+                .and_then(|number| number.parse().ok())
+                .map(Value::EnumNumber),
+            kind if text.starts_with('"') => self.string(value).ok().and_then(|text| number(&kind, &text)),
+            kind => number(&kind, text),
         };
         let wrong = || {
             let token = token(value);
             let problem = format!(
                 "invalid value for {} field {}: {token}",
-                kind_name(field.kind),
-                field.json_name
+                kind(field),
+                field.json_name()
             );
             self.wrong(value, &problem)
         };
@@ -315,29 +328,21 @@ fn token(value: &RawValue) -> &str {
 }
 
 /// The name of a field's type in errors.
-fn kind_name(kind: Kind) -> String {
-    match kind {
+fn kind(field: &FieldDescriptor) -> String {
+    match field.kind() {
         Kind::Enum(_) => "enum".to_owned(),
         other => format!("{other:?}").to_lowercase(),
     }
 }
 
-/// Negative numbers of 32 bits are encoded like those of 64 bits.
-fn signed(number: impl Into<i64>) -> Encoded<'static> {
-    Encoded::Number(number.into().cast_unsigned())
-}
-
 /// Parses a number of this type in any notation of JSON.
-fn number(kind: Kind, text: &str) -> Option<Encoded<'static>> {
+fn number(kind: &Kind, text: &str) -> Option<Value> {
     let digits = integer(text)?;
     match kind {
-        Kind::Int32 | Kind::Enum(_) => digits.parse::<i32>().ok().map(signed),
-        Kind::Int64 => digits.parse::<i64>().ok().map(signed),
-        Kind::Uint32 => digits
-            .parse::<u32>()
-            .ok()
-            .map(|number| Encoded::Number(number.into())),
-        Kind::Uint64 => digits.parse().ok().map(Encoded::Number),
+        Kind::Int32 => digits.parse().ok().map(Value::I32),
+        Kind::Int64 => digits.parse().ok().map(Value::I64),
+        Kind::Uint32 => digits.parse().ok().map(Value::U32),
+        Kind::Uint64 => digits.parse().ok().map(Value::U64),
         _ => None,
     }
 }
@@ -388,7 +393,7 @@ const URL_SAFE: GeneralPurpose = base64(&alphabet::URL_SAFE, DecodePaddingMode::
 const URL_SAFE_UNPADDED: GeneralPurpose = base64(&alphabet::URL_SAFE, DecodePaddingMode::RequireNone);
 
 /// Decodes base64 of either alphabet, with or without padding and line breaks.
-fn bytes(text: &str) -> Option<Vec<u8>> {
+fn bytes(text: &str) -> Option<Bytes> {
     let engine = match (text.contains(['-', '_']), text.len().is_multiple_of(4)) {
         (false, true) => STANDARD,
         (false, false) => STANDARD_UNPADDED,
@@ -399,12 +404,11 @@ fn bytes(text: &str) -> Option<Vec<u8>> {
         true => engine.decode(text.replace(['\r', '\n'], "")),
         false => engine.decode(text),
     };
-    decoded.ok()
+    decoded.ok().map(Bytes::from)
 }
 
 #[cfg(test)]
 mod tests {
-    use prost::Message;
     use proto::etcdserverpb::{AuthUserAddRequest, PutRequest, RangeRequest, TxnRequest, WatchRequest};
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use crate::schema::{self, MessageType, MethodType};
+use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
 
 /// A method and its paths.
 type Routes = (&'static str, &'static [&'static str]);
@@ -95,20 +95,24 @@ const ROUTES: &[(&str, &[Routes])] = &[
     ),
 ];
 
+static DESCRIPTORS: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(proto::DESCRIPTORS).expect("made from our own .proto files"));
+
 static METHODS: LazyLock<HashMap<&str, Method>> = LazyLock::new(|| {
     let mut methods = HashMap::new();
     for (service, calls) in ROUTES {
         for (name, paths) in *calls {
-            let method = schema::method(service, name).expect("a test finds all of them");
-            methods.extend(
-                paths
-                    .iter()
-                    .map(|path| (*path, Method::new(service, name, method))),
-            );
+            let method = find(service, name).expect("a test finds all of them");
+            methods.extend(paths.iter().map(|path| (*path, Method::new(service, &method))));
         }
     }
     methods
 });
+
+fn find(service: &str, method: &str) -> Option<MethodDescriptor> {
+    let service = DESCRIPTORS.get_service_by_name(service)?;
+    service.methods().find(|known| known.name() == method)
+}
 
 /// A gRPC method that has a route.
 #[derive(Debug)]
@@ -119,18 +123,18 @@ pub struct Method {
     pub client_streaming: bool,
     /// Whether the server sends a stream of responses.
     pub server_streaming: bool,
-    pub(crate) request: &'static MessageType,
-    pub(crate) response: &'static MessageType,
+    pub(crate) request: MessageDescriptor,
+    pub(crate) response: MessageDescriptor,
 }
 
 impl Method {
-    fn new(service: &str, name: &str, method: &MethodType) -> Self {
+    fn new(service: &str, method: &MethodDescriptor) -> Self {
         Method {
-            rpc: format!("/{service}/{name}"),
-            client_streaming: method.client_streaming,
-            server_streaming: method.server_streaming,
-            request: method.request.get(),
-            response: method.response.get(),
+            rpc: format!("/{service}/{}", method.name()),
+            client_streaming: method.is_client_streaming(),
+            server_streaming: method.is_server_streaming(),
+            request: method.input(),
+            response: method.output(),
         }
     }
 
@@ -149,7 +153,7 @@ impl Method {
 mod tests {
     use std::collections::HashSet;
 
-    use prost_reflect::{DescriptorPool, Kind};
+    use prost_reflect::Kind;
 
     use super::*;
 
@@ -164,7 +168,13 @@ mod tests {
 
     #[test]
     fn routes_cover_every_method_except_the_listed_ones() {
-        let all = proto::RPCS.iter().map(|rpc| format!("/{rpc}"));
+        let all = DESCRIPTORS.services().flat_map(|service| {
+            let service_name = service.full_name().to_owned();
+            let methods: Vec<_> = service.methods().collect();
+            methods
+                .into_iter()
+                .map(move |method| format!("/{service_name}/{}", method.name()))
+        });
         let routed: HashSet<_> = METHODS.values().map(|method| method.rpc.clone()).collect();
         for call in all {
             let exempt = WITHOUT_A_ROUTE.contains(&&*call);
@@ -199,13 +209,9 @@ mod tests {
     #[test]
     fn routed_messages_have_only_supported_fields() {
         let mut seen = HashSet::new();
-        let pool = DescriptorPool::decode(proto::DESCRIPTORS).unwrap();
-        let services = pool
-            .services()
-            .filter(|it| ROUTES.iter().any(|(name, _)| *name == it.full_name()));
-        let methods = services.flat_map(|service| service.methods().collect::<Vec<_>>());
-        let mut left: Vec<_> = methods
-            .flat_map(|method| [method.input(), method.output()])
+        let mut left: Vec<_> = METHODS
+            .values()
+            .flat_map(|method| [method.request.clone(), method.response.clone()])
             .collect();
         while let Some(message) = left.pop() {
             if !seen.insert(message.full_name().to_owned()) {

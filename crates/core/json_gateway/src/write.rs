@@ -1,11 +1,14 @@
 //! Converts a response message to JSON.
+//!
+//! The JSON is written straight from the encoded message. A `DynamicMessage` of a range with many small keys would take
+//! many times the memory that the server reserves for the response.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use prost::encoding::{WireType, decode_key, decode_varint};
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
-use crate::encoded::{Encoded, Malformed, decode};
-use crate::schema::{Field, Kind, MessageType};
 use crate::{Method, Refusal};
 
 impl Method {
@@ -15,7 +18,7 @@ impl Method {
     /// The bytes are not a valid response message.
     pub fn write(&self, message: Bytes) -> Result<Vec<u8>, Refusal> {
         let mut json = vec![];
-        write_message(self.response, &message, &mut json)?;
+        write_message(&self.response, &message, &mut json)?;
         Ok(json)
     }
 
@@ -25,10 +28,13 @@ impl Method {
     /// The bytes are not a valid response message.
     pub fn write_line(&self, message: Bytes) -> Result<Vec<u8>, Refusal> {
         let mut json = br#"{"result":"#.to_vec();
-        write_message(self.response, &message, &mut json)?;
+        write_message(&self.response, &message, &mut json)?;
         Ok(line(json))
     }
 }
+
+/// The bytes are not a valid message.
+struct Malformed;
 
 impl From<Malformed> for Refusal {
     fn from(_: Malformed) -> Self {
@@ -36,56 +42,111 @@ impl From<Malformed> for Refusal {
     }
 }
 
-/// Appends a message as an object. Its fields are sorted by number.
-fn write_message(kind: &MessageType, message: &[u8], json: &mut Vec<u8>) -> Result<(), Malformed> {
-    let mut values = decode(kind, message)?;
-    values.sort_by_key(|(field, _)| field.number);
+/// A value in the form in which messages contain it.
+#[derive(Clone, Copy)]
+enum Encoded<'a> {
+    Number(u64),
+    Bytes(&'a [u8]),
+}
+
+/// Appends a message as an object. Its fields are sorted by number, and unknown ones are left out.
+fn write_message(kind: &MessageDescriptor, message: &[u8], json: &mut Vec<u8>) -> Result<(), Malformed> {
+    let mut values = split(message)?;
+    values.sort_by_key(|(number, _)| *number);
     json.push(b'{');
     let mut is_first = true;
-    for values in values.chunk_by(|(one, _), (other, _)| one.number == other.number) {
-        let (field, last) = &values[values.len() - 1];
-        if last.is_omitted(field) {
+    for values in values.chunk_by(|(one, _), (other, _)| one == other) {
+        let (number, last) = values[values.len() - 1];
+        let Some(field) = kind.get_field(number).filter(|field| !is_omitted(field, last)) else {
             continue;
-        }
+        };
         json.extend_from_slice(if is_first { b"\"" } else { b",\"" });
         is_first = false;
-        json.extend_from_slice(field.name.as_bytes());
+        json.extend_from_slice(field.name().as_bytes());
         json.extend_from_slice(b"\":");
-        if field.is_list {
-            write_list(field, values, json)?;
+        if field.is_list() {
+            write_list(&field.kind(), values.iter().map(|(_, value)| *value), json)?;
         } else {
-            write_value(field.kind, last, json)?;
+            write_value(&field.kind(), last, json)?;
         }
     }
     json.push(b'}');
     Ok(())
 }
 
-fn write_list(field: &Field, values: &[(&Field, Encoded<'_>)], json: &mut Vec<u8>) -> Result<(), Malformed> {
-    for (place, (_, value)) in values.iter().enumerate() {
-        json.push(if place == 0 { b'[' } else { b',' });
-        write_value(field.kind, value, json)?;
+/// The field numbers and values of a message.
+fn split(mut message: &[u8]) -> Result<Vec<(u32, Encoded<'_>)>, Malformed> {
+    let mut values = vec![];
+    while !message.is_empty() {
+        let (number, wire_type) = decode_key(&mut message).map_err(|_| Malformed)?;
+        let value = decode_varint(&mut message).map_err(|_| Malformed)?;
+        match wire_type {
+            WireType::Varint => values.push((number, Encoded::Number(value))),
+            WireType::LengthDelimited => {
+                let length = usize::try_from(value).map_err(|_| Malformed)?;
+                let (bytes, rest) = message.split_at_checked(length).ok_or(Malformed)?;
+                values.push((number, Encoded::Bytes(bytes)));
+                message = rest;
+            }
+            // No message of a route has fields of other types.
+            _ => return Err(Malformed),
+        }
+    }
+    Ok(values)
+}
+
+/// Whether JSON leaves out a field with this value: it is the default, and the field does not tell that from no value.
+fn is_omitted(field: &FieldDescriptor, value: Encoded<'_>) -> bool {
+    matches!(value, Encoded::Number(0) | Encoded::Bytes([])) && !field.is_list() && !field.supports_presence()
+}
+
+fn write_list<'a>(
+    kind: &Kind,
+    values: impl Iterator<Item = Encoded<'a>>,
+    json: &mut Vec<u8>,
+) -> Result<(), Malformed> {
+    let has_numbers = !matches!(kind, Kind::Message(_) | Kind::String | Kind::Bytes);
+    let mut is_first = true;
+    json.push(b'[');
+    let mut write = |value: Encoded<'_>| {
+        if !std::mem::take(&mut is_first) {
+            json.push(b',');
+        }
+        write_value(kind, value, json)
+    };
+    for value in values {
+        match value {
+            // The numbers of a list follow each other without keys.
+            Encoded::Bytes(mut numbers) if has_numbers => {
+                while !numbers.is_empty() {
+                    write(Encoded::Number(
+                        decode_varint(&mut numbers).map_err(|_| Malformed)?,
+                    ))?;
+                }
+            }
+            value => write(value)?,
+        }
     }
     json.push(b']');
     Ok(())
 }
 
-fn write_value(kind: Kind, value: &Encoded<'_>, json: &mut Vec<u8>) -> Result<(), Malformed> {
+fn write_value(kind: &Kind, value: Encoded<'_>, json: &mut Vec<u8>) -> Result<(), Malformed> {
     let text = match (kind, value) {
-        (Kind::Message(inner), Encoded::Bytes(message)) => return write_message(inner.get(), message, json),
+        (Kind::Message(inner), Encoded::Bytes(message)) => return write_message(inner, message, json),
         (Kind::String, Encoded::Bytes(text)) => {
             let text = str::from_utf8(text).map_err(|_| Malformed)?;
             return serde_json::to_writer(json, text).map_err(|_| Malformed);
         }
         (Kind::Bytes, Encoded::Bytes(bytes)) => format!("\"{}\"", BASE64_STANDARD.encode(bytes)),
-        (Kind::Bool, Encoded::Number(number)) => (*number != 0).to_string(),
-        (Kind::Int32, Encoded::Number(number)) => (*number as i32).to_string(),
-        (Kind::Uint32, Encoded::Number(number)) => (*number as u32).to_string(),
+        (Kind::Bool, Encoded::Number(number)) => (number != 0).to_string(),
+        (Kind::Int32, Encoded::Number(number)) => (number as i32).to_string(),
+        (Kind::Uint32, Encoded::Number(number)) => (number as u32).to_string(),
         (Kind::Int64, Encoded::Number(number)) => format!("\"{}\"", number.cast_signed()),
         (Kind::Uint64, Encoded::Number(number)) => format!("\"{number}\""),
-        (Kind::Enum(known), Encoded::Number(number)) => match known.get().name(*number as i32) {
-            Some(name) => format!("\"{name}\""),
-            None => (*number as i32).to_string(),
+        (Kind::Enum(known), Encoded::Number(number)) => match known.get_value(number as i32) {
+            Some(value) => format!("\"{}\"", value.name()),
+            None => (number as i32).to_string(),
         },
         _ => return Err(Malformed),
     };
