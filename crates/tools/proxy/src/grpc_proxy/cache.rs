@@ -6,15 +6,16 @@
 //! in progress during a change, and those with keys that have a lease, because the end of a lease changes the
 //! keys without a request.
 
-use std::collections::{BTreeMap, HashMap};
+use std::num::NonZeroUsize;
 
 use bytes::Bytes;
+use lru::LruCache;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 /// The limit for cached responses; etcd's number.
-const ENTRIES_MAX: usize = 2048;
+const ENTRIES_MAX: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
 /// The limit for the size of a cached response. All of them together can't be larger than half a gigabyte.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
 
@@ -24,23 +25,29 @@ type CacheKey = (Option<Vec<u8>>, Vec<u8>);
 #[derive(Default)]
 pub struct Cache(Mutex<Entries>);
 
-#[derive(Default)]
 struct Entries {
-    entries: HashMap<CacheKey, Entry>,
-    /// By the time of their last use.
-    order: BTreeMap<u64, CacheKey>,
-    clock: u64,
+    entries: LruCache<CacheKey, Entry>,
     /// The number of changes so far.
     changes: u64,
     hits: u64,
     misses: u64,
 }
 
+impl Default for Entries {
+    fn default() -> Self {
+        Entries {
+            entries: LruCache::new(ENTRIES_MAX),
+            changes: 0,
+            hits: 0,
+            misses: 0,
+        }
+    }
+}
+
 struct Entry {
     response: RangeResponse,
     key: Bytes,
     end: Bytes,
-    used: u64,
 }
 
 /// The numbers for the metrics.
@@ -55,20 +62,12 @@ impl Cache {
     /// [`add`](Self::add) needs.
     pub fn get(&self, token: Option<&[u8]>, request: &RangeRequest) -> Result<RangeResponse, u64> {
         let mut entries = self.0.lock();
-        let cache_key = cache_key(token, request);
-        entries.clock += 1;
-        let now = entries.clock;
-        let found = entries.entries.get_mut(&cache_key).map(|entry| {
-            let before = std::mem::replace(&mut entry.used, now);
-            (before, entry.response.clone())
-        });
-        let Some((before, response)) = found else {
+        let found = entries.entries.get(&cache_key(token, request));
+        let Some(response) = found.map(|entry| entry.response.clone()) else {
             entries.misses += 1;
             return Err(entries.changes);
         };
         entries.hits += 1;
-        entries.order.remove(&before);
-        entries.order.insert(now, cache_key);
         Ok(response)
     }
 
@@ -84,24 +83,12 @@ impl Cache {
         if entries.changes != changes || has_lease || response.encoded_len() > ENTRY_BYTES_MAX {
             return;
         }
-        let cache_key = cache_key(token, request);
-        entries.clock += 1;
-        let used = entries.clock;
         let entry = Entry {
             response: response.clone(),
             key: request.key.clone(),
             end: request.range_end.clone(),
-            used,
         };
-        if let Some(old) = entries.entries.insert(cache_key.clone(), entry) {
-            entries.order.remove(&old.used);
-        }
-        entries.order.insert(used, cache_key);
-        if entries.entries.len() > ENTRIES_MAX
-            && let Some((_, oldest)) = entries.order.pop_first()
-        {
-            entries.entries.remove(&oldest);
-        }
+        entries.entries.put(cache_key(token, request), entry);
     }
 
     /// Removes the responses that depend on a key or range.
@@ -124,11 +111,8 @@ impl Cache {
 
     fn retain(&self, stays: impl Fn(&Entry) -> bool) {
         let mut entries = self.0.lock();
-        let entries = &mut *entries;
         entries.changes += 1;
         entries.entries.retain(|_, entry| stays(entry));
-        let known = &entries.entries;
-        entries.order.retain(|_, cache_key| known.contains_key(cache_key));
     }
 
     pub fn counts(&self) -> Counts {
@@ -264,11 +248,11 @@ mod tests {
     #[test]
     fn proxy_cache_evicts_the_least_recently_used_response() {
         let cache = Cache::default();
-        for number in 0..=ENTRIES_MAX {
+        for number in 0..=ENTRIES_MAX.get() {
             cache.add(None, &request(&number.to_string(), ""), &response(1), 0);
             cache.get(None, &request("0", "")).unwrap();
         }
-        assert_eq!(cache.counts().keys, ENTRIES_MAX);
+        assert_eq!(cache.counts().keys, ENTRIES_MAX.get());
         assert!(cache.get(None, &request("1", "")).is_err());
         assert!(cache.get(None, &request("0", "")).is_ok());
     }
