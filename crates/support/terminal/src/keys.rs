@@ -1,8 +1,12 @@
 //! Reads single keys.
 
-use std::io::stdin;
+use std::io::{IsTerminal, stdin};
+use std::time::Duration;
 
-use rustix::io::{read, retry_on_intr};
+use crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
+
+/// Interval at which a waiting reader checks that the terminal still exists. Crossterm does not report its end.
+const HANGUP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub const ESC: char = '\x1b';
 pub const CTRL_C: char = '\x03';
@@ -20,58 +24,38 @@ pub enum Key {
     End,
 }
 
-/// Waits for keys. `None` if the input has ended.
-pub fn read_keys() -> Option<Vec<Key>> {
-    let mut input = [0; 64];
-    match retry_on_intr(|| read(stdin(), &mut input)) {
-        Ok(length @ 1..) => Some(keys(&String::from_utf8_lossy(&input[..length]))),
-        _ => None,
-    }
-}
-
-/// The keys in this input. Function keys and others that [`Key`] does not list are left out: they send a
-/// sequence that begins with Esc.
-fn keys(input: &str) -> Vec<Key> {
-    let mut keys = Vec::new();
-    let mut input = input.chars().peekable();
-    while let Some(key) = input.next() {
-        match (key, input.peek()) {
-            (ESC, Some('[')) => {
-                input.next();
-                // Function keys of the Linux console have a second bracket.
-                let is_function_key = input.next_if_eq(&'[').is_some();
-                // Parameters, until a letter or `~`.
-                let mut sequence = String::new();
-                for character in input.by_ref() {
-                    sequence.push(character);
-                    if matches!(character, '@'..='~') {
-                        break;
-                    }
-                }
-                keys.extend(named(&sequence).filter(|_| !is_function_key));
-            }
-            (ESC, Some('O')) => {
-                input.next();
-                keys.extend(input.next().and_then(|end| named(&end.to_string())));
-            }
-            // Esc precedes a key that is pressed together with Alt.
-            (ESC, Some(key)) if *key != ESC => {}
-            _ => keys.push(Key::Char(key)),
+/// Waits for a key that [`Key`] lists. `None` if the terminal was closed.
+pub fn read_key() -> Option<Key> {
+    while stdin().is_terminal() {
+        if event::poll(HANGUP_CHECK_INTERVAL).ok()?
+            && let Event::Key(pressed) = event::read().ok()?
+            && let Some(key) = Key::of(pressed)
+        {
+            return Some(key);
         }
     }
-    keys
+    None
 }
 
-fn named(sequence: &str) -> Option<Key> {
-    Some(match sequence {
-        "A" => Key::Up,
-        "B" => Key::Down,
-        "5~" => Key::PageUp,
-        "6~" => Key::PageDown,
-        "H" | "1~" | "7~" => Key::Home,
-        "F" | "4~" | "8~" => Key::End,
-        _ => return None,
-    })
+impl Key {
+    /// Esc, Tab and letters with Ctrl become their control characters. Alt is ignored.
+    fn of(pressed: KeyEvent) -> Option<Self> {
+        let has_control = pressed.modifiers.contains(KeyModifiers::CONTROL);
+        Some(match pressed.code {
+            KeyCode::Char(letter @ 'a'..='z') if has_control => Key::Char(char::from(letter as u8 & 0x1f)),
+            _ if has_control => return None,
+            KeyCode::Char(character) => Key::Char(character),
+            KeyCode::Esc => Key::Char(ESC),
+            KeyCode::Tab => Key::Char('\t'),
+            KeyCode::Up => Key::Up,
+            KeyCode::Down => Key::Down,
+            KeyCode::PageUp => Key::PageUp,
+            KeyCode::PageDown => Key::PageDown,
+            KeyCode::Home => Key::Home,
+            KeyCode::End => Key::End,
+            _ => return None,
+        })
+    }
 }
 
 #[cfg(test)]
@@ -79,25 +63,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn function_keys_are_ignored_and_arrows_are_named() {
-        let typed = |keys: &[Key]| -> String {
-            let shown = keys.iter().map(|key| match key {
-                Key::Char(character) => character.to_string(),
-                other => format!("<{other:?}>"),
-            });
-            shown.collect()
-        };
-        for (input, expected) in [
-            ("k2", "k2"),
-            ("\x1b", "\x1b"),
-            ("\x1b\x1b", "\x1b\x1b"),
-            ("\x1bk", "k"),
-            ("a\x1b[Ab\x1b[15~c\x1b[1;5Cd", "a<Up>bcd"),
-            ("\x1bOPq", "q"),
-            ("\x1bOB\x1b[6~\x1b[H", "<Down><PageDown><Home>"),
-            ("\x1b[[Aq", "q"),
+    fn function_keys_are_ignored_and_control_keys_are_characters() {
+        for (code, modifiers, expected) in [
+            (KeyCode::Char('k'), KeyModifiers::NONE, Some(Key::Char('k'))),
+            (KeyCode::Char('k'), KeyModifiers::ALT, Some(Key::Char('k'))),
+            (KeyCode::Char('c'), KeyModifiers::CONTROL, Some(Key::Char(CTRL_C))),
+            (KeyCode::Char('z'), KeyModifiers::CONTROL, Some(Key::Char(CTRL_Z))),
+            (KeyCode::Char('4'), KeyModifiers::CONTROL, None),
+            (KeyCode::Esc, KeyModifiers::NONE, Some(Key::Char(ESC))),
+            (KeyCode::PageDown, KeyModifiers::NONE, Some(Key::PageDown)),
+            (KeyCode::F(1), KeyModifiers::NONE, None),
         ] {
-            assert_eq!(typed(&keys(input)), expected, "{input:?}");
+            assert_eq!(Key::of(KeyEvent::new(code, modifiers)), expected, "{code:?}");
         }
     }
 }

@@ -10,9 +10,10 @@ mod screen;
 use std::env;
 use std::io::{self, IsTerminal, stdin, stdout};
 
-use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use crossterm::terminal::{disable_raw_mode, enable_raw_mode};
+use rustix::termios::tcgetwinsize;
 
-pub use keys::{CTRL_C, CTRL_D, CTRL_Z, ESC, Key, read_keys};
+pub use keys::{CTRL_C, CTRL_D, CTRL_Z, ESC, Key, read_key};
 pub use line::{Line, Style, display_width, escape, pad, pad_left};
 pub use screen::FullScreen;
 
@@ -21,23 +22,17 @@ pub const SIZE_DEFAULT: (usize, usize) = (80, 24);
 
 /// Raw mode, until it is dropped: each key is delivered at once, and none is echoed or causes a signal.
 #[derive(Debug)]
-pub struct RawMode {
-    before: Termios,
-}
+pub struct RawMode(());
 
 impl RawMode {
     pub fn enable() -> io::Result<Self> {
-        let before = tcgetattr(stdin())?;
-        let mut raw = before.clone();
-        raw.make_raw();
-        tcsetattr(stdin(), OptionalActions::Now, &raw)?;
-        Ok(RawMode { before })
+        enable_raw_mode().map(RawMode)
     }
 }
 
 impl Drop for RawMode {
     fn drop(&mut self) {
-        let _ = tcsetattr(stdin(), OptionalActions::Now, &self.before);
+        let _ = disable_raw_mode();
     }
 }
 
@@ -53,7 +48,7 @@ pub fn has_color() -> bool {
     stdout().is_terminal() && !is_dumb && env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Columns and rows.
+/// Columns and rows of the standard output. Crossterm would report the terminal's even if the output is a pipe.
 pub fn size() -> (usize, usize) {
     match tcgetwinsize(stdout()) {
         Ok(size) if size.ws_col > 0 && size.ws_row > 0 => (size.ws_col.into(), size.ws_row.into()),

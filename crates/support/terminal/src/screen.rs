@@ -2,12 +2,17 @@
 
 use std::io::{self, Write, stdout};
 
+use crossterm::cursor::{Hide, MoveTo, Show};
+use crossterm::execute;
+use crossterm::terminal::{
+    Clear, ClearType, DisableLineWrap, EnableLineWrap, EnterAlternateScreen, LeaveAlternateScreen,
+};
+
 use crate::{Line, RawMode, has_color, size};
 
-/// Switches to the terminal's second screen, hides the cursor, and cuts long lines instead of wrapping them.
-const OPEN: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
-/// Also clears the second screen: tmux shows what is left on it if the window has grown.
-const CLOSE: &str = "\x1b[H\x1b[J\x1b[?7h\x1b[?25h\x1b[?1049l";
+const TOP: MoveTo = MoveTo(0, 0);
+const CLEAR_LINE: Clear = Clear(ClearType::UntilNewLine);
+const CLEAR_BELOW: Clear = Clear(ClearType::FromCursorDown);
 
 /// The whole terminal, until it is dropped. Then everything is as it was before, and keys work as usual.
 #[derive(Debug)]
@@ -23,7 +28,7 @@ impl FullScreen {
             _raw_mode: RawMode::enable()?,
             has_color: has_color(),
         };
-        write(OPEN)?;
+        execute!(stdout(), EnterAlternateScreen, Hide, DisableLineWrap)?;
         Ok(screen)
     }
 
@@ -36,7 +41,15 @@ impl FullScreen {
 
 impl Drop for FullScreen {
     fn drop(&mut self) {
-        let _ = write(CLOSE);
+        // The second screen is cleared, because tmux shows what is left on it if the window has grown.
+        let _ = execute!(
+            stdout(),
+            TOP,
+            CLEAR_BELOW,
+            EnableLineWrap,
+            Show,
+            LeaveAlternateScreen
+        );
     }
 }
 
@@ -46,9 +59,13 @@ fn frame(lines: &[Line], width: usize, height: usize, has_color: bool) -> String
     let shown = lines.iter().take(height);
     // Each line is cleared before it is written: after a full line, the cursor is still on its last
     // character.
-    let shown = shown.map(|line| format!("\x1b[K{}", line.render(width, has_color)));
-    let clear_below = if lines.len() < height { "\r\n\x1b[J" } else { "" };
-    format!("\x1b[H{}{clear_below}", shown.collect::<Vec<_>>().join("\r\n"))
+    let shown = shown.map(|line| format!("{CLEAR_LINE}{}", line.render(width, has_color)));
+    let clear_below = if lines.len() < height {
+        format!("\r\n{CLEAR_BELOW}")
+    } else {
+        String::new()
+    };
+    format!("{TOP}{}{clear_below}", shown.collect::<Vec<_>>().join("\r\n"))
 }
 
 fn write(text: &str) -> io::Result<()> {
@@ -64,7 +81,7 @@ mod tests {
     #[test]
     fn frame_fits_on_the_terminal() {
         let lines = ["one", "two", "three"].map(Line::plain);
-        assert_eq!(frame(&lines, 2, 2, true), "\x1b[H\x1b[Kon\r\n\x1b[Ktw");
-        assert_eq!(frame(&lines[..1], 9, 2, true), "\x1b[H\x1b[Kone\r\n\x1b[J");
+        assert_eq!(frame(&lines, 2, 2, true), "\x1b[1;1H\x1b[Kon\r\n\x1b[Ktw");
+        assert_eq!(frame(&lines[..1], 9, 2, true), "\x1b[1;1H\x1b[Kone\r\n\x1b[J");
     }
 }

@@ -320,21 +320,19 @@ fn read_lines(sender: &Sender<Input>, members: usize) {
 
 fn read_keys(sender: &Sender<Input>, members: usize) {
     let mut pending_verb = None;
-    while let Some(keys) = terminal::read_keys() {
-        for key in keys {
-            let Key::Char(key) = key else {
-                continue;
-            };
-            let Some(input) = Input::key(key, pending_verb, members) else {
-                continue;
-            };
-            pending_verb = match input {
-                Input::PendingVerb(verb) => verb,
-                Input::Command(_) | Input::Invalid(_) => None,
-            };
-            if sender.blocking_send(input).is_err() {
-                return;
-            }
+    while let Some(key) = terminal::read_key() {
+        let Key::Char(key) = key else {
+            continue;
+        };
+        let Some(input) = Input::key(key, pending_verb, members) else {
+            continue;
+        };
+        pending_verb = match input {
+            Input::PendingVerb(verb) => verb,
+            Input::Command(_) | Input::Invalid(_) => None,
+        };
+        if sender.blocking_send(input).is_err() {
+            return;
         }
     }
 }

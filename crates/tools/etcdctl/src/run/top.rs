@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::thread;
 
 use rustix::process::{Signal, getpid, kill_process};
-use terminal::{CTRL_C, CTRL_D, CTRL_Z, FullScreen, Key, Line, read_keys};
+use terminal::{CTRL_C, CTRL_D, CTRL_Z, FullScreen, Key, Line, read_key};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{Receiver, channel};
 
@@ -169,11 +169,9 @@ fn end_signal() -> Result<impl Future<Output = ()>, Failure> {
 fn read_input() -> Receiver<Key> {
     let (sender, receiver) = channel(KEYS_MAX);
     thread::spawn(move || {
-        while let Some(keys) = read_keys() {
-            for key in keys {
-                if sender.blocking_send(key).is_err() {
-                    return;
-                }
+        while let Some(key) = read_key() {
+            if sender.blocking_send(key).is_err() {
+                return;
             }
         }
     });
