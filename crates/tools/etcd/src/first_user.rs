@@ -18,12 +18,12 @@ use std::io::{self, Read};
 use std::thread;
 use std::time::Duration;
 
+use plain_http::Response;
 use serde_json::{Value, json};
 use settings::Config;
 use thiserror::Error;
 use tracing::{info, warn};
 
-use crate::plain_http::{self, Response};
 use crate::text;
 
 pub const PASSWORD: &str = "ETCD_ROOT_PASSWORD";
@@ -133,7 +133,7 @@ impl FirstUser {
 
     fn attempt(&self) -> Outcome {
         for (call, body) in self.calls() {
-            let response = plain_http::request(&self.address, &format!("POST {call}"), &body.to_string());
+            let response = plain_http::post(&self.address, call, body.to_string());
             match response.map(|response| outcome(call, &response)) {
                 Ok(Outcome::Done) => {}
                 Ok(other) => return other,

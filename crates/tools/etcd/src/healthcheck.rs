@@ -17,7 +17,6 @@ use std::process::ExitCode;
 use thiserror::Error;
 
 use crate::flags::{self, Flags, Invocation};
-use crate::plain_http;
 
 /// Command line of process 1, which is the server in a container.
 const SERVER_COMMAND_LINE: &str = "/proc/1/cmdline";
@@ -94,13 +93,13 @@ fn check(url: &str) -> Result<String, HealthError> {
         error,
     };
     if plain != url {
-        plain_http::connect(&address).map_err(no_response)?;
+        plain_http::probe(&address).map_err(no_response)?;
         return Ok(format!(
             "{address} accepts connections but requires TLS; add --listen-metrics-urls=http://127.0.0.1:2381 \
              for a full check"
         ));
     }
-    let response = plain_http::request(&address, "GET /health", "").map_err(no_response)?;
+    let response = plain_http::get(&address, "/health").map_err(no_response)?;
     match response.is_ok() {
         true => Ok(response.body),
         false => Err(HealthError::Unhealthy(format!(

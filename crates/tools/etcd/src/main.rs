@@ -16,7 +16,6 @@ mod flags;
 mod healthcheck;
 mod host_names;
 mod logging;
-mod plain_http;
 mod proxies;
 mod systemd;
 mod text;

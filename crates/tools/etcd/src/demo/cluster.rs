@@ -17,7 +17,6 @@ use super::plan::{Plan, PlannedMember};
 use super::relays::Relays;
 use super::slow_disk::{self, SLOW_DISK_MS};
 use crate::MEMBER_COMMAND;
-use crate::plain_http;
 
 /// Longest wait for the metrics of a member. It is short because the display and the keys wait as well.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -293,7 +292,7 @@ fn spawn(plan: &Plan, planned: &PlannedMember) -> Result<Child, String> {
 fn request_metrics(planned: &PlannedMember) -> JoinHandle<Option<String>> {
     let address = format!("127.0.0.1:{}", planned.metrics);
     tokio::task::spawn_blocking(move || {
-        let response = plain_http::request(&address, "GET /metrics", "").ok()?;
+        let response = plain_http::get(&address, "/metrics").ok()?;
         response.is_ok().then_some(response.body)
     })
 }
