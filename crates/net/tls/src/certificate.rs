@@ -1,15 +1,28 @@
 //! An X.509 certificate, with the fields that decide whether an authority may sign it.
 //!
-//! Certificates that Go's `crypto/x509` can't parse are rejected: members that run etcd can't read them.
+//! x509-parser parses it. Certificates that x509-parser accepts but Go's `crypto/x509` rejects are rejected
+//! here as well, most of them by [`strict_der`]: members that run etcd can't read them.
 
 use std::net::IpAddr;
 
 use rustls::DistinguishedName;
 use rustls::pki_types::CertificateDer;
+use x509_parser::asn1_rs::{Any, FromDer, Oid, Tag};
+use x509_parser::extensions::{ExtendedKeyUsage, GeneralName, ParsedExtension, X509Extension};
+use x509_parser::oid_registry as oid;
+use x509_parser::prelude::X509Certificate;
+use x509_parser::x509::X509Name;
 
-use crate::asn1::{self, Element, Reader, explicit, implicit, integer};
 use crate::hosts::Constraints;
+use crate::pem::elements;
 use crate::policies::Policies;
+use crate::strict_der;
+
+/// An empty DER sequence.
+const EMPTY_SEQUENCE: &[u8] = &[0x30, 0];
+
+/// The nine flags of a key's usage that are defined.
+const KEY_USAGES: u16 = 0x1ff;
 
 /// The certificate can't be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -93,41 +106,36 @@ pub struct Purposes {
 impl Certificate {
     /// Parses a DER-encoded certificate.
     pub fn read(der: &[u8]) -> Result<Self, Malformed> {
-        let mut whole = Reader(der);
-        let mut outer = Reader(whole.take(asn1::SEQUENCE)?.content);
-        let signed = outer.take(asn1::SEQUENCE)?;
-        let algorithm = outer.take(asn1::SEQUENCE)?.content;
-        let signature = outer.take_bits()?;
-        let mut fields = Reader(signed.content);
-        let version = match fields.take_optional(explicit(0))? {
-            Some(version) => integer(Reader(version.content).take(asn1::INTEGER)?.content)?,
-            None => 0,
-        };
-        let serial = fields.take(asn1::INTEGER)?.content;
-        let is_positive = asn1::is_integer(serial) && serial[0] < 0x80;
-        let algorithms_match = fields.take(asn1::SEQUENCE)?.content == algorithm;
-        if !whole.is_empty() || !(0..=2).contains(&version) || !is_positive || !algorithms_match {
+        if !strict_der::is_certificate(der) {
             return Err(Malformed);
         }
-        Reader(algorithm).take_object()?;
-        let issuer = fields.take(asn1::SEQUENCE)?;
-        let mut validity = Reader(fields.take(asn1::SEQUENCE)?.content);
-        let subject = fields.take(asn1::SEQUENCE)?;
-        attributes(issuer)?;
-        let key = fields.take(asn1::SEQUENCE)?;
+        let (rest, read) = X509Certificate::from_der(der).map_err(|_| Malformed)?;
+        let version = read.version().0.saturating_add(1);
+        let raw_serial = read.raw_serial();
+        let is_negative = raw_serial.first().is_none_or(|first| first & 0x80 != 0);
+        let algorithm = nested_element(der, &[1]).ok_or(Malformed)?;
+        let algorithms_match = read.signature_algorithm == read.tbs_certificate.signature;
+        if !rest.is_empty() || version > 3 || is_negative || !algorithms_match {
+            return Err(Malformed);
+        }
+        let key = read.public_key();
         let mut certificate = Certificate {
             der: der.to_vec().into(),
-            version: version as u32 + 1,
-            serial: serial_number(serial),
-            subject: subject.whole.to_vec(),
-            issuer: issuer.whole.to_vec(),
-            common_name: common_name(subject)?,
-            not_before: validity.take_time()?,
-            not_after: validity.take_time()?,
-            key: PublicKey::read(key)?,
-            signed: signed.whole.to_vec(),
+            version,
+            serial: serial_number(raw_serial),
+            subject: read.subject().as_raw().to_vec(),
+            issuer: read.issuer().as_raw().to_vec(),
+            common_name: common_name(read.subject())?,
+            not_before: read.validity().not_before.timestamp(),
+            not_after: read.validity().not_after.timestamp(),
+            key: PublicKey {
+                info: key.raw.to_vec(),
+                algorithm: nested_element(key.raw, &[0]).ok_or(Malformed)?.to_vec(),
+                bits: key.subject_public_key.data.to_vec(),
+            },
+            signed: read.tbs_certificate.as_ref().to_vec(),
             algorithm: algorithm.to_vec(),
-            signature: signature.to_vec(),
+            signature: read.signature_value.data.to_vec(),
             names: Names::default(),
             is_authority: None,
             path_length: None,
@@ -139,88 +147,81 @@ impl Certificate {
             issuer_key_id: None,
             has_unhandled_extension: false,
         };
-        if certificate.version == 3 {
-            certificate.read_extensions(fields)?;
+        read.extensions_map().map_err(|_| Malformed)?;
+        if version == 3 {
+            for extension in read.extensions() {
+                certificate.read_extension(extension)?;
+            }
         }
         Ok(certificate)
     }
 
-    /// Reads the fields after the public key.
-    fn read_extensions(&mut self, mut fields: Reader<'_>) -> Result<(), Malformed> {
-        // `issuerUniqueID` and `subjectUniqueID`, which are obsolete.
-        fields.take_optional(implicit(1))?;
-        fields.take_optional(implicit(2))?;
-        let Some(extensions) = fields.take_optional(explicit(3))? else {
-            return Ok(());
-        };
-        let mut extensions = Reader::of_sequence(extensions.content)?;
-        let mut names = vec![];
-        while !extensions.is_empty() {
-            let mut extension = Reader(extensions.take(asn1::SEQUENCE)?.content);
-            let name = extension.take_object()?;
-            let is_critical = extension.0.first() == Some(&asn1::BOOLEAN) && extension.take_flag()?;
-            let value = extension.take(asn1::OCTET_STRING)?.content;
-            if names.contains(&name) {
-                return Err(Malformed);
-            }
-            names.push(name);
-            let is_supported = self.read_extension(name, is_critical, value)?;
-            self.has_unhandled_extension |= is_critical && !is_supported;
+    fn read_extension(&mut self, extension: &X509Extension<'_>) -> Result<(), Malformed> {
+        if !strict_der::is_extension(extension) {
+            return Err(Malformed);
         }
-        Ok(())
-    }
-
-    /// Returns whether the extension is supported.
-    fn read_extension(&mut self, name: &[u8], is_critical: bool, value: &[u8]) -> Result<bool, Malformed> {
-        match name {
-            extension::BASIC_CONSTRAINTS => {
-                let mut constraints = Reader::of_sequence(value)?;
-                let says_more = constraints.0.first() == Some(&asn1::BOOLEAN);
-                self.is_authority = Some(says_more && constraints.take_flag()?);
-                self.path_length = match constraints.take_optional(asn1::INTEGER)? {
-                    Some(length) => {
-                        let length = u64::try_from(integer(length.content)?).map_err(|_| Malformed)?;
-                        Some(length.try_into().unwrap_or(u32::MAX))
-                    }
-                    None => None,
-                };
+        let mut is_supported = true;
+        match extension.parsed_extension() {
+            ParsedExtension::BasicConstraints(constraints) => {
+                self.is_authority = Some(constraints.ca);
+                self.path_length = constraints.path_len_constraint;
             }
-            extension::KEY_USAGE => {
-                // The ninth flag is the last that is defined.
-                let usage = Reader(value).take_bits()?;
-                let [first, second] = [0, 1].map(|byte| usage.get(byte).copied().unwrap_or_default());
-                let is_restricted = first != 0 || second & 0x80 != 0;
-                self.may_sign = !is_restricted || first & key_usage::SIGN_CERTIFICATES != 0;
+            ParsedExtension::KeyUsage(usage) => {
+                self.may_sign = usage.flags & KEY_USAGES == 0 || usage.key_cert_sign()
             }
-            extension::EXTENDED_KEY_USAGE => self.purposes = Purposes::read(value)?,
-            extension::SUBJECT_ALT_NAME => {
-                self.names = Names::read(value)?;
-                return Ok(!self.names.is_empty());
+            ParsedExtension::ExtendedKeyUsage(usage) => {
+                let is_empty = *usage
+                    == ExtendedKeyUsage::from_der(EMPTY_SEQUENCE)
+                        .map_err(|_| Malformed)?
+                        .1;
+                self.purposes = (!is_empty).then_some(Purposes {
+                    client: usage.any || usage.client_auth,
+                    server: usage.any || usage.server_auth,
+                });
             }
-            extension::NAME_CONSTRAINTS => {
-                let (constraints, is_whole) = Constraints::read(value)?;
+            ParsedExtension::SubjectAlternativeName(names) => {
+                self.names = Names::read(&names.general_names, extension.value)?;
+                is_supported = !self.names.is_empty();
+            }
+            ParsedExtension::NameConstraints(constraints) => {
+                // x509-parser stops at a list of subtrees that it can't read. Go accepts nothing but these lists.
+                let lists = nested_element(extension.value, &[])
+                    .and_then(elements)
+                    .ok_or(Malformed)?;
+                let read = [&constraints.permitted_subtrees, &constraints.excluded_subtrees];
+                let has_subtrees = |list: &&Any<'_>| !list.data.is_empty();
+                if lists.iter().filter(has_subtrees).count() != read.into_iter().flatten().count() {
+                    return Err(Malformed);
+                }
+                let (constraints, is_whole) = Constraints::read(constraints)?;
                 self.constraints = Some(constraints);
-                return Ok(is_whole);
+                is_supported = is_whole;
             }
-            extension::POLICIES => self.policies.read_names(value)?,
-            extension::POLICY_MAPPINGS => self.policies.read_mappings(value)?,
-            extension::POLICY_CONSTRAINTS => self.policies.read_constraints(value)?,
-            extension::INHIBIT_ANY_POLICY => self.policies.read_inhibit_any(value)?,
+            ParsedExtension::CertificatePolicies(_)
+            | ParsedExtension::PolicyMappings(_)
+            | ParsedExtension::PolicyConstraints(_)
+            | ParsedExtension::InhibitAnyPolicy(_) => self.policies.extend(extension.parsed_extension())?,
             // These extensions must not be critical (RFC 5280), and Go rejects certificates in which they
             // are.
-            extension::KEY_ID | extension::ISSUER_KEY_ID | extension::AUTHORITY_INFO if is_critical => {
+            ParsedExtension::SubjectKeyIdentifier(id) if !extension.critical => {
+                self.key_id = Some(id.0.to_vec());
+            }
+            ParsedExtension::AuthorityKeyIdentifier(id) if !extension.critical => {
+                self.issuer_key_id = id.key_identifier.as_ref().map(|id| id.0.to_vec());
+            }
+            ParsedExtension::SubjectKeyIdentifier(_) | ParsedExtension::AuthorityKeyIdentifier(_) => {
                 return Err(Malformed);
             }
-            extension::KEY_ID => self.key_id = Some(Reader(value).take(asn1::OCTET_STRING)?.content.to_vec()),
-            extension::ISSUER_KEY_ID => {
-                let id = Reader::of_sequence(value)?.take_optional(implicit(0))?;
-                self.issuer_key_id = id.map(|id| id.content.to_vec());
+            _ if extension.critical && extension.oid == oid::OID_PKIX_AUTHORITY_INFO_ACCESS => {
+                return Err(Malformed);
             }
-            // They say where more can be downloaded, which is not done.
-            extension::AUTHORITY_INFO | extension::REVOCATION_LISTS => {}
-            _ => return Ok(false),
+            // It says where revocation lists can be downloaded, which is not done.
+            _ if extension.oid == oid::OID_X509_EXT_CRL_DISTRIBUTION_POINTS => {}
+            ParsedExtension::ParseError { .. } if is_essential(&extension.oid) => return Err(Malformed),
+            _ => is_supported = false,
         }
-        Ok(true)
+        self.has_unhandled_extension |= extension.critical && !is_supported;
+        Ok(())
     }
 
     /// Whether it may sign other certificates, provided that it is trusted. Certificates before version 3
@@ -231,124 +232,56 @@ impl Certificate {
 
     /// The subject in the form in which servers list the authorities they accept.
     pub fn distinguished_name(&self) -> DistinguishedName {
-        let names = Reader::of_sequence(&self.subject);
-        DistinguishedName::in_sequence(names.map_or(&[], |names| names.0))
+        DistinguishedName::in_sequence(nested_element(&self.subject, &[]).unwrap_or_default())
     }
 
     /// The common name. If there is none, the organization, and otherwise the serial number as `openssl x509
     /// -serial` prints it.
     pub fn name(&self) -> String {
-        let of_subject = |kind: &[u8]| {
-            let subject = Reader(&self.subject).take(asn1::SEQUENCE).ok()?;
-            let attributes = attributes(subject).ok()?;
-            let (_, value) = attributes.into_iter().find(|(name, _)| *name == kind)?;
-            decode_text(value)
+        let organization = || {
+            let (_, subject) = X509Name::from_der(&self.subject).ok()?;
+            let organization = subject.iter_organization().next()?;
+            decode_text(organization.attr_value())
         };
         let common_name = self.common_name.clone().filter(|name| !name.is_empty());
-        common_name
-            .or_else(|| of_subject(attribute::ORGANIZATION))
-            .unwrap_or_else(|| {
-                let digits: String = self.serial.iter().map(|byte| format!("{byte:02X}")).collect();
-                format!("serial={digits}")
-            })
-    }
-}
-
-/// Flags in the first byte of a key's usage.
-pub mod key_usage {
-    pub const SIGN_HANDSHAKES: u8 = 0b1000_0000;
-    pub const ENCRYPT_KEYS: u8 = 0b0010_0000;
-    pub const SIGN_CERTIFICATES: u8 = 0b0000_0100;
-    pub const SIGN_REVOCATION_LISTS: u8 = 0b0000_0010;
-}
-
-/// Object identifiers of extensions: 2.5.29.14 and so on, and 1.3.6.1.5.5.7.1.1.
-pub mod extension {
-    pub const KEY_ID: &[u8] = &[0x55, 0x1d, 14];
-    pub const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
-    pub const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
-    pub const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
-    pub const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
-    pub const REVOCATION_LISTS: &[u8] = &[0x55, 0x1d, 31];
-    pub const POLICIES: &[u8] = &[0x55, 0x1d, 32];
-    pub const POLICY_MAPPINGS: &[u8] = &[0x55, 0x1d, 33];
-    pub const ISSUER_KEY_ID: &[u8] = &[0x55, 0x1d, 35];
-    pub const POLICY_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 36];
-    pub const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
-    pub const INHIBIT_ANY_POLICY: &[u8] = &[0x55, 0x1d, 54];
-    pub const AUTHORITY_INFO: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 1];
-}
-
-/// Object identifiers of attributes in names: 2.5.4.3 and 2.5.4.10.
-pub mod attribute {
-    pub const COMMON_NAME: &[u8] = &[0x55, 4, 3];
-    pub const ORGANIZATION: &[u8] = &[0x55, 4, 10];
-}
-
-/// Object identifiers of purposes: 2.5.29.37.0, 1.3.6.1.5.5.7.3.1 and 1.3.6.1.5.5.7.3.2.
-pub mod purpose {
-    pub const ANY: &[u8] = &[0x55, 0x1d, 0x25, 0];
-    pub const SERVER: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
-    pub const CLIENT: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
-}
-
-impl PublicKey {
-    fn read(info: Element<'_>) -> Result<Self, Malformed> {
-        let mut fields = Reader(info.content);
-        let algorithm = fields.take(asn1::SEQUENCE)?.content;
-        Reader(algorithm).take_object()?;
-        Ok(PublicKey {
-            info: info.whole.to_vec(),
-            algorithm: algorithm.to_vec(),
-            bits: fields.take_bits()?.to_vec(),
+        common_name.or_else(organization).unwrap_or_else(|| {
+            let digits: String = self.serial.iter().map(|byte| format!("{byte:02X}")).collect();
+            format!("serial={digits}")
         })
     }
 }
 
-impl Purposes {
-    /// Returns `None` if the list is empty, which permits everything.
-    fn read(value: &[u8]) -> Result<Option<Self>, Malformed> {
-        let mut names = Reader::of_sequence(value)?;
-        let mut purposes = None;
-        while !names.is_empty() {
-            let name = names.take_object()?;
-            let purposes = purposes.get_or_insert(Purposes {
-                client: false,
-                server: false,
-            });
-            purposes.client |= name == purpose::CLIENT || name == purpose::ANY;
-            purposes.server |= name == purpose::SERVER || name == purpose::ANY;
-        }
-        Ok(purposes)
-    }
-}
-
-/// Numbers of the kinds of names in a subjectAltName and in constraints.
-pub mod name_kind {
-    use crate::asn1::implicit;
-
-    pub const EMAIL: u8 = implicit(1);
-    pub const HOST: u8 = implicit(2);
-    pub const URI: u8 = implicit(6);
-    pub const ADDRESS: u8 = implicit(7);
+/// Whether a certificate is rejected if this extension can't be parsed.
+fn is_essential(oid: &Oid<'_>) -> bool {
+    let essential = [
+        oid::OID_X509_EXT_BASIC_CONSTRAINTS,
+        oid::OID_X509_EXT_KEY_USAGE,
+        oid::OID_X509_EXT_EXTENDED_KEY_USAGE,
+        oid::OID_X509_EXT_SUBJECT_ALT_NAME,
+        oid::OID_X509_EXT_NAME_CONSTRAINTS,
+        oid::OID_X509_EXT_CERTIFICATE_POLICIES,
+        oid::OID_X509_EXT_POLICY_MAPPINGS,
+        oid::OID_X509_EXT_POLICY_CONSTRAINTS,
+        oid::OID_X509_EXT_INHIBIT_ANY_POLICY,
+        oid::OID_X509_EXT_SUBJECT_KEY_IDENTIFIER,
+        oid::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER,
+    ];
+    essential.contains(oid)
 }
 
 impl Names {
-    fn read(value: &[u8]) -> Result<Self, Malformed> {
+    fn read(names: &[GeneralName<'_>], raw: &[u8]) -> Result<Self, Malformed> {
         let mut found = Names {
-            raw: Some(value.to_vec()),
+            raw: Some(raw.to_vec()),
             ..Names::default()
         };
-        let mut names = Reader::of_sequence(value)?;
-        while !names.is_empty() {
-            let name = names.take_any()?;
-            match name.tag {
-                name_kind::HOST => found.hosts.push(require_ascii(name.content)?),
-                name_kind::EMAIL => found.emails.push(require_ascii(name.content)?),
-                name_kind::URI => found.uris.push(require_ascii(name.content)?),
-                name_kind::ADDRESS => found
-                    .addresses
-                    .push(parse_address(name.content).ok_or(Malformed)?),
+        for name in names {
+            match name {
+                GeneralName::DNSName(name) => found.hosts.push(require_ascii(name)?),
+                GeneralName::RFC822Name(name) => found.emails.push(require_ascii(name)?),
+                GeneralName::URI(uri) => found.uris.push(require_ascii(uri)?),
+                GeneralName::IPAddress(bytes) => found.addresses.push(parse_address(bytes).ok_or(Malformed)?),
+                GeneralName::Invalid(tag, _) if matches!(tag.0, 1 | 2 | 6 | 7) => return Err(Malformed),
                 _ => {}
             }
         }
@@ -367,9 +300,8 @@ pub fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
 }
 
 /// Rejects names with characters outside of ASCII.
-pub fn require_ascii(text: &[u8]) -> Result<String, Malformed> {
-    let text = text.is_ascii().then(|| str::from_utf8(text).ok()).flatten();
-    text.map(str::to_owned).ok_or(Malformed)
+pub fn require_ascii(text: &str) -> Result<String, Malformed> {
+    text.is_ascii().then(|| text.to_owned()).ok_or(Malformed)
 }
 
 /// A serial number without leading zeros.
@@ -378,42 +310,24 @@ pub fn serial_number(raw: &[u8]) -> Vec<u8> {
     raw[zeros..].to_vec()
 }
 
-/// The attributes of an issuer or subject: object identifiers and values.
-fn attributes(name: Element<'_>) -> Result<Vec<(&[u8], Element<'_>)>, Malformed> {
-    let mut attributes = vec![];
-    let mut sets = Reader(name.content);
-    while !sets.is_empty() {
-        let mut set = Reader(sets.take(asn1::SET)?.content);
-        while !set.is_empty() {
-            let mut attribute = Reader(set.take(asn1::SEQUENCE)?.content);
-            attributes.push((attribute.take_object()?, attribute.take_any()?));
-        }
-    }
-    Ok(attributes)
-}
-
 /// The last common name, if there are several. If it can't be decoded, the certificate is rejected, since the
 /// name could be mistaken for another one.
-fn common_name(subject: Element<'_>) -> Result<Option<String>, Malformed> {
-    let attributes = attributes(subject)?;
-    let mut names = attributes
-        .iter()
-        .filter(|(kind, _)| *kind == attribute::COMMON_NAME);
-    let last = names.next_back();
-    last.map(|(_, name)| decode_text(*name).ok_or(Malformed))
+fn common_name(subject: &X509Name<'_>) -> Result<Option<String>, Malformed> {
+    let last = subject.iter_common_name().last();
+    last.map(|name| decode_text(name.attr_value()).ok_or(Malformed))
         .transpose()
 }
 
 /// Decodes a name in any of the string types that certificates use.
-fn decode_text(value: Element<'_>) -> Option<String> {
-    let bytes = value.content;
-    match value.tag {
-        asn1::UTF8_STRING | asn1::PRINTABLE_STRING | asn1::IA5_STRING | asn1::NUMERIC_STRING => {
+fn decode_text(value: &Any<'_>) -> Option<String> {
+    let bytes = value.data;
+    match value.tag() {
+        Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::NumericString => {
             String::from_utf8(bytes.to_vec()).ok()
         }
         // In practice this type contains Latin-1.
-        asn1::T61_STRING => Some(bytes.iter().map(|byte| char::from(*byte)).collect()),
-        asn1::BMP_STRING => {
+        Tag::T61String => Some(bytes.iter().map(|byte| char::from(*byte)).collect()),
+        Tag::BmpString => {
             let (pairs, []) = bytes.as_chunks() else {
                 return None;
             };
@@ -423,4 +337,19 @@ fn decode_text(value: Element<'_>) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// The content of a nested DER element. `places` are the positions that lead to it, from the outermost
+/// element inwards.
+fn nested_element<'a>(der: &'a [u8], places: &[usize]) -> Option<&'a [u8]> {
+    let (_, outer) = Any::from_der(der).ok()?;
+    let mut inner = outer.data;
+    for place in places {
+        let mut rest = inner;
+        for _ in 0..*place {
+            rest = Any::from_der(rest).ok()?.0;
+        }
+        inner = Any::from_der(rest).ok()?.1.data;
+    }
+    Some(inner)
 }

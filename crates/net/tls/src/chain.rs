@@ -22,8 +22,8 @@ use std::fmt;
 use std::net::IpAddr;
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
+use x509_parser::time::ASN1Time;
 
-use crate::asn1::date_time;
 use crate::certificate::{Certificate, Names};
 use crate::policies;
 use crate::signature::{self, BadSignature};
@@ -81,8 +81,14 @@ pub enum Refusal {
 }
 
 /// Formats seconds since 1970 as Go does.
-fn format_time(seconds: i64) -> String {
-    date_time(seconds).map_or_else(|| seconds.to_string(), |time| format!("{time}Z"))
+pub fn format_time(seconds: i64) -> String {
+    let Ok(time) = ASN1Time::from_timestamp(seconds) else {
+        return seconds.to_string();
+    };
+    let time = time.to_datetime();
+    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
+    let (hour, minute, second) = time.to_hms();
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
 }
 
 fn wrong_host(host: &str, names: &Names, common_name: &Option<String>) -> String {

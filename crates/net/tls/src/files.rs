@@ -9,9 +9,9 @@ use std::time::SystemTime;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use crate::asn1::{self, Reader};
-use crate::certificate::{Certificate, Malformed, serial_number};
+use crate::certificate::{Certificate, serial_number};
 use crate::chain::{Authorities, check_validity};
 use crate::keys::signing_key;
 use crate::pem::{self, Kind, Parts, quoted};
@@ -158,37 +158,21 @@ impl Contents {
         }
         let mut serials = BTreeSet::new();
         for der in parts.of(Kind::RevocationList) {
-            serials
-                .extend(revoked_serials(der).map_err(|Malformed| no_list("the list is malformed".into()))?);
+            serials.extend(revoked_serials(der).ok_or_else(|| no_list("the list is malformed".into()))?);
         }
         Ok(serials)
     }
 }
 
-const REVOCATION_EXTENSIONS: u8 = asn1::explicit(0);
-
-/// The serial numbers in a revocation list.
-fn revoked_serials(der: &[u8]) -> Result<Vec<Vec<u8>>, Malformed> {
-    let mut fields = Reader(Reader::of_sequence(der)?.take(asn1::SEQUENCE)?.content);
-    fields.take_optional(asn1::INTEGER)?;
-    let [_algorithm, _issuer] = [fields.take(asn1::SEQUENCE)?, fields.take(asn1::SEQUENCE)?];
-    fields.take_time()?;
-    if matches!(fields.0.first(), Some(&asn1::UTC_TIME | &asn1::GENERALIZED_TIME)) {
-        fields.take_time()?;
-    }
-    let mut serials = vec![];
-    if let Some(revoked) = fields.take_optional(asn1::SEQUENCE)? {
-        let mut revoked = Reader(revoked.content);
-        while !revoked.is_empty() {
-            let serial = Reader(revoked.take(asn1::SEQUENCE)?.content).take(asn1::INTEGER)?;
-            serials.push(serial_number(serial.content));
-        }
-    }
-    // Only extensions may follow. Anything else could be revoked certificates in a form that was not recognized.
-    match fields.0.first() {
-        None | Some(&REVOCATION_EXTENSIONS) => Ok(serials),
-        Some(_) => Err(Malformed),
-    }
+/// The serial numbers in a revocation list. `None` if it is malformed.
+fn revoked_serials(der: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (_, list) = CertificateRevocationList::from_der(der).ok()?;
+    let revoked = list.iter_revoked_certificates();
+    Some(
+        revoked
+            .map(|revoked| serial_number(revoked.raw_serial()))
+            .collect(),
+    )
 }
 
 /// Logs a warning if a certificate is not valid now or has a weak key.
@@ -266,24 +250,30 @@ fn unusable(file: &Path, cause: String) -> TlsError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::asn1::{INTEGER, SEQUENCE, SET, UTC_TIME, element};
+
+    const SEQUENCE: u8 = 0x30;
+    const SET: u8 = 0x31;
+
+    /// DER with less than 128 bytes of content.
+    fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+        let content = parts.concat();
+        [&[tag, content.len() as u8], &content[..]].concat()
+    }
 
     /// A revocation list whose revoked certificates have this tag.
     fn list(tag: u8) -> Vec<u8> {
-        let time = element(UTC_TIME, &[b"300101000000Z"]);
-        let revoked = [&[7][..], &[0, 0x80]].map(|serial| {
-            let serial = element(INTEGER, &[serial]);
-            element(SEQUENCE, &[&serial, &time])
-        });
-        let empty = element(SEQUENCE, &[]);
+        let time = element(0x17, &[b"300101000000Z"]);
+        let revoked = [&[2, 1, 7][..], &[2, 2, 0, 0x80]].map(|serial| element(SEQUENCE, &[serial, &time]));
+        let ed25519 = element(SEQUENCE, &[&[6, 3, 0x2b, 101, 112]]);
+        let (issuer, signature) = (element(SEQUENCE, &[]), [3, 1, 0]);
         let revoked = element(tag, &[&revoked.concat()]);
-        let signed = element(SEQUENCE, &[&empty, &empty, &time, &time, &revoked]);
-        element(SEQUENCE, &[&signed, &empty])
+        let signed = element(SEQUENCE, &[&ed25519, &issuer, &time, &time, &revoked]);
+        element(SEQUENCE, &[&signed, &ed25519, &signature])
     }
 
     #[test]
     fn revocation_list_with_an_unknown_part_is_malformed() {
-        assert_eq!(revoked_serials(&list(SEQUENCE)), Ok(vec![vec![7], vec![0x80]]));
-        assert_eq!(revoked_serials(&list(SET)), Err(Malformed));
+        assert_eq!(revoked_serials(&list(SEQUENCE)), Some(vec![vec![7], vec![0x80]]));
+        assert_eq!(revoked_serials(&list(SET)), None);
     }
 }

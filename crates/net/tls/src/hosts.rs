@@ -5,8 +5,9 @@
 
 use std::net::IpAddr;
 
-use crate::asn1::{self, Reader, explicit};
-use crate::certificate::{Malformed, Names, name_kind, parse_address, require_ascii};
+use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
+
+use crate::certificate::{Malformed, Names, parse_address, require_ascii};
 
 impl Names {
     /// Whether the certificate is valid for a host name or an address. A `*` stands for exactly one label,
@@ -62,20 +63,13 @@ struct Subtrees {
 
 impl Constraints {
     /// Also returns whether all constraints are supported.
-    pub fn read(value: &[u8]) -> Result<(Self, bool), Malformed> {
-        let mut fields = Reader(value);
-        let mut lists = Reader(fields.take(asn1::SEQUENCE)?.content);
-        let mut take_list = |number| {
-            let list = lists.take_optional(explicit(number))?;
-            Ok(list.map_or(&[][..], |list| list.content))
-        };
-        let (permitted, excluded) = (take_list(0)?, take_list(1)?);
-        let is_empty = permitted.is_empty() && excluded.is_empty();
-        if is_empty || !lists.is_empty() || !fields.is_empty() {
+    pub fn read(constraints: &NameConstraints<'_>) -> Result<(Self, bool), Malformed> {
+        let (permitted, excluded) = (&constraints.permitted_subtrees, &constraints.excluded_subtrees);
+        if permitted.is_none() && excluded.is_none() {
             return Err(Malformed);
         }
-        let (permitted, knows_permitted) = Subtrees::read(permitted)?;
-        let (excluded, knows_excluded) = Subtrees::read(excluded)?;
+        let (permitted, knows_permitted) = Subtrees::read(permitted.as_deref().unwrap_or_default())?;
+        let (excluded, knows_excluded) = Subtrees::read(excluded.as_deref().unwrap_or_default())?;
         Ok((
             Constraints { permitted, excluded },
             knows_permitted && knows_excluded,
@@ -153,20 +147,18 @@ fn holds<T>(subtrees: &[T], is_in: impl Fn(&T) -> bool) -> Option<bool> {
 }
 
 impl Subtrees {
-    fn read(list: &[u8]) -> Result<(Self, bool), Malformed> {
+    fn read(subtrees: &[GeneralSubtree<'_>]) -> Result<(Self, bool), Malformed> {
         let mut read = Subtrees::default();
         let mut knows_all = true;
-        let mut subtrees = Reader(list);
-        while !subtrees.is_empty() {
-            let base = Reader(subtrees.take(asn1::SEQUENCE)?.content).take_any()?;
-            let text = || require_ascii(base.content);
-            match base.tag {
-                name_kind::HOST => read.hosts.push(domain(text()?)?),
-                name_kind::URI if text()?.parse::<IpAddr>().is_ok() => return Err(Malformed),
-                name_kind::URI => read.uris.push(domain(text()?)?),
-                name_kind::EMAIL if base.content.contains(&b'@') => read.emails.push(text()?),
-                name_kind::EMAIL => read.emails.push(domain(text()?)?),
-                name_kind::ADDRESS => read.networks.push(network(base.content).ok_or(Malformed)?),
+        for subtree in subtrees {
+            match &subtree.base {
+                GeneralName::DNSName(host) => read.hosts.push(domain(host)?),
+                GeneralName::URI(host) if host.parse::<IpAddr>().is_ok() => return Err(Malformed),
+                GeneralName::URI(host) => read.uris.push(domain(host)?),
+                GeneralName::RFC822Name(mail) if mail.contains('@') => read.emails.push(require_ascii(mail)?),
+                GeneralName::RFC822Name(host) => read.emails.push(domain(host)?),
+                GeneralName::IPAddress(bytes) => read.networks.push(network(bytes).ok_or(Malformed)?),
+                GeneralName::Invalid(..) => return Err(Malformed),
                 _ => knows_all = false,
             }
         }
@@ -175,9 +167,9 @@ impl Subtrees {
 }
 
 /// Checks a constraint's domain. If it begins with a dot, only its subdomains match.
-fn domain(subtree: String) -> Result<String, Malformed> {
-    match is_domain(subtree.strip_prefix('.').unwrap_or(&subtree)) {
-        true => Ok(subtree),
+fn domain(subtree: &str) -> Result<String, Malformed> {
+    match is_domain(subtree.strip_prefix('.').unwrap_or(subtree)) {
+        true => Ok(subtree.to_owned()),
         false => Err(Malformed),
     }
 }

@@ -3,27 +3,25 @@
 use std::net::IpAddr;
 use std::ops::Range;
 
-use aws_lc_rs::digest::{SHA256, digest};
-use aws_lc_rs::error::Unspecified;
-use aws_lc_rs::rand::{self, SystemRandom};
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use rustls::pki_types::alg_id;
-
-use crate::asn1::{self, date_time, element, explicit, implicit};
-use crate::certificate::{attribute, extension, key_usage, name_kind, purpose};
+use KeyUsagePurpose::{CrlSign, DigitalSignature, KeyCertSign, KeyEncipherment};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, SanType,
+};
+use x509_parser::time::ASN1Time;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IssueError {
     #[error("the host name {0:?} has characters outside of ASCII; write it in its encoded form (xn--…)")]
     Host(String),
+    #[error("the time {0} can't be written into a certificate")]
+    Time(i64),
     #[error("the cryptographic library failed")]
     Cryptography,
 }
 
-impl From<Unspecified> for IssueError {
-    fn from(_: Unspecified) -> Self {
+impl From<rcgen::Error> for IssueError {
+    fn from(_: rcgen::Error) -> Self {
         IssueError::Cryptography
     }
 }
@@ -32,27 +30,26 @@ impl From<Unspecified> for IssueError {
 #[derive(Clone, Debug)]
 pub struct NewCertificate<'a> {
     /// The kind of the only attribute of the subject, and its value.
-    subject: (&'static [u8], &'a str),
+    subject: (DnType, &'a str),
     /// Host names and addresses; addresses may be in brackets.
     hosts: &'a [String],
     /// The seconds since 1970 at which it is valid.
     validity: Range<i64>,
     is_authority: bool,
-    /// Flags from `key_usage`.
-    usage: u8,
+    usage: &'static [KeyUsagePurpose],
     /// The only purpose, if it is restricted.
-    purpose: Option<&'static [u8]>,
+    purpose: Option<ExtendedKeyUsagePurpose>,
 }
 
 impl<'a> NewCertificate<'a> {
     /// An authority, which signs other certificates.
     pub fn authority(name: &'a str, validity: Range<i64>) -> Self {
         NewCertificate {
-            subject: (attribute::COMMON_NAME, name),
+            subject: (DnType::CommonName, name),
             hosts: &[],
             validity,
             is_authority: true,
-            usage: key_usage::SIGN_CERTIFICATES | key_usage::SIGN_REVOCATION_LISTS,
+            usage: &[KeyCertSign, CrlSign],
             purpose: None,
         }
     }
@@ -60,11 +57,11 @@ impl<'a> NewCertificate<'a> {
     /// A certificate for servers that are also clients.
     pub fn member(name: &'a str, hosts: &'a [String], validity: Range<i64>) -> Self {
         NewCertificate {
-            subject: (attribute::COMMON_NAME, name),
+            subject: (DnType::CommonName, name),
             hosts,
             validity,
             is_authority: false,
-            usage: key_usage::SIGN_HANDSHAKES | key_usage::ENCRYPT_KEYS,
+            usage: &[DigitalSignature, KeyEncipherment],
             purpose: None,
         }
     }
@@ -72,177 +69,81 @@ impl<'a> NewCertificate<'a> {
     /// The certificate that etcd creates for a server without one.
     pub(crate) fn self_signed(organization: &'a str, hosts: &'a [String], validity: Range<i64>) -> Self {
         NewCertificate {
-            subject: (attribute::ORGANIZATION, organization),
+            subject: (DnType::OrganizationName, organization),
             hosts,
             validity,
             is_authority: true,
-            usage: key_usage::SIGN_HANDSHAKES | key_usage::ENCRYPT_KEYS | key_usage::SIGN_REVOCATION_LISTS,
-            purpose: Some(purpose::SERVER),
+            usage: &[DigitalSignature, KeyEncipherment, CrlSign],
+            purpose: Some(ExtendedKeyUsagePurpose::ServerAuth),
         }
     }
 
     /// Creates a key, and signs the certificate with the issuer's key. Without an issuer it signs itself.
     pub fn issue(&self, issuer: Option<&IssuedCertificate>) -> Result<IssuedCertificate, IssueError> {
-        let key = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING)?;
-        let (kind, name) = self.subject;
-        let name = element(asn1::UTF8_STRING, &[name.as_bytes()]);
-        let name = element(asn1::SEQUENCE, &[&object(kind), &name]);
-        let subject = element(asn1::SEQUENCE, &[&element(asn1::SET, &[&name])]);
-        let (signing_key, issuer_name) = match issuer {
-            Some(issuer) => (&issuer.key, &issuer.subject),
-            None => (&key, &subject),
+        let (params, key) = (self.params()?, KeyPair::generate()?);
+        let certificate = match issuer {
+            Some(issuer) => params.signed_by(&key, &Issuer::from_params(&issuer.params, &issuer.key))?,
+            None => params.self_signed(&key)?,
         };
-        let algorithm = element(asn1::SEQUENCE, &[alg_id::ECDSA_SHA256.as_ref()]);
-        let signed = element(
-            asn1::SEQUENCE,
-            &[
-                &element(explicit(0), &[&element(asn1::INTEGER, &[&[VERSION_3]])]),
-                &element(asn1::INTEGER, &[&random_serial()?]),
-                &algorithm,
-                issuer_name,
-                &element(
-                    asn1::SEQUENCE,
-                    &[&time(self.validity.start), &time(self.validity.end)],
-                ),
-                &subject,
-                &element(
-                    asn1::SEQUENCE,
-                    &[
-                        &element(asn1::SEQUENCE, &[alg_id::ECDSA_P256.as_ref()]),
-                        &bits(key.public_key().as_ref(), 0),
-                    ],
-                ),
-                &element(explicit(3), &[&self.extensions(&key, signing_key)?]),
-            ],
-        );
-        let signature = signing_key.sign(&SystemRandom::new(), &signed)?;
         Ok(IssuedCertificate {
-            der: element(
-                asn1::SEQUENCE,
-                &[&signed, &algorithm, &bits(signature.as_ref(), 0)],
-            ),
-            private_key: key.to_pkcs8v1()?.as_ref().to_vec(),
+            params,
             key,
-            subject,
+            certificate,
         })
     }
 
-    fn extensions(&self, key: &EcdsaKeyPair, signing_key: &EcdsaKeyPair) -> Result<Vec<u8>, IssueError> {
-        let own_key_id = element(asn1::OCTET_STRING, &[&key_id(key)]);
-        let issuer_key_id = element(implicit(0), &[&key_id(signing_key)]);
-        let usage = bits(&[self.usage], self.usage.trailing_zeros() as u8);
-        let mut extensions = vec![
-            extension(extension::KEY_ID, false, &own_key_id),
-            extension(
-                extension::ISSUER_KEY_ID,
-                false,
-                &element(asn1::SEQUENCE, &[&issuer_key_id]),
-            ),
-            extension(extension::KEY_USAGE, true, &usage),
-        ];
-        if self.is_authority {
-            let is_authority = element(asn1::BOOLEAN, &[&[TRUE]]);
-            let constraints = element(asn1::SEQUENCE, &[&is_authority]);
-            extensions.push(extension(extension::BASIC_CONSTRAINTS, true, &constraints));
-        }
-        if let Some(purpose) = self.purpose {
-            let purposes = element(asn1::SEQUENCE, &[&object(purpose)]);
-            extensions.push(extension(extension::EXTENDED_KEY_USAGE, false, &purposes));
-        }
-        if !self.hosts.is_empty() {
-            let names: Result<Vec<_>, _> = self.hosts.iter().map(|host| general_name(host)).collect();
-            let names = element(asn1::SEQUENCE, &[&names?.concat()]);
-            extensions.push(extension(extension::SUBJECT_ALT_NAME, false, &names));
-        }
-        Ok(element(asn1::SEQUENCE, &[&extensions.concat()]))
+    fn params(&self) -> Result<CertificateParams, IssueError> {
+        let time = |seconds| ASN1Time::from_timestamp(seconds).map_err(|_| IssueError::Time(seconds));
+        let (kind, name) = self.subject.clone();
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(kind, name);
+        params.subject_alt_names = self
+            .hosts
+            .iter()
+            .map(|host| alternative_name(host))
+            .collect::<Result<_, _>>()?;
+        params.not_before = time(self.validity.start)?.to_datetime();
+        params.not_after = time(self.validity.end)?.to_datetime();
+        params.key_usages = self.usage.to_vec();
+        params.extended_key_usages = self.purpose.iter().cloned().collect();
+        // Strict clients, such as Python 3.13, require both key IDs. `NoCa` would leave out the subject's.
+        params.use_authority_key_identifier_extension = true;
+        params.is_ca = match self.is_authority {
+            true => IsCa::Ca(BasicConstraints::Unconstrained),
+            false => IsCa::ExplicitNoCa,
+        };
+        Ok(params)
     }
 }
 
 /// A certificate with its private key.
 #[derive(Debug)]
 pub struct IssuedCertificate {
-    key: EcdsaKeyPair,
-    /// PKCS#8.
-    private_key: Vec<u8>,
-    /// The subject, as DER.
-    subject: Vec<u8>,
-    der: Vec<u8>,
+    params: CertificateParams,
+    key: KeyPair,
+    certificate: rcgen::Certificate,
 }
 
 impl IssuedCertificate {
     pub fn certificate_pem(&self) -> String {
-        pem_block("CERTIFICATE", &self.der)
+        self.certificate.pem()
     }
 
     pub fn key_pem(&self) -> String {
-        pem_block("PRIVATE KEY", &self.private_key)
+        self.key.serialize_pem()
     }
 }
 
-/// Versions are counted from zero.
-const VERSION_3: u8 = 2;
-const TRUE: u8 = 0xff;
-
-fn object(name: &[u8]) -> Vec<u8> {
-    element(asn1::OBJECT_IDENTIFIER, &[name])
-}
-
-fn bits(bytes: &[u8], unused: u8) -> Vec<u8> {
-    element(asn1::BIT_STRING, &[&[unused], bytes])
-}
-
-fn extension(name: &[u8], is_critical: bool, value: &[u8]) -> Vec<u8> {
-    let critical = element(asn1::BOOLEAN, &[&[TRUE]]);
-    let critical = if is_critical { &critical[..] } else { &[] };
-    let value = element(asn1::OCTET_STRING, &[value]);
-    element(asn1::SEQUENCE, &[&object(name), critical, &value])
-}
-
-/// A positive number of sixteen bytes.
-fn random_serial() -> Result<[u8; 16], Unspecified> {
-    let mut serial = [0; 16];
-    rand::fill(&mut serial)?;
-    serial[0] = serial[0] & 0x7f | 0x40;
-    Ok(serial)
-}
-
-/// Identifies a key. Twenty bytes are usual.
-fn key_id(key: &EcdsaKeyPair) -> [u8; 20] {
-    let hash = digest(&SHA256, key.public_key().as_ref());
-    std::array::from_fn(|byte| hash.as_ref()[byte])
-}
-
-fn general_name(host: &str) -> Result<Vec<u8>, IssueError> {
+fn alternative_name(host: &str) -> Result<SanType, IssueError> {
     let host = host.trim_matches(['[', ']']);
     match host.parse::<IpAddr>() {
-        Ok(IpAddr::V4(address)) => Ok(element(name_kind::ADDRESS, &[&address.octets()])),
-        Ok(IpAddr::V6(address)) => Ok(element(name_kind::ADDRESS, &[&address.octets()])),
-        Err(_) if host.is_ascii() => Ok(element(name_kind::HOST, &[host.as_bytes()])),
-        Err(_) => Err(IssueError::Host(host.to_owned())),
+        Ok(address) => Ok(SanType::IpAddress(address)),
+        Err(_) => host
+            .try_into()
+            .map(SanType::DnsName)
+            .map_err(|_| IssueError::Host(host.to_owned())),
     }
-}
-
-/// Years from 1950 to 2049 have two digits (RFC 5280).
-fn time(seconds_since_1970: i64) -> Vec<u8> {
-    let time = date_time(seconds_since_1970).unwrap_or_default();
-    let (tag, format) = match time.year() {
-        1950..2050 => (asn1::UTC_TIME, "%y%m%d%H%M%SZ"),
-        _ => (asn1::GENERALIZED_TIME, "%Y%m%d%H%M%SZ"),
-    };
-    element(tag, &[time.strftime(format).to_string().as_bytes()])
-}
-
-/// The number of characters in a line of PEM.
-const PEM_LINE: usize = 64;
-
-fn pem_block(label: &str, der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let lines = text
-        .as_bytes()
-        .chunks(PEM_LINE)
-        .map(|line| String::from_utf8_lossy(line) + "\n");
-    let lines: String = lines.collect();
-    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }
 
 #[cfg(test)]
@@ -271,6 +172,8 @@ mod tests {
             (validity.start, validity.end)
         );
         assert_eq!(member.name(), "m1");
+        assert!(member.key_id.is_some() && member.issuer_key_id.is_some());
+        assert_eq!(member.issuer_key_id, read(&authority).key_id);
         let algorithms = default_provider().signature_verification_algorithms;
         let check = |authority: &IssuedCertificate, purpose, now| {
             Authorities::new(vec![read(authority)]).check(&member, &[], purpose, now, &algorithms)

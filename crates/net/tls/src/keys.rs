@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use rsa::pkcs8::ObjectIdentifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
+use x509_parser::asn1_rs::{Any, FromDer, Oid, oid};
 
-use crate::asn1::{self, Element, elements, split_first};
+use crate::pem::elements;
 use crate::small_rsa::SmallRsaKey;
 
 /// Loads a key that signs handshakes. The error says what kind of key it is, if it is a known one.
@@ -30,49 +30,48 @@ pub fn signing_key(
 }
 
 /// rsaEncryption, the identifier of ordinary RSA keys.
-const RSA: &str = "1.2.840.113549.1.1.1";
+const RSA: Oid<'static> = oid!(1.2.840.113549.1.1.1);
 
 /// Kinds of keys that people create but that TLS doesn't support, or not in certificates.
-const UNSUPPORTED: [(&str, &str); 12] = [
-    ("1.2.840.113549.1.1.10", "RSA-PSS"),
-    ("1.2.840.113549.1.3.1", "Diffie-Hellman"),
-    ("1.2.840.10040.4.1", "DSA"),
-    ("1.3.101.110", "X25519"),
-    ("1.3.101.111", "X448"),
-    ("1.3.101.113", "Ed448"),
-    ("1.2.840.10045.3.1.1", "ECDSA over P-192"),
-    ("1.3.132.0.33", "ECDSA over P-224"),
-    ("1.3.132.0.10", "ECDSA over secp256k1"),
-    ("1.3.36.3.3.2.8.1.1.7", "ECDSA over brainpoolP256r1"),
-    ("1.3.36.3.3.2.8.1.1.11", "ECDSA over brainpoolP384r1"),
-    ("1.3.36.3.3.2.8.1.1.13", "ECDSA over brainpoolP512r1"),
-];
+fn unsupported_kinds() -> [(Oid<'static>, &'static str); 12] {
+    [
+        (oid!(1.2.840.113549.1.1.10), "RSA-PSS"),
+        (oid!(1.2.840.113549.1.3.1), "Diffie-Hellman"),
+        (oid!(1.2.840.10040.4.1), "DSA"),
+        (oid!(1.3.101.110), "X25519"),
+        (oid!(1.3.101.111), "X448"),
+        (oid!(1.3.101.113), "Ed448"),
+        (oid!(1.2.840.10045.3.1.1), "ECDSA over P-192"),
+        (oid!(1.3.132.0.33), "ECDSA over P-224"),
+        (oid!(1.3.132.0.10), "ECDSA over secp256k1"),
+        (oid!(1.3.36.3.3.2.8.1.1.7), "ECDSA over brainpoolP256r1"),
+        (oid!(1.3.36.3.3.2.8.1.1.11), "ECDSA over brainpoolP384r1"),
+        (oid!(1.3.36.3.3.2.8.1.1.13), "ECDSA over brainpoolP512r1"),
+    ]
+}
 
 /// The kind of an RSA key, from the elements of its PKCS#1 form.
-fn rsa_kind(parts: &[Element<'_>]) -> Option<String> {
-    let modulus = parts.get(1)?.content;
+fn rsa_kind(parts: &[Any<'_>]) -> Option<String> {
+    let modulus = parts.get(1)?.data;
     let bits = modulus.iter().skip_while(|byte| **byte == 0).count() * 8;
     Some(format!("RSA with {bits} bits"))
 }
 
-/// The kind of a key, if it is RSA or one of `UNSUPPORTED`.
+/// The kind of a key, if it is RSA or one of `kinds`.
 fn kind(key: &PrivateKeyDer<'_>) -> Option<String> {
-    let (whole, _) = split_first(key.secret_der())?;
-    let parts = elements(whole.content)?;
+    let (_, whole) = Any::from_der(key.secret_der()).ok()?;
+    let parts = elements(whole.data)?;
     let names = match key {
-        PrivateKeyDer::Pkcs8(_) => elements(parts.get(1)?.content)?,
-        PrivateKeyDer::Sec1(_) => elements(parts.get(2)?.content)?,
+        PrivateKeyDer::Pkcs8(_) => elements(parts.get(1)?.data)?,
+        PrivateKeyDer::Sec1(_) => elements(parts.get(2)?.data)?,
         _ => return rsa_kind(&parts),
     };
-    let is_named = |name: &Element<'_>, known: &str| {
-        let known = ObjectIdentifier::new(known).ok();
-        name.tag == asn1::OBJECT_IDENTIFIER && known.is_some_and(|known| known.as_bytes() == name.content)
-    };
-    if is_named(names.first()?, RSA) {
-        let (inside, _) = split_first(parts.get(2)?.content)?;
-        return rsa_kind(&elements(inside.content)?);
+    if names.first()?.clone().oid() == Ok(RSA) {
+        let (_, inside) = Any::from_der(parts.get(2)?.data).ok()?;
+        return rsa_kind(&elements(inside.data)?);
     }
-    let known = |name: &Element<'_>| UNSUPPORTED.iter().find(|(known, _)| is_named(name, known));
-    let (_, kind) = names.iter().rev().find_map(known)?;
-    Some((*kind).to_owned())
+    let names = names.into_iter().rev().filter_map(|name| name.oid().ok());
+    let mut known =
+        names.filter_map(|name| unsupported_kinds().into_iter().find(|(known, _)| *known == name));
+    known.next().map(|(_, kind)| kind.to_owned())
 }

@@ -23,7 +23,6 @@
 #![allow(clippy::disallowed_methods)]
 
 mod address;
-mod asn1;
 mod certificate;
 mod chain;
 mod client;
@@ -40,6 +39,7 @@ mod self_signed;
 mod server;
 mod signature;
 mod small_rsa;
+mod strict_der;
 mod verify;
 
 use std::fmt;

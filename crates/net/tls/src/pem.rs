@@ -18,8 +18,7 @@ use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-
-use crate::asn1::{self, Element, elements, explicit, split_first};
+use x509_parser::asn1_rs::{Any, FromDer, Tag};
 
 /// Padding is optional, because it is often lost when text is copied.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -283,10 +282,11 @@ fn split_der(content: &[u8]) -> Option<(Part, &[u8])> {
         [b'\r', b'\n', rest @ ..] | [b'\n', rest @ ..] if rest.first() == Some(&0x30) => rest,
         content => content,
     };
-    let (element, after) = split_first(content)?;
-    match classify(element.whole) {
+    let (after, _) = Any::from_der(content).ok()?;
+    let der = &content[..content.len() - after.len()];
+    match classify(der) {
         Kind::Unknown | Kind::Parameters => None,
-        kind => Some((part(kind, element.whole), after)),
+        kind => Some((part(kind, der), after)),
     }
 }
 
@@ -488,10 +488,10 @@ fn decode(label: &str, inner: &str) -> Part {
     let Some(der) = decode_base64(inner) else {
         return part(Kind::Damaged, &[]);
     };
-    match split_first(&der) {
-        Some((_, [])) => part(classify(&der), &der),
-        Some((certificate, settings)) if label == "TRUSTED CERTIFICATE" => {
-            read_trusted(certificate.whole, settings)
+    match Any::from_der(&der) {
+        Ok(([], _)) => part(classify(&der), &der),
+        Ok((settings, _)) if label == "TRUSTED CERTIFICATE" => {
+            read_trusted(&der[..der.len() - settings.len()], settings)
         }
         _ => part(Kind::Damaged, &[]),
     }
@@ -502,10 +502,7 @@ fn decode(label: &str, inner: &str) -> Part {
 fn read_trusted(certificate: &[u8], settings: &[u8]) -> Part {
     let tags = children(settings).map(|children| tags(&children));
     // These are the tags of the alias and the key ID, which restrict nothing.
-    let restricts = tags.is_none_or(|tags| {
-        tags.iter()
-            .any(|tag| !matches!(*tag, asn1::UTF8_STRING | asn1::OCTET_STRING))
-    });
+    let restricts = tags.is_none_or(|tags| tags.iter().any(|tag| !matches!(tag, 0x0c | 0x04)));
     match restricts {
         true => part(Kind::TrustSettings, &[]),
         false => part(classify(certificate), certificate),
@@ -513,48 +510,70 @@ fn read_trusted(certificate: &[u8], settings: &[u8]) -> Part {
 }
 
 /// The elements of a DER sequence.
-fn children(der: &[u8]) -> Option<Vec<Element<'_>>> {
-    let (sequence, _) = split_first(der)?;
-    (sequence.tag == asn1::SEQUENCE).then(|| elements(sequence.content))?
+fn children(der: &[u8]) -> Option<Vec<Any<'_>>> {
+    let (_, sequence) = Any::from_der(der).ok()?;
+    (sequence.tag() == Tag::Sequence).then(|| elements(sequence.data))?
 }
 
-fn tags(elements: &[Element<'_>]) -> Vec<u8> {
-    elements.iter().map(|element| element.tag).collect()
+/// Splits DER into the elements that follow each other in it.
+pub(crate) fn elements(mut rest: &[u8]) -> Option<Vec<Any<'_>>> {
+    let mut elements = vec![];
+    while !rest.is_empty() {
+        let (after, element) = Any::from_der(rest).ok()?;
+        elements.push(element);
+        rest = after;
+    }
+    Some(elements)
+}
+
+/// The tag byte of each element.
+fn tags(elements: &[Any<'_>]) -> Vec<u8> {
+    let tag = |element: &Any<'_>| {
+        let header = &element.header;
+        (header.class() as u8) << 6 | u8::from(header.is_constructed()) << 5 | header.tag().0 as u8
+    };
+    elements.iter().map(tag).collect()
 }
 
 /// Recognizes what DER contains by the tags of its first elements.
 fn classify(der: &[u8]) -> Kind {
-    use asn1::{BIT_STRING, GENERALIZED_TIME, INTEGER, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, UTC_TIME};
-    const VERSION: u8 = explicit(0);
+    const INTEGER: u8 = 0x02;
+    const BITS: u8 = 0x03;
+    const BYTES: u8 = 0x04;
+    const OBJECT: u8 = 0x06;
+    const UTC_TIME: u8 = 0x17;
+    const TIME: u8 = 0x18;
+    const SEQUENCE: u8 = 0x30;
+    const VERSION: u8 = 0xa0;
 
     let Some(outer) = children(der) else {
         return match der.first() {
-            Some(&OBJECT_IDENTIFIER) => Kind::Parameters,
+            Some(&OBJECT) => Kind::Parameters,
             _ => Kind::Unknown,
         };
     };
     let inner = |place: usize| {
-        let inner = outer.get(place).filter(|child| child.tag == SEQUENCE);
-        let inner = inner.and_then(|child| elements(child.content));
+        let inner = outer.get(place).filter(|child| child.tag() == Tag::Sequence);
+        let inner = inner.and_then(|child| elements(child.data));
         inner.map_or(vec![], |inner| tags(&inner))
     };
     match *tags(&outer) {
-        [SEQUENCE, SEQUENCE, BIT_STRING] => match *inner(0) {
+        [SEQUENCE, SEQUENCE, BITS] => match *inner(0) {
             [VERSION, INTEGER, SEQUENCE, ..]
             | [INTEGER, SEQUENCE, SEQUENCE, SEQUENCE, SEQUENCE, SEQUENCE, ..] => Kind::Certificate,
-            [INTEGER, SEQUENCE, SEQUENCE, UTC_TIME | GENERALIZED_TIME, ..]
-            | [SEQUENCE, SEQUENCE, UTC_TIME | GENERALIZED_TIME, ..] => Kind::RevocationList,
+            [INTEGER, SEQUENCE, SEQUENCE, UTC_TIME | TIME, ..]
+            | [SEQUENCE, SEQUENCE, UTC_TIME | TIME, ..] => Kind::RevocationList,
             [INTEGER, SEQUENCE, SEQUENCE, ..] => Kind::Request,
             _ => Kind::Unknown,
         },
-        [INTEGER, SEQUENCE, OCTET_STRING, ..] | [INTEGER, OCTET_STRING, ..] => Kind::PrivateKey,
+        [INTEGER, SEQUENCE, BYTES, ..] | [INTEGER, BYTES, ..] => Kind::PrivateKey,
         [INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, INTEGER] => Kind::DsaKey,
         [INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, INTEGER, ..] => Kind::PrivateKey,
         [INTEGER, INTEGER] => Kind::RsaPublicKey,
-        [SEQUENCE, BIT_STRING] => Kind::PublicKey,
-        [SEQUENCE, OCTET_STRING] => Kind::EncryptedKey,
+        [SEQUENCE, BITS] => Kind::PublicKey,
+        [SEQUENCE, BYTES] => Kind::EncryptedKey,
         [INTEGER, SEQUENCE] | [INTEGER, SEQUENCE, SEQUENCE] => Kind::Pkcs12,
-        [OBJECT_IDENTIFIER, VERSION] => Kind::Pkcs7,
+        [OBJECT, VERSION] => Kind::Pkcs7,
         _ => Kind::Unknown,
     }
 }

@@ -5,7 +5,8 @@
 //! it is enough to know the policies that apply to the last certificate. The standard's graph of all levels
 //! is needed only to report which policies they are.
 
-use crate::asn1::{self, Reader, implicit, integer};
+use x509_parser::extensions::ParsedExtension;
+
 use crate::certificate::{Certificate, Malformed};
 
 type Oid = Vec<u8>;
@@ -28,48 +29,32 @@ pub struct Policies {
 }
 
 impl Policies {
-    /// Reads the extension `certificatePolicies`.
-    pub fn read_names(&mut self, value: &[u8]) -> Result<(), Malformed> {
-        let mut policies = Reader::of_sequence(value)?;
-        while !policies.is_empty() {
-            let name = take_policy(&mut Reader(policies.take(asn1::SEQUENCE)?.content))?;
-            if self.names.contains(&name) {
-                return Err(Malformed);
+    pub fn extend(&mut self, extension: &ParsedExtension<'_>) -> Result<(), Malformed> {
+        match extension {
+            ParsedExtension::CertificatePolicies(policies) => {
+                for policy in policies {
+                    let name = policy.policy_id.as_bytes().to_vec();
+                    if self.names.contains(&name) {
+                        return Err(Malformed);
+                    }
+                    self.names.push(name);
+                }
             }
-            self.names.push(name);
-        }
-        Ok(())
-    }
-
-    /// Reads the extension `policyMappings`.
-    pub fn read_mappings(&mut self, value: &[u8]) -> Result<(), Malformed> {
-        let mut mappings = Reader::of_sequence(value)?;
-        while !mappings.is_empty() {
-            let mut mapping = Reader(mappings.take(asn1::SEQUENCE)?.content);
-            let [issuer, subject] = [
-                mapping.take(asn1::OBJECT_IDENTIFIER)?,
-                mapping.take(asn1::OBJECT_IDENTIFIER)?,
-            ];
-            self.mappings
-                .push((issuer.content.to_vec(), subject.content.to_vec()));
-        }
-        Ok(())
-    }
-
-    /// Reads the extension `policyConstraints`.
-    pub fn read_constraints(&mut self, value: &[u8]) -> Result<(), Malformed> {
-        let mut constraints = Reader::of_sequence(value)?;
-        for (number, limit) in [(0, &mut self.explicit_after), (1, &mut self.no_mapping_after)] {
-            if let Some(count) = constraints.take_optional(implicit(number))? {
-                *limit = certificate_count(count.content)?;
+            ParsedExtension::PolicyMappings(mappings) => {
+                let mappings = mappings.mappings.iter().map(|mapping| {
+                    let names = [&mapping.issuer_domain_policy, &mapping.subject_domain_policy];
+                    let [issuer, subject] = names.map(|name| name.as_bytes().to_vec());
+                    (issuer, subject)
+                });
+                self.mappings.extend(mappings);
             }
+            ParsedExtension::PolicyConstraints(constraints) => {
+                self.explicit_after = constraints.require_explicit_policy;
+                self.no_mapping_after = constraints.inhibit_policy_mapping;
+            }
+            ParsedExtension::InhibitAnyPolicy(inhibit) => self.no_any_after = Some(inhibit.skip_certs),
+            _ => {}
         }
-        Ok(())
-    }
-
-    /// Reads the extension `inhibitAnyPolicy`.
-    pub fn read_inhibit_any(&mut self, value: &[u8]) -> Result<(), Malformed> {
-        self.no_any_after = certificate_count(Reader(value).take(asn1::INTEGER)?.content)?;
         Ok(())
     }
 
@@ -78,18 +63,6 @@ impl Policies {
         let names_any = |(issuer, subject): &(Oid, Oid)| issuer == ANY_POLICY || subject == ANY_POLICY;
         self.mappings.iter().any(names_any)
     }
-}
-
-/// Policies may have larger numbers in their names than other object identifiers.
-fn take_policy(fields: &mut Reader<'_>) -> Result<Oid, Malformed> {
-    let name = fields.take(asn1::OBJECT_IDENTIFIER)?.content;
-    asn1::is_object(name).then(|| name.to_vec()).ok_or(Malformed)
-}
-
-/// A number of certificates. As in Go, a negative one has no meaning.
-fn certificate_count(content: &[u8]) -> Result<Option<u32>, Malformed> {
-    let count = integer(content)?;
-    Ok((count >= 0).then(|| u32::try_from(count).unwrap_or(u32::MAX)))
 }
 
 /// A policy that applies to all certificates so far, and the names that the next certificate may use for it.

@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::asn1::date_time;
+use crate::chain::format_time;
 use crate::{Identity, IssueError, NewCertificate};
 
 /// A year as etcd counts it, in seconds.
@@ -61,7 +61,7 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u64) -> Result<Identity,
         .duration_since(SystemTime::UNIX_EPOCH)
         .map_or(0, |time| time.as_secs() as i64);
     let end = now + YEAR * years.min(YEARS_MAX) as i64;
-    let not_after = date_time(end).map_or_else(String::new, |time| format!("{time}Z"));
+    let not_after = format_time(end);
     tracing::warn!(
         "certificate-validity-bound-not-after" = not_after,
         "automatically generate certificates"

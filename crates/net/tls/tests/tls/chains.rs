@@ -48,9 +48,17 @@ fn certificate_chains_are_accepted_and_rejected_as_in_go() {
 fn damaged_certificates_are_rejected_as_in_go() {
     let certificates = || (0..DAMAGED).map(damaged_certificate);
     let line = |der: Vec<u8>| format!("parse {}\n", STANDARD.encode(der));
-    let Some(expected) = go_verdicts("damaged", certificates().map(line)) else {
+    let Some(mut expected) = go_verdicts("damaged", certificates().map(line)) else {
         return;
     };
+    for seed in stricter_than_go() {
+        assert_eq!(
+            &expected[seed..=seed],
+            ".",
+            "Go can't parse certificate {seed} either"
+        );
+        expected.replace_range(seed..=seed, "m");
+    }
     let verdict = |der: Vec<u8>| match Certificate::read(&der) {
         Ok(_) => ('.', STANDARD.encode(der)),
         Err(_) => ('m', STANDARD.encode(der)),
@@ -58,6 +66,15 @@ fn damaged_certificates_are_rejected_as_in_go() {
     compare(&expected, certificates().map(verdict));
     let readable = expected.matches('.').count();
     assert!(readable > 2000 && readable < expected.len() - 2000);
+}
+
+/// The seeds of the damaged certificates that Go parses and x509-parser does not. The file gives the reasons.
+fn stricter_than_go() -> impl Iterator<Item = usize> {
+    let lines = include_str!("../chains/stricter.txt").lines();
+    let seeds = lines
+        .filter(|line| !line.starts_with('#'))
+        .flat_map(str::split_whitespace);
+    seeds.map(|seed| seed.parse().unwrap())
 }
 
 /// Go's results from a file. If the files are to be written again, writes the input for Go's program instead.
