@@ -306,7 +306,7 @@ impl Drop for NewDir {
 
 /// Appends the time to `prefix`, and a number if that path exists.
 fn free_name(disk: &dyn Disk, prefix: &Path, now: SystemTime) -> io::Result<PathBuf> {
-    let time = log_format::timestamp(now.duration_since(UNIX_EPOCH).unwrap_or_default());
+    let time = logging::timestamp(now.duration_since(UNIX_EPOCH).unwrap_or_default());
     // Some file systems and tools do not accept colons.
     let seconds = time.split('.').next().unwrap_or_default().replace(['-', ':'], "");
     let mut path = disk::with_suffix(prefix, &format!("{seconds}Z"));

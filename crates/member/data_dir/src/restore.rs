@@ -28,7 +28,7 @@ use state_machine::membership::bootstrap_entries;
 use thiserror::Error;
 use wal::{SnapDir, Wal};
 
-use log_format::fields::json;
+use logging::fields::json;
 
 use crate::open::{BOOTSTRAP_TERM, RESTORED_VOTE};
 use crate::removal::NewDir;

@@ -50,7 +50,7 @@ pub(crate) use network_body::BodySender;
 pub(crate) use network_body::NetworkBody;
 
 use crate::http::Port;
-use log_format::fields::json;
+use logging::fields::json;
 use settings::{Config, Tls, Url};
 
 pub use client_load::{ClientLoad, ClientLoads};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use http::Uri;
 use initial_cluster::check_initial_cluster;
-use log_format::fields;
+use logging::fields;
 use serde::Serialize;
 use types::go;
 

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use log_format::fields;
+use logging::fields;
 use server::traces;
 use settings::{
     AuthToken, AutoCompaction, BCRYPT_COST_DEFAULT, BCRYPT_COSTS, Config, Discovery, Gate, InitialCluster,
@@ -52,6 +52,18 @@ const SELF_SIGNED_CERT_VALIDITY_DEFAULT: u64 = 1;
 const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
 /// Lifetime of a simple token, if the flag is 0.
 const AUTH_TOKEN_TTL_DEFAULT_SECS: u64 = 300;
+
+/// The flags that configure the log.
+pub fn log_options(flags: &Flags) -> logging::Options {
+    logging::Options {
+        logger: flags.logger.clone(),
+        log_outputs: flags.log_outputs.clone(),
+        log_level: flags.log_level.clone(),
+        log_format: flags.log_format.clone(),
+        enable_log_rotation: flags.enable_log_rotation,
+        log_rotation_config_json: flags.log_rotation_config_json.clone(),
+    }
+}
 
 /// Checks the settings and completes them. `default_host` returns the address from which this machine reaches
 /// the network. It is called only if a port listens on every address and the URLs to advertise have their

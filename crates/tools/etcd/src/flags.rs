@@ -24,7 +24,7 @@ use std::fs::File;
 use std::io::{self, Read};
 
 use diagnostics::secrets::masked;
-use log_format::fields;
+use logging::fields;
 use serde_json::{Value, json};
 use settings::{Gate, Gates};
 use thiserror::Error;

@@ -15,7 +15,6 @@ mod first_user;
 mod flags;
 mod healthcheck;
 mod host_names;
-mod logging;
 mod proxies;
 mod systemd;
 mod text;
@@ -27,7 +26,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use diagnostics::secrets::command_line;
-use log_format::fields::json;
+use logging::fields::json;
+use logging::{Log, Plan};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use rustix::thread::disable_transparent_huge_pages;
 use server::RunError;
@@ -42,7 +42,6 @@ use check::OutputFormat;
 use config::Invalid;
 use first_user::FirstUser;
 use flags::{Invocation, Note, Refusal, Settings, USAGE};
-use logging::{Log, Plan};
 use systemd::Systemd;
 
 /// Signals that end a process by default. etcd ignores them, because Go does.
@@ -146,7 +145,7 @@ fn failed_to_verify(problem: &str) -> ExitCode {
 fn check_config(settings: &Settings, output_format: OutputFormat) -> ExitCode {
     Log::fallback().start();
     settings.notes.iter().for_each(Note::log);
-    let plan = match Plan::new(&settings.flags) {
+    let plan = match Plan::new(&config::log_options(&settings.flags)) {
         Ok(plan) => plan,
         Err(problem) => return failed_to_verify(&config::explain_problem(settings, &problem)),
     };
@@ -194,7 +193,7 @@ fn has_data(config: &Config) -> bool {
 }
 
 fn serve(settings: &Settings, args: &[String]) -> ExitCode {
-    let opened = Plan::new(&settings.flags).and_then(|plan| Ok((plan.open()?, plan)));
+    let opened = Plan::new(&config::log_options(&settings.flags)).and_then(|plan| Ok((plan.open()?, plan)));
     let (log, plan) = match opened {
         Ok((log, plan)) => (log, Ok(plan)),
         Err(problem) => (Log::fallback(), Err(problem)),

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use diagnostics::secrets::command_line;
-use log_format::fields::json;
+use logging::Log;
+use logging::fields::json;
 use proxy::grpc_proxy::{self, Register};
 use proxy::{Discovery, ProxyError, client, gateway, tls};
 use tls::{Identity, Protocols, Suite, Trust, Version};
@@ -16,7 +17,6 @@ use tracing::{info, warn};
 use types::go;
 
 use crate::flags::parse_time;
-use crate::logging::Log;
 use crate::systemd::Systemd;
 
 /// Proxies of etcd.

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
-use super::Severity;
+use crate::severity::Severity;
 
 /// Socket on which the journal listens.
 pub const SOCKET: &str = "/run/systemd/journal/socket";

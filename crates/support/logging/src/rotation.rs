@@ -416,8 +416,7 @@ mod tests {
 
     #[test]
     fn log_rotation_settings_are_json() {
-        let default = crate::flags::Flags::default().log_rotation_config_json;
-        assert_eq!(Rotation::parse(&default).unwrap().max_bytes(), 100 << 20);
+        assert_eq!(Rotation::parse("{}").unwrap().max_bytes(), 100 << 20);
         let given = "{\"maxsize\": 3, \"maxage\": 1, \"maxbackups\": 2, \"localtime\": true, \"compress\": true, \"x\": 1}";
         let rotation = Rotation::parse(given).unwrap();
         assert_eq!(

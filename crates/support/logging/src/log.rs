@@ -1,21 +1,4 @@
-//! The log: one JSON object per line, in the layout of etcd's logger (zap), because tools parse it.
-//!
-//! ```text
-//! {"level":"info","ts":"2026-11-22T09:36:14.893646Z","caller":"server/listen.rs:139","msg":"serving metrics","address":"http://…"}
-//! ```
-//!
-//! Times are in UTC. Levels: `error` and above need an operator to act, `warn` deserves attention, `info`
-//! reports events in the life of a member but not single requests, `debug` is for developers.
-//!
-//! Repeated lines are limited: each log statement writes at most 100 lines per second, so that a flood of bad
-//! connections does not fill a disk. Its next line has the number of omitted ones in the field `left-out`.
-//!
-//! Events of libraries are written only from `warn` on. See [`log_format::fields`] for values that are not
-//! plain text, and for field names with a special meaning.
-
-mod journal;
-mod outputs;
-mod rotation;
+//! The subscriber that turns events into lines, and the check of its settings.
 
 use std::collections::HashMap;
 use std::io;
@@ -24,74 +7,19 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use log_format::{Line, source_location};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
-use tracing::{Event, Level, Metadata, Subscriber, callsite};
+use tracing::{Event, Metadata, Subscriber, callsite};
 
-use crate::flags::Flags;
-
-use outputs::{Destination, Output};
-use rotation::Rotation;
+use crate::line::{Line, source_location};
+use crate::options::Options;
+use crate::outputs::{Destination, Output};
+use crate::rotation::Rotation;
+use crate::severity::Severity;
 
 /// Lines that one log statement writes per second. Further ones are only counted.
 const LINES_PER_SEC_MAX: u64 = 100;
-
-/// Severity of a line. `tracing` has only the level error for the last three.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Severity {
-    Debug,
-    Info,
-    Warn,
-    Error,
-    DPanic,
-    Panic,
-    Fatal,
-}
-
-impl Severity {
-    const NAMES: [(&'static str, Severity); 7] = [
-        ("debug", Severity::Debug),
-        ("info", Severity::Info),
-        ("warn", Severity::Warn),
-        ("error", Severity::Error),
-        ("dpanic", Severity::DPanic),
-        ("panic", Severity::Panic),
-        ("fatal", Severity::Fatal),
-    ];
-
-    fn parse(name: &str) -> Option<Self> {
-        if name.eq_ignore_ascii_case("warning") {
-            return Some(Severity::Warn);
-        }
-        Self::NAMES
-            .into_iter()
-            .find_map(|(known, severity)| name.eq_ignore_ascii_case(known).then_some(severity))
-    }
-
-    fn name(self) -> &'static str {
-        Self::NAMES[self as usize].0
-    }
-
-    fn of(level: &Level) -> Self {
-        match *level {
-            Level::ERROR => Severity::Error,
-            Level::WARN => Severity::Warn,
-            Level::INFO => Severity::Info,
-            Level::DEBUG | Level::TRACE => Severity::Debug,
-        }
-    }
-
-    fn filter(self) -> LevelFilter {
-        match self {
-            Severity::Debug => LevelFilter::DEBUG,
-            Severity::Info => LevelFilter::INFO,
-            Severity::Warn => LevelFilter::WARN,
-            _ => LevelFilter::ERROR,
-        }
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
@@ -131,13 +59,13 @@ pub struct Plan {
 
 impl Plan {
     /// Checks the flags. The errors have etcd's messages.
-    pub fn new(flags: &Flags) -> Result<Self, String> {
-        match flags.logger.as_str() {
+    pub fn new(options: &Options) -> Result<Self, String> {
+        match options.logger.as_str() {
             // `capnslog` is a value of earlier releases.
             "zap" | "capnslog" => {}
             other => return Err(format!("unknown logger option {other:?} (--logger takes zap)")),
         }
-        let min_severity = match flags.log_level.as_str() {
+        let min_severity = match options.log_level.as_str() {
             "" => Some(Severity::Info),
             level => Severity::parse(level),
         };
@@ -145,10 +73,10 @@ impl Plan {
             let names = Severity::NAMES.map(|(name, _)| name).join(", ");
             format!(
                 "unrecognized level: {:?} (--log-level takes {names})",
-                flags.log_level
+                options.log_level
             )
         })?;
-        let format = match flags.log_format.as_str() {
+        let format = match options.log_format.as_str() {
             "" | "json" => Format::Json,
             "console" => Format::Console,
             other => {
@@ -157,7 +85,7 @@ impl Plan {
                 ));
             }
         };
-        let destinations = Destination::all(flags)?;
+        let destinations = Destination::all(options)?;
         Ok(Plan {
             min_severity,
             format,
@@ -344,8 +272,9 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use log_format::fields;
+    use crate::fields;
     use serde_json::{Value, json};
+    use tracing::Level;
 
     use super::*;
 
@@ -386,7 +315,7 @@ mod tests {
         assert_eq!(
             without_time(&logged[0]),
             format!(
-                "{{\"level\":\"warn\",\"ts\":\"T\",\"logger\":\"raft\",\"caller\":\"src/logging.rs:{place}\",\"msg\":\"it is so\",\
+                "{{\"level\":\"warn\",\"ts\":\"T\",\"logger\":\"raft\",\"caller\":\"logging/log.rs:{place}\",\"msg\":\"it is so\",\
                  \"listen-urls\":[\"a\",\"b\"],\"count\":3,\"up\":true,\"share\":0.5,\"error\":\"no \\\"way\\\"\\n\",\"took\":\"1.5s\"}}"
             )
         );
@@ -437,7 +366,7 @@ mod tests {
         });
         let columns: Vec<_> = logged[0].split('\t').collect();
         assert_eq!(columns[1], "debug");
-        assert!(columns[2].starts_with("src/logging.rs:"));
+        assert!(columns[2].starts_with("logging/log.rs:"));
         assert_eq!(
             columns[3..],
             ["two\\nlines", r#"{"a": 1, "b": ["c,d", "\"e:\\"]}"#]
@@ -476,58 +405,58 @@ mod tests {
 
     #[test]
     fn log_flags_with_invalid_values_are_refused() {
-        let log = |change: fn(&mut Flags)| {
-            let mut flags = Flags::default();
-            change(&mut flags);
-            Plan::new(&flags)
+        let log = |change: fn(&mut Options)| {
+            let mut options = Options::default();
+            change(&mut options);
+            Plan::new(&options)
                 .and_then(|plan| plan.open())
                 .map(|_| ())
                 .unwrap_err()
         };
-        let unsaid = Flags {
+        let unsaid = Options {
             log_level: String::new(),
             log_format: String::new(),
-            ..Flags::default()
+            ..Options::default()
         };
         assert!(Plan::new(&unsaid).is_ok_and(|plan| plan.min_severity == Severity::Info));
         for level in ["warn", "warning", "WARNING"] {
-            let flags = Flags {
+            let options = Options {
                 log_level: level.into(),
-                ..Flags::default()
+                ..Options::default()
             };
-            assert!(Plan::new(&flags).is_ok_and(|plan| plan.min_severity == Severity::Warn));
+            assert!(Plan::new(&options).is_ok_and(|plan| plan.min_severity == Severity::Warn));
         }
         assert_eq!(
-            log(|flags| flags.logger = "foo".into()),
+            log(|options| options.logger = "foo".into()),
             "unknown logger option \"foo\" (--logger takes zap)"
         );
         assert_eq!(
-            log(|flags| flags.log_level = "foo".into()),
+            log(|options| options.log_level = "foo".into()),
             "unrecognized level: \"foo\" (--log-level takes debug, info, warn, error, dpanic, panic, fatal)"
         );
         assert_eq!(
-            log(|flags| flags.log_format = "foo".into()),
+            log(|options| options.log_format = "foo".into()),
             "unknown log format: foo, supported values json, console (--log-format)"
         );
         assert_eq!(
-            log(|flags| flags.log_outputs = vec!["default".into(), "stderr".into()]),
+            log(|options| options.log_outputs = vec!["default".into(), "stderr".into()]),
             "multi logoutput for \"default\" is not supported yet"
         );
         for (outputs, why) in [(&["stderr"][..], "no file"), (&["/a", "/b"], "two files")] {
-            let mut flags = Flags {
+            let mut options = Options {
                 log_outputs: outputs.iter().map(|output| output.to_string()).collect(),
-                ..Flags::default()
+                ..Options::default()
             };
-            assert!(Plan::new(&flags).is_ok());
-            flags.enable_log_rotation = true;
-            let refusal = Plan::new(&flags).map(|_| ()).unwrap_err();
+            assert!(Plan::new(&options).is_ok());
+            options.enable_log_rotation = true;
+            let refusal = Plan::new(&options).map(|_| ()).unwrap_err();
             assert!(
                 refusal.starts_with("--log-outputs requires a single file path"),
                 "{why}"
             );
         }
         assert!(
-            log(|flags| flags.log_outputs = vec!["/nowhere/at/all".into()])
+            log(|options| options.log_outputs = vec!["/nowhere/at/all".into()])
                 .starts_with("open /nowhere/at/all: ")
         );
     }
@@ -536,12 +465,12 @@ mod tests {
     fn log_check_finds_unusable_files_and_creates_none() {
         let dir = tempfile::tempdir().unwrap();
         let plan = |name: &str, rotates| {
-            let flags = Flags {
+            let options = Options {
                 log_outputs: vec![dir.path().join(name).to_str().unwrap().into()],
                 enable_log_rotation: rotates,
-                ..Flags::default()
+                ..Options::default()
             };
-            Plan::new(&flags).unwrap()
+            Plan::new(&options).unwrap()
         };
         std::fs::write(dir.path().join("file"), "").unwrap();
         for (name, rotates) in [
@@ -568,12 +497,12 @@ mod tests {
     fn log_file_is_appended_to() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        let flags = Flags {
+        let options = Options {
             log_outputs: vec![path.to_str().unwrap().into()],
-            ..Flags::default()
+            ..Options::default()
         };
         for _ in 0..2 {
-            tracing::subscriber::with_default(Plan::new(&flags).unwrap().open().unwrap(), || {
+            tracing::subscriber::with_default(Plan::new(&options).unwrap().open().unwrap(), || {
                 tracing::info!("once")
             });
         }

@@ -5,7 +5,7 @@
 //! object named `fields` become fields of the line (a tracing event can have only 32 fields).
 //!
 //! ```
-//! use log_format::fields::json;
+//! use logging::fields::json;
 //! # let urls = ["http://localhost:2379"];
 //! tracing::info!("listen-client-urls" = json(&urls), "configuring client listeners");
 //! ```

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 
-use super::Severity;
-use super::journal::{Journal, SOCKET};
-use super::rotation::{Rotated, Rotation};
-use crate::flags::Flags;
+use crate::journal::{Journal, SOCKET};
+use crate::options::Options;
+use crate::rotation::{Rotated, Rotation};
+use crate::severity::Severity;
 
 /// An output, as `--log-outputs` names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,16 +25,16 @@ pub enum Destination {
 
 impl Destination {
     /// The outputs that the flags name, without duplicates. Opens nothing. The errors have etcd's messages.
-    pub fn all(flags: &Flags) -> Result<Vec<Self>, String> {
-        let names: &[String] = match flags.log_outputs.as_slice() {
+    pub fn all(options: &Options) -> Result<Vec<Self>, String> {
+        let names: &[String] = match options.log_outputs.as_slice() {
             [] => &["default".to_owned()],
             names => names,
         };
         if names.len() > 1 && names.iter().any(|name| name == "default") {
             return Err("multi logoutput for \"default\" is not supported yet".into());
         }
-        let rotation = match flags.enable_log_rotation {
-            true => Some(Rotation::parse(&flags.log_rotation_config_json)?),
+        let rotation = match options.enable_log_rotation {
+            true => Some(Rotation::parse(&options.log_rotation_config_json)?),
             false => None,
         };
         let mut destinations = Vec::new();

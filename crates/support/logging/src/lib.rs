@@ -1,0 +1,30 @@
+//! The log: one JSON object per line, in the layout of etcd's logger (zap), because tools parse it.
+//!
+//! ```text
+//! {"level":"info","ts":"2026-11-22T09:36:14.893646Z","caller":"server/listen.rs:139","msg":"serving metrics","address":"http://…"}
+//! ```
+//!
+//! Times are in UTC. Levels: `error` and above need an operator to act, `warn` deserves attention, `info`
+//! reports events in the life of a member but not single requests, `debug` is for developers.
+//!
+//! Repeated lines are limited: each log statement writes at most 100 lines per second, so that a flood of bad
+//! connections does not fill a disk. Its next line has the number of omitted ones in the field `left-out`.
+//!
+//! Events of libraries are written only from `warn` on. See [`fields`] for values that are not
+//! plain text, and for field names with a special meaning.
+
+// This crate writes files and reads the clock.
+#![allow(clippy::disallowed_methods)]
+
+pub mod fields;
+mod journal;
+mod line;
+mod log;
+mod options;
+mod outputs;
+mod rotation;
+mod severity;
+
+pub use line::{Line, source_location, timestamp};
+pub use log::{Log, Plan};
+pub use options::Options;

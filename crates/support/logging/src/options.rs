@@ -1,0 +1,25 @@
+//! The settings of the log.
+
+/// The values of the flags with these names, not yet checked. The default is JSON on stderr, from `info` on.
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub logger: String,
+    pub log_outputs: Vec<String>,
+    pub log_level: String,
+    pub log_format: String,
+    pub enable_log_rotation: bool,
+    pub log_rotation_config_json: String,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Options {
+            logger: "zap".into(),
+            log_outputs: vec![],
+            log_level: String::new(),
+            log_format: String::new(),
+            enable_log_rotation: false,
+            log_rotation_config_json: "{}".into(),
+        }
+    }
+}
