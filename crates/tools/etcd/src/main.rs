@@ -10,7 +10,6 @@
 
 mod check;
 mod config;
-mod demo;
 mod first_user;
 mod flags;
 mod healthcheck;
@@ -28,7 +27,7 @@ use std::sync::Arc;
 use diagnostics::secrets::command_line;
 use logging::fields::json;
 use logging::{Log, Plan};
-use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::process::Signal;
 use rustix::thread::disable_transparent_huge_pages;
 use server::RunError;
 use server::bootstrap::BootstrapError;
@@ -57,9 +56,6 @@ const IGNORED_SIGNALS: [Signal; 9] = [
     Signal::XFSZ,
 ];
 
-/// Subcommand with which `etcd demo` starts its members. The kernel kills such a process when the demo ends.
-const MEMBER_COMMAND: &str = "demo-member";
-
 fn main() -> ExitCode {
     // Where transparent huge pages are always on, the heap and the stack of each thread would take at least 2
     // MiB.
@@ -78,9 +74,8 @@ fn main() -> ExitCode {
     match args.get(1).map(String::as_str) {
         Some("healthcheck") => return healthcheck::run(&args[2..], &env),
         Some("demo") => return demo::run(&args[2..]),
-        Some(MEMBER_COMMAND) => {
-            let _ = set_parent_process_death_signal(Some(Signal::KILL));
-            demo::slow_disk::obey();
+        Some(demo::MEMBER_COMMAND) => {
+            demo::become_member();
             args.remove(1);
         }
         _ => {}

@@ -12,11 +12,13 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::Verb;
-use super::plan::{Plan, PlannedMember};
-use super::relays::Relays;
-use super::slow_disk::{self, SLOW_DISK_MS};
-use crate::MEMBER_COMMAND;
+use crate::input::Verb;
+use crate::plan::{Plan, PlannedMember};
+use crate::relays::Relays;
+use crate::slow_disk::{self, SLOW_DISK_MS};
+
+/// Subcommand with which the demo starts its members.
+pub const MEMBER_COMMAND: &str = "demo-member";
 
 /// Longest wait for the metrics of a member. It is short because the display and the keys wait as well.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,9 +6,9 @@ use std::io::{self, Stdout, Write, stdout};
 use terminal::{Line, RawMode, Style};
 use types::print::size;
 
-use super::Verb;
-use super::cluster::{Cluster, Member, Role};
-use super::plan::{Plan, PlannedMember};
+use crate::cluster::{Cluster, Member, Role};
+use crate::input::Verb;
+use crate::plan::{Plan, PlannedMember};
 
 /// Most lines of news below the table.
 const NEWS_MAX: usize = 8;

@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::plan::PlannedMember;
+use crate::plan::PlannedMember;
 
 /// How long the relay keeps a connection open if its member does not listen. In this time the relay learns
 /// whether the process has ended. A process that is starting needs less to listen.

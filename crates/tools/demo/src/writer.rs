@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use types::ErrorKind;
 
-use super::plan::Plan;
+use crate::plan::Plan;
 
 /// The keys that the demo writes.
 const PREFIX: &str = "demo/";

@@ -1,0 +1,233 @@
+//! `etcd demo`: a cluster in one terminal, to see what happens when members fail.
+//!
+//! The members are processes of the binary that runs the demo, with ports on this machine and files in a temporary
+//! directory. Keys kill, stop, restart or partition a member, slow down its disk, delete its data, or fill the store, and a
+//! table shows how the cluster reacts. Without a terminal, the demo reads the same commands as lines, and prints changes
+//! as lines.
+//!
+//! * `plan` chooses names, ports and files before anything runs, and creates certificates if TLS is wanted.
+//! * `relays` relays the connections between members, so that one can be cut off from the others.
+//! * `cluster` owns the processes.
+//! * `slow_disk` delays the syncs of a member.
+//! * `writer` writes, so that a slow disk and a full store have an effect.
+//! * `input` turns keys and lines into commands.
+//! * `screen` draws the table, or prints lines.
+//!
+//! When the demo ends, also by a signal, it kills the members and removes the directory. If the demo itself
+//! is killed, the kernel kills the members, and the next demo removes the directory.
+
+// This crate starts processes, and uses threads, clocks and files.
+#![allow(clippy::disallowed_methods)]
+
+mod cluster;
+mod input;
+mod plan;
+mod relays;
+mod screen;
+mod slow_disk;
+mod writer;
+
+use std::env;
+use std::io::{Write, stderr, stdout};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use rustix::process::{Signal, set_parent_process_death_signal};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::{MissedTickBehavior, interval};
+
+use cluster::Cluster;
+pub use cluster::MEMBER_COMMAND;
+use input::{Command, Input, read_input};
+use plan::{MEMBERS_MAX, Plan};
+use screen::Screen;
+use writer::Writer;
+
+/// Interval at which processes and roles are polled. An election takes a second, so this is often enough to
+/// see it.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The text for `etcd demo --help`.
+const USAGE: &str = "\
+Usage:
+
+  etcd demo [--members N] [--tls]
+    Start a cluster of N members (3 if not said) in this terminal, until q or Ctrl-C.
+    With --tls, clients and members speak TLS with certificates made for it.
+";
+
+/// Runs `etcd demo`.
+pub fn run(args: &[String]) -> ExitCode {
+    let result = match parse_args(args) {
+        Ok(Some((members, tls))) => run_demo(members, tls),
+        Ok(None) => {
+            let _ = stdout().write_all(USAGE.as_bytes());
+            return ExitCode::SUCCESS;
+        }
+        Err(problem) => {
+            let _ = write!(stderr(), "{problem}\n{USAGE}");
+            return ExitCode::from(2);
+        }
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(problem) => {
+            let _ = writeln!(stderr(), "etcd demo: {problem}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Prepares a process that was started with [`MEMBER_COMMAND`]. The kernel kills it when the demo ends.
+pub fn become_member() {
+    let _ = set_parent_process_death_signal(Some(Signal::KILL));
+    slow_disk::obey();
+}
+
+/// Parses the number of members and whether to use TLS. `None` if help is requested.
+fn parse_args(args: &[String]) -> Result<Option<(usize, bool)>, String> {
+    let (mut members, mut tls) = ("3".to_owned(), false);
+    let mut args = args.iter();
+    while let Some(arg) = args.next() {
+        let (name, value) = match arg.split_once('=') {
+            Some((name, value)) => (name, Some(value.to_owned())),
+            None => (arg.as_str(), None),
+        };
+        match (name.trim_start_matches('-'), value) {
+            ("help" | "h", None) => return Ok(None),
+            ("tls", None) => tls = true,
+            ("tls", Some(value)) if value == "true" => tls = true,
+            ("members", Some(value)) => members = value,
+            ("members", None) => members = args.next().ok_or("--members needs a number")?.clone(),
+            _ => return Err(format!("unknown argument {arg}")),
+        }
+    }
+    match members.parse() {
+        Ok(count) if (1..=MEMBERS_MAX).contains(&count) => Ok(Some((count, tls))),
+        _ => Err(format!(
+            "--members is a number from 1 to {MEMBERS_MAX}, not {members}"
+        )),
+    }
+}
+
+fn run_demo(members: usize, tls: bool) -> Result<(), String> {
+    // The kernel kills the members when the thread that started them ends, so all are started by this one.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| error.to_string())?;
+    let result = runtime.block_on(async {
+        let leftovers = plan::remove_leftovers(&env::temp_dir());
+        let plan = Plan::new(members, tls).map_err(|error| error.to_string())?;
+        let mut screen = Screen::new(&plan, terminal::is_interactive());
+        for directory in leftovers {
+            let directory = directory.display();
+            screen.add_news(&format!("removed {directory} of a demo that was killed"));
+        }
+        let (writer, news) = Writer::new(&plan);
+        let mut cluster = Cluster::new(plan);
+        control(&mut cluster, &mut screen, writer, news).await
+    });
+    // The input thread may be blocked in a read that never returns.
+    runtime.shutdown_background();
+    if result.is_ok() {
+        let _ = writeln!(
+            stdout(),
+            "etcd demo has ended; its members were stopped and its files deleted"
+        );
+    }
+    result
+}
+
+async fn control(
+    cluster: &mut Cluster,
+    screen: &mut Screen,
+    mut writer: Writer,
+    mut news: UnboundedReceiver<String>,
+) -> Result<(), String> {
+    let mut inputs = read_input(screen.is_terminal(), cluster.members().len());
+    let mut ticks = interval(POLL_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ended = signal(SignalKind::child()).map_err(|error| error.to_string())?;
+    let mut resized = signal(SignalKind::window_change()).map_err(|error| error.to_string())?;
+    let stop = stop_requested(screen.is_terminal());
+    tokio::pin!(stop);
+    while !screen.is_closed() {
+        tokio::select! {
+            () = &mut stop => return Ok(()),
+            _ = ended.recv() => cluster.reap()?,
+            _ = resized.recv(), if screen.is_terminal() => screen.redraw(),
+            _ = ticks.tick() => cluster.poll_members().await?,
+            Some(news) = news.recv() => screen.add_news(&news),
+            Some(input) = inputs.recv() => match input {
+                Input::Command(Command::Quit) => return Ok(()),
+                Input::Command(Command::Member(verb, number)) => {
+                    screen.add_news(&format!("> {} {number}", verb.name()));
+                    screen.set_pending_verb(None);
+                    cluster.carry_out(verb, number)?;
+                    writer.write_constantly(cluster.members().iter().any(|member| member.has_slow_disk));
+                }
+                Input::Command(Command::Fill) => {
+                    screen.add_news("> fill");
+                    screen.set_pending_verb(None);
+                    writer.fill();
+                }
+                Input::PendingVerb(pending_verb) => screen.set_pending_verb(pending_verb),
+                Input::Invalid(problem) => {
+                    screen.set_pending_verb(None);
+                    screen.add_news(&problem);
+                }
+            },
+        }
+        screen.show(cluster);
+    }
+    Ok(())
+}
+
+/// Waits for a signal that ends the demo. SIGHUP counts only with a terminal: without one, the demo may be
+/// meant to outlive the session.
+async fn stop_requested(is_terminal: bool) {
+    let wait = |kind| async move {
+        match signal(kind) {
+            Ok(mut signal) => signal.recv().await,
+            // Without a handler, the signal ends the process by default.
+            Err(_) => std::future::pending().await,
+        }
+    };
+    let hangup = async {
+        match signal(SignalKind::hangup()) {
+            Ok(mut hangup) if is_terminal => hangup.recv().await,
+            _ => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        _ = wait(SignalKind::terminate()) => {}
+        _ = wait(SignalKind::interrupt()) => {}
+        _ = hangup => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn demo_flags_are_written_like_server_flags() {
+        let parse_args =
+            |args: &[&str]| parse_args(&args.iter().map(|arg| (*arg).to_owned()).collect::<Vec<_>>());
+        assert_eq!(parse_args(&[]), Ok(Some((3, false))));
+        assert_eq!(parse_args(&["--members", "5", "--tls"]), Ok(Some((5, true))));
+        assert_eq!(parse_args(&["-members=1", "--tls=true"]), Ok(Some((1, true))));
+        assert_eq!(parse_args(&["--help"]), Ok(None));
+        for wrong in [
+            &["--members"][..],
+            &["--members=0"],
+            &["--members=10"],
+            &["--load"],
+            &["3"],
+        ] {
+            assert!(parse_args(wrong).is_err(), "{wrong:?}");
+        }
+    }
+}
