@@ -35,10 +35,10 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
+use crate::admission::response_memory::{AsJson, Reservation, release_when_sent};
 use crate::listen::{
     CallBody, ClientAddress, ConnectionGuard, DrainOnDrop, GrpcService, HalfClose, ResponseBody,
 };
-use crate::response_memory::{AsJson, Reservation, release_when_sent};
 use crate::rpc_metrics::{Metered, MeteredBody, MeteredFuture};
 use settings::Config;
 use settings::GRPC_OVERHEAD_BYTES;

@@ -9,7 +9,7 @@
 //!    calls.
 //! 3. `rpc_metrics` counts gRPC calls, and [`traces`] records them for a collector.
 //! 4. [`rpc`] has the handler of each gRPC service. It identifies the user with `access`, reserves memory for
-//!    the response in [`response_memory`], and reads or proposes through [`node`], its handle for the
+//!    the response in [`admission`], and reads or proposes through [`node`], its handle for the
 //!    replica.
 //!
 //! | to change | look in |
@@ -19,6 +19,7 @@
 //! | the HTTP paths, and who may see what on which port | [`http::ROUTES`], [`http::decide`] |
 //! | the HTTP endpoints of the peer port | [`http::PeerEndpoints`] |
 //! | authentication: tokens, certificates, passwords, the limit for failed logins | `access` |
+//! | which requests wait under load, and for what | [`admission`] |
 //! | TLS, connection limits and timeouts | [`listen`] |
 //! | what operators see of the load | [`insight`] |
 //! | the console in the browser | `console` |
@@ -30,26 +31,22 @@
 #![allow(clippy::disallowed_methods)]
 
 mod access;
+pub mod admission;
 pub mod bootstrap;
 pub mod cluster;
 mod confine;
 mod console;
 mod empty_data_dir;
-pub mod fair_pool;
 pub mod http;
 pub mod insight;
 pub mod json;
-pub mod large_reads;
 pub mod listen;
 pub mod node;
-pub mod response_memory;
 pub mod rpc;
 mod rpc_metrics;
 mod run;
 pub mod traces;
 pub mod waiting;
-pub mod write_coalescing;
-mod write_limit;
 
 pub use run::{RunError, check, run};
 

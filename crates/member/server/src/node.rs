@@ -11,13 +11,13 @@ use types::{ErrorKind, MemberId};
 
 use crate::access::passwords::Passwords;
 use crate::access::{Head, TokenProvider};
+use crate::admission::large_reads::LargeReads;
+use crate::admission::response_memory::ResponseMemory;
+use crate::admission::write_limit::WriteLimit;
 use crate::http::{RaftProgress, RaftStatus};
 use crate::insight::Insight;
-use crate::large_reads::LargeReads;
-use crate::response_memory::ResponseMemory;
 use crate::rpc::status;
 use crate::waiting::Waiting;
-use crate::write_limit::WriteLimit;
 
 /// This member, for request handlers. Cheap to clone.
 #[derive(Clone)]

@@ -23,7 +23,7 @@ use types::{CODE_NAMES, Code};
 use metrics::grpc::Method;
 use metrics::{Counter, Metrics};
 
-use crate::response_memory::{Reservation, UNCOUNTED_BYTES_MAX, release_when_sent};
+use crate::admission::response_memory::{Reservation, UNCOUNTED_BYTES_MAX, release_when_sent};
 use crate::rpc::direct::DirectService;
 use crate::traces::{ActiveSpan, Tracer};
 

@@ -11,6 +11,8 @@ use thiserror::Error;
 
 use crate::access::TokenProvider;
 use crate::access::jwt::JwtError;
+use crate::admission::large_reads::{self, LargeReads};
+use crate::admission::write_coalescing;
 use crate::bootstrap::{self, BootstrapError};
 use crate::cluster::id_check::{IdCheck, STARTING_TIMEOUT};
 use crate::cluster::member_client::MemberClient;
@@ -19,7 +21,6 @@ use crate::confine::confine_if_enabled;
 use crate::empty_data_dir;
 use crate::http::{EarlyEndpoints, HttpEndpoints, PeerEndpoints, Port};
 use crate::insight;
-use crate::large_reads::{self, LargeReads};
 use crate::listen::{
     self, ConnectionRuntimes, Limits, ListenError, Listeners, PeerRoutes, Ports, Router,
     make_auto_tls_certificates,
@@ -29,7 +30,6 @@ use crate::rpc::Services;
 use crate::rpc_metrics::Telemetry;
 use crate::traces::Tracer;
 use crate::waiting::{CATCHING_UP, OPENING, Waiting};
-use crate::write_coalescing;
 use data_dir::Storage;
 use metrics::Metrics;
 use replica::background;

@@ -16,7 +16,7 @@ use tonic::Status;
 use types::ErrorKind;
 
 use crate::access::login_limit::{Fingerprint, LoginAttempt, LoginLimit, OverLimit};
-use crate::fair_pool::{Caller, FairPool, Kind, Permit, Requester};
+use crate::admission::fair_pool::{Caller, FairPool, Kind, Permit, Requester};
 use crate::rpc::status;
 
 /// Requests that may wait for a core, and for how long. All clients of a large cluster log in at once after an outage.

@@ -293,8 +293,8 @@ mod tests {
 
     use super::*;
     use crate::access::TokenProvider;
+    use crate::admission::large_reads::LargeReads;
     use crate::bootstrap;
-    use crate::large_reads::LargeReads;
     use crate::waiting::Waiting;
 
     const LEASE: LeaseId = LeaseId(7);

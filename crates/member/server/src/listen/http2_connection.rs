@@ -29,8 +29,8 @@ use super::limits::Limits;
 use super::request_body::Uploads;
 use super::router::{GrpcService, Router};
 use super::runtimes::set_large_output;
+use crate::admission::large_reads::INLINE_BYTES_MAX;
 use crate::http::MemberStatus;
-use crate::large_reads::INLINE_BYTES_MAX;
 use calls::Calls;
 
 /// Maximum size of a read. All connections of a thread share the buffer.

@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use crate::write_coalescing;
+use crate::admission::write_coalescing;
 
 /// Threads of a runtime for calls that may block, such as disk access. Further calls are queued.
 const BLOCKING_THREADS_MAX: usize = 16;

@@ -24,9 +24,9 @@ use tonic_prost::ProstCodec;
 use super::encode::{PREFIX_BYTES, StreamedResponse, UnaryResponse, prefix};
 use super::{Kv, Leases, Services, Watches};
 use crate::access::Head;
+use crate::admission::response_memory::{Reservation, Reserved};
 use crate::listen::{ClientLoad, GrpcRequestBody};
 use crate::node::Node;
-use crate::response_memory::{Reservation, Reserved};
 
 /// The hot methods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

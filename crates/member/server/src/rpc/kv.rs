@@ -26,12 +26,15 @@ use types::{ErrorKind, KeyRange};
 
 use super::{blocking, complete_header, status, unexpected_outcome};
 use crate::access::{self, Head};
-use crate::fair_pool::{Kind, Requester};
-use crate::large_reads::INLINE_BYTES_MAX;
+use crate::admission::fair_pool::{Kind, Requester};
+use crate::admission::large_reads::INLINE_BYTES_MAX;
+use crate::admission::response_memory::{
+    LIST_BYTES_INITIAL, Reservation, Reserved, UNCOUNTED_BYTES_MAX, counted_bytes,
+};
+use crate::admission::write_coalescing;
 use crate::listen::ClientLoad;
 use crate::node::Node;
-use crate::response_memory::{LIST_BYTES_INITIAL, Reservation, Reserved, UNCOUNTED_BYTES_MAX, counted_bytes};
-use crate::{traces, write_coalescing};
+use crate::traces;
 use metrics::{RANGE, READ_TXN};
 use replica::pending::Done;
 

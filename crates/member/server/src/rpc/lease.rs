@@ -20,10 +20,11 @@ use types::{ErrorKind, KeyRange, LeaseId};
 use super::require_leader::RequireLeader;
 use super::{count_failure, status, unexpected_outcome};
 use crate::access::{self, Head};
+use crate::admission::fair_pool::{Kind, Requester};
+use crate::admission::write_coalescing;
 use crate::cluster::leader_requests;
-use crate::fair_pool::{Kind, Requester};
 use crate::node::Node;
-use crate::{traces, write_coalescing};
+use crate::traces;
 use replica::pending::{Done, ProposalResult};
 
 pub struct Leases(pub Node);

@@ -27,10 +27,10 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{Auth, Cluster, Election, Health, JobProgress, Kv, Leases, Lock, Maintenance, Watches};
-use crate::fair_pool::Kind;
+use crate::admission::fair_pool::Kind;
+use crate::admission::response_memory::Reservation;
 use crate::listen::GrpcRequestBody;
 use crate::node::Node;
-use crate::response_memory::Reservation;
 use settings::GRPC_OVERHEAD_BYTES;
 
 #[derive(Clone)]

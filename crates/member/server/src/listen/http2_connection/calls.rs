@@ -27,13 +27,13 @@ use types::Arena;
 use super::request::{DirectHead, PREFIX_BYTES, find_message, to_direct_head, to_request};
 use super::wakers::{CallWaker, WokenCalls};
 use crate::access::Head;
+use crate::admission::response_memory::{release_when_parts_are_sent, release_when_sent};
 use crate::http::MemberStatus;
 use crate::listen::connection::Client;
 use crate::listen::drain_on_drop::DRAIN_BYTES_MAX;
 use crate::listen::network_body::{BodySender, NetworkBody};
 use crate::listen::request_body::{RequestBody, Uploads, stalled};
 use crate::listen::router::{CallBody, GrpcService, ResponseBody, ResponseFuture, Router, may_pause};
-use crate::response_memory::{release_when_parts_are_sent, release_when_sent};
 use crate::rpc::direct::{DirectCall, DirectMethod, DirectService, Message, MessageBody, MessageStream};
 use crate::rpc_metrics::Call as CallMetrics;
 

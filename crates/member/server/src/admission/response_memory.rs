@@ -2,7 +2,7 @@
 //!
 //! A client decides how much data it requests and how fast it reads the response, which stays in memory until
 //! then. Therefore each response above a few kilobytes reserves memory before it is read from the store, and
-//! releases it after its last byte is sent. A request for which there is no memory waits for its [turn](crate::fair_pool).
+//! releases it after its last byte is sent. A request for which there is no memory waits for its [turn](crate::admission::fair_pool).
 //! It fails with `TooManyRequests` if that takes too long, or if its caller has too many waiting requests.
 //!
 //! There are three pools: single values and short lists don't wait for large responses, and deletions and other writes
@@ -17,8 +17,8 @@ use tonic::Response;
 use types::ErrorKind;
 
 use crate::access::Head;
-use crate::fair_pool::{FairPool, Permit, Requester};
-use crate::large_reads::INLINE_BYTES_MAX;
+use crate::admission::fair_pool::{FairPool, Permit, Requester};
+use crate::admission::large_reads::INLINE_BYTES_MAX;
 
 /// Responses up to this size don't reserve memory. They take at most 64 MiB per connection, if a client fills
 /// all its streams and reads none of them.
@@ -212,7 +212,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::fair_pool::{Caller, Kind};
+    use crate::admission::fair_pool::{Caller, Kind};
 
     const MIB: u64 = 1 << 20;
     const MEDIUM_UNITS: u64 = 8 * MIB / UNIT_BYTES;

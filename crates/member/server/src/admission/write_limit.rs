@@ -1,7 +1,7 @@
 //! Limits the writes of clients that are in progress on this member.
 //!
 //! Raft refuses proposals when too many are not applied. So that one caller can't bring this about for all others, the
-//! writes beyond half of the limit are counted by caller, and wait for their [turn](crate::fair_pool) beyond the limit.
+//! writes beyond half of the limit are counted by caller, and wait for their [turn](crate::admission::fair_pool) beyond the limit.
 //! Requests that free space have a limit of their own.
 
 use std::sync::atomic::AtomicU64;
@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use types::ErrorKind;
 
-use crate::fair_pool::{FairPool, Permit, Requester};
-use crate::write_coalescing;
+use crate::admission::fair_pool::{FairPool, Permit, Requester};
+use crate::admission::write_coalescing;
 
 /// Writes in progress that may add data. Raft refuses proposals when as many committed ones are not applied.
 const WRITES_MAX: u64 = 5000;
@@ -100,7 +100,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::fair_pool::{Caller, Kind};
+    use crate::admission::fair_pool::{Caller, Kind};
 
     fn user(name: &'static str, kind: Kind) -> Requester {
         let caller = Caller::User(Bytes::from_static(name.as_bytes()));

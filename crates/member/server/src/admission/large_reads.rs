@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, Runtime};
 use tonic::Status;
 use types::ErrorKind;
 
-use crate::fair_pool::{FairPool, Requester};
+use crate::admission::fair_pool::{FairPool, Requester};
 use crate::rpc::status;
 
 /// Responses up to this size are read on the connection's thread if they are in memory, and encoded there. That takes a
