@@ -40,29 +40,21 @@ const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The files of the page: path, content type and content.
 const FILES: [(&str, &str, &str); 8] = [
-    ("/console/", HTML, include_str!("console/index.html")),
-    ("/console/console.css", CSS, include_str!("console/console.css")),
+    ("/console/", HTML, include_str!("../web/index.html")),
+    ("/console/console.css", CSS, include_str!("../web/console.css")),
     (
         "/console/console.js",
         JAVASCRIPT,
-        include_str!("console/console.js"),
+        include_str!("../web/console.js"),
     ),
-    (
-        "/console/charts.js",
-        JAVASCRIPT,
-        include_str!("console/charts.js"),
-    ),
-    ("/console/keys.js", JAVASCRIPT, include_str!("console/keys.js")),
-    (
-        "/console/values.js",
-        JAVASCRIPT,
-        include_str!("console/values.js"),
-    ),
-    ("/console/texts.js", JAVASCRIPT, include_str!("console/texts.js")),
+    ("/console/charts.js", JAVASCRIPT, include_str!("../web/charts.js")),
+    ("/console/keys.js", JAVASCRIPT, include_str!("../web/keys.js")),
+    ("/console/values.js", JAVASCRIPT, include_str!("../web/values.js")),
+    ("/console/texts.js", JAVASCRIPT, include_str!("../web/texts.js")),
     (
         "/console/icon.svg",
         "image/svg+xml",
-        include_str!("console/icon.svg"),
+        include_str!("../web/icon.svg"),
     ),
 ];
 
