@@ -47,10 +47,7 @@ fn numbered_key(number: u64, size: usize) -> Bytes {
 
 /// Maps a request number to a pseudorandom one (splitmix64), so that every run uses the same keys.
 fn scatter(number: u64) -> u64 {
-    let mut z = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    types::random::nth(0, number)
 }
 
 /// Sends puts, either one by one or in transactions of `txn_ops`.

@@ -1,5 +1,4 @@
-//! Random numbers from a seed: SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number
-//! generators"). It gives the same numbers on every machine, and accepts any number as a seed.
+//! Random choices from a seed.
 
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
@@ -10,11 +9,7 @@ impl Rng {
     }
 
     pub fn number(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        types::random::next(&mut self.0)
     }
 
     /// A number below `end`.

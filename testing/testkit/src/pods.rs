@@ -1,11 +1,8 @@
 //! Values like the objects that Kubernetes stores: pods with the usual metadata, managed fields and status.
 
-/// splitmix64: spreads numbers evenly.
+/// Spreads numbers evenly.
 pub fn mix(n: u64) -> u64 {
-    let n = n.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let n = (n ^ n >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let n = (n ^ n >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    n ^ n >> 31
+    types::random::nth(0, n)
 }
 
 /// Appends a protobuf field with a length.

@@ -68,12 +68,9 @@ fn etcd_bench(n: u64) -> Vec<u8> {
     [&mix(n).to_be_bytes()[..], &[0; 17]].concat()
 }
 
-/// splitmix64: spreads numbers evenly.
+/// Spreads numbers evenly.
 fn mix(n: u64) -> u64 {
-    let n = n.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let n = (n ^ n >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let n = (n ^ n >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    n ^ n >> 31
+    types::random::nth(0, n)
 }
 
 /// All measurements for keys of one kind.

@@ -9,6 +9,7 @@ mod error;
 pub mod go;
 mod key_range;
 pub mod print;
+pub mod random;
 
 pub use arena::Arena;
 pub use error::{CODE_NAMES, Code, ErrorKind};

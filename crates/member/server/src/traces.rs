@@ -136,11 +136,7 @@ impl Tracer {
 
     /// The next pseudorandom number (splitmix64).
     fn next_random(&self) -> u64 {
-        let step = self.random_count.fetch_add(1, Relaxed).wrapping_add(1);
-        let mut z = self.seed.wrapping_add(step.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        types::random::nth(self.seed, self.random_count.fetch_add(1, Relaxed))
     }
 
     fn export(&self, span: Box<Span>) {

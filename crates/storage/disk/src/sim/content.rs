@@ -136,11 +136,7 @@ impl Survival {
         let Keep::Subset(seed) = self.keep else {
             return self.keep != Keep::None;
         };
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         // Depending on the seed, 7 in 8 changes survive, half of them, or 1 in 8.
-        (z ^ (z >> 31)) % 8 < [7, 4, 1][(seed % 3) as usize]
+        types::random::next(&mut self.state) % 8 < [7, 4, 1][(seed % 3) as usize]
     }
 }
