@@ -10,6 +10,7 @@ pub mod go;
 mod key_range;
 pub mod print;
 pub mod random;
+pub mod text;
 
 pub use arena::Arena;
 pub use error::{CODE_NAMES, Code, ErrorKind};

@@ -324,7 +324,7 @@ fn foreign_format(content: &[u8], text: &str) -> Option<Kind> {
 /// The text without what editors, shells and other formats have added. PEM blocks contain neither backslashes
 /// nor percent signs, so these always belong to an escape sequence.
 fn plain_text(content: &[u8]) -> String {
-    let text = decode_text(content);
+    let text = types::text::decode_lossy(content);
     let mut plain = String::with_capacity(text.len());
     let mut rest = text.chars();
     while let Some(letter) = rest.next() {
@@ -375,19 +375,6 @@ fn hex(text: &str, digits: usize) -> Option<char> {
     let code = text.get(..digits)?;
     let is_hex = code.bytes().all(|digit| digit.is_ascii_hexdigit());
     is_hex.then(|| u32::from_str_radix(code, 16).ok().and_then(char::from_u32))?
-}
-
-/// Decodes UTF-8 or, as Windows writes it, UTF-16.
-fn decode_text(content: &[u8]) -> String {
-    let wide = |content: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<_> = content.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-        String::from_utf16_lossy(&units)
-    };
-    match content {
-        [0xff, 0xfe, ..] | [1..=255, 0, 1..=255, 0, ..] => wide(content, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=255, 0, 1..=255, ..] => wide(content, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(content).into_owned(),
-    }
 }
 
 /// Decodes a file that is base64 as a whole, which is how Kubernetes stores secrets.

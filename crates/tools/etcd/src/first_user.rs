@@ -24,7 +24,7 @@ use settings::Config;
 use thiserror::Error;
 use tracing::{info, warn};
 
-use crate::text;
+use types::text;
 
 pub const PASSWORD: &str = "ETCD_ROOT_PASSWORD";
 

@@ -36,9 +36,9 @@ pub use value::{Kind, parse_time, without_url_extras};
 
 use crate::check::OutputFormat;
 use crate::first_user::{PASSWORD, PASSWORD_FILE};
-use crate::text;
 use file::Setting;
 use past::Replacement;
+use types::text;
 
 #[derive(Debug)]
 pub enum Invocation {

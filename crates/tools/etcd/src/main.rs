@@ -16,7 +16,6 @@ mod healthcheck;
 mod host_names;
 mod proxies;
 mod systemd;
-mod text;
 
 use std::fs;
 use std::io::{ErrorKind, Write, stderr, stdout};

@@ -8,38 +8,50 @@ use std::io;
 /// # Errors
 /// `InvalidData`, with the number of the first line that can't be decoded.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // UTF-16 without a byte-order mark: its ASCII characters have a zero byte, and text in UTF-8 has
-        // none.
-        [1..=0xff, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, 1..=0xff, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => str::from_utf8(bytes)
+    let text = match utf16(bytes) {
+        Some((letters, is_whole)) => {
+            let valid = letters.iter().map_while(|letter| *letter).collect();
+            if is_whole && !letters.contains(&None) {
+                Ok(valid)
+            } else {
+                Err(valid)
+            }
+        }
+        None => str::from_utf8(bytes)
             .map(|text| text.trim_start_matches('\u{feff}').to_owned())
             .map_err(|error| String::from_utf8_lossy(&bytes[..error.valid_up_to()]).into_owned()),
     };
-    text.map_err(|before| {
+    text.map_err(|before: String| {
         let line = before.matches('\n').count() + 1;
         let problem = format!("line {line} is not valid UTF-8; save the file as UTF-8");
         io::Error::new(io::ErrorKind::InvalidData, problem)
     })
 }
 
-/// The error is the text before the first invalid character.
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (units, rest) = bytes.as_chunks();
-    let mut text = String::with_capacity(units.len());
-    for letter in char::decode_utf16(units.iter().map(|bytes| unit(*bytes))) {
-        match letter {
-            Ok(letter) => text.push(letter),
-            Err(_) => return Err(text),
-        }
+/// Decodes the contents of a file, and replaces invalid characters by U+FFFD. The byte-order mark of UTF-8 stays.
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    match utf16(bytes) {
+        Some((letters, _)) => letters
+            .iter()
+            .map(|letter| letter.unwrap_or(char::REPLACEMENT_CHARACTER))
+            .collect(),
+        None => String::from_utf8_lossy(bytes).into_owned(),
     }
-    match rest {
-        [] => Ok(text),
-        _ => Err(text),
-    }
+}
+
+/// If the text is UTF-16: its characters, `None` for invalid ones, and whether the number of bytes is even.
+fn utf16(bytes: &[u8]) -> Option<(Vec<Option<char>>, bool)> {
+    let (bytes, unit): (_, fn([u8; 2]) -> u16) = match bytes {
+        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
+        // Without a byte-order mark: ASCII characters have a zero byte in UTF-16, and text in UTF-8 has none.
+        [1..=0xff, 0, ..] => (bytes, u16::from_le_bytes),
+        [0, 1..=0xff, ..] => (bytes, u16::from_be_bytes),
+        _ => return None,
+    };
+    let (pairs, rest) = bytes.as_chunks();
+    let letters = char::decode_utf16(pairs.iter().map(|pair| unit(*pair)));
+    Some((letters.map(Result::ok).collect(), rest.is_empty()))
 }
 
 #[cfg(test)]
