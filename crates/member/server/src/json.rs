@@ -19,8 +19,9 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt};
+use grpc_encoding::EncodedCodec;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
@@ -31,7 +32,6 @@ use hyper::service::Service;
 use json_gateway::{Method, Refusal, Values};
 use tokio::time::{Instant, sleep_until};
 use tonic::client::Grpc;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
@@ -289,7 +289,7 @@ impl<G: GrpcService> Call<G> {
         let (request, path) = self.request(request);
         let limits = self.limits.clone();
         let response = limits.run(async {
-            let response = self.grpc.unary(request, path, RawCodec).await;
+            let response = self.grpc.unary(request, path, EncodedCodec).await;
             response.map_err(to_refusal)
         });
         let (_, message, extensions) = response.await?.into_parts();
@@ -309,7 +309,7 @@ impl<G: GrpcService> Call<G> {
         let begun = limits.run(async {
             let responses = self
                 .grpc
-                .streaming(request, path, RawCodec)
+                .streaming(request, path, EncodedCodec)
                 .await
                 .map_err(to_refusal)?;
             Ok(responses.into_inner())
@@ -466,42 +466,5 @@ impl<G: GrpcService> tower_service::Service<Request<tonic::body::Body>> for Serv
 
     fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
         self.0.call(request.map(CallBody::Local))
-    }
-}
-
-/// A codec for messages that are already encoded.
-struct RawCodec;
-
-impl Codec for RawCodec {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = RawCodec;
-    type Decoder = RawCodec;
-
-    fn encoder(&mut self) -> RawCodec {
-        RawCodec
-    }
-
-    fn decoder(&mut self) -> RawCodec {
-        RawCodec
-    }
-}
-
-impl Encoder for RawCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(message);
-        Ok(())
-    }
-}
-
-impl Decoder for RawCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
     }
 }

@@ -7,9 +7,10 @@ use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
+use grpc_encoding::EncodedCodec;
 use prost::Message;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EnabledCompressionEncodings, EncodeBuf, Encoder};
+use tonic::codec::{Codec, EnabledCompressionEncodings, EncodeBuf, Encoder};
 use tonic::codegen::{Body, BoxFuture, StdError, http};
 use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
@@ -88,14 +89,14 @@ impl Codec for AnyCodec {
     type Encode = AnyResponse;
     type Decode = Bytes;
     type Encoder = AnyCodec;
-    type Decoder = AnyCodec;
+    type Decoder = EncodedCodec;
 
     fn encoder(&mut self) -> AnyCodec {
         AnyCodec
     }
 
-    fn decoder(&mut self) -> AnyCodec {
-        AnyCodec
+    fn decoder(&mut self) -> EncodedCodec {
+        EncodedCodec
     }
 }
 
@@ -105,14 +106,5 @@ impl Encoder for AnyCodec {
 
     fn encode(&mut self, response: AnyResponse, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         (*response).encode(buffer)
-    }
-}
-
-impl Decoder for AnyCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
     }
 }

@@ -1,6 +1,6 @@
-//! Deadlines and compression of gRPC calls.
+//! Deadlines and compression of gRPC calls, and [a codec](EncodedCodec) that leaves messages encoded.
 //!
-//! Clients request both in the headers `grpc-timeout` and `grpc-encoding`. Tonic leaves deadlines to the
+//! Clients request the first two in the headers `grpc-timeout` and `grpc-encoding`. Tonic leaves deadlines to the
 //! server, and configures compression only for a whole service. This crate applies both to each call as
 //! grpc-go's servers do, with the same error messages:
 //!
@@ -13,6 +13,7 @@
 // Deadlines need a clock.
 #![allow(clippy::disallowed_methods)]
 
+mod codec;
 mod deadline;
 mod gzip;
 mod messages;
@@ -27,6 +28,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use tonic::Status;
 use tonic::body::Body;
 
+pub use codec::EncodedCodec;
 use deadline::Deadline;
 use messages::Messages;
 use response_body::ResponseBody;

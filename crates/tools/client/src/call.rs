@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use grpc_encoding::EncodedCodec;
 use http::uri::PathAndQuery;
 use prost::Message;
 use tokio::time::{sleep, timeout_at};
@@ -28,7 +29,6 @@ use tonic_prost::ProstCodec;
 use tracing::warn;
 
 use crate::channel::Channel;
-use crate::encoded::EncodedCodec;
 use crate::error::{Failure, Lost};
 use crate::{Client, Error};
 

@@ -41,7 +41,6 @@ mod channel;
 mod config;
 mod dial;
 mod election;
-mod encoded;
 mod endpoint;
 mod error;
 mod identity;
