@@ -3,6 +3,8 @@
 //! Tokio compiles its code for tasks again for each type of task, in each crate, and that took a tenth of the time to
 //! build the server. Here it only gets pointers to the work, so it is compiled once.
 
+mod sockets;
+
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
