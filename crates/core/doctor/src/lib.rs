@@ -21,6 +21,7 @@ mod checks;
 mod facts;
 mod finding;
 mod flags;
+pub mod insight;
 pub mod metrics;
 mod texts;
 

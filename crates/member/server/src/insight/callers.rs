@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use serde::Serialize;
+use doctor::insight::CallerRate;
 
 use super::samples::RATE_INTERVALS;
 use super::text;
@@ -30,15 +30,6 @@ pub struct Callers {
     by_caller: HashMap<Caller, [Load; RATE_INTERVALS]>,
     /// When the intervals began, in milliseconds, and when the last one ended.
     times_ms: [u64; RATE_INTERVALS + 1],
-}
-
-/// A caller as in `/keelson/insight`.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct CallerRate {
-    pub user: String,
-    pub address: String,
-    pub per_sec: f64,
-    pub bytes_per_sec: f64,
 }
 
 impl Callers {

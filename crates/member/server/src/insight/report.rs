@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use doctor::insight::{CallerRate, SlowRequest};
 use doctor::{Directory, SetAside};
 use prefix_usage::PrefixUsage;
 use serde::{Deserialize, Serialize};
 use settings::VERSION;
 
-use super::callers::CallerRate;
 use super::disks;
 use super::samples::RequestRate;
-use super::slow::SlowRequest;
 use super::text;
 use crate::node::Node;
 

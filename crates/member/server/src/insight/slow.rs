@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use serde::Serialize;
+use doctor::insight::SlowRequest;
 
 use super::text;
 use crate::listen::ClientLoad;
@@ -12,28 +12,14 @@ const KEPT_MAX: usize = 50;
 /// Older ones are dropped.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// A slow request as in `/keelson/insight`.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct SlowRequest {
-    /// When it ended, as in RFC 3339.
-    #[serde(serialize_with = "rfc3339")]
-    pub time: SystemTime,
-    pub method: &'static str,
-    /// The first key of the request.
-    pub key: String,
-    pub took_secs: f64,
-    pub user: String,
-    pub address: String,
+fn rfc3339(time: SystemTime) -> String {
+    let time = jiff::Timestamp::try_from(time).unwrap_or_default();
+    time.round(jiff::Unit::Second).unwrap_or(time).to_string()
 }
 
-fn rfc3339<S: serde::Serializer>(time: &SystemTime, serializer: S) -> Result<S::Ok, S::Error> {
-    let time = jiff::Timestamp::try_from(*time).unwrap_or_default();
-    serializer.collect_str(&time.round(jiff::Unit::Second).unwrap_or(time))
-}
-
-/// Slow requests, the slowest one first.
+/// Slow requests and the times at which they ended, the slowest one first.
 #[derive(Default)]
-pub struct SlowRequests(Vec<SlowRequest>);
+pub struct SlowRequests(Vec<(SystemTime, SlowRequest)>);
 
 /// Length of a key in the report. A key may have a megabyte.
 const KEY_BYTES_MAX: usize = 512;
@@ -49,31 +35,31 @@ impl SlowRequests {
     ) {
         self.drop_old(time);
         let took_secs = took.as_secs_f64();
-        let at = self.0.partition_point(|known| known.took_secs >= took_secs);
+        let at = self.0.partition_point(|(_, known)| known.took_secs >= took_secs);
         if at == KEPT_MAX {
             return;
         }
         let address = client.and_then(|client| client.address);
         let request = SlowRequest {
-            time,
-            method,
+            time: rfc3339(time),
+            method: method.to_owned(),
             key: text(&key[..key.len().min(KEY_BYTES_MAX)]),
             took_secs,
             user: client.map_or(String::new(), |client| text(&client.user())),
             address: address.map_or(String::new(), |address| address.to_canonical().to_string()),
         };
-        self.0.insert(at, request);
+        self.0.insert(at, (time, request));
         self.0.truncate(KEPT_MAX);
     }
 
     fn drop_old(&mut self, now: SystemTime) {
         let age = |time| now.duration_since(time).unwrap_or_default();
-        self.0.retain(|request| age(request.time) < AGE_MAX);
+        self.0.retain(|(time, _)| age(*time) < AGE_MAX);
     }
 
     pub fn report(&mut self, now: SystemTime) -> Vec<SlowRequest> {
         self.drop_old(now);
-        self.0.clone()
+        self.0.iter().map(|(_, request)| request.clone()).collect()
     }
 }
 

@@ -1,8 +1,11 @@
 //! A member's report about its load. Keelson serves it as JSON at `/keelson/insight`; for members of etcd
 //! it is computed from their metrics, which lack prefixes, users and single requests.
+//!
+//! The types here are also the output of `top -w json`. Unlike the server's, they print unknown values as `null`.
 
 use std::time::Duration;
 
+use doctor::insight::{CallerRate, SlowRequest};
 use doctor::metrics::Metrics;
 use proto::etcdserverpb::StatusResponse;
 use serde::{Deserialize, Serialize};
@@ -15,7 +18,7 @@ pub struct Insight {
     /// While authentication is on, only root gets prefixes, callers and slow requests.
     pub prefixes: Option<Vec<Prefix>>,
     pub requests: Vec<Requests>,
-    pub callers: Vec<Caller>,
+    pub callers: Vec<CallerRate>,
     pub slow: Vec<SlowRequest>,
 }
 
@@ -65,27 +68,6 @@ pub struct Requests {
     pub p50_secs: Option<f64>,
     pub p99_secs: Option<f64>,
     pub errors_per_sec: f64,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default)]
-pub struct Caller {
-    pub user: String,
-    pub address: String,
-    pub per_sec: f64,
-    pub bytes_per_sec: f64,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default)]
-pub struct SlowRequest {
-    /// As in RFC 3339.
-    pub time: String,
-    pub method: String,
-    pub key: String,
-    pub took_secs: f64,
-    pub user: String,
-    pub address: String,
 }
 
 impl Insight {

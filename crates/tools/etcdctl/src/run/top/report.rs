@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use doctor::insight::{CallerRate, SlowRequest};
 use serde::Serialize;
 
-use super::insight::{Caller, Insight, MemberInsight, Prefix, Requests, SlowRequest};
+use super::insight::{Insight, MemberInsight, Prefix, Requests};
 
 /// The maximum number of slow requests.
 const SLOW_MAX: usize = 50;
@@ -15,7 +16,7 @@ pub struct Report {
     pub members: Vec<MemberReport>,
     pub requests: Vec<Requests>,
     pub prefixes: Vec<Prefix>,
-    pub callers: Vec<Caller>,
+    pub callers: Vec<CallerRate>,
     pub slow: Vec<SlowRequest>,
     /// Whether there are prefixes, callers and slow requests, which members of etcd do not report.
     #[serde(skip)]
@@ -135,7 +136,7 @@ impl Report {
             }
         }
         for new in &insight.callers {
-            let is_same = |known: &&mut Caller| known.user == new.user && known.address == new.address;
+            let is_same = |known: &&mut CallerRate| known.user == new.user && known.address == new.address;
             match self.callers.iter_mut().find(is_same) {
                 Some(known) => {
                     known.per_sec += new.per_sec;

@@ -1,5 +1,6 @@
 //! Turns a report into lines for a terminal or a pipe.
 
+use doctor::insight::{CallerRate, SlowRequest};
 use terminal::{Line, Style, pad, pad_left};
 use types::print::size;
 
@@ -258,7 +259,7 @@ fn prefixes(report: &Report) -> Table {
 }
 
 fn callers(report: &Report) -> Table {
-    let row = |caller: &super::insight::Caller| {
+    let row = |caller: &CallerRate| {
         vec![
             who(&caller.user, &caller.address),
             rate(caller.per_sec),
@@ -273,7 +274,7 @@ fn callers(report: &Report) -> Table {
 }
 
 fn slow(report: &Report) -> Table {
-    let row = |slow: &super::insight::SlowRequest| {
+    let row = |slow: &SlowRequest| {
         // The time of day, without date and zone.
         let time = slow.time.get(11..19).unwrap_or(&slow.time);
         vec![

@@ -1,5 +1,7 @@
+use doctor::insight::{CallerRate, SlowRequest};
+
 use super::*;
-use crate::run::top::insight::{Caller, MemberInsight, Prefix, Requests, SlowRequest};
+use crate::run::top::insight::{MemberInsight, Prefix, Requests};
 
 /// A report of three members, one of which is down.
 fn report() -> Report {
@@ -41,7 +43,7 @@ fn report() -> Report {
                 ..Default::default()
             })
             .collect(),
-        callers: vec![Caller {
+        callers: vec![CallerRate {
             user: "alice".into(),
             address: "10.0.0.7".into(),
             per_sec: 1.5,
