@@ -23,7 +23,7 @@ use state_machine::replacement::Stamp;
 use state_machine::{Membership, Operations};
 use types::MemberId;
 
-use settings::{Config, Gate, RUNTIME, VERSION};
+use settings::{Config, GIT_SHA, Gate, KEELSON_VERSION, RUNTIME, VERSION};
 
 pub use kinds::{Counter, Family, Gauge, Histogram, Metric, Sharded};
 pub use latency::{Latencies, LatencyCounts};
@@ -387,6 +387,10 @@ impl Metrics {
         let mut text = Text::default();
         add(&mut text);
         self.write_table(&mut text);
+        text.family("keelson_build_info", Gauge::KIND, "1 for Keelson's own version.");
+        text.with_labels([("git_sha", GIT_SHA), ("version", KEELSON_VERSION)], |text| {
+            text.sample(1.0)
+        });
         if self.replaced_secs.get() > 0 {
             let help = "Unix time at which this member replaced one that had lost its data.";
             text.family("keelson_replaced_time_seconds", Gauge::KIND, help);
@@ -435,6 +439,14 @@ mod tests {
 
     fn lines<'a>(text: &'a str, prefix: &str) -> Vec<&'a str> {
         text.lines().filter(|line| line.starts_with(prefix)).collect()
+    }
+
+    #[test]
+    fn build_info_has_keelsons_version() {
+        let text = Metrics::new(&Config::default()).encode();
+        let version = env!("CARGO_PKG_VERSION");
+        let expected = format!("keelson_build_info{{git_sha=\"{GIT_SHA}\",version=\"{version}\"}} 1");
+        assert_eq!(lines(&text, "keelson_build_info"), [expected]);
     }
 
     #[test]

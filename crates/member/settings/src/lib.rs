@@ -463,6 +463,9 @@ pub const GIT_SHA: &str = match option_env!("KEELSON_GIT_SHA") {
     None => "unknown",
 };
 
+/// Keelson's own release. [`VERSION`] is that of the etcd which it replaces.
+pub const KEELSON_VERSION: &str = env!("CARGO_PKG_VERSION");
+
 /// Printed where etcd prints its Go version.
 pub const RUNTIME: &str = concat!("none (Keelson ", env!("CARGO_PKG_VERSION"), ", Rust)");
 

@@ -31,7 +31,7 @@ use rustix::thread::disable_transparent_huge_pages;
 use server::RunError;
 use server::bootstrap::BootstrapError;
 use server::bootstrap::JoinError;
-use settings::{Config, Discovery, GIT_SHA, RUNTIME, VERSION, go_arch};
+use settings::{Config, Discovery, GIT_SHA, KEELSON_VERSION, RUNTIME, VERSION, go_arch};
 use signal_hook::low_level::emulate_default_handler;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info, warn};
@@ -98,9 +98,13 @@ fn main() -> ExitCode {
     }
 }
 
+/// The first four lines are etcd's, which scripts and kubeadm parse.
 fn version() -> String {
     let (os, arch) = (std::env::consts::OS, go_arch());
-    format!("etcd Version: {VERSION}\nGit SHA: {GIT_SHA}\nGo Version: {RUNTIME}\nGo OS/Arch: {os}/{arch}\n")
+    format!(
+        "etcd Version: {VERSION}\nGit SHA: {GIT_SHA}\nGo Version: {RUNTIME}\nGo OS/Arch: {os}/{arch}\n\
+         Keelson Version: {KEELSON_VERSION}\n"
+    )
 }
 
 fn refuse(refusal: Refusal, args: &[String]) -> ExitCode {

@@ -7,7 +7,7 @@ use doctor::insight::{CallerRate, SlowRequest};
 use doctor::{Directory, SetAside};
 use prefix_usage::PrefixUsage;
 use serde::{Deserialize, Serialize};
-use settings::VERSION;
+use settings::{KEELSON_VERSION, VERSION};
 
 use super::disks;
 use super::samples::RequestRate;
@@ -56,7 +56,10 @@ pub struct MemberReport {
     pub time: i64,
     pub id: String,
     pub name: String,
+    /// The version of etcd that it replaces.
     pub version: String,
+    /// Empty before release 0.3.0.
+    pub keelson_version: String,
     /// Empty if there is no leader.
     pub leader: String,
     pub is_learner: bool,
@@ -167,6 +170,7 @@ impl MemberReport {
             id: node.id.to_string(),
             name: node.config.name.clone(),
             version: VERSION.to_owned(),
+            keelson_version: KEELSON_VERSION.to_owned(),
             leader: raft.leader.map(|leader| leader.to_string()).unwrap_or_default(),
             is_learner: raft.learner,
             term: raft.term,

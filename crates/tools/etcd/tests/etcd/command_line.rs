@@ -39,12 +39,15 @@ fn last(output: &Output) -> Value {
 }
 
 #[test]
-fn version_has_four_lines() {
+fn version_has_the_four_lines_of_etcd_and_then_keelsons_version() {
     let output = etcd(&["--version"], &[]);
     assert_eq!(output.status.code(), Some(0));
     let text = text(&output.stdout);
     let lines: Vec<_> = text.lines().collect();
-    assert_eq!(lines.len(), 4);
+    assert_eq!(
+        lines[4..],
+        [concat!("Keelson Version: ", env!("CARGO_PKG_VERSION"))]
+    );
     assert_eq!(lines[0], "etcd Version: 3.7.1");
     for (line, begin) in lines[1..]
         .iter()

@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
+use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::termios::{Winsize, tcgetattr, tcsetwinsize};
@@ -74,6 +75,33 @@ fn top_restores_the_terminal_on_every_way_out() {
         assert!(child.wait().unwrap().success(), "{end:?}");
         assert_eq!(format!("{:?}", tcgetattr(&tty).unwrap()), before, "{end:?}");
     }
+}
+
+#[test]
+fn top_shows_keelsons_version() {
+    let runtime = Runtime::new().unwrap();
+    let server = runtime.block_on(Server::start(tools::ours(), &[])).unwrap();
+    let endpoint = format!("--endpoints={}", server.endpoint());
+    let top = |format| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
+        let output = command
+            .args([&endpoint, "top", "--once", "-w", format])
+            .output()
+            .unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let (table, version) = (top("simple"), env!("CARGO_PKG_VERSION"));
+    let last_column = table
+        .lines()
+        .skip(1)
+        .filter_map(|line| line.split_whitespace().last());
+    assert_eq!(
+        last_column.take(2).collect::<Vec<_>>(),
+        ["KEELSON", version],
+        "{table}"
+    );
+    let json: serde_json::Value = serde_json::from_str(&top("json")).unwrap();
+    assert_eq!(json["members"][0]["keelson_version"], version);
 }
 
 #[test]

@@ -28,6 +28,8 @@ pub struct MemberInsight {
     pub id: String,
     pub name: String,
     pub version: String,
+    /// Unknown for members of etcd, and of Keelson before 0.3.0.
+    pub keelson_version: Option<String>,
     /// The ID of the leader that this member follows.
     pub leader: String,
     pub is_learner: bool,

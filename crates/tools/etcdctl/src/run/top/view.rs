@@ -150,7 +150,7 @@ fn members(report: &Report, width: usize) -> Vec<Line> {
         ("QUOTA", 5),
     ];
     if width >= 100 {
-        columns.extend([("CLIENTS", 7), ("WATCHES", 7), ("LEASES", 6)]);
+        columns.extend([("CLIENTS", 7), ("WATCHES", 7), ("LEASES", 6), ("KEELSON", 7)]);
     }
     let first = first_width(&columns, width);
     let mut lines = vec![header(&columns, first)];
@@ -190,6 +190,7 @@ fn member_cells(report: &MemberReport) -> Vec<String> {
         count(member.connections),
         count(member.watchers),
         count(member.leases),
+        member.keelson_version.clone().unwrap_or_else(|| "-".to_owned()),
     ]
 }
 
