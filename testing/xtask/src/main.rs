@@ -13,6 +13,7 @@ const USAGE: &str = "\
 cargo xtask proto                generates the Rust code of the .proto files again, after a change
 cargo xtask reference [FOLDER]   fetch the etcd to compare with (into target/reference)
 cargo xtask compare              the tests that need that etcd: it is fetched, and shares clusters with ours or is compared
+cargo xtask advisories           checks the dependencies against the RustSec database (needs cargo-deny and the network)
 cargo xtask dist                 what is handed out, laid out by how it is used (into target/dist)
 cargo xtask clients              clients of other makes against ours (needs the registries of their languages)
 cargo xtask balancers            only its last part: etcdctl and Go's client behind HAProxy and nginx
@@ -26,6 +27,7 @@ fn main() -> ExitCode {
         Some("proto") => proto(),
         Some("reference") => reference(words.next().map(PathBuf::from)),
         Some("compare") => compare(),
+        Some("advisories") => advisories(),
         Some("dist") => dist(),
         Some("clients") => clients("run"),
         Some("balancers") => clients("balancers"),
@@ -70,6 +72,23 @@ fn compare() -> ExitCode {
     match cargo.is_ok_and(|status| status.success()) {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
+    }
+}
+
+/// Fails on each advisory that `deny.toml` does not accept. CI does not run this, because the result changes without a
+/// change of the code.
+fn advisories() -> ExitCode {
+    let deny = Command::new("cargo-deny")
+        .args(["--locked", "check", "advisories"])
+        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))
+        .status();
+    match deny {
+        Ok(status) if status.success() => ExitCode::SUCCESS,
+        Ok(_) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("cargo xtask advisories: cargo-deny: {error}; run `cargo install --locked cargo-deny`");
+            ExitCode::FAILURE
+        }
     }
 }
 
