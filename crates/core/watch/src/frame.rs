@@ -50,7 +50,7 @@ impl Frame {
         &self.events
     }
 
-    /// The plain message, for callers inside the process (JSON gateway, locks, elections).
+    /// The plain message, for locks and elections, which watch from inside the server.
     ///
     /// # Errors
     /// The stored bytes of an event are damaged.

@@ -50,6 +50,6 @@ pub mod waiting;
 
 pub use run::{RunError, check, run};
 
-/// The allocator of each program with a server. It is here because crate `etcd` is not optimized in profile release.
+/// The allocator of each program with a server.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -78,7 +78,7 @@ impl Default for Config {
             keep_alive_interval: None,
             keep_alive_timeout: KEEP_ALIVE_TIMEOUT,
             keep_alive_while_idle: false,
-            // Servers accept requests of this size by default.
+            // The default of etcd's client. By default, servers refuse requests above 1.5 MiB.
             max_send_bytes: 2 << 20,
             max_receive_bytes: i32::MAX as usize,
             namespace: Bytes::new(),
