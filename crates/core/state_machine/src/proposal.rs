@@ -8,10 +8,10 @@ use types::Arena;
 
 use crate::check;
 use crate::request::kind;
+use crate::wire::TXN;
 
 // Field numbers of `InternalRaftRequest`.
 const PUT: u32 = 4;
-pub(crate) const TXN: u32 = 6;
 const HEADER: u32 = 100;
 
 /// A request that becomes the data of a log entry.

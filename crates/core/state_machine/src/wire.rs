@@ -19,12 +19,13 @@ use prost::{Message, encode_length_delimiter};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{RequestOp, TxnRequest};
 
-use crate::proposal::TXN;
-
 // Field numbers in a `TxnRequest`.
 const COMPARE: u32 = 1;
 const SUCCESS: u32 = 2;
 const FAILURE: u32 = 3;
+/// The field number of a transaction in an `InternalRaftRequest`.
+pub(crate) const TXN: u32 = 6;
+
 // Field numbers in a `RequestOp`.
 const REQUEST_RANGE: u32 = 1;
 const REQUEST_PUT: u32 = 2;

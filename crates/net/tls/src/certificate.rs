@@ -3,31 +3,25 @@
 //! x509-parser parses it. Certificates that x509-parser accepts but Go's `crypto/x509` rejects are rejected
 //! here as well, most of them by [`strict_der`]: members that run etcd can't read them.
 
-use std::net::IpAddr;
-
 use rustls::DistinguishedName;
 use rustls::pki_types::CertificateDer;
 use x509_parser::asn1_rs::{Any, FromDer, Oid, Tag};
-use x509_parser::extensions::{ExtendedKeyUsage, GeneralName, ParsedExtension, X509Extension};
+use x509_parser::extensions::{ExtendedKeyUsage, ParsedExtension, X509Extension};
 use x509_parser::oid_registry as oid;
 use x509_parser::prelude::X509Certificate;
 use x509_parser::x509::X509Name;
 
 use crate::hosts::Constraints;
+use crate::names::Names;
 use crate::pem::elements;
 use crate::policies::Policies;
-use crate::strict_der;
+use crate::strict_der::{self, Malformed};
 
 /// An empty DER sequence.
 const EMPTY_SEQUENCE: &[u8] = &[0x30, 0];
 
 /// The nine flags of a key's usage that are defined.
 const KEY_USAGES: u16 = 0x1ff;
-
-/// The certificate can't be parsed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("x509: malformed certificate")]
-pub struct Malformed;
 
 #[derive(Clone, Debug)]
 pub struct Certificate {
@@ -80,18 +74,6 @@ pub struct PublicKey {
     pub algorithm: Vec<u8>,
     /// The key without its algorithm.
     pub bits: Vec<u8>,
-}
-
-/// The names in a certificate's subjectAltName extension.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Names {
-    /// They may begin with `*.`.
-    pub hosts: Vec<String>,
-    pub addresses: Vec<IpAddr>,
-    pub emails: Vec<String>,
-    pub uris: Vec<String>,
-    /// The extension as it is in the certificate; `None` if there is none.
-    pub raw: Option<Vec<u8>>,
 }
 
 /// The permitted uses of a certificate, as far as TLS is concerned.
@@ -267,41 +249,6 @@ fn is_essential(oid: &Oid<'_>) -> bool {
         oid::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER,
     ];
     essential.contains(oid)
-}
-
-impl Names {
-    fn read(names: &[GeneralName<'_>], raw: &[u8]) -> Result<Self, Malformed> {
-        let mut found = Names {
-            raw: Some(raw.to_vec()),
-            ..Names::default()
-        };
-        for name in names {
-            match name {
-                GeneralName::DNSName(name) => found.hosts.push(require_ascii(name)?),
-                GeneralName::RFC822Name(name) => found.emails.push(require_ascii(name)?),
-                GeneralName::URI(uri) => found.uris.push(require_ascii(uri)?),
-                GeneralName::IPAddress(bytes) => found.addresses.push(parse_address(bytes).ok_or(Malformed)?),
-                GeneralName::Invalid(tag, _) if matches!(tag.0, 1 | 2 | 6 | 7) => return Err(Malformed),
-                _ => {}
-            }
-        }
-        Ok(found)
-    }
-
-    fn is_empty(&self) -> bool {
-        self.hosts.is_empty() && self.addresses.is_empty() && self.emails.is_empty() && self.uris.is_empty()
-    }
-}
-
-/// Parses an address of four or sixteen bytes.
-pub fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
-}
-
-/// Rejects names with characters outside of ASCII.
-pub fn require_ascii(text: &str) -> Result<String, Malformed> {
-    text.is_ascii().then(|| text.to_owned()).ok_or(Malformed)
 }
 
 /// A serial number without leading zeros.

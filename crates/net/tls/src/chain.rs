@@ -24,7 +24,8 @@ use std::net::IpAddr;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use x509_parser::time::ASN1Time;
 
-use crate::certificate::{Certificate, Names};
+use crate::certificate::Certificate;
+use crate::names::Names;
 use crate::policies;
 use crate::signature::{self, BadSignature};
 
@@ -343,7 +344,10 @@ pub fn check_validity(certificate: &Certificate, now: i64) -> Result<(), Refusal
 
 /// Checks that the policies, purposes and name constraints of the whole chain allow `purpose`.
 fn check_restrictions(chain: &[&Certificate], purpose: Purpose<'_>) -> Result<(), Refusal> {
-    if !policies::are_valid(chain) {
+    let policies = chain
+        .iter()
+        .map(|link| (&link.policies, link.issuer == link.subject));
+    if !policies::are_valid(&policies.collect::<Vec<_>>()) {
         return Err(Refusal::Policy);
     }
     let serves = |certificate: &&Certificate| {

@@ -7,7 +7,8 @@ use std::net::IpAddr;
 
 use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
-use crate::certificate::{Malformed, Names, parse_address, require_ascii};
+use crate::names::{Names, parse_address, require_ascii};
+use crate::strict_der::Malformed;
 
 impl Names {
     /// Whether the certificate is valid for a host name or an address. A `*` stands for exactly one label,

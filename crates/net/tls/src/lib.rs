@@ -31,6 +31,7 @@ mod files;
 mod hosts;
 mod issue;
 mod keys;
+mod names;
 pub mod pem;
 mod policies;
 mod protocol;
@@ -46,7 +47,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 pub use address::{AddressError, check_address};
-pub use certificate::{Certificate, Malformed};
+pub use certificate::Certificate;
 pub use chain::{Authorities, Purpose, Refusal};
 pub use client::Client;
 pub use describe::{cause, describe};
@@ -55,6 +56,7 @@ pub use issue::{IssueError, IssuedCertificate, NewCertificate};
 pub use protocol::{Protocols, Suite, SuiteError, Version};
 pub use self_signed::{SelfSignedError, self_signed};
 pub use server::{ClientCertificate, RevocationWatch, Server};
+pub use strict_der::Malformed;
 pub use tokio_rustls::server::TlsStream;
 
 /// The application protocols that are offered in the handshake (ALPN), the preferred one first.

@@ -7,7 +7,7 @@
 
 use x509_parser::extensions::ParsedExtension;
 
-use crate::certificate::{Certificate, Malformed};
+use crate::strict_der::Malformed;
 
 type Oid = Vec<u8>;
 
@@ -80,19 +80,18 @@ impl ActivePolicy {
     }
 }
 
-/// Checks the policies of a chain, which begins with the presented certificate and ends with a trusted one.
-pub fn are_valid(chain: &[&Certificate]) -> bool {
+/// Checks the policies of a chain, which begins with the presented certificate and ends with a trusted one. With the
+/// policies of each certificate comes whether its issuer and subject are the same.
+pub fn are_valid(chain: &[(&Policies, bool)]) -> bool {
     let count = chain.len().saturating_sub(1);
-    let Some(last) = chain[..count].first() else {
+    let Some((last, _)) = chain[..count].first() else {
         return true;
     };
     let mut held = vec![ActivePolicy::new(ANY_POLICY)];
     let [mut explicit, mut mapping, mut any] = [count as u32 + 1; 3];
     let mut all_have_one = true;
-    for (place, certificate) in chain[..count].iter().enumerate().rev() {
-        let policies = &certificate.policies;
+    for (place, &(policies, is_self_issued)) in chain[..count].iter().enumerate().rev() {
         let is_last = place == 0;
-        let is_self_issued = certificate.issuer == certificate.subject;
         all_have_one &= !policies.names.is_empty();
         held = next(&held, policies, any > 0 || !is_last && is_self_issued);
         if is_last {
@@ -111,7 +110,7 @@ pub fn are_valid(chain: &[&Certificate]) -> bool {
             *counter = limit.map_or(*counter, |limit| limit.min(*counter));
         }
     }
-    let is_demanded = explicit <= 1 || last.policies.explicit_after == Some(0);
+    let is_demanded = explicit <= 1 || last.explicit_after == Some(0);
     !is_demanded || !held.is_empty()
 }
 

@@ -10,6 +10,11 @@ use x509_parser::oid_registry as oid;
 
 use Form::{Fields, List, NonEmptyList, Optional, Value};
 
+/// The certificate can't be parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("x509: malformed certificate")]
+pub struct Malformed;
+
 /// The required form of an element. The numbers are tag bytes.
 enum Form {
     /// Its tag and content pass this test.

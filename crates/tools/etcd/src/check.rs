@@ -9,24 +9,7 @@ use serde::Serialize;
 use settings::{Config, Url, show_cluster};
 use types::go;
 
-use crate::flags::{FLAGS, Flag, Settings, Source};
-
-/// Output format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OutputFormat {
-    Table,
-    Json,
-}
-
-impl OutputFormat {
-    pub fn parse(name: &str) -> Option<Self> {
-        match name {
-            "table" => Some(OutputFormat::Table),
-            "json" => Some(OutputFormat::Json),
-            _ => None,
-        }
-    }
-}
+use crate::flags::{FLAGS, Flag, OutputFormat, Settings, Source};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Row {

@@ -34,7 +34,6 @@ pub use help::{USAGE, help};
 pub use table::{FLAGS, Flag, Flags, Support};
 pub use value::{Kind, parse_time, without_url_extras};
 
-use crate::check::OutputFormat;
 use crate::first_user::{PASSWORD, PASSWORD_FILE};
 use file::Setting;
 use past::Replacement;
@@ -47,6 +46,23 @@ pub enum Invocation {
     Serve(Box<Settings>),
     /// Print the settings that a server would have, and start none.
     Check(Box<Settings>, OutputFormat),
+}
+
+/// The output format of `check-config`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OutputFormat {
+    Table,
+    Json,
+}
+
+impl OutputFormat {
+    pub fn parse(name: &str) -> Option<Self> {
+        match name {
+            "table" => Some(OutputFormat::Table),
+            "json" => Some(OutputFormat::Json),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -36,10 +36,9 @@ use signal_hook::low_level::emulate_default_handler;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info, warn};
 
-use check::OutputFormat;
 use config::Invalid;
 use first_user::FirstUser;
-use flags::{Invocation, Note, Refusal, Settings, USAGE};
+use flags::{Invocation, Note, OutputFormat, Refusal, Settings, USAGE};
 use systemd::Systemd;
 
 /// Signals that end a process by default. etcd ignores them, because Go does.

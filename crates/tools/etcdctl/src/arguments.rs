@@ -10,6 +10,7 @@
 use std::ffi::OsString;
 
 use clap::{Args, Parser, Subcommand};
+use types::go;
 
 /// A command line client for etcd.
 #[derive(Debug, Parser)]
@@ -38,22 +39,22 @@ pub struct Global {
     #[arg(long, global = true)]
     pub hex: bool,
     /// Timeout for the login, and the least time to wait for a connection unless --command-timeout is set.
-    #[arg(long, global = true, default_value = "2s", value_parser = crate::parse::duration)]
+    #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration)]
     pub dial_timeout: std::time::Duration,
     /// Timeout for the connection, and then for each request of a short command.
-    #[arg(long, global = true, default_value = "5s", value_parser = crate::parse::duration)]
+    #[arg(long, global = true, default_value = "5s", value_parser = go::parse_duration)]
     pub command_timeout: std::time::Duration,
     /// Idle time after which a ping is sent to the server.
-    #[arg(long, global = true, default_value = "2s", value_parser = crate::parse::duration)]
+    #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration)]
     pub keepalive_time: std::time::Duration,
     /// Timeout for the response to a ping.
-    #[arg(long, global = true, default_value = "6s", value_parser = crate::parse::duration)]
+    #[arg(long, global = true, default_value = "6s", value_parser = go::parse_duration)]
     pub keepalive_timeout: std::time::Duration,
     /// Maximum size of a request in bytes; 0 is the default of 2 MiB.
-    #[arg(long, global = true, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, global = true, default_value = "0", value_parser = integer)]
     pub max_request_bytes: i64,
     /// Maximum size of a response in bytes; 0 means no limit.
-    #[arg(long, global = true, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, global = true, default_value = "0", value_parser = integer)]
     pub max_recv_bytes: i64,
     /// Connect without TLS to endpoints without a scheme, unless a certificate is given.
     #[arg(long, global = true, default_value = "true")]
@@ -186,7 +187,7 @@ pub struct Get {
     #[arg(long, default_value = "")]
     pub sort_by: String,
     /// Maximum number of keys; 0 means all.
-    #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     pub limit: i64,
     /// Select all keys with this prefix.
     #[arg(long)]
@@ -195,7 +196,7 @@ pub struct Get {
     #[arg(long)]
     pub from_key: bool,
     /// Read the state at this revision.
-    #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     pub rev: i64,
     /// Return only the keys.
     #[arg(long)]
@@ -207,16 +208,16 @@ pub struct Get {
     #[arg(long)]
     pub print_value_only: bool,
     /// Minimum create revision.
-    #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     pub min_create_rev: i64,
     /// Maximum create revision.
-    #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     pub max_create_rev: i64,
     /// Minimum modification revision.
-    #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     pub min_mod_rev: i64,
     /// Maximum modification revision.
-    #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     pub max_mod_rev: i64,
     /// Stream the results; requires a server with version 3.7.
     #[arg(long)]
@@ -305,7 +306,7 @@ pub struct Watch {
     #[arg(long)]
     pub prefix: bool,
     /// First revision to watch.
-    #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     pub rev: i64,
     /// Print the previous key-value pair of each change.
     #[arg(long)]
@@ -360,7 +361,7 @@ pub struct Ls {
     #[arg(long, short)]
     pub long: bool,
     /// Read the state at this revision.
-    #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     pub rev: i64,
 }
 
@@ -373,7 +374,7 @@ pub struct Tree {
     #[arg(long, default_value = "/")]
     pub separator: String,
     /// Maximum depth; 0 means all levels.
-    #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     pub depth: i64,
 }
 
@@ -386,7 +387,7 @@ pub struct Du {
     #[arg(long, default_value = "/")]
     pub separator: String,
     /// Maximum depth.
-    #[arg(long, default_value = "1", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "1", value_parser = integer)]
     pub depth: i64,
 }
 
@@ -396,7 +397,7 @@ pub struct History {
     #[arg(hide = true)]
     pub words: Vec<OsString>,
     /// Maximum number of values, newest first; 0 means all that are not compacted.
-    #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     pub limit: i64,
 }
 
@@ -457,7 +458,7 @@ pub enum Endpoint {
     /// Prints the hash of each endpoint's key-value history
     Hashkv {
         /// Revision up to which to hash; 0 means the latest.
-        #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+        #[arg(long, default_value = "0", value_parser = integer)]
         rev: i64,
     },
 }
@@ -473,7 +474,7 @@ pub struct Top {
     #[arg(long, default_value = "rate")]
     pub sort: String,
     /// Time between two reports.
-    #[arg(long, default_value = "2s", value_parser = crate::parse::duration)]
+    #[arg(long, default_value = "2s", value_parser = go::parse_duration)]
     pub interval: std::time::Duration,
 }
 
@@ -535,10 +536,10 @@ pub struct MakeMirror {
     #[arg(long, default_value = "")]
     pub prefix: String,
     /// First revision to copy; older keys are assumed to exist in the destination.
-    #[arg(long, default_value = "0", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     pub rev: i64,
     /// Maximum number of changes in a transaction.
-    #[arg(long, default_value = "128", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "128", value_parser = integer)]
     pub max_txn_ops: i64,
     /// Prefix in the destination instead of --prefix.
     #[arg(long, default_value = "")]
@@ -572,7 +573,7 @@ pub struct Lock {
     #[arg(hide = true)]
     pub words: Vec<OsString>,
     /// Time to live of the lock in seconds if this process dies.
-    #[arg(long, default_value = "10", value_parser = crate::parse::integer)]
+    #[arg(long, default_value = "10", value_parser = integer)]
     pub ttl: i64,
 }
 
@@ -734,4 +735,12 @@ pub enum WatchLine {
 pub struct OnlyGlobal {
     #[command(flatten)]
     pub global: Global,
+}
+
+/// Parses an integer in Go's syntax.
+fn integer(text: &str) -> Result<i64, String> {
+    go::parse_int(text).map_err(|error| match error {
+        go::NumberError::Syntax => "it is not a number".into(),
+        go::NumberError::Range => "it is too large".into(),
+    })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::output::{hex, quoted};
+use types::print::{hex, quoted};
 
 /// The keys with a prefix as a tree of limited depth.
 #[derive(Clone, Debug, PartialEq)]

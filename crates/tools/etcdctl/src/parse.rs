@@ -4,13 +4,11 @@
 //! instead, but not by both.
 
 use std::ffi::OsString;
-use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, Command, CommandFactory, FromArgMatches};
 use cli::surplus;
-use types::go;
 
 use crate::arguments::{Command as Chosen, CommandLine, Get, Group, Put, Role, Watch};
 use crate::failure::{Failure, Status};
@@ -295,21 +293,10 @@ fn unknown_flag(arg: String, words: &[OsString]) -> (String, String) {
     (format!("unknown shorthand flag: '{short}' in {word}"), word)
 }
 
-/// Parses an integer in Go's syntax.
-pub fn integer(text: &str) -> Result<i64, String> {
-    go::parse_int(text).map_err(|error| match error {
-        go::NumberError::Syntax => "it is not a number".into(),
-        go::NumberError::Range => "it is too large".into(),
-    })
-}
-
-/// Parses a duration in Go's syntax.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    go::parse_duration(text)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::arguments::Lease;
 

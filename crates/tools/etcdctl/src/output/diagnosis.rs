@@ -3,7 +3,7 @@
 use doctor::{Finding, Gravity, Language, Text};
 use terminal::{Line, Style, display_width, escape};
 
-use super::table::Table;
+use super::rows::Table;
 
 /// What `doctor` has found.
 #[derive(Debug)]

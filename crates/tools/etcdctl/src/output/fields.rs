@@ -3,7 +3,7 @@
 use proto::etcdserverpb::{self as pb, response_op::Response};
 use proto::mvccpb::KeyValue;
 
-use super::{Health, Output};
+use super::model::{Health, Output};
 use types::print::{quoted, took};
 
 /// Returns `None` for results that etcd's etcdctl does not print in this format.

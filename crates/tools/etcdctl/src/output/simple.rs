@@ -5,10 +5,10 @@ use std::io::Write;
 use proto::authpb::permission;
 use proto::etcdserverpb::{self as pb, response_op::Response};
 use proto::mvccpb::{KeyValue, event::EventType};
+use types::print::{self as lines, hex};
 
-use types::print as lines;
-
-use super::{Health, Output, Style, hex, table};
+use super::model::{Health, Output, Style};
+use super::table;
 use crate::key_tree::Usage;
 
 pub fn render(output: &Output, style: Style) -> Vec<u8> {

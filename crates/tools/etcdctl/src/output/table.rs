@@ -2,14 +2,10 @@
 
 use proto::etcdserverpb as pb;
 
-use super::{Health, Output};
+use super::model::{Health, Output};
+use super::rows::Table;
 use crate::key_tree::Usage;
 use types::print::{self, size, took};
-
-pub struct Table {
-    pub header: Vec<&'static str>,
-    pub rows: Vec<Vec<String>>,
-}
 
 /// Returns `None` for results that have no rows.
 pub fn render(output: &Output) -> Option<Vec<u8>> {
@@ -124,12 +120,5 @@ fn usages(all: &[Usage]) -> Table {
     Table {
         header: vec!["PREFIX", "KEYS", "SIZE"],
         rows: all.iter().map(row).collect(),
-    }
-}
-
-impl Table {
-    /// One line per row, with its cells joined by commas.
-    pub fn to_lines(&self) -> String {
-        self.rows.iter().map(|row| row.join(", ") + "\n").collect()
     }
 }

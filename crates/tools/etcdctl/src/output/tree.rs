@@ -13,7 +13,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage};
 use proto::etcdserverpb as pb;
 
-use super::{Health, Output};
+use super::model::{Health, Output};
 use crate::key_tree::Node;
 use types::print::took;
 

@@ -1,0 +1,13 @@
+//! Cells with a header, before they are formatted.
+
+pub struct Table {
+    pub header: Vec<&'static str>,
+    pub rows: Vec<Vec<String>>,
+}
+
+impl Table {
+    /// One line per row, with its cells joined by commas.
+    pub fn to_lines(&self) -> String {
+        self.rows.iter().map(|row| row.join(", ") + "\n").collect()
+    }
+}
