@@ -2,271 +2,23 @@
 //! do I/O, because none of its dependencies can.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
 
-/// The crates of this workspace that each crate may depend on directly. A new dependency is a decision: add
-/// it here, and explain it in ARCHITECTURE.md.
-const ALLOWED: &[(&str, &[&str])] = &[
-    // Vocabulary and codecs.
-    ("types", &[]),
-    ("proto", &[]),
-    ("grpc", &["proto", "watch"]),
-    ("cli", &["types"]),
-    ("terminal", &[]),
-    // Core.
-    ("mvcc", &["types", "proto"]),
-    ("lease", &["types"]),
-    ("auth", &["types", "proto"]),
-    ("watch", &["types", "proto"]),
-    ("prefix_usage", &[]),
-    ("consensus", &["types", "proto"]),
-    ("state_machine", &["types", "proto", "mvcc", "lease", "auth"]),
-    ("raft_node", &["types", "proto", "consensus"]),
-    ("json_gateway", &["proto"]),
-    ("lock_queue", &["proto"]),
-    ("fair_queue", &[]),
-    ("doctor", &["types"]),
-    // Files, connections and formats.
-    ("disk", &[]),
-    ("failpoint", &["types"]),
-    ("logging", &[]),
-    ("wal", &["types", "proto", "disk"]),
-    ("store", &["types", "proto", "mvcc", "disk"]),
-    ("bbolt", &["disk"]),
-    ("tasks", &[]),
-    ("dialer", &["tasks"]),
-    ("tls", &["tasks", "dialer"]),
-    ("http2", &[]),
-    ("http2_limits", &["http2"]),
-    ("grpc_encoding", &[]),
-    ("diagnostics", &["types", "proto"]),
-    ("peer", &["types", "proto", "disk", "tasks", "dialer", "tls"]),
-    (
-        "discovery",
-        &["types", "proto", "grpc", "tasks", "dialer", "tls", "peer"],
-    ),
-    (
-        "snapshot_db",
-        &[
-            "types",
-            "proto",
-            "mvcc",
-            "state_machine",
-            "disk",
-            "store",
-            "bbolt",
-        ],
-    ),
-    ("state_transfer", &["types", "proto", "mvcc", "disk", "store"]),
-    // A member.
-    ("initial_cluster", &["types", "state_machine", "dialer"]),
-    (
-        "settings",
-        &[
-            "types",
-            "auth",
-            "logging",
-            "tls",
-            "peer",
-            "discovery",
-            "initial_cluster",
-        ],
-    ),
-    (
-        "data_dir",
-        &[
-            "types",
-            "proto",
-            "mvcc",
-            "lease",
-            "consensus",
-            "state_machine",
-            "disk",
-            "logging",
-            "wal",
-            "store",
-            "snapshot_db",
-            "state_transfer",
-            "initial_cluster",
-        ],
-    ),
-    (
-        "metrics",
-        &["types", "proto", "state_machine", "diagnostics", "settings"],
-    ),
-    (
-        "replica",
-        &[
-            "tasks",
-            "types",
-            "proto",
-            "mvcc",
-            "lease",
-            "auth",
-            "watch",
-            "prefix_usage",
-            "consensus",
-            "state_machine",
-            "raft_node",
-            "disk",
-            "failpoint",
-            "wal",
-            "store",
-            "tls",
-            "peer",
-            "snapshot_db",
-            "state_transfer",
-            "initial_cluster",
-            "settings",
-            "data_dir",
-            "metrics",
-        ],
-    ),
-    (
-        "server",
-        &[
-            "tasks",
-            "types",
-            "proto",
-            "grpc",
-            "mvcc",
-            "lease",
-            "auth",
-            "watch",
-            "prefix_usage",
-            "consensus",
-            "state_machine",
-            "json_gateway",
-            "lock_queue",
-            "fair_queue",
-            "doctor",
-            "disk",
-            "failpoint",
-            "logging",
-            "store",
-            "dialer",
-            "tls",
-            "http2",
-            "http2_limits",
-            "grpc_encoding",
-            "diagnostics",
-            "peer",
-            "discovery",
-            "snapshot_db",
-            "initial_cluster",
-            "settings",
-            "data_dir",
-            "metrics",
-            "replica",
-        ],
-    ),
-    // Clients and programs.
-    (
-        "client",
-        &["types", "proto", "lock_queue", "tasks", "dialer", "tls"],
-    ),
-    (
-        "proxy",
-        &[
-            "tasks",
-            "types",
-            "proto",
-            "grpc",
-            "dialer",
-            "tls",
-            "http2",
-            "http2_limits",
-            "grpc_encoding",
-            "diagnostics",
-            "client",
-        ],
-    ),
-    (
-        "etcd",
-        &[
-            "tasks",
-            "types",
-            "cli",
-            "proto",
-            "terminal",
-            "disk",
-            "failpoint",
-            "logging",
-            "dialer",
-            "tls",
-            "diagnostics",
-            "settings",
-            "server",
-            "client",
-            "proxy",
-        ],
-    ),
-    (
-        "etcdctl",
-        &[
-            "types", "proto", "doctor", "cli", "terminal", "dialer", "tls", "client",
-        ],
-    ),
-    (
-        "etcdutl",
-        &[
-            "types",
-            "cli",
-            "disk",
-            "logging",
-            "snapshot_db",
-            "initial_cluster",
-            "data_dir",
-        ],
-    ),
-    // Testing.
-    ("testkit", &[]),
-    ("proto_codegen", &[]),
-    (
-        "simulator",
-        &[
-            "types",
-            "proto",
-            "mvcc",
-            "lease",
-            "watch",
-            "consensus",
-            "state_machine",
-            "raft_node",
-            "disk",
-            "wal",
-            "store",
-            "snapshot_db",
-            "state_transfer",
-            "initial_cluster",
-            "data_dir",
-        ],
-    ),
+/// The folders of `crates`, from the lowest layer to the highest.
+const LAYERS: [&str; 6] = ["core", "support", "storage", "net", "member", "tools"];
+
+/// The test crates that must stay independent of what they check, and the crates of this workspace that they may use.
+const INDEPENDENT: &[(&str, &[&str])] = &[
+    ("testkit", &["types"]),
     ("conformance", &["proto", "grpc", "tls", "testkit"]),
     ("docs_tests", &["types", "testkit"]),
-    ("benchmark", &["proto", "grpc", "dialer", "testkit"]),
-    ("xtask", &[]),
+    ("benchmark", &["types", "proto", "grpc", "dialer", "testkit"]),
 ];
 
-/// Crates without I/O, async code, clocks and randomness.
-const CORE: &[&str] = &[
-    "types",
-    "proto",
-    "mvcc",
-    "lease",
-    "auth",
-    "watch",
-    "prefix_usage",
-    "consensus",
-    "state_machine",
-    "raft_node",
-    "json_gateway",
-    "lock_queue",
-    "fair_queue",
-    "doctor",
-];
+const ARCHITECTURE: &str = include_str!("../../../ARCHITECTURE.md");
 
 /// Crates that would bring I/O or an async runtime into the core.
 const NOT_IN_CORE: &[&str] = &[
@@ -277,9 +29,46 @@ const NOT_IN_CORE: &[&str] = &[
     "mio",
     "socket2",
     "rustix",
-    "disk",
     "futures-util",
 ];
+
+fn packages() -> Vec<Value> {
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
+        .output()
+        .expect("cargo runs, it runs this test");
+    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
+    metadata["packages"].as_array().expect("packages").clone()
+}
+
+/// The crates below `crates`, with the positions of their folders in [`LAYERS`].
+fn layers() -> BTreeMap<String, usize> {
+    let layer = |package: &Value| {
+        let manifest = Path::new(package["manifest_path"].as_str().expect("a path"));
+        let folder = manifest.ancestors().nth(2).expect("a folder");
+        let layer = LAYERS.iter().position(|layer| folder.ends_with(layer));
+        assert!(
+            layer.is_some() || folder.ends_with("testing"),
+            "{manifest:?} is in no layer"
+        );
+        Some((package["name"].as_str().expect("a name").to_owned(), layer?))
+    };
+    packages().iter().filter_map(layer).collect()
+}
+
+/// The crates that the code map has for a folder, with the text in their parentheses.
+fn code_map(folder: &str) -> BTreeMap<&'static str, &'static str> {
+    let (_, section) = ARCHITECTURE
+        .split_once(&format!("### `crates/{folder}`"))
+        .expect("a section for each folder");
+    let (section, _) = section.split_once("\n### ").expect("a further section");
+    let entry = |entry: &'static str| {
+        let (name, rest) = entry.split_once("**").expect("a name in bold");
+        let users = rest.strip_prefix(" (").and_then(|rest| rest.split_once(')'));
+        (name, users.map_or("", |(users, _)| users))
+    };
+    section.split("\n* **").skip(1).map(entry).collect()
+}
 
 /// This workspace's crates with the names of their dependencies, except those for development.
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
@@ -289,13 +78,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 /// This workspace's crates with the names of those dependencies whose kind is selected. The kind is `dev`,
 /// `build` or null.
 fn dependencies_of(is_selected: fn(&Value) -> bool) -> BTreeMap<String, BTreeSet<String>> {
-    let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
-        .output()
-        .expect("cargo runs, it runs this test");
-    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
-    let packages = metadata["packages"].as_array().expect("packages");
-    packages
+    packages()
         .iter()
         .map(|package| {
             let dependencies = package["dependencies"].as_array().expect("dependencies");
@@ -313,13 +96,47 @@ fn dependencies_of(is_selected: fn(&Value) -> bool) -> BTreeMap<String, BTreeSet
 
 #[test]
 fn crates_depend_downwards_only() {
+    let (dependencies, layers) = (dependencies(), layers());
+    for (name, layer) in &layers {
+        for ours in dependencies[name]
+            .iter()
+            .filter(|name| dependencies.contains_key(*name))
+        {
+            let is_below = layers.get(ours).is_some_and(|other| other <= layer);
+            assert!(is_below, "{name} must not depend on {ours}");
+        }
+    }
+}
+
+#[test]
+fn code_map_lists_every_crate_and_its_users() {
+    let (dependencies, layers) = (dependencies(), layers());
+    for (layer, folder) in LAYERS.into_iter().enumerate() {
+        let map = code_map(folder);
+        let crates = layers.iter().filter(|(_, other)| **other == layer);
+        let crates: Vec<_> = crates.map(|(name, _)| name.as_str()).collect();
+        assert_eq!(
+            Vec::from_iter(map.keys().copied()),
+            crates,
+            "crates/{folder} in ARCHITECTURE.md"
+        );
+        for (name, listed) in map.into_iter().filter(|(_, listed)| *listed != "most") {
+            let listed: BTreeSet<_> = listed.split_terminator(',').map(str::trim).collect();
+            let users = layers.keys().filter(|user| dependencies[*user].contains(name));
+            let users: BTreeSet<_> = users.map(String::as_str).collect();
+            assert_eq!(listed, users, "the users of {name} in ARCHITECTURE.md");
+        }
+    }
+}
+
+#[test]
+fn test_crates_are_independent_of_the_server() {
     let dependencies = dependencies();
-    let allowed: BTreeMap<_, _> = ALLOWED.iter().copied().collect();
-    for (name, names) in &dependencies {
-        let allowed = allowed
-            .get(name.as_str())
-            .unwrap_or_else(|| panic!("crate {name} is not on the map"));
-        for ours in names.iter().filter(|name| dependencies.contains_key(*name)) {
+    for (name, allowed) in INDEPENDENT {
+        for ours in dependencies[*name]
+            .iter()
+            .filter(|name| dependencies.contains_key(*name))
+        {
             assert!(
                 allowed.contains(&ours.as_str()),
                 "{name} must not depend on {ours}"
@@ -331,11 +148,11 @@ fn crates_depend_downwards_only() {
 #[test]
 fn core_crates_have_no_io() {
     let dependencies = dependencies();
-    for name in CORE {
+    for (name, _) in layers().iter().filter(|(_, layer)| LAYERS[**layer] == "core") {
         for banned in NOT_IN_CORE {
             assert!(
-                !dependencies[*name].contains(*banned),
-                "{name} is below the line and must not use {banned}"
+                !dependencies[name].contains(*banned),
+                "{name} is in the core and must not use {banned}"
             );
         }
     }

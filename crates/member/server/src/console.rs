@@ -9,8 +9,8 @@
 //!
 //! Keys can be changed only with `--console-writes`: see [`write`].
 //!
-//! The page is plain HTML, CSS and JavaScript, without anything from other servers. It writes all names as text, and
-//! the content security policy forbids scripts that are not files of the console.
+//! The page, in the crate's folder `web`, is plain HTML, CSS and JavaScript, without anything from other servers. It writes
+//! all names as text, and the content security policy forbids scripts that are not files of the console.
 //!
 //! [`crate::http::decide`] says who sees what. A page of another site can't use the console: browsers don't send the
 //! token by themselves, and no header allows other origins. If the name of that site resolves to this server (DNS
