@@ -13,7 +13,6 @@ use x509_parser::x509::X509Name;
 
 use crate::hosts::Constraints;
 use crate::names::Names;
-use crate::pem::elements;
 use crate::policies::Policies;
 use crate::strict_der::{self, Malformed};
 
@@ -166,15 +165,6 @@ impl Certificate {
                 is_supported = !self.names.is_empty();
             }
             ParsedExtension::NameConstraints(constraints) => {
-                // x509-parser stops at a list of subtrees that it can't read. Go accepts nothing but these lists.
-                let lists = nested_element(extension.value, &[])
-                    .and_then(elements)
-                    .ok_or(Malformed)?;
-                let read = [&constraints.permitted_subtrees, &constraints.excluded_subtrees];
-                let has_subtrees = |list: &&Any<'_>| !list.data.is_empty();
-                if lists.iter().filter(has_subtrees).count() != read.into_iter().flatten().count() {
-                    return Err(Malformed);
-                }
                 let (constraints, is_whole) = Constraints::read(constraints)?;
                 self.constraints = Some(constraints);
                 is_supported = is_whole;

@@ -8,7 +8,7 @@ use x509_parser::asn1_rs::{Any, FromDer, Oid};
 use x509_parser::extensions::X509Extension;
 use x509_parser::oid_registry as oid;
 
-use Form::{Fields, List, NonEmptyList, Optional, Value};
+use Form::{End, Fields, List, NonEmptyList, Optional, Value};
 
 /// The certificate can't be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,6 +26,8 @@ enum Form {
     NonEmptyList(u8, &'static Form),
     /// A field that is present if the next element has this tag.
     Optional(u8, &'static Form),
+    /// No further field follows.
+    End,
 }
 
 const SEQUENCE: u8 = 0x30;
@@ -70,6 +72,7 @@ const NAME_CONSTRAINTS: Form = Fields(
     &[
         Optional(0xa0, &List(0xa0, &SUBTREE)),
         Optional(0xa1, &List(0xa1, &SUBTREE)),
+        End,
     ],
 );
 const BASIC_CONSTRAINTS: Form = Fields(SEQUENCE, &[Optional(0x01, &BOOLEAN), Optional(0x02, &INTEGER)]);
@@ -116,10 +119,10 @@ pub fn is_extension(extension: &X509Extension<'_>) -> bool {
 impl Form {
     /// The DER after the first element, if that has this form.
     fn skip<'a>(&self, der: &'a [u8]) -> Option<&'a [u8]> {
-        if let Optional(tag, _) = self
-            && der.first() != Some(tag)
-        {
-            return Some(der);
+        match self {
+            Optional(tag, _) if der.first() != Some(tag) => return Some(der),
+            End if der.is_empty() => return Some(der),
+            _ => {}
         }
         let (tag, content, rest) = split_first(der)?;
         let is_valid = match *self {
@@ -134,6 +137,7 @@ impl Form {
             List(wanted, form) => tag == wanted && form.fits_all(content),
             NonEmptyList(wanted, form) => tag == wanted && !content.is_empty() && form.fits_all(content),
             Optional(_, form) => form.skip(der).is_some(),
+            End => false,
         };
         is_valid.then_some(rest)
     }
