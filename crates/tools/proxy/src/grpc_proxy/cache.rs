@@ -160,6 +160,7 @@ fn begins_before_end(key: &[u8], (first, end): (&[u8], &[u8])) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use proto::mvccpb::KeyValue;
 
     use super::*;
@@ -230,7 +231,7 @@ mod tests {
         cache.add(None, &request("a", ""), &response(1), 0);
         let change = cache.change(std::future::pending::<()>(), |cache| cache.invalidate(b"a", b""));
         let mut change = Box::pin(change);
-        assert!(futures_util::poll!(change.as_mut()).is_pending());
+        assert!(change.as_mut().now_or_never().is_none());
         assert!(cache.get(None, &request("a", "")).is_ok());
         drop(change);
         assert!(cache.get(None, &request("a", "")).is_err());
