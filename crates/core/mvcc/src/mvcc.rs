@@ -1,7 +1,7 @@
 //! The state that readers and the apply loop share, and views of it at a fixed revision.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -21,6 +21,7 @@ pub struct Mvcc {
     pub(crate) values: Arc<dyn Values>,
     pub(crate) hashes: CompactionHashes,
     pub(crate) bump_row: Mutex<Option<Revision>>,
+    pub(crate) wait_for_repair: OnceLock<fn(u32) -> bool>,
     current: AtomicI64,
     compacted: AtomicI64,
     /// The compact revision of the last history that replaced this one; -1 if none did.
@@ -47,10 +48,17 @@ impl Mvcc {
             values,
             hashes: CompactionHashes::default(),
             bump_row: Mutex::default(),
+            wait_for_repair: OnceLock::new(),
             current: AtomicI64::new(current),
             compacted: AtomicI64::new(compacted),
             replaced_at: AtomicI64::new(-1),
         })
+    }
+
+    /// Lets a [`WriteTxn`](crate::WriteTxn), which cannot be undone, wait for a damaged value. `wait` gets the number of
+    /// earlier attempts, and returns whether to read the value again. Only the first call has an effect.
+    pub fn set_wait_for_repair(&self, wait: fn(u32) -> bool) {
+        let _ = self.wait_for_repair.set(wait);
     }
 
     /// The newest main revision that may be read.

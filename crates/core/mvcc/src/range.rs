@@ -413,13 +413,24 @@ impl Reader<'_> {
             match pending(&run[0]) {
                 Some(_) => out.extend(run.iter().filter_map(pending).map(Bytes::copy_from_slice)),
                 None => self
-                    .mvcc
-                    .values
-                    .get_many(run, wait, out)
+                    .stored_values(run, wait, out)
                     .map_err(|err| self.explain(err))?,
             }
         }
         Ok(())
+    }
+
+    fn stored_values(&self, revs: &[Revision], wait: Wait, out: &mut Vec<Bytes>) -> Result<(), ReadError> {
+        let (len, mut attempts) = (out.len(), 0);
+        let is_writer = self.pending.is_some();
+        let waits = |attempts| self.mvcc.wait_for_repair.get().is_some_and(|wait| wait(attempts));
+        loop {
+            match self.mvcc.values.get_many(revs, wait, out) {
+                Err(ReadError::Damaged(_)) if is_writer && waits(attempts) => out.truncate(len),
+                result => return result,
+            }
+            attempts += 1;
+        }
     }
 
     /// Locks the index and calls `look` with it. Fails if a compaction has passed the revision, because the

@@ -31,7 +31,7 @@ pub enum ReadError {
     /// The store does not have the revision, or no longer has it.
     #[error("revision {0} does not exist or was compacted")]
     Gone(Revision),
-    /// The disk returned an error, or the bytes are damaged. The member must stop.
+    /// The disk returned an error, or the bytes are damaged.
     #[error("the store is damaged: {0}")]
     Damaged(String),
 }

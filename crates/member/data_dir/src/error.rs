@@ -117,6 +117,18 @@ impl StorageError {
         matches!(self, StorageError::Log(wal::OpenError::Locked { .. }))
     }
 
+    /// Whether the log was read, and the store is damaged, ends before the log begins, or is missing.
+    pub fn needs_another_store(&self) -> bool {
+        use store::OpenError::{Damaged, Gap};
+        matches!(
+            self,
+            StorageError::Store(Damaged(_) | Gap { .. })
+                | StorageError::SnapshotMissing { .. }
+                | StorageError::StateMissing { .. }
+                | StorageError::Install(InstallError::Changes(state_transfer::LoadError::Damaged { .. }))
+        )
+    }
+
     /// For `map_err`: an error in the directory of a member that has started without data.
     pub(crate) fn unchecked(dir: &DataDir) -> impl FnOnce(StorageError) -> Self {
         move |error| StorageError::Unchecked {

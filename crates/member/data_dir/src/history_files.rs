@@ -20,9 +20,14 @@ pub struct HistoryFiles {
 
 impl HistoryFiles {
     pub fn new(disk: Arc<dyn Disk>, dir: &DataDir) -> Self {
+        HistoryFiles::with_store(disk, dir, &dir.store())
+    }
+
+    /// For a store that is not in its place yet.
+    pub(crate) fn with_store(disk: Arc<dyn Disk>, dir: &DataDir, store: &Path) -> Self {
         HistoryFiles {
             disk,
-            of_store: dir.store().join(NAME),
+            of_store: store.join(NAME),
             of_log: dir.wal().join(NAME),
         }
     }
@@ -34,6 +39,14 @@ impl HistoryFiles {
     /// It may be left from an earlier log, if Go's files were copied over the directory.
     pub fn of_log(&self) -> Option<History> {
         read(&*self.disk, &self.of_log)
+    }
+
+    /// The identity that either file has, unless the other has a different one.
+    pub(crate) fn of_both(&self) -> Option<History> {
+        match (self.of_log(), self.of_store()) {
+            (Some(log), Some(store)) => (log.id == store.id).then_some(store),
+            (log, store) => log.or(store),
+        }
     }
 
     /// The log's file comes first: after a crash in between, the store has none, so the two never differ.

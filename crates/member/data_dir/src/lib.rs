@@ -9,6 +9,7 @@
 //! * [`Storage::open`] opens the directory when a member starts, or creates it for a new member. It reads all of it
 //!   (`survey`) and decides what to do (`judge`) before it changes anything. It also converts the directory of a Go
 //!   member (`go_data`), and installs a snapshot that the leader had sent before a crash.
+//! * [`Refetch`] replaces a damaged store by the state of another member, and [`DamagedLog`] gives up a damaged log.
 //! * [`removal`] does every removal of a member's data, and moves aside what may be the only copy.
 //! * [`load_state`] restores the state that a member keeps in memory from the store. [`Installer`] replaces
 //!   the content of the store by a snapshot from the leader.
@@ -17,6 +18,7 @@
 //!   [`maintain`] changes a directory that no server has open. `etcdutl` uses these modules.
 
 pub mod convert;
+mod damaged_log;
 mod error;
 mod force_new_cluster;
 mod go_data;
@@ -27,6 +29,7 @@ pub mod maintain;
 mod open;
 mod overlap;
 pub mod recover;
+mod refetch;
 pub mod removal;
 pub mod restore;
 pub mod source;
@@ -35,10 +38,12 @@ mod survey;
 
 use std::path::{Path, PathBuf};
 
+pub use damaged_log::DamagedLog;
 pub use error::{Found, StorageError};
 pub use history_files::HistoryFiles;
 pub use install::{InstallError, Installer};
 pub use open::{Options, Storage, founder_count};
+pub use refetch::{FetchError, Fetched, Fetching, Refetch};
 pub use state::{LoadStateError, LoadedState, StateOptions, count_keys, load_state};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +74,11 @@ impl DataDir {
 
     pub fn store(&self) -> PathBuf {
         self.member().join("kv")
+    }
+
+    /// The store that is being fetched from another member.
+    pub(crate) fn fetched_store(&self) -> PathBuf {
+        self.member().join("kv.fetched")
     }
 
     /// The database of Go etcd.

@@ -72,7 +72,7 @@ impl Default for Options {
 }
 
 impl Options {
-    fn of_log(&self) -> wal::Options {
+    pub(crate) fn of_log(&self) -> wal::Options {
         wal::Options {
             files_max: self.wal_files_max.unwrap_or(0),
             segment_bytes: self.log_segment_bytes,
@@ -161,6 +161,7 @@ impl Storage {
             );
         }
 
+        removal::discard_fetched(&*disk, dir)?;
         if plan == Plan::ImportDatabase {
             drop(store.take());
             if exists(&*disk, &dir.store())? {

@@ -4,9 +4,10 @@
 //! the time, which nothing reads. The new name is in the same directory, so the move is atomic, needs no space, and
 //! works if that directory is a mount point or the only one that the process may change.
 //!
-//! Only two kinds of data are removed: the log and store of a founder that has never taken part ([`discard_unused`]), and
-//! directories that this process has created ([`NewDir`]). Log, store and state transfer replace their own files by
-//! newer ones of the same history. They do so through [`disk::Pinned`].
+//! Only three kinds of data are removed: the log and store of a founder that has never taken part ([`discard_unused`]), an
+//! unfinished copy of another member's state, and directories that this process has created ([`NewDir`]). Log, store and
+//! state transfer replace their own files by newer ones of the same history. They do so through [`disk::Pinned`]. The store
+//! moves a segment aside instead if it is damaged.
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -41,7 +42,7 @@ pub struct SetAside {
 /// Lists what was moved aside in a data directory. What can't be read is left out.
 pub fn list_set_aside(disk: &dyn Disk, dir: &DataDir) -> Vec<SetAside> {
     let mut found = Vec::new();
-    for parent in [dir.member(), dir.snapshots(), dir.wal()] {
+    for parent in [dir.member(), dir.store(), dir.snapshots(), dir.wal()] {
         let names = disk.list(&parent).unwrap_or_default();
         for name in names.iter().filter(|name| name.contains(MARK)) {
             let path = parent.join(name);
@@ -145,7 +146,7 @@ pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> R
         locked.map_err(StorageError::unchecked(dir))?.ok_or_else(appeared)
     };
     let locked = check(&dir.wal(), &dir.store())?;
-    let [moved_store, moved_log] = move_store_and_log(&**disk, dir, now)?;
+    let [moved_store, moved_log] = move_store_and_log(&**disk, dir, Order::NewestFirst, now)?;
     drop(locked);
     // The directories may have been exchanged since the first check. Under the new names, no other data can appear.
     drop(check(&moved_log, &moved_store)?);
@@ -180,16 +181,54 @@ pub fn give_up(
     if disk.list(&dir.snapshots()).is_ok_and(|names| !names.is_empty()) {
         set_aside(&**disk, &dir.snapshots(), REASON, now)?;
     }
-    let moved = move_store_and_log(&**disk, dir, now)?;
+    let moved = move_store_and_log(&**disk, dir, Order::NewestFirst, now)?;
     for (path, aside) in [dir.store(), dir.wal()].iter().zip(&moved) {
         log_move(&**disk, path, aside, REASON);
     }
     Ok(())
 }
 
-/// Moves the store aside, and the files of the log into a directory within their own. Returns the two new paths. After a
-/// crash at any step, the rest can start: a log needs no store, and its first segments are a log too.
-fn move_store_and_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result<[PathBuf; 2], StorageError> {
+/// Moves the data of a member aside whose log is damaged, so that it can be replaced.
+pub(crate) fn set_damaged_member_aside(
+    disk: &dyn Disk,
+    dir: &DataDir,
+    now: SystemTime,
+) -> Result<(), StorageError> {
+    const REASON: &str = "the raft log is damaged";
+    discard_fetched(disk, dir)?;
+    let moved = move_store_and_log(disk, dir, Order::OldestFirst, now)?;
+    for (path, aside) in [dir.store(), dir.wal()].iter().zip(&moved) {
+        log_move(disk, path, aside, REASON);
+    }
+    if disk.list(&dir.snapshots()).is_ok_and(|names| !names.is_empty()) {
+        set_aside(disk, &dir.snapshots(), REASON, now)?;
+    }
+    Ok(())
+}
+
+/// Removes a store that was being fetched from another member.
+pub(crate) fn discard_fetched(disk: &dyn Disk, dir: &DataDir) -> Result<(), StorageError> {
+    let path = dir.fetched_store();
+    disk::remove_dir_if_exists(disk, &path).map_err(StorageError::at(&path))
+}
+
+/// The order in which the segments of a log are moved. It decides what a crash leaves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    /// The first segments are a log too, which can start. It lacks the last votes and entries.
+    NewestFirst,
+    /// The last segments may be unable to start, but never start without the last votes and entries.
+    OldestFirst,
+}
+
+/// Moves the store aside, and the files of the log into a directory within their own. Returns the two new paths. The
+/// store comes first, because a log needs no store.
+fn move_store_and_log(
+    disk: &dyn Disk,
+    dir: &DataDir,
+    order: Order,
+    now: SystemTime,
+) -> Result<[PathBuf; 2], StorageError> {
     let (store, log) = (dir.store(), dir.wal());
     let (moved_store, moved_log) = (
         aside_name(disk, &store, now)?,
@@ -201,8 +240,11 @@ fn move_store_and_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result
     disk.create_dir_all(&moved_log)
         .map_err(StorageError::at(&moved_log))?;
     disk.sync_dir(&log).map_err(StorageError::at(&log))?;
-    let names = disk.list(&log).map_err(StorageError::at(&log))?;
-    let segments = names.iter().rev().filter(|name| name.ends_with(".wal"));
+    let mut names = disk.list(&log).map_err(StorageError::at(&log))?;
+    if order == Order::NewestFirst {
+        names.reverse();
+    }
+    let segments = names.iter().filter(|name| name.ends_with(".wal"));
     for name in segments.chain(names.iter().filter(|name| *name == history_files::NAME)) {
         move_to_free_name(disk, &log.join(name), &moved_log.join(name))?;
     }

@@ -31,6 +31,16 @@ pub enum LoadStateError {
     Store(#[from] store::SyncError),
 }
 
+impl LoadStateError {
+    /// Whether a record that was needed is damaged.
+    pub fn needs_another_store(&self) -> bool {
+        matches!(
+            self,
+            LoadStateError::Values(RangeError::Read(ReadError::Damaged(_)))
+        )
+    }
+}
+
 /// The state that a member keeps in memory, as of `commit`.
 pub struct LoadedState {
     /// Members, alarms, versions and users.

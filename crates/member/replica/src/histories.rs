@@ -163,6 +163,13 @@ impl Histories {
         parse(header).is_some_and(|other| other.identity.differs_from(self.identity()))
     }
 
+    /// Whether this value of [`peer::HISTORY_HEADER`] shows the same identity as this member has.
+    pub fn is_same(&self, header: Option<&HeaderValue>) -> bool {
+        let own = self.identity().history();
+        let other = parse(header).and_then(|other| other.identity.history());
+        own.zip(other).is_some_and(|(own, other)| own.id == other.id)
+    }
+
     /// Handles a log entry with a history. Like [`adopt`](Self::adopt), if the entry counts.
     pub fn apply_entry(&self, history: History) -> Vec<MemberId> {
         let others = self.update(|state| {

@@ -66,6 +66,17 @@ pub enum StartError {
     Thread(std::io::Error),
 }
 
+impl StartError {
+    /// Whether the state of another member would let this one start.
+    pub fn needs_another_store(&self) -> bool {
+        match self {
+            StartError::Storage(error) => error.needs_another_store(),
+            StartError::LoadState(error) => error.needs_another_store(),
+            StartError::Raft(_) | StartError::Thread(_) => false,
+        }
+    }
+}
+
 /// A started member.
 pub struct Running {
     pub replica: Replica,

@@ -303,7 +303,8 @@ async fn request_reports(
     query.send(urls).await
 }
 
-fn other_peer_urls(config: &Config) -> Vec<String> {
+/// The peer URLs of the other members in `--initial-cluster`.
+pub fn other_peer_urls(config: &Config) -> Vec<String> {
     let others = config
         .initial_cluster
         .iter()

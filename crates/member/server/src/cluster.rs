@@ -8,6 +8,8 @@
 //! * [`replacement`] has this member replaced by a new one if it has lost its data.
 //! * [`versions`] maintains the cluster version, and lowers it for a downgrade.
 //! * [`corruption`] compares the data of all members.
+//! * [`damage`] reports a damaged store, [`repair`] repairs it while the member runs, and [`refetch`] replaces files from
+//!   which it cannot start. [`donor`] serves both on the other members.
 //! * [`learners`] promotes learners that have caught up, if that was requested when they were added.
 //! * [`full_disk`] raises alarm NOSPACE before full disks stop a quorum.
 //! * [`nospace`] clears alarm NOSPACE when all members have room again.
@@ -16,6 +18,7 @@
 
 pub mod corruption;
 pub mod damage;
+pub mod donor;
 pub mod full_disk;
 pub mod history;
 pub mod id_check;
@@ -23,6 +26,8 @@ pub mod leader_requests;
 pub mod learners;
 pub mod member_client;
 pub mod nospace;
+pub mod refetch;
+pub mod repair;
 pub mod replacement;
 pub mod versions;
 

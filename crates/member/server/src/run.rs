@@ -16,7 +16,10 @@ use crate::admission::write_coalescing;
 use crate::bootstrap::{self, BootstrapError};
 use crate::cluster::id_check::{IdCheck, STARTING_TIMEOUT};
 use crate::cluster::member_client::MemberClient;
-use crate::cluster::{corruption, damage, full_disk, history, learners, nospace, replacement, versions};
+use crate::cluster::refetch::{self, FetchStore};
+use crate::cluster::{
+    corruption, damage, full_disk, history, learners, nospace, repair, replacement, versions,
+};
 use crate::confine::confine_if_enabled;
 use crate::empty_data_dir;
 use crate::http::{EarlyEndpoints, HttpEndpoints, PeerEndpoints, Port};
@@ -30,10 +33,11 @@ use crate::rpc::Services;
 use crate::rpc_metrics::Telemetry;
 use crate::traces::Tracer;
 use crate::waiting::{CATCHING_UP, OPENING, Waiting};
-use data_dir::Storage;
+use data_dir::{Storage, StorageError};
 use metrics::Metrics;
 use replica::background;
 use replica::id_check::{LocalData, Reason, Refusal};
+use replica::loops::apply::CANNOT_APPLY;
 use replica::prefix_counts::count_prefixes;
 use replica::request_ids::random_seed;
 use replica::{StartError, StartOptions, data_dir_of, start};
@@ -128,9 +132,11 @@ enum Restart {
     /// It founded a cluster in which it had taken part before it lost its data. Its new log is removed, so it can
     /// be replaced.
     DataLost(Refusal),
-    /// It founded a cluster that exists already at these peer URLs. Its data is moved aside, unless a write came
-    /// first.
+    /// It joins the cluster at these peer URLs. It had founded one of its own, or its log is damaged. Its data is moved
+    /// aside, unless a write to its own cluster came first.
     Yielded(Vec<String>),
+    /// Its store cannot be used, and is replaced first.
+    FetchStore(FetchStore),
 }
 
 async fn run_member(
@@ -186,6 +192,16 @@ async fn run_member(
             "discovery token is ignored since cluster already initialized; valid logs are found"
         );
     }
+    if let Some(Restart::FetchStore(order)) = &restart {
+        let is_replaced = tokio::select! {
+            fetched = refetch::fetch_store(&config, &client, &waiting, order) => fetched.map_err(StartError::from)?,
+            () = &mut stop => return Ok(End::Stopped),
+        };
+        if !is_replaced {
+            return Err(RunError::Failed(order.reason.clone()));
+        }
+    }
+    let may_repair = has_data && restart.is_none() && !config.force_new_cluster;
     let bootstrap = match has_data {
         true => None,
         false => {
@@ -193,7 +209,9 @@ async fn run_member(
             // This may take long if the member has to be replaced.
             let begin = async {
                 match restart {
-                    None => bootstrap::begin(&config, &client, &waiting, None).await,
+                    None | Some(Restart::FetchStore(_)) => {
+                        bootstrap::begin(&config, &client, &waiting, None).await
+                    }
                     Some(Restart::DataLost(refusal)) => {
                         bootstrap::begin(&config, &client, &waiting, Some(refusal)).await
                     }
@@ -210,18 +228,30 @@ async fn run_member(
         }
     };
     waiting.set(OPENING);
-    let running = start(
+    let started = start(
         config.clone(),
         StartOptions {
             metrics: metrics.clone(),
             runtimes: runtimes.count(),
             peer_runtime: peer_runtimes.handle(0),
-            client,
+            client: client.clone(),
             tls,
             tokens: tokens.shared_tokens(),
             bootstrap,
         },
-    )?;
+    );
+    let running = match started {
+        Ok(running) => running,
+        Err(error) if may_repair => {
+            let end = tokio::select! {
+                restart = restart_after(error, &config, &client, &waiting) => End::Restart(restart?),
+                () = &mut stop => End::Stopped,
+            };
+            metrics_ports.stop().await;
+            return Ok(end);
+        }
+        Err(error) => return Err(error.into()),
+    };
     let replica = &running.replica;
     let node = &Node::new(replica.clone(), tokens, large_reads, waiting.clone());
     waiting.set(CATCHING_UP);
@@ -288,6 +318,7 @@ async fn run_member(
         node.clone(),
         member_client.clone(),
     ));
+    runtimes.spawn(repair::run(node.clone(), member_client.clone()));
     runtimes.spawn(learners::promote_when_ready(node.clone(), member_client));
     runtimes.spawn(history::check_other_clusters(node.clone()));
     runtimes.spawn(damage::monitor(node.clone()));
@@ -350,7 +381,7 @@ async fn run_member(
             yielded_to = Some(urls);
             None
         }
-        reason = running.failure.wait() => Some(RunError::Failed(reason)),
+        reason = running.failure.wait() => Some(reason),
     };
     tracing::info!(name = %config.name, "data-dir" = %config.data_dir.display(), "closing etcd server");
     tokio::join!(ports.stop(), metrics_ports.stop());
@@ -371,7 +402,38 @@ async fn run_member(
         }
         return Ok(End::Restart(Restart::Yielded(urls)));
     }
-    failed.map_or(Ok(End::Stopped), Err)
+    match failed {
+        None => Ok(End::Stopped),
+        // The others may have compacted the value that the entry needs.
+        Some(reason)
+            if reason.starts_with(CANNOT_APPLY)
+                && node.store.has_known_damage()
+                && !config.force_new_cluster =>
+        {
+            Ok(End::Restart(Restart::FetchStore(FetchStore::from_any_member(
+                reason,
+            ))))
+        }
+        Some(reason) => Err(RunError::Failed(reason)),
+    }
+}
+
+/// Decides how a member continues whose files are damaged. Returns the error if it cannot.
+async fn restart_after(
+    error: StartError,
+    config: &Config,
+    client: &peer::Client,
+    waiting: &Waiting,
+) -> Result<Restart, StartError> {
+    match &error {
+        _ if error.needs_another_store() => Ok(Restart::FetchStore(FetchStore::from_any_member(error))),
+        StartError::Storage(cause @ StorageError::Log(_)) => {
+            let urls = bootstrap::other_peer_urls(config);
+            let urls = refetch::give_up_log(config, client, waiting, urls, cause).await?;
+            urls.map(Restart::Yielded).ok_or(error)
+        }
+        _ => Err(error),
+    }
 }
 
 /// Ends a member that may not take part in raft. `urls` are those of the other members.

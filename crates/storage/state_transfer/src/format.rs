@@ -92,6 +92,13 @@ pub(crate) struct End {
     pub contents: Option<u32>,
 }
 
+/// The response to a member that fetches the state: encoded [`Request`]s, as a leader would send them.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct State {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub messages: Vec<Bytes>,
+}
+
 /// A row of a small table.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct TableEntry {
@@ -194,6 +201,12 @@ pub fn decode_position(body: Bytes) -> Result<Recipient, FormatError> {
             accepts_compression: version >= COMPRESSED_VERSION,
         }),
     }
+}
+
+/// Reads the response of [`Source::respond`](crate::Source::respond). Returns the messages for
+/// [`Received::handle`](crate::Received::handle).
+pub fn decode_state(response: Bytes) -> Result<Vec<Bytes>, FormatError> {
+    decode(response).map(|state: State| state.messages)
 }
 
 pub(crate) fn encode(message: &impl Message) -> Bytes {

@@ -18,6 +18,9 @@
 //! * a file is removed only after the store has its changes durably;
 //! * the source keeps no state about a transfer, except for a snapshot of its store while it reads.
 //!
+//! A member with a damaged store asks instead of waiting for the leader: for single changes ([`record_requests`]), or for the
+//! same parts and end ([`Source::respond`]). `docs/formats/repair.md` describes that.
+//!
 //! Members in Go and older releases do not have the path. They get the whole state from crate `snapshot_db`.
 
 mod amount;
@@ -25,9 +28,11 @@ mod compression;
 mod format;
 mod live;
 mod received;
+mod records;
 mod source;
 
 pub use amount::Amount;
-pub use format::{FormatError, Recipient, decode_position, encode_position};
+pub use format::{FormatError, Recipient, decode_position, decode_state, encode_position};
 pub use received::{Handled, LoadError, Progress, Received, Refusal};
+pub use records::{decode_records, read_records, record_requests};
 pub use source::Source;

@@ -8,7 +8,7 @@ use store::{ChangeSize, Snapshot};
 use types::Revision;
 
 use crate::compression::compress;
-use crate::format::{End, Part, Request, RequestKind, encode};
+use crate::format::{End, Part, Request, RequestKind, State, encode};
 use crate::live::LiveList;
 
 /// Size at which a part ends, before compression. The connection is used well, and little is lost when it breaks.
@@ -83,6 +83,20 @@ impl Source {
             plain_len,
         };
         Ok(Some(request(RequestKind::Part(part))))
+    }
+
+    /// The response to a member that fetches the state, and is at this position: the next part, and the end if nothing
+    /// follows. `message` is that of [`end`](Self::end), or `None` if the snapshot's compaction is not finished.
+    ///
+    /// Both come from one snapshot. Otherwise a member would never get the end while clients write.
+    pub fn respond(mut self, position: Revision, message: Option<Message>) -> Result<Bytes, ReadError> {
+        // Each request has its own snapshot, so an estimate of the rest would visit all changes again and again.
+        self.rest = Some((position, 0));
+        let part = self.part(position)?;
+        let is_last = self.snapshot.changes_from(self.position()).next().is_none();
+        let end = message.filter(|_| is_last).map(|message| self.end(message));
+        let messages = part.into_iter().chain(end).collect();
+        Ok(encode(&State { messages }))
     }
 
     /// The position of a member that has the last part.

@@ -1,27 +1,51 @@
-//! Remembers that a reader has found a damaged record.
+//! The damage that was found in one segment file, and the changes that were restored for it.
+//!
+//! It belongs to the file, so it is shared with snapshots, and it is gone when the file has been replaced.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mvcc::ReadError;
+use bytes::Bytes;
+use parking_lot::RwLock;
+use types::Revision;
 
-/// Shared by a store and its snapshots.
-#[derive(Clone, Default)]
-pub(crate) struct KnownDamage(Arc<AtomicBool>);
+#[derive(Default)]
+pub(crate) struct KnownDamage {
+    is_found: AtomicBool,
+    /// The `KeyValue`s that readers get in place of damaged records. They take at most as much memory as the segment
+    /// would without compression.
+    restored: RwLock<BTreeMap<Revision, Bytes>>,
+    /// Whether all live changes can be read again, and the segment waits for its rewrite.
+    is_rewrite_due: AtomicBool,
+}
 
 impl KnownDamage {
-    pub fn note(&self, error: &ReadError) {
-        if let ReadError::Damaged(_) = error {
-            self.0.store(true, Ordering::Relaxed);
-        }
+    pub fn note(&self) {
+        self.is_found.store(true, Ordering::Relaxed);
     }
 
     pub fn is_found(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.is_found.load(Ordering::Relaxed)
     }
 
-    /// Called when all records have been replaced.
-    pub fn forget(&self) {
-        self.0.store(false, Ordering::Relaxed);
+    pub fn restore(&self, rev: Revision, kv: Bytes) {
+        self.restored.write().insert(rev, kv);
+    }
+
+    pub fn restored(&self, rev: Revision) -> Option<Bytes> {
+        self.restored.read().get(&rev).cloned()
+    }
+
+    pub fn request_rewrite(&self) {
+        self.is_rewrite_due.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_rewrite_due(&self) -> bool {
+        self.is_rewrite_due.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a rewrite was requested. If it fails, it has to be requested again.
+    pub fn take_rewrite_request(&self) -> bool {
+        self.is_rewrite_due.swap(false, Ordering::Relaxed)
     }
 }

@@ -24,6 +24,7 @@
 //! * the revision ranges of the segments are disjoint and ascend; a revision is in exactly one of them;
 //! * batches are written as they are; only rewriting compresses records;
 //! * sealed segments never change: rewriting creates a new file, and readers of the old one continue with it;
+//! * a damaged record is never returned; a verified copy from another member may take its place (`repair`);
 //! * the manifest names only files that are durable with all their content;
 //! * a rewrite drops a record only after the commit of the compaction that made it obsolete is durable.
 //!
@@ -51,6 +52,7 @@ mod offsets;
 mod read;
 mod read_cache;
 mod recovery;
+mod repair;
 mod replay;
 mod revision_index;
 mod rewrite;
@@ -67,6 +69,7 @@ pub use error::{Damage, DiskError, LoadError, OpenError, RewriteError, SyncError
 pub use extend::Extension;
 pub use load::{Load, Loaded};
 pub use recovery::{Cut, Recovered, UnopenedStore};
+pub use repair::{Copies, LostChange, Repair};
 pub use rewrite::Rewriting;
 pub use snapshot::{ChangeSize, Changes, Snapshot};
 pub use store::{Backlog, Options, SEGMENTS, Store, Tables, UNSYNCED_BYTES_MAX};

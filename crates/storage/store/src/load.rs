@@ -312,7 +312,6 @@ impl Loaded<'_> {
             });
             if kept_revision.is_none() {
                 *files.verification = Verification::default();
-                store.damage.forget();
             }
             let old = std::mem::replace(writer, next);
             let unused = old.file_names().filter(|name| !writer.manifest.contains(name));

@@ -39,7 +39,6 @@ impl Values for Store {
             cache.offer(rev, &record.kv);
             out[at] = record.kv;
         })
-        .inspect_err(|error| self.damage.note(error))
     }
 
     fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
@@ -70,8 +69,7 @@ impl Values for Store {
         let recent = self.plan_scan(&mut plan);
         read_records(&plan.locations, Wait::Yes, |i, record| {
             out.push(plan.locations[i].change(record))
-        })
-        .inspect_err(|error| self.damage.note(error))?;
+        })?;
         out.extend(recent);
         Ok(plan.full.then_some(plan.next))
     }
@@ -79,7 +77,7 @@ impl Values for Store {
 
 impl Store {
     /// Appends the changes to `out`. Those that are not in memory stay empty, and are returned with their index in `out`.
-    fn find_in_memory(&self, revs: &[Revision], out: &mut Vec<Bytes>) -> Vec<(Revision, usize)> {
+    pub(crate) fn find_in_memory(&self, revs: &[Revision], out: &mut Vec<Bytes>) -> Vec<(Revision, usize)> {
         out.reserve(revs.len());
         let mut missing = Vec::new();
         for revs in revs.chunks(LOOKUP_CHUNK) {

@@ -27,7 +27,6 @@ use crate::files::{
 };
 use crate::index_checkpoint::IndexCheckpoint;
 use crate::index_writer::IndexCoverage;
-use crate::known_damage::KnownDamage;
 use crate::leftovers::unlisted_segments;
 use crate::replay::{Limits, Replay, find_last_batch};
 use crate::segment::{SEGMENT_HEADER, Segment};
@@ -440,7 +439,6 @@ impl StoreFiles {
             dead_marks: AtomicU64::new(0),
             snapshots: Arc::default(),
             removed: RemovedFiles::default(),
-            damage: KnownDamage::default(),
             lock: lock.map_or_else(OnceLock::new, OnceLock::from),
         });
         let values: Arc<dyn Values> = store.clone();

@@ -20,7 +20,8 @@
 //! alone. Their output gets a dictionary if samples of the records show that this saves enough. Other jobs
 //! only keep records compressed: where many have died, the rest may soon die, too.
 //!
-//! A job that cannot read a live record fails. Later jobs leave that segment out, so the others are still freed.
+//! A job that cannot read a live record fails. Later jobs leave that segment out, so the others are still freed. Once it
+//! is [repaired](crate::Repair), it comes first.
 //!
 //! The commit of a compaction is synced before rewritten segments replace those that it affected. Otherwise a
 //! crash could leave a store that is not compacted yet, but lacks records that it still needs.
@@ -58,7 +59,7 @@ const PLAIN_COPY_BYTES: u64 = 8 << 20;
 const COPY_CHANGES: usize = 8192;
 
 /// Bytes that a step of [`Store::rewrite_all`] copies before it unlocks the files for a sync.
-const STEP_BYTES: u64 = 4 << 20;
+pub(crate) const STEP_BYTES: u64 = 4 << 20;
 
 /// Bytes of replaced files that a step frees for each byte of its budget. Disk usage falls until all of them are freed.
 const FREED_PER_COPIED: u64 = 4;
@@ -213,7 +214,6 @@ impl Writer {
                 Ok(report(Rewriting::Working))
             }
             Err(RewriteError::Damaged(damage)) => {
-                store.damage.note(&damage);
                 let segment = &job.inputs[job.input].segment;
                 self.damaged
                     .insert(segment.id, segment.liveness.lock().live_bytes);
@@ -241,9 +241,13 @@ impl Writer {
         let extents = self.extents(&sealed, store.options.compression);
         let target = store.segment_target();
         let free_bytes = store.free_bytes();
-        let planned = match store.is_below_reserve(free_bytes) {
-            true => plan_for_full_disk(&extents, target, policy, free_bytes),
-            false => plan(&extents, target, policy),
+        let repaired = sealed.iter().position(|it| it.file.damage.take_rewrite_request());
+        let planned = match repaired {
+            Some(number) => Some(number..number + 1),
+            None if store.is_below_reserve(free_bytes) => {
+                plan_for_full_disk(&extents, target, policy, free_bytes)
+            }
+            None => plan(&extents, target, policy),
         };
         let compressible = || match policy {
             RewritePolicy::HalfDead if store.options.compression => {
@@ -402,9 +406,7 @@ impl Writer {
         store.live.fetch_add(after, Ordering::Relaxed);
         store.live.fetch_sub(before, Ordering::Relaxed);
         drop(state);
-        inputs.iter().for_each(|input| {
-            store.remove_gradually(&input.segment.file_name(), Some(&input.segment.file.file))
-        });
+        inputs.iter().for_each(|input| store.retire(&input.segment));
         Ok(())
     }
 }

@@ -18,6 +18,7 @@ use crate::files::{
     COMPRESSED_VERSION, DeadChanges, ManifestSegment, PLAIN_VERSION, VERSION, exists, segment_name,
 };
 use crate::index_checkpoint::SegmentChanges;
+use crate::known_damage::KnownDamage;
 use crate::revision_index::{BitSet, NewChange, RevisionIndex};
 
 /// Size of the header before the first record.
@@ -39,9 +40,16 @@ pub(crate) struct SegmentFile {
     pub file: Arc<dyn File>,
     /// For the compressed records. Empty: the segment is not compressed.
     pub dictionary: Vec<u8>,
+    pub damage: KnownDamage,
 }
 
 impl SegmentFile {
+    /// Notes damage at this offset, and returns the error for the reader.
+    fn damaged(&self, offset: u64, what: impl std::fmt::Display) -> ReadError {
+        self.damage.note();
+        ReadError::Damaged(Damage::new(&self.path, offset, what).to_string())
+    }
+
     /// Offset of the first record after the dictionary.
     pub fn records_start(&self) -> u64 {
         match self.dictionary.len() {
@@ -125,6 +133,7 @@ impl Segment {
             path,
             file,
             dictionary,
+            damage: KnownDamage::default(),
         };
         Ok(Segment::new(id, first, file))
     }
@@ -167,6 +176,7 @@ impl Segment {
             path,
             file,
             dictionary,
+            damage: KnownDamage::default(),
         };
         Ok(Segment::new(entry.id, entry.first_revision, file))
     }
@@ -181,6 +191,13 @@ impl Segment {
             revisions: RevisionIndex::new(SEGMENT_HEADER),
             liveness: Mutex::default(),
         }
+    }
+
+    /// Reads the header again.
+    pub fn has_intact_header(&self) -> bool {
+        let mut found = [0; SEGMENT_HEADER as usize];
+        self.file.file.read_exact_at(&mut found, 0).is_ok()
+            && found == header(self.id, self.first, !self.file.dictionary.is_empty())
     }
 
     /// Adds a change after all others.
@@ -387,17 +404,32 @@ pub(crate) struct RecordLocation {
 }
 
 /// Reads records, given in revision order, with as few calls as possible. Verifies each record, and calls
-/// `take` with its number and content.
+/// `take` with its number and content. Damage is noted in its file, and is no error if the change was restored.
 pub(crate) fn read_records(
     locations: &[RecordLocation],
     wait: Wait,
     mut take: impl FnMut(usize, StoredRecord<'_>),
 ) -> Result<(), ReadError> {
-    let mut next = 0;
+    // Where a file cannot be read, each record is tried by itself.
+    let (mut next, mut single_until) = (0, 0);
     while next < locations.len() {
-        let run = next..next + run_len(&locations[next..]);
+        let run = match next < single_until {
+            true => next..next + 1,
+            false => next..next + run_len(&locations[next..]),
+        };
         let (base, end) = (locations[run.start].bytes.start, locations[run.end - 1].bytes.end);
-        let buf = read_range(&locations[run.start].file, base..end, wait)?;
+        let buf = match read_range(&locations[next].file, base..end, wait) {
+            Ok(buf) => buf,
+            Err(ReadError::Damaged(_)) if run.len() > 1 => {
+                single_until = run.end;
+                continue;
+            }
+            Err(error) => {
+                take(next, locations[next].restored(error)?);
+                next += 1;
+                continue;
+            }
+        };
         let is_compressed = !locations[run.start].file.dictionary.is_empty();
         let decompressed_len = match is_compressed {
             true => locations[run.clone()].iter().map(|it| it.kv_len as usize).sum(),
@@ -413,15 +445,17 @@ pub(crate) fn read_records(
         for i in run.clone() {
             let location = &locations[i];
             let record = &buf[(location.bytes.start - base) as usize..(location.bytes.end - base) as usize];
-            let frame = location.verify(record)?;
-            let kv = match frame.is_compressed {
-                true => decompress(frame.body, &location.file.dictionary, &mut room)
-                    .map_err(|what| location.damaged(what))?,
-                false if is_sparse => Bytes::copy_from_slice(frame.body),
-                false => buf.slice_ref(frame.body),
-            };
-            let plain = (!frame.is_compressed).then_some(record);
-            take(i, StoredRecord { kv, plain });
+            let stored = location.verify(record).and_then(|frame| {
+                let kv = match frame.is_compressed {
+                    true => decompress(frame.body, &location.file.dictionary, &mut room)
+                        .map_err(|what| location.damaged(what))?,
+                    false if is_sparse => Bytes::copy_from_slice(frame.body),
+                    false => buf.slice_ref(frame.body),
+                };
+                let plain = (!frame.is_compressed).then_some(record);
+                Ok(StoredRecord { kv, plain })
+            });
+            take(i, stored.or_else(|error| location.restored(error))?);
         }
         next = run.end;
     }
@@ -449,7 +483,7 @@ fn read_range(from: &SegmentFile, range: Range<u64>, wait: Wait) -> Result<Bytes
         Wait::Yes => from.file.read_at(&mut buf, range.start).map(Some),
         Wait::No => from.file.read_cached_at(&mut buf, range.start),
     };
-    let damaged = |what: String| ReadError::Damaged(Damage::new(&from.path, range.start, what).to_string());
+    let damaged = |what: String| from.damaged(range.start, what);
     match (read, wait) {
         (Ok(Some(n)), _) if n == buf.len() => Ok(buf.into()),
         (Ok(_), Wait::No) => Err(ReadError::WouldBlock),
@@ -474,7 +508,14 @@ impl RecordLocation {
     }
 
     fn damaged(&self, what: impl std::fmt::Display) -> ReadError {
-        ReadError::Damaged(Damage::new(&self.file.path, self.bytes.start, what).to_string())
+        self.file.damaged(self.bytes.start, what)
+    }
+
+    /// The copy that takes the place of this record after a read has failed, or else the error.
+    #[cold]
+    fn restored(&self, error: ReadError) -> Result<StoredRecord<'static>, ReadError> {
+        let kv = self.file.damage.restored(self.rev).ok_or(error)?;
+        Ok(StoredRecord { kv, plain: None })
     }
 
     /// Converts a record that was read from here.

@@ -13,7 +13,6 @@ use proto::storepb::Commit;
 use types::Revision;
 
 use crate::error::SyncError;
-use crate::known_damage::KnownDamage;
 use crate::revision_index::BitSet;
 use crate::segment::{RecordLocation, Segment, read_records};
 use crate::state::has_lease;
@@ -34,7 +33,6 @@ pub struct Snapshot {
     tail: Vec<Arc<SealedBatch>>,
     dead_in_tail: BTreeSet<Revision>,
     pause: Box<dyn Fn() + Send + Sync>,
-    damage: KnownDamage,
     /// Counted by [`Store::open_snapshots`].
     _counted: Arc<()>,
 }
@@ -84,7 +82,6 @@ impl Store {
                 tail: state.tail.unsynced().cloned().collect(),
                 dead_in_tail: state.tail.dead().clone(),
                 pause: Box::new(|| {}),
-                damage: self.damage.clone(),
                 _counted: Arc::clone(&self.snapshots),
             }
         };
@@ -196,7 +193,6 @@ impl Iterator for Changes<'_> {
         while self.ready.is_empty() && self.segment <= self.snapshot.segments.len() && !self.failed {
             if let Err(error) = self.read_more() {
                 self.failed = true;
-                self.snapshot.damage.note(&error);
                 return Some(Err(error));
             }
         }

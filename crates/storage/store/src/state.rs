@@ -56,6 +56,11 @@ pub(crate) fn has_lease(change: &Change) -> bool {
 }
 
 impl State {
+    /// All segments, in revision order.
+    pub fn segments(&self) -> impl DoubleEndedIterator<Item = &Segment> {
+        self.sealed.iter().map(|segment| &**segment).chain([&self.open])
+    }
+
     /// The end of what is synced.
     pub fn end(&self) -> Position {
         Position {
@@ -146,12 +151,7 @@ impl State {
     /// # Panics
     /// If one is violated.
     pub fn check(&self) {
-        let mut all = self
-            .sealed
-            .iter()
-            .map(|segment| &**segment)
-            .chain([&self.open])
-            .peekable();
+        let mut all = self.segments().peekable();
         while let Some(segment) = all.next() {
             segment.check();
             let (Some(last), Some(next)) = (segment.revisions.last(), all.peek()) else {

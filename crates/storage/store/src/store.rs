@@ -13,7 +13,6 @@ use proto::storepb::Commit;
 use types::Revision;
 
 use crate::error::SyncError;
-use crate::known_damage::KnownDamage;
 use crate::segment::{SEGMENT_HEADER, Segment};
 use crate::state::State;
 use crate::verify::Verification;
@@ -100,7 +99,6 @@ pub struct Store {
     /// Cloned by each snapshot, so that the reference count is the number of snapshots plus one.
     pub(crate) snapshots: Arc<()>,
     pub(crate) removed: RemovedFiles,
-    pub(crate) damage: KnownDamage,
     /// Locks the directory as long as the store exists. It is set when the store is open.
     pub(crate) lock: OnceLock<Arc<dyn File>>,
 }
@@ -130,6 +128,11 @@ impl Store {
     /// The last durable commit. The raft log may be released up to its applied index.
     pub fn synced(&self) -> Commit {
         self.state.read().synced.clone()
+    }
+
+    /// The last commit that can be read.
+    pub fn appended(&self) -> Commit {
+        self.state.read().appended.clone()
     }
 
     /// Makes everything appended so far durable. After any error but [`SyncError::NoSpace`] the process must
@@ -174,11 +177,6 @@ impl Store {
         Arc::strong_count(&self.snapshots) - 1
     }
 
-    /// Whether a read, a snapshot, a rewrite or the verification has found damage. The record may be dead by now.
-    pub fn has_known_damage(&self) -> bool {
-        self.damage.is_found()
-    }
-
     /// Checks the invariants, for tests. Nothing may be appended meanwhile. Reads no files.
     ///
     /// # Panics
@@ -186,10 +184,9 @@ impl Store {
     pub fn check(&self) {
         let state = self.state.read();
         state.check();
-        let segments = || state.sealed.iter().map(|segment| &**segment).chain([&state.open]);
-        let size = segments().map(|segment| segment.len).sum::<u64>() + state.tail.unsynced_bytes();
+        let size = state.segments().map(|segment| segment.len).sum::<u64>() + state.tail.unsynced_bytes();
         assert_eq!(self.size(), size);
-        let live = segments().map(Segment::live_bytes).sum::<u64>() + state.tail.unsynced_live_bytes();
+        let live = state.segments().map(Segment::live_bytes).sum::<u64>() + state.tail.unsynced_live_bytes();
         assert_eq!(self.live.load(Ordering::Relaxed), live);
     }
 

@@ -1,7 +1,8 @@
 //! Checks what the last start took from an index checkpoint.
 //!
 //! A start that uses an index checkpoint reads only the newest segments. Damage in the others is found when a
-//! record is read, which may be years later. So they are read once in the background after each start.
+//! record is read, which may be years later. So they are read once in the background after each start, and the server has
+//! all segments read again from time to time.
 //!
 //! The versions in the key index are compared with the records, too. Older releases could count them wrongly after a
 //! crash, and each checkpoint passes them on to the next.
@@ -50,7 +51,7 @@ struct Current {
 impl Verification {
     /// Starts with the segments that the index checkpoint describes, or from which it has changes.
     pub fn new(state: &State, coverage: &IndexCoverage) -> Verification {
-        let all = state.sealed.iter().map(|segment| &**segment).chain([&state.open]);
+        let all = state.segments();
         let covered =
             all.filter(|segment| coverage.segments.contains(&segment.id) || coverage.has(segment.first));
         Verification {
@@ -72,6 +73,17 @@ impl Verification {
 }
 
 impl Store {
+    /// Has the next calls of [`verify_step`](Self::verify_step) check all segments. Waits for a load that is in progress.
+    pub fn verify_all(&self) {
+        let mut verification = self.verification.lock();
+        let state = self.state.read();
+        let segments = state.segments().rev().map(|segment| (segment.id, segment.first));
+        *verification = Verification {
+            segments: segments.collect(),
+            ..Verification::default()
+        };
+    }
+
     /// Checks about `budget` bytes of the segments that the index checkpoint covered when the store was opened. `mvcc`
     /// must belong to this store. Damage is reported once, with file and offset; the next call continues with the next
     /// segment.
@@ -93,8 +105,8 @@ impl Store {
                 writer.abandon_index_job(self);
                 writer.index_coverage = IndexCoverage::unusable();
             }
-            let read = read.map_err(|damage| ReadError::Damaged(damage.to_string()));
-            let has_more = read.inspect_err(|error| self.damage.note(error))?;
+            let read = read.inspect_err(|_| current.segment.file.damage.note());
+            let has_more = read.map_err(|damage| ReadError::Damaged(damage.to_string()))?;
             verification.current = has_more.then_some(current);
         }
         verified.has_more = verification.current.is_some() || !verification.segments.is_empty();
@@ -122,6 +134,9 @@ impl Current {
             changes,
         } = self;
         let damaged = |at, what: &dyn std::fmt::Display| Damage::new(&segment.file.path, at, what);
+        if *changes == 0 && !segment.has_intact_header() {
+            return Err(damaged(0, &"its header has changed"));
+        }
         let mut read = 0;
         while read < budget {
             match scanner.next() {

@@ -1,91 +1,246 @@
-//! A member with a damaged record in its store.
+//! Members with flipped bits in their files.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+use conformance::cluster::Cluster;
+use conformance::cluster::network::Network;
+use conformance::command::etcdctl;
+use conformance::grpc_client::channel;
+use conformance::load::Load;
 use conformance::trial::{self, Trial};
+use grpc::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::PutRequest;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use testkit::server::Server;
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
 use crate::histories::wait_for_health;
-use crate::lost_data::{LAST, Members};
 
-const VALUE: &str = "<this value gets damaged>";
+const VICTIMS: [&str; 2] = ["victim/0", "victim/1"];
 
 pub fn trials() -> Vec<Trial> {
-    let work = |tools: &Tools| trial::runtime()?.block_on(damage_the_leader(tools));
-    vec![Trial::new(
-        "damaged_leader_says_so_and_lets_a_lagging_member_catch_up",
-        work,
-    )]
+    vec![
+        Trial::new(
+            "damaged_files_of_each_kind_are_repaired_under_load",
+            |tools: &Tools| trial::runtime()?.block_on(damage_each_kind_of_file(tools)),
+        ),
+        Trial::new("damaged_single_member_names_its_lost_keys", |tools: &Tools| {
+            trial::runtime()?.block_on(damage_a_single_member(tools))
+        }),
+        Trial::new(
+            "damaged_leader_hands_over_if_no_member_has_the_record",
+            |tools: &Tools| trial::runtime()?.block_on(damage_all_copies(tools)),
+        ),
+    ]
 }
 
-async fn damage_the_leader(tools: &Tools) -> Result<(), String> {
-    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned);
-    let mut members = Members::start_with_flags([tools.ours.as_path(); 3], &flags).await?;
-    members.0[LAST].stop().await?;
-    let first = members.id_of(tools, 0).await?;
-    eventually("the first member leads", async || {
-        let moved = members.etcdctl(tools, 1, &["move-leader", &first]).await;
-        moved.or(members.etcdctl(tools, 0, &["move-leader", &first]).await)
+async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {
+    let flags = ["--snapshot-count=20", "--auto-replace-delay=1ms"].map(str::to_owned);
+    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let revision = put_victims(cluster.server(0)).await?;
+    let load = Load::start(&cluster.addresses(), 1);
+    eventually("the watchers have read the victims", async || {
+        expect(load.watched_revision() >= revision, "not yet")
     })
     .await?;
-    members.etcdctl(tools, 0, &["put", "victim", VALUE]).await?;
-    for _ in 0..40 {
-        let put = http::request(members.0[0].address(), "POST", "/v3/kv/put", r#"{"key": "YQ=="}"#).await;
-        put.map_err(|error| error.to_string())?;
-    }
-    let store = members.0[0].data_dir().join("member/kv");
-    eventually("the value is in the store", async || damage_value(&store)).await?;
+    for (number, victim) in VICTIMS.into_iter().enumerate() {
+        // A write finds the first flipped bit, and the request for a hash the second.
+        damage_victim(cluster.server(number), victim).await?;
+        if number == 0 {
+            let before = put(cluster.server(0), VICTIMS[0], Bytes::new()).await?.1;
+            expect(before == value_of(VICTIMS[0]), "the previous value is wrong")?;
+        }
+        cluster.wait_for_equal_hashes_under_load().await?;
+        wait_until_intact(cluster.server(number)).await?;
 
-    members.0[LAST].launch().await?;
-    let value = members
-        .etcdctl(tools, LAST, &["get", "victim", "--print-value-only"])
-        .await?;
-    if value.trim_end() != VALUE {
-        return Err(format!("the lagging member has {value:?}"));
+        let data = cluster.server(number).data_dir().join("member");
+        for (dir, ending) in [
+            ("kv", ".seg"),
+            ("kv", ".ckpt"),
+            ("kv", "MANIFEST"),
+            ("snap", ".snap"),
+            ("wal", ".wal"),
+        ] {
+            let id = cluster.id(number);
+            cluster.stop(number).await?;
+            let files = files_ending(&data.join(dir), ending)?;
+            let file = if dir == "snap" {
+                files.last()
+            } else {
+                files.first()
+            };
+            flip_bit(file.ok_or(format!("there is no {ending}"))?, 40)?;
+            load.wait_for_writes(10).await?;
+            cluster.launch(number).await?;
+            cluster.wait_for_equal_hashes_under_load().await?;
+            // A member that began at its last snapshot has no older one, and is replaced too.
+            let has_expected_id = dir == "snap" || (cluster.id(number) == id) == (dir == "kv");
+            expect(
+                has_expected_id,
+                &format!("the ID after damage in {ending} is wrong"),
+            )?;
+        }
+        let aside = files_ending(&data, "")?.into_iter();
+        let stores = aside.filter(|path| path.to_string_lossy().contains("kv.set-aside."));
+        expect(stores.count() >= 4, "a damaged store was not moved aside")?;
     }
-    let damaged = &members.0[0];
-    // On a busy machine, the other member may have become leader before it. A backup reads all records too.
-    let backup = damaged.directory().join("backup.db").display().to_string();
-    if members
-        .etcdctl(tools, 0, &["snapshot", "save", &backup])
-        .await
-        .is_ok()
-    {
-        return Err("the damaged store is backed up".into());
+    load.finish().await?;
+    cluster.wait_for_equal_hashes().await.map(drop)
+}
+
+async fn damage_all_copies(tools: &Tools) -> Result<(), String> {
+    let cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 2], &[]).await?;
+    put_victims(cluster.server(0)).await?;
+    for number in 0..2 {
+        damage_victim(cluster.server(number), VICTIMS[0]).await?;
     }
-    wait_for_health(damaged, &["\"true\"", "DAMAGED STORE"]).await?;
-    let report = crate::replacement::doctor(tools, &[damaged])?;
-    if !report.contains("damaged-store") {
-        return Err(report);
+    let read = etcdctl(tools, cluster.address(0), &["get", VICTIMS[0]]).await;
+    expect(read.is_err(), "the damaged value is served")?;
+    // The other member finds its damage when it is asked for the record.
+    wait_for_health(cluster.server(1), &["DAMAGED STORE"]).await?;
+    eventually("the leader hands over", async || {
+        let has_logged = |number| {
+            cluster
+                .server(number)
+                .has_logged("is damaged; transferring the leadership")
+        };
+        expect((0..2).any(has_logged), "not yet")
+    })
+    .await?;
+    for path in ["/keelson/records", "/keelson/state"] {
+        let ports = cluster.server(0).ports;
+        let response = http::request(ports.at(ports.peer), "GET", path, "").await;
+        let body = response.map_err(|error| error.to_string())?.body;
+        expect(
+            body.starts_with(b"the sender is not a member"),
+            "a stranger is served",
+        )?;
     }
-    eventually("the metric shows the damage", async || {
-        let metrics = http::request(damaged.ports.at(damaged.ports.metrics), "GET", "/metrics", "").await;
-        let metrics = metrics.map_err(|error| error.to_string())?.body;
-        let is_shown = String::from_utf8_lossy(&metrics).contains("\nkeelson_store_damaged 1\n");
-        is_shown.then_some(()).ok_or("there is no such series".to_owned())
+    Ok(())
+}
+
+async fn damage_a_single_member(tools: &Tools) -> Result<(), String> {
+    let server = Server::start(&tools.ours, &[]).await?;
+    let run = async |words: &[&str]| etcdctl(tools, server.address(), words).await;
+    put_victims(&server).await?;
+    damage_victim(&server, VICTIMS[0]).await?;
+    expect(
+        run(&["get", VICTIMS[0]]).await.is_err(),
+        "the damaged value is served",
+    )?;
+    run(&["get", VICTIMS[1], "-w", "json"]).await?;
+    wait_for_health(&server, &["\"true\"", "DAMAGED STORE"]).await?;
+    let report = crate::replacement::doctor(tools, &[&server])?;
+    expect(report.contains("damaged-store"), &report)?;
+    eventually("the metric and the log show the damage", async || {
+        let metrics = get(&server, "/metrics").await?;
+        expect(
+            metrics.contains("\nkeelson_store_damaged 1\n"),
+            "there is no such series",
+        )?;
+        let names_key = |line: &String| line.contains(VICTIMS[0]) && line.contains("(current, revision 2)");
+        expect(server.log_lines().iter().any(names_key), "the key is not logged")
+    })
+    .await?;
+
+    // The advice in the log.
+    run(&["del", VICTIMS[0]]).await?;
+    let (revision, _) = put(&server, "later", Bytes::new()).await?;
+    run(&["compact", &revision.to_string()]).await?;
+    wait_until_intact(&server).await
+}
+
+/// Waits until the damaged segment is moved aside, and nothing reports damage any more.
+async fn wait_until_intact(server: &Server) -> Result<(), String> {
+    eventually("the segment is replaced", async || {
+        let aside = files_ending(&server.data_dir().join("member/kv"), ".set-aside.damaged")?;
+        expect(aside.len() == 1, &format!("{aside:?} are moved aside"))?;
+        let reports = get(server, "/health").await? + &get(server, "/metrics").await?;
+        let is_reported = reports.contains("DAMAGED STORE") || reports.contains("keelson_store_damaged");
+        expect(!is_reported, "the damage is still reported")
     })
     .await
 }
 
-/// Overwrites the first byte of [`VALUE`] in a segment.
-fn damage_value(store: &Path) -> Result<(), String> {
-    let damage = || {
-        for entry in fs::read_dir(store)? {
-            let path = entry?.path();
-            if let Some(at) = fs::read(&path)?
-                .windows(VALUE.len())
-                .position(|it| it == VALUE.as_bytes())
-            {
-                return File::options()
-                    .write(true)
-                    .open(path)?
-                    .write_all_at(b"!", at as u64);
+async fn get(server: &Server, path: &str) -> Result<String, String> {
+    let response = http::request(server.ports.at(server.ports.metrics), "GET", path, "").await;
+    Ok(String::from_utf8_lossy(&response.map_err(|error| error.to_string())?.body).into_owned())
+}
+
+fn expect(holds: bool, otherwise: &str) -> Result<(), String> {
+    holds.then_some(()).ok_or_else(|| otherwise.to_owned())
+}
+
+/// A value that cannot be compressed, so that it is found in the files. Two of them fill a member's memory for recent changes.
+fn value_of(key: &str) -> Bytes {
+    let mut value = vec![0; 600_000];
+    StdRng::seed_from_u64(key.bytes().map(u64::from).sum()).fill(&mut value[..]);
+    value.into()
+}
+
+/// Returns the last revision.
+async fn put_victims(server: &Server) -> Result<i64, String> {
+    let mut revision = 0;
+    for key in VICTIMS.into_iter().chain(["filler/0", "filler/1"]) {
+        revision = put(server, key, value_of(key)).await?.0;
+    }
+    Ok(revision)
+}
+
+/// Returns the revision and the previous value.
+async fn put(server: &Server, key: &'static str, value: Bytes) -> Result<(i64, Bytes), String> {
+    let request = PutRequest {
+        key: key.into(),
+        value,
+        prev_kv: true,
+        ..PutRequest::default()
+    };
+    let response = KvClient::new(channel(server.address())).put(request).await;
+    let response = response.map_err(|status| status.to_string())?.into_inner();
+    Ok((
+        response.header.unwrap_or_default().revision,
+        response.prev_kv.unwrap_or_default().value,
+    ))
+}
+
+/// Flips a bit of a key's value, once that is only in a segment.
+async fn damage_victim(server: &Server, key: &str) -> Result<(), String> {
+    let find = |key: &str| {
+        let start = value_of(key).slice(..32);
+        for path in files_ending(&server.data_dir().join("member/kv"), ".seg")? {
+            let bytes = fs::read(&path).map_err(|error| error.to_string())?;
+            if let Some(at) = bytes.windows(start.len()).position(|it| it == start) {
+                return Ok((path, at as u64));
             }
         }
-        Err(std::io::Error::other("no file has the value"))
+        Err(format!("no segment has {key}"))
     };
-    damage().map_err(|error| error.to_string())
+    // The sync of a later change is the sign that those of the fillers are complete.
+    eventually("the fillers are in a segment", async || find("filler/1")).await?;
+    put(server, "filler/last", value_of("filler/last").slice(..32)).await?;
+    eventually("the fillers are synced", async || find("filler/last")).await?;
+    let (path, at) = eventually("the value is in a segment", async || find(key)).await?;
+    flip_bit(&path, at)
+}
+
+fn files_ending(dir: &Path, ending: &str) -> Result<Vec<PathBuf>, String> {
+    let entries = fs::read_dir(dir).map_err(|error| error.to_string())?;
+    let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    paths.retain(|path| path.to_string_lossy().ends_with(ending));
+    paths.sort();
+    Ok(paths)
+}
+
+fn flip_bit(path: &Path, at: u64) -> Result<(), String> {
+    let flip = || {
+        let (file, mut byte) = (File::options().read(true).write(true).open(path)?, [0]);
+        file.read_exact_at(&mut byte, at)?;
+        file.write_all_at(&[byte[0] ^ 1], at)
+    };
+    flip().map_err(|error: std::io::Error| format!("{}: {error}", path.display()))
 }

@@ -47,7 +47,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
         Problem::DamagedStore => (
             format!("{member} 的儲存區已損壞"),
             "磁碟上有紀錄未通過校驗。讀取這些鍵會傳回錯誤，它也無法備份，或將狀態傳送給其他成員。".to_owned(),
-            "請檢查它的磁碟，並以 `etcdctl member replace` 替換它。若它是唯一的成員，請還原備份。".to_owned(),
+            "請檢查它的磁碟。若其他 Keelson 成員有這些紀錄，它會自行修復。若問題持續，它的日誌會列出這些鍵：請以 `etcdctl member replace` 替換它；若它是唯一的成員，請還原備份。".to_owned(),
         ),
         Problem::Replaced { ago_secs } => (
             format!("{member} 沒有資料，已於 {}前被替換", span(*ago_secs, UNITS)),

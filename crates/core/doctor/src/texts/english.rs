@@ -54,7 +54,8 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             "Records on its disk fail their checksums. It returns errors for their keys, and can neither be backed up \
              nor send its state to another member."
                 .to_owned(),
-            "Check its disk, and replace it with `etcdctl member replace`. If it is the only member, restore a backup."
+            "Check its disk. It repairs itself if another member of Keelson has the records. If this finding remains, its log \
+             names the keys: replace it with `etcdctl member replace`, or restore a backup if it is the only member."
                 .to_owned(),
         ),
         Problem::Replaced { ago_secs } => (

@@ -14,6 +14,7 @@ mod version_log;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use proto::raftpb::{Entry, Snapshot};
@@ -31,6 +32,13 @@ pub const COMMITTED_MAX: usize = 2 * raft_node::BACKLOG_MAX as usize;
 const LOG_THREAD_ENTRIES_MAX: usize = 128;
 const LOG_THREAD_BYTES_MAX: usize = 96 << 10;
 
+/// Begins the reason of the [`Failure`](super::Failure) after an entry could not be applied.
+pub const CANNOT_APPLY: &str = "cannot apply a log entry";
+
+/// An entry that needs a damaged value tries again after each pause, for ten seconds in all. Then the loop fails.
+const REPAIR_PAUSE: Duration = Duration::from_millis(20);
+const REPAIR_PAUSES_MAX: u32 = 500;
+
 pub enum Committed {
     Entry(Entry),
     /// Replaces everything applied so far. The entries up to its index will not follow.
@@ -46,6 +54,10 @@ pub struct ApplyLoop {
 impl ApplyLoop {
     /// Applies the entries in `queue`.
     pub fn new(queue: Arc<Queue<Committed>>, applier: Applier) -> Self {
+        applier.head.mvcc().set_wait_for_repair(|pauses| {
+            std::thread::sleep(REPAIR_PAUSE);
+            pauses < REPAIR_PAUSES_MAX
+        });
         applier.publish_replicated();
         applier.publish_auth();
         ApplyLoop {

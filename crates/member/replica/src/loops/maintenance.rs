@@ -1,7 +1,7 @@
 //! The maintenance loop: work on the files of a member that no request waits for.
 //!
 //! It removes compacted history from the key index, rewrites segments with many dead records, writes index
-//! checkpoints, verifies what the last start did not read, saves raft snapshots so that the raft log can be
+//! checkpoints, verifies what the last start did not read and all segments each day, saves raft snapshots so that the raft log can be
 //! shortened, and creates segments of the raft log ahead of time.
 
 use std::sync::Arc;
@@ -45,6 +45,8 @@ const COMPRESSION_PAUSE_FACTOR: u32 = 35;
 const ALWAYS_HASHED_BYTES_MAX: u64 = 64 << 20;
 /// Pause between two steps that verify segments. It limits background reads to some 50 MB/s, or 12 MB/s in small steps.
 const VERIFY_PAUSE: Duration = Duration::from_millis(5);
+/// Pause between two verifications of all segments.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Pause between two writes to the next segment of the raft log, and between two parts of a file that are freed.
 const DISK_PAUSE: Duration = Duration::from_millis(2);
 /// Interval at which to check whether removed files still have readers.
@@ -117,6 +119,7 @@ impl MaintenanceLoop {
     pub fn run(mut self) {
         let mut tasks = Vec::new();
         let mut schedule = Schedule::new(Instant::now());
+        let mut is_verifying = true;
         if self.disk.is_disk_nearly_full() {
             warn_of_full_disk();
         }
@@ -144,7 +147,16 @@ impl MaintenanceLoop {
                 schedule.write_at = Instant::now() + pause;
             }
             if schedule.is_verification_due(Instant::now()) {
-                schedule.verify_at = self.verify_step().then(|| Instant::now() + VERIFY_PAUSE);
+                if !is_verifying {
+                    self.store.verify_all();
+                }
+                is_verifying = self.verify_step();
+                schedule.verify_at = Instant::now()
+                    + if is_verifying {
+                        VERIFY_PAUSE
+                    } else {
+                        VERIFY_INTERVAL
+                    };
             }
         }
     }
@@ -240,7 +252,7 @@ impl MaintenanceLoop {
         })
     }
 
-    /// Checks a part of the segments that the start did not read. Returns whether there is more to check.
+    /// Checks a part of the segments. Returns whether there is more to check.
     fn verify_step(&self) -> bool {
         match self.store.verify_step(&self.mvcc, self.disk.pace().step_bytes()) {
             Ok(verified) => {
@@ -255,8 +267,7 @@ impl MaintenanceLoop {
             Err(error) => {
                 tracing::error!(
                     error = %error,
-                    "the store is damaged; this member returns errors for the damaged keys; remove it from the \
-                     cluster and add it again with an empty data directory, or restore a backup"
+                    "the store is damaged; this member returns errors for the damaged keys until they are repaired"
                 );
                 true
             }

@@ -7,20 +7,19 @@ use std::time::Instant;
 
 pub struct Schedule {
     pub write_at: Instant,
-    /// `None`: the verification is finished.
-    pub verify_at: Option<Instant>,
+    pub verify_at: Instant,
 }
 
 impl Schedule {
     pub fn new(now: Instant) -> Self {
         Schedule {
             write_at: now,
-            verify_at: Some(now),
+            verify_at: now,
         }
     }
 
     pub fn next(&self) -> Instant {
-        self.verify_at.map_or(self.write_at, |at| at.min(self.write_at))
+        self.verify_at.min(self.write_at)
     }
 
     pub fn is_write_due(&self, now: Instant) -> bool {
@@ -28,7 +27,7 @@ impl Schedule {
     }
 
     pub fn is_verification_due(&self, now: Instant) -> bool {
-        self.verify_at.is_some_and(|at| at <= now)
+        self.verify_at <= now
     }
 }
 
@@ -50,7 +49,7 @@ mod tests {
             }
             if schedule.is_verification_due(now) {
                 verified.push((now - start).as_millis());
-                schedule.verify_at = (verified.len() < 4).then(|| now + Duration::from_millis(5));
+                schedule.verify_at = now + Duration::from_millis(if verified.len() < 4 { 5 } else { 1000 });
             }
         }
         assert_eq!((writes, verified), (vec![0, 12, 24], vec![0, 5, 10, 15]));

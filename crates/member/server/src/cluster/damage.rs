@@ -16,8 +16,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// Crate `doctor` recognizes its beginning.
-const NOTICE: &str = "DAMAGED STORE: this member has found damaged records, and returns errors for their keys. Its log \
-    names the files. Replace it with `etcdctl member replace`, or restore a backup if it is the only member";
+const NOTICE: &str = "DAMAGED STORE: this member has found damaged records, and returns errors for their keys until \
+    another member of Keelson has provided them. If this remains, its log names the keys and the cure";
 
 /// Describes the damage for `/health` and `endpoint status`.
 pub fn notice(node: &Node) -> Option<String> {
@@ -27,11 +27,14 @@ pub fn notice(node: &Node) -> Option<String> {
 /// Keeps the metric up to date, and transfers the leadership while the store is damaged.
 pub async fn monitor(node: Node) {
     let (mut transfer_at, mut pause) = (Instant::now(), CHECK_INTERVAL);
+    let mut was_damaged = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let is_damaged = node.store.has_known_damage();
         node.metrics.store_damaged.set(is_damaged.into());
-        if !is_damaged || Instant::now() < transfer_at {
+        // Most repairs take less time than a change of the leader is worth.
+        let stays_damaged = std::mem::replace(&mut was_damaged, is_damaged) && is_damaged;
+        if !stays_damaged || Instant::now() < transfer_at {
             continue;
         }
         let Some(to) = successor(node.id, &node.progress().await.unwrap_or_default()) else {

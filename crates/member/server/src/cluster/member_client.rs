@@ -6,12 +6,16 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode};
 use peer::{Client, HISTORY_HEADER, HISTORY_MISMATCH, SERVER_FROM};
 use replica::Replica;
-use types::ClusterId;
+use state_machine::history::{History, Identity, Summary};
+use types::{ClusterId, MemberId};
 
 use crate::http::CLUSTER_ID;
 
 /// Maximum size of a response. The largest one is the list of members.
 pub const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum size of a response with data. The end of a state takes two bytes for each change, and all small tables.
+const DATA_BYTES_MAX: usize = 1 << 30;
 
 /// Timeout for each URL.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,8 +25,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct MemberClient {
     cluster_id: ClusterId,
     client: Client,
-    /// `None` until this member has data.
-    sender: Option<Replica>,
+    sender: Sender,
+}
+
+#[derive(Clone)]
+enum Sender {
+    WithoutData,
+    Running(Replica),
+    Stopped(MemberId, History),
 }
 
 impl MemberClient {
@@ -30,15 +40,23 @@ impl MemberClient {
         MemberClient {
             cluster_id,
             client,
-            sender: None,
+            sender: Sender::WithoutData,
         }
     }
 
     /// The client of a running member. Members of another history refuse its requests.
     pub fn of(replica: &Replica) -> Self {
         MemberClient {
-            sender: Some(replica.clone()),
+            sender: Sender::Running(replica.clone()),
             ..MemberClient::new(replica.cluster_id, replica.peers.client().clone())
+        }
+    }
+
+    /// The client of a member that has a log, but cannot start.
+    pub fn of_stopped(cluster_id: ClusterId, id: MemberId, history: History, client: Client) -> Self {
+        MemberClient {
+            sender: Sender::Stopped(id, history),
+            ..MemberClient::new(cluster_id, client)
         }
     }
 
@@ -48,6 +66,31 @@ impl MemberClient {
     /// Responses of another cluster count as failures. A server has a member's URL but not its data if an
     /// operator has confused their directories, and the corruption checks would raise an alarm.
     pub async fn get(&self, urls: &[String], path: &str, body: Bytes) -> Result<(StatusCode, Bytes), String> {
+        let response = self.call(urls, path, body, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX);
+        response
+            .await
+            .map(|response| (response.status(), response.into_body()))
+    }
+
+    /// Like [`get`](Self::get), for a response that is large or takes long.
+    pub async fn fetch(
+        &self,
+        urls: &[String],
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, String> {
+        self.call(urls, path, body, timeout, DATA_BYTES_MAX).await
+    }
+
+    async fn call(
+        &self,
+        urls: &[String],
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+        bytes_max: usize,
+    ) -> Result<Response<Bytes>, String> {
         let mut failure = "the member has no peer URL".to_owned();
         for url in urls {
             let mut request = Request::get(path)
@@ -55,26 +98,25 @@ impl MemberClient {
                 .header(CLUSTER_ID, self.cluster_id.to_string())
                 .body(body.clone())
                 .map_err(|error| error.to_string())?;
-            if let Some(sender) = &self.sender {
-                identify(sender, request.headers_mut());
+            match &self.sender {
+                Sender::WithoutData => {}
+                Sender::Running(sender) => identify(sender, request.headers_mut()),
+                Sender::Stopped(id, history) => identify_stopped(*id, *history, request.headers_mut()),
             }
-            match self
-                .client
-                .call(url, request, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX)
-                .await
-            {
+            match self.client.call(url, request, timeout, bytes_max).await {
                 Ok(response) if self.is_of_other_cluster(&response) => {
                     failure = format!("the server at {url} belongs to another cluster");
                 }
                 Ok(response) if response.body().starts_with(HISTORY_MISMATCH.as_bytes()) => {
                     failure = format!("the server at {url} has another history");
                 }
-                Ok(response) => return Ok((response.status(), response.into_body())),
+                Ok(response) => return Ok(response),
                 Err(error) => failure = error.to_string(),
             }
         }
         Err(failure)
     }
+
     /// Some responses of members in Go do not name the cluster.
     fn is_of_other_cluster(&self, response: &Response<Bytes>) -> bool {
         let id = response.headers().get(CLUSTER_ID);
@@ -85,6 +127,21 @@ impl MemberClient {
 /// Adds the headers by which a member recognizes a request from another history.
 pub fn identify(sender: &Replica, headers: &mut HeaderMap) {
     if let (Some(history), Ok(id)) = (sender.histories.header(), sender.id.to_string().try_into()) {
+        headers.insert(HISTORY_HEADER, history);
+        headers.insert(SERVER_FROM, id);
+    }
+}
+
+/// Like [`identify`]. Only the identity is known without a store.
+fn identify_stopped(id: MemberId, history: History, headers: &mut HeaderMap) {
+    let summary = Summary {
+        identity: Identity::Known(history),
+        revision: 0,
+        keys: 0,
+        is_written: true,
+    };
+    let summary = serde_json::to_string(&summary).unwrap_or_default();
+    if let (Ok(history), Ok(id)) = (summary.try_into(), id.to_string().try_into()) {
         headers.insert(HISTORY_HEADER, history);
         headers.insert(SERVER_FROM, id);
     }

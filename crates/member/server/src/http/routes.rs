@@ -6,6 +6,7 @@
 
 use super::DOWNGRADE_ENABLED;
 use crate::cluster::corruption::{HASH_KV_PATH, STATE_HASH_PATH};
+use crate::cluster::donor::{RECORDS_PATH, STATE_PATH};
 use crate::cluster::id_check::CONTACTS_PATH;
 use crate::cluster::nospace::STORE_SIZE_PATH;
 use crate::cluster::versions::OLDEST_PATH;
@@ -85,6 +86,8 @@ pub const ROUTES: &[(&str, Route)] = &[
     (OLDEST_PATH, Route::Members),
     (CONTACTS_PATH, Route::Members),
     (STORE_SIZE_PATH, Route::Members),
+    (RECORDS_PATH, Route::Members),
+    (STATE_PATH, Route::Members),
 ];
 
 const fn keys(route: KeysRoute) -> Route {

@@ -1,6 +1,7 @@
 //! Transfers between the stores of members with simulated disks.
 
 mod common;
+mod repair;
 
 use std::io::IoSlice;
 use std::path::Path;

@@ -9,4 +9,5 @@ mod full_disk;
 mod huge_batch;
 mod model;
 mod readers;
+mod repair;
 mod space;

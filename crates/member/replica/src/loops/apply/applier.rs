@@ -19,7 +19,7 @@ use store::Store;
 use types::go;
 use types::{Index, MemberId};
 
-use super::Committed;
+use super::{CANNOT_APPLY, Committed};
 use crate::compactions::Compactions;
 use crate::histories::Histories;
 use crate::loops::Failure;
@@ -109,7 +109,7 @@ impl Applier {
             let began = Instant::now();
             let applied = self.apply_batch(rest);
             self.status.loop_times.add_apply(began.elapsed());
-            rest = &rest[applied.map_err(|error| ("cannot apply a log entry", error))?..];
+            rest = &rest[applied.map_err(|error| (CANNOT_APPLY, error))?..];
         }
         entries.clear();
         Ok(())

@@ -1,0 +1,233 @@
+//! Replaces a store that cannot be used by the state of another member. The member keeps its log, and so its ID.
+//!
+//! A store is the result of committed entries, so that of any member of the same history will do. The new one is built in
+//! `member/kv.fetched`. Then the log records its position if it does not have that entry, as for a snapshot from the
+//! leader. Only then is the old store moved aside, and the new one renamed. After a crash at any step, the next start finds
+//! a store that the log continues, or one that is damaged, behind or missing, and begins again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use disk::{Disk, Pinned};
+use mvcc::Mvcc;
+use proto::raftpb::{ConfChangeType, Snapshot, SnapshotMetadata};
+use proto::walpb;
+use snapshot_db::v2store;
+use state_machine::Member;
+use state_machine::history::History;
+use state_transfer::{Received, Refusal, decode_state, encode_position};
+use store::Store;
+use thiserror::Error;
+use types::{ClusterId, Index, MemberId};
+use wal::SnapDir;
+
+use crate::open::exists;
+use crate::survey::ReadLog;
+use crate::{DataDir, HistoryFiles, InstallError, Options, StorageError, removal};
+
+/// A directory whose store is to be replaced. Its log is locked, and nothing is changed yet.
+pub struct Refetch {
+    pub id: MemberId,
+    pub cluster_id: ClusterId,
+    pub history: History,
+    disk: Arc<dyn Disk>,
+    dir: DataDir,
+    log: ReadLog,
+}
+
+/// The new store, while it receives the state.
+pub struct Fetching {
+    of: Refetch,
+    store: Arc<Store>,
+    mvcc: Arc<Mvcc>,
+    received: Received,
+}
+
+/// The effect of a response.
+#[derive(Debug, PartialEq)]
+pub enum Fetched {
+    /// More changes have arrived.
+    Part,
+    /// The state at this snapshot is complete.
+    All(Snapshot),
+}
+
+/// Why a response was of no use. That of another member, or a later one, may be.
+#[derive(Debug, Error)]
+pub enum FetchError {
+    #[error(transparent)]
+    Format(#[from] state_transfer::FormatError),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error("the member has not finished a compaction")]
+    Incomplete,
+    #[error("the raft log cannot continue the state at entry {0}")]
+    Misfit(Index),
+}
+
+impl Refetch {
+    /// Reads the log. Returns `None` if nothing would show that another member has the same history, or if the directory
+    /// may be an operator's unfinished work: it has a database of Go etcd, or no store at all.
+    pub fn of(disk: Arc<dyn Disk>, dir: &DataDir) -> Result<Option<Refetch>, StorageError> {
+        let pinned = Arc::new(Pinned::new(disk));
+        let disk: Arc<dyn Disk> = pinned.clone();
+        let log = ReadLog::of(&disk, dir)?;
+        pinned.pin(&dir.wal()).map_err(StorageError::at(&dir.wal()))?;
+        let has_database = exists(&*disk, &dir.database())?;
+        let has_store = exists(&*disk, &dir.store())? || exists(&*disk, &dir.fetched_store())?;
+        let history = HistoryFiles::new(disk.clone(), dir).of_both();
+        Ok(history
+            .filter(|_| has_store && !has_database)
+            .map(|history| Refetch {
+                id: log.id,
+                cluster_id: log.cluster_id,
+                history,
+                disk,
+                dir: dir.clone(),
+                log,
+            }))
+    }
+
+    /// The peer URLs of the other members at the end of the log. Removed ones must not be asked: after
+    /// `--force-new-cluster`, they may continue another history with the same identity.
+    pub fn peer_urls(&self) -> Vec<String> {
+        let earlier = v2store::members(self.log.snapshot.data.as_deref().unwrap_or_default());
+        let mut urls: BTreeMap<u64, Vec<String>> =
+            earlier.into_iter().map(|it| (it.id.0, it.peer_urls)).collect();
+        let entries = self.log.wal.replay.entries.iter();
+        for change in entries.filter_map(|entry| consensus::change_of(entry)?.ok()) {
+            let member = serde_json::from_slice::<Member>(change.context.as_deref().unwrap_or_default());
+            // A promotion has no URLs.
+            let member = member.ok().filter(|member| !member.peer_urls.is_empty());
+            urls.extend(member.map(|member| (member.id.0, member.peer_urls)));
+            for single in &change.changes {
+                if single.r#type() == ConfChangeType::ConfChangeRemoveNode {
+                    urls.remove(&single.node_id);
+                }
+            }
+        }
+        urls.remove(&self.id.0);
+        urls.into_values().flatten().collect()
+    }
+
+    /// Creates the new store.
+    pub fn begin(self) -> Result<Fetching, StorageError> {
+        removal::discard_fetched(&*self.disk, &self.dir)?;
+        let path = self.dir.fetched_store();
+        let (store, recovered) = Store::open(self.disk.clone(), &path, store::Options::default())?;
+        Ok(Fetching {
+            received: Received::new(self.disk.clone(), &path),
+            of: self,
+            store,
+            mvcc: recovered.mvcc,
+        })
+    }
+
+    fn start(&self) -> SnapshotMetadata {
+        self.log.snapshot.metadata.clone().unwrap_or_default()
+    }
+
+    /// The term of an entry, if the log has it or begins after it.
+    fn term_at(&self, index: Index) -> Option<u64> {
+        let (start, entries) = (self.start(), &self.log.wal.replay.entries);
+        match index.checked_sub(start.index)?.checked_sub(1) {
+            None => Some(start.term),
+            Some(number) => Some(entries.get(usize::try_from(number).ok()?)?.term),
+        }
+    }
+
+    /// Whether the log has the last entry of a state, or can begin anew after it. Then it loses only entries that can never
+    /// be committed. A replay recognizes those by their lower term.
+    fn can_continue(&self, state: &SnapshotMetadata) -> bool {
+        let committed = self.log.wal.replay.hard_state.commit.max(self.start().index);
+        let next = self.term_at(state.index.saturating_add(1));
+        self.term_at(state.index) == Some(state.term)
+            || state.index > committed && next.is_none_or(|next| next < state.term)
+    }
+}
+
+impl Fetching {
+    /// The next request, for any member of the same history.
+    pub fn request(&self) -> Result<Bytes, FetchError> {
+        let position = self.received.handle(&self.store, Bytes::new())?.position;
+        Ok(encode_position(position))
+    }
+
+    /// Saves the response to a [`request`](Self::request).
+    pub fn receive(&self, response: Bytes) -> Result<Fetched, FetchError> {
+        let mut fetched = Err(FetchError::Incomplete);
+        for message in decode_state(response)? {
+            let handled = self
+                .received
+                .handle(&self.store, message)
+                .inspect_err(|refusal| {
+                    // The parts came from members with different compactions. If they stay, the next attempt fails too.
+                    if !matches!(refusal, Refusal::Failed(_)) {
+                        let _ = self.received.remove_all();
+                    }
+                })?;
+            let Some(snapshot) = handled.message.and_then(|message| message.snapshot) else {
+                fetched = Ok(Fetched::Part);
+                continue;
+            };
+            let state = snapshot.metadata.clone().unwrap_or_default();
+            fetched = match self.of.can_continue(&state) {
+                true => Ok(Fetched::All(snapshot)),
+                false => Err(FetchError::Misfit(state.index)),
+            };
+        }
+        fetched
+    }
+
+    /// Puts the state at `snapshot` in the place of the old store, which is moved aside for this `reason`.
+    pub fn finish(self, snapshot: &Snapshot, reason: &str, now: SystemTime) -> Result<(), StorageError> {
+        let state = snapshot.metadata.clone().unwrap_or_default();
+        let loaded = self.received.load(state.index, &self.store, &self.mvcc);
+        let adopted = loaded.and_then(|loaded| Ok(loaded.adopt(&self.mvcc)?));
+        adopted.map_err(InstallError::from)?;
+        self.received.remove_all().map_err(StorageError::Snapshots)?;
+        self.store.close()?;
+        drop((self.store, self.mvcc));
+
+        let has_entry = self.of.term_at(state.index) == Some(state.term);
+        let Refetch {
+            disk,
+            dir,
+            log,
+            history,
+            ..
+        } = self.of;
+        let files = HistoryFiles::with_store(disk.clone(), &dir, &dir.fetched_store());
+        files.save(&history).map_err(StorageError::History)?;
+        let (mut wal, _) = log.wal.open(Options::default().of_log())?;
+        if !has_entry {
+            let snaps = SnapDir::open(disk.clone(), &dir.snapshots());
+            let saved = snaps.and_then(|snaps| snaps.save(snapshot));
+            saved.map_err(StorageError::Snapshots)?;
+            wal.save_snapshot(&walpb::Snapshot {
+                index: state.index,
+                term: state.term,
+                conf_state: state.conf_state,
+            });
+            wal.sync()?;
+        }
+        if exists(&*disk, &dir.store())? {
+            removal::set_aside(&*disk, &dir.store(), reason, now)?;
+        }
+        removal::move_to_free_name(&*disk, &dir.fetched_store(), &dir.store())
+    }
+
+    /// Removes what has arrived, unless it shows that a crash is the reason for a missing store.
+    pub fn abandon(self) -> Result<(), StorageError> {
+        drop((self.store, self.mvcc));
+        match exists(&*self.of.disk, &self.of.dir.store())? {
+            true => removal::discard_fetched(&*self.of.disk, &self.of.dir),
+            false => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,123 @@
+//! Gives a member with a damaged store what it lacks. `docs/formats/repair.md` describes the requests.
+//!
+//! Like a raft stream, they are served only to a caller that names this cluster and one of its members.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Response, StatusCode};
+use peer::HISTORY_HEADER;
+use proto::etcdserverpb::AlarmType;
+use proto::raftpb::{Message, MessageType};
+use replica::snapshot_sender::with_state;
+use state_transfer::{Source, decode_position, read_records};
+use tokio::sync::Semaphore;
+
+use crate::http::{self as endpoints, CLUSTER_ID, HttpResponse};
+use crate::node::Node;
+
+/// Returns single changes. Members in Go and older releases respond with 404.
+pub const RECORDS_PATH: &str = "/keelson/records";
+/// Returns the whole state, part by part.
+pub const STATE_PATH: &str = "/keelson/state";
+
+/// Timeouts for a response of each path. The last one of a state lists all its changes.
+pub const RECORDS_TIMEOUT: Duration = Duration::from_secs(4);
+pub const STATE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Responses that are read at the same time. Each takes some 8 MiB of memory. Further requests are refused.
+static READERS: Semaphore = Semaphore::const_new(2);
+
+type Refusal = (StatusCode, String);
+
+/// Serves [`RECORDS_PATH`].
+pub async fn records(node: &Node, headers: &HeaderMap, body: Bytes) -> HttpResponse {
+    respond(node, headers, |node| {
+        read_records(&node.store, body).map_err(invalid)
+    })
+    .await
+}
+
+/// Serves [`STATE_PATH`].
+pub async fn state(node: &Node, headers: &HeaderMap, body: Bytes) -> HttpResponse {
+    let is_same_history = node.histories.is_same(headers.get(HISTORY_HEADER));
+    respond(node, headers, move |node| {
+        if !is_same_history {
+            return Err((
+                StatusCode::FORBIDDEN,
+                "the history is not known to be the same".to_owned(),
+            ));
+        }
+        let recipient = decode_position(body).map_err(invalid)?;
+        let finished = node.compactions.finished();
+        let snapshot = node.store.snapshot().map_err(failed)?;
+        let message = Message {
+            r#type: MessageType::MsgSnap.into(),
+            from: node.id.0,
+            ..Message::default()
+        };
+        let message = with_state(message, &snapshot).map_err(failed)?;
+        let message = (finished >= snapshot.commit().compact_revision).then_some(message);
+        let source = Source::new(snapshot, recipient.accepts_compression);
+        source.respond(recipient.position, message).map_err(failed)
+    })
+    .await
+}
+
+async fn respond(
+    node: &Node,
+    headers: &HeaderMap,
+    read: impl FnOnce(&Node) -> Result<Bytes, Refusal> + Send + 'static,
+) -> HttpResponse {
+    let body = async {
+        admit(node, headers)?;
+        let busy = |_| (StatusCode::SERVICE_UNAVAILABLE, "too many requests".to_owned());
+        let (permit, node) = (READERS.try_acquire().map_err(busy)?, node.clone());
+        let read = tasks::run_blocking(move || {
+            let _permit = permit;
+            read(&node)
+        });
+        read.await.map_err(failed)?
+    };
+    let response = match body.await {
+        Ok(body) => {
+            let mut response = Response::new(body);
+            if let Some(history) = node.histories.header() {
+                response.headers_mut().insert(HISTORY_HEADER, history);
+            }
+            response
+        }
+        Err((status, reason)) => endpoints::text(status, format!("{reason}\n")),
+    };
+    endpoints::with_cluster_id(response, node.cluster_id)
+}
+
+fn admit(node: &Node, headers: &HeaderMap) -> Result<(), Refusal> {
+    let cluster_id = headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
+    let replicated = node.status.replicated();
+    let is_member = peer::sender(headers).is_some_and(|id| replicated.membership.get(id).is_some());
+    if cluster_id != Some(&node.cluster_id.to_string()) || !is_member {
+        return Err((
+            StatusCode::FORBIDDEN,
+            "the sender is not a member of this cluster".to_owned(),
+        ));
+    }
+    let mut alarms = replicated.alarms.iter();
+    match alarms.any(|it| it.alarm() == AlarmType::Corrupt && it.member_id == node.id.0) {
+        true => Err((StatusCode::CONFLICT, "the data of this member differs".to_owned())),
+        false => Ok(()),
+    }
+}
+
+fn invalid(error: impl ToString) -> Refusal {
+    (StatusCode::BAD_REQUEST, error.to_string())
+}
+
+/// The error may name files, so only the log gets it.
+fn failed(error: impl std::fmt::Display) -> Refusal {
+    tracing::warn!(%error, "cannot read the state for another member");
+    (
+        StatusCode::INTERNAL_SERVER_ERROR,
+        "cannot read the store".to_owned(),
+    )
+}

@@ -1,0 +1,179 @@
+//! Gets a member going again whose files cannot be used. It does not serve or vote meanwhile.
+//!
+//! * If the log is intact, the store is replaced by the state of another member ([`data_dir::Refetch`]).
+//! * If it is damaged, the data is moved aside so that the member can be replaced ([`data_dir::DamagedLog`]).
+//!
+//! Both need another member of the same history. Without one, the member's data stays as it is.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use data_dir::{DamagedLog, Fetched, Fetching, Refetch, StorageError};
+use disk::{Disk, RealDisk};
+use http::StatusCode;
+use replica::data_dir_of;
+use replica::id_check::PeerReport;
+use settings::Config;
+use state_machine::history::Identity;
+
+use super::donor::{STATE_PATH, STATE_TIMEOUT};
+use super::id_check::{RUNNING_TIMEOUT, ReportQuery};
+use super::member_client::MemberClient;
+use crate::waiting::Waiting;
+
+/// Time without progress after which the member ends. Other members that were started with it respond by then.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(20);
+
+/// Pause after a request that was of no use.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+const FETCHING: &str = "the store of this member cannot be used; it fetches the state of another member";
+const ASKING: &str =
+    "the raft log of this member is damaged; it asks whether the other members can replace it";
+
+/// The order to replace the store.
+pub struct FetchStore {
+    /// What is wrong with it. This is the error if it cannot be replaced.
+    pub reason: String,
+    /// The peer URLs of the members that may be asked. `None`: all in the log.
+    pub donors: Option<Vec<String>>,
+}
+
+impl FetchStore {
+    pub fn from_any_member(reason: impl ToString) -> Self {
+        FetchStore {
+            reason: reason.to_string(),
+            donors: None,
+        }
+    }
+}
+
+/// Replaces the store. Returns false if that is not possible.
+pub async fn fetch_store(
+    config: &Config,
+    client: &peer::Client,
+    waiting: &Waiting,
+    order: &FetchStore,
+) -> Result<bool, StorageError> {
+    let Some(refetch) = Refetch::of(Arc::new(RealDisk), &data_dir_of(config))? else {
+        return Ok(false);
+    };
+    let donors = order.donors.clone().unwrap_or_else(|| refetch.peer_urls());
+    if donors.is_empty() {
+        return Ok(false);
+    }
+    tracing::warn!(
+        error = order.reason,
+        "cannot use the store; fetching the state of another member"
+    );
+    waiting.set(FETCHING);
+    let client = MemberClient::of_stopped(refetch.cluster_id, refetch.id, refetch.history, client.clone());
+    let fetching = refetch.begin()?;
+    match receive_state(&fetching, &client, donors).await {
+        Ok(snapshot) => {
+            fetching.finish(
+                &snapshot,
+                "the state of another member has replaced it",
+                SystemTime::now(),
+            )?;
+            let index = snapshot.metadata.map_or(0, |state| state.index);
+            tracing::info!(
+                "applied-index" = index,
+                "replaced the store by the state of another member"
+            );
+            Ok(true)
+        }
+        Err(error) => {
+            tracing::warn!(error, "no other member has provided its state");
+            fetching.abandon().map(|()| false)
+        }
+    }
+}
+
+/// Asks one member until it fails, and then the next. Returns the last error if none is of use.
+async fn receive_state(
+    fetching: &Fetching,
+    client: &MemberClient,
+    mut donors: Vec<String>,
+) -> Result<proto::raftpb::Snapshot, String> {
+    let mut deadline = Instant::now() + GIVE_UP_AFTER;
+    loop {
+        let request = fetching.request().map_err(|error| error.to_string())?;
+        let response = client
+            .fetch(&donors[..1], STATE_PATH, request, STATE_TIMEOUT)
+            .await;
+        let lacks_path = response
+            .as_ref()
+            .is_ok_and(|it| it.status() == StatusCode::NOT_FOUND);
+        let fetched = response.and_then(|response| match response.status() {
+            StatusCode::OK => fetching
+                .receive(response.into_body())
+                .map_err(|error| error.to_string()),
+            status => Err(format!(
+                "{status}: {}",
+                String::from_utf8_lossy(response.body()).trim()
+            )),
+        });
+        match fetched {
+            Ok(Fetched::All(snapshot)) => return Ok(snapshot),
+            Ok(Fetched::Part) => deadline = Instant::now() + GIVE_UP_AFTER,
+            Err(error) => {
+                let url = donors.remove(0);
+                let error = format!("{url}: {error}");
+                donors.extend((!lacks_path).then_some(url));
+                if donors.is_empty() || deadline <= Instant::now() {
+                    return Err(error);
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Moves the data aside if the log is damaged and the others have a quorum without this member. Returns their peer URLs,
+/// or `None` if nothing was changed. `flag_urls` are used if the store does not name the members.
+pub async fn give_up_log(
+    config: &Config,
+    client: &peer::Client,
+    waiting: &Waiting,
+    flag_urls: Vec<String>,
+    error: &StorageError,
+) -> Result<Option<Vec<String>>, StorageError> {
+    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir_of(config));
+    let Some(log) = config
+        .auto_replace_delay
+        .and_then(|_| DamagedLog::of(&disk, &dir))
+    else {
+        return Ok(None);
+    };
+    let own: BTreeSet<String> = config.advertise_peer.iter().map(ToString::to_string).collect();
+    let mut urls = log.peer_urls.clone().unwrap_or(flag_urls);
+    urls.retain(|url| !own.contains(url));
+    // A member that is not listed as started would be taken for a new one, and keep its ID.
+    let can_replace = |report: &PeerReport| {
+        let mut members = report.members.iter();
+        report.is_current
+            && report.history == Some(Identity::Known(log.history))
+            && members.any(|member| Some(member.id) == report.owner_of_urls && !member.client_urls.is_empty())
+    };
+    let query = ReportQuery {
+        client,
+        peer_urls: &config.advertise_peer,
+        recorded_urls: &[],
+        process: None,
+        timeout: RUNNING_TIMEOUT,
+        wants_current: true,
+    };
+    waiting.set(ASKING);
+    let deadline = Instant::now() + GIVE_UP_AFTER;
+    while !urls.is_empty() && Instant::now() < deadline {
+        if query.send(&urls).await.reports.iter().any(can_replace) {
+            tracing::warn!(%error, "cannot use the raft log; moving the data aside so that this member is replaced");
+            log.give_up(&disk, &dir, SystemTime::now())?;
+            return Ok(Some(urls));
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    Ok(None)
+}

@@ -1,0 +1,78 @@
+//! Requests for single changes, whose records are damaged on the member that sends them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use mvcc::{Values, Wait};
+use prost::Message;
+use store::{ChangeSize, Store};
+use types::Revision;
+
+use crate::format::{FormatError, Position, decode, encode};
+
+/// Most changes in one request. It stays below the limit for small requests on the peer port.
+const CHANGES_MAX: usize = 1024;
+
+/// A response ends with the change that takes it to this size.
+const RESPONSE_BYTES: usize = 4 << 20;
+
+/// A request, or with the `KeyValue`s a response.
+#[derive(Clone, PartialEq, Message)]
+struct Records {
+    #[prost(message, repeated, tag = "1")]
+    records: Vec<Record>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Record {
+    #[prost(message, required, tag = "1")]
+    position: Position,
+    #[prost(bytes = "bytes", tag = "2")]
+    kv: Bytes,
+}
+
+/// The requests for these changes. Each can be answered completely.
+pub fn record_requests(mut changes: &[ChangeSize]) -> Vec<Bytes> {
+    let mut requests = vec![];
+    while !changes.is_empty() {
+        let (mut records, mut bytes) = (vec![], 0);
+        while records.len() < CHANGES_MAX
+            && bytes < RESPONSE_BYTES
+            && let Some(change) = changes.split_off_first()
+        {
+            bytes += change.kv_len;
+            records.push(Record {
+                position: change.rev.into(),
+                kv: Bytes::new(),
+            });
+        }
+        requests.push(encode(&Records { records }));
+    }
+    requests
+}
+
+/// Responds to a request. Leaves out the changes that the store does not have yet, has dropped, or cannot read.
+pub fn read_records(store: &Store, request: Bytes) -> Result<Bytes, FormatError> {
+    let Records { records: wanted } = decode(request)?;
+    let (mut records, mut bytes) = (vec![], 0);
+    for Record { position, .. } in wanted.into_iter().take(CHANGES_MAX) {
+        let (rev, mut found) = (position.revision(), vec![]);
+        let exists = (Revision::FIRST..=store.appended().revision).contains(&rev.main);
+        if exists
+            && bytes < RESPONSE_BYTES
+            && store.get_many(&[rev], Wait::Yes, &mut found).is_ok()
+            && let Some(kv) = found.pop()
+        {
+            bytes += kv.len();
+            records.push(Record { position, kv });
+        }
+    }
+    Ok(encode(&Records { records }))
+}
+
+/// The `KeyValue`s in a response.
+pub fn decode_records(response: Bytes) -> Result<BTreeMap<Revision, Bytes>, FormatError> {
+    let Records { records } = decode(response)?;
+    let records = records.into_iter();
+    Ok(records.map(|it| (it.position.revision(), it.kv)).collect())
+}
