@@ -40,6 +40,7 @@ mod alarms;
 pub mod authorize;
 pub mod check;
 mod compare;
+pub mod comparison;
 pub mod full_disk;
 pub mod history;
 mod json;

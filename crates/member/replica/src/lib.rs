@@ -22,6 +22,7 @@
 pub mod background;
 mod changes_sender;
 pub mod compactions;
+pub mod comparisons;
 mod disk_pace;
 mod gauges;
 pub mod histories;

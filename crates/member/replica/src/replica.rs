@@ -23,6 +23,7 @@ use state_machine::state_hash::StateHashes;
 use types::{ClusterId, ErrorKind, LeaseId, MemberId};
 
 use crate::compactions::Compactions;
+use crate::comparisons::Comparisons;
 use crate::histories::Histories;
 use crate::job_progress::JobProgress;
 use crate::loops::raft::{Command, RaftLoop};
@@ -74,6 +75,7 @@ pub struct Inner {
     pub defragmentation_lock: Arc<tokio::sync::Mutex<()>>,
     /// Running hashes of the applied entries, to be compared with those of other members.
     pub state_hashes: Arc<Mutex<StateHashes>>,
+    pub comparisons: Arc<Comparisons>,
     pub ids: RequestIds,
     /// A random number that identifies this process. It shows that a response comes from the process itself.
     pub process: u64,

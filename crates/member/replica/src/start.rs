@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 use types::{ClusterId, MemberId};
 
 use crate::compactions::Compactions;
+use crate::comparisons::Comparisons;
 use crate::disk_pace::DiskMonitor;
 use crate::gauges::register_gauges;
 use crate::histories::{self, Histories};
@@ -174,6 +175,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
     let sync = Arc::new(SyncSignals::default());
     let compactions = Arc::new(Compactions::new(commit.compact_revision));
     let state_hashes = Arc::new(Mutex::new(StateHashes::new(commit.applied_index)));
+    let comparisons = Arc::new(Comparisons::default());
     let ids = RequestIds::new(random_seed());
     let prefix_counts = Arc::new(PrefixCounts::default());
 
@@ -303,6 +305,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
             options: state_options,
         },
         state_hashes: state_hashes.clone(),
+        comparisons: comparisons.clone(),
         snapshot_count: config.snapshot_count,
         snapshot_index,
         bytes_since_snapshot: 0,
@@ -388,6 +391,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         defragmentation: JobProgress::default(),
         defragmentation_lock: Arc::default(),
         state_hashes,
+        comparisons,
         ids,
         process: random_seed(),
         may_have_published: false.into(),

@@ -18,7 +18,7 @@ use crate::cluster::id_check::{IdCheck, STARTING_TIMEOUT};
 use crate::cluster::member_client::MemberClient;
 use crate::cluster::refetch::{self, FetchStore};
 use crate::cluster::{
-    corruption, damage, full_disk, history, learners, nospace, repair, replacement, versions,
+    comparison, corruption, damage, full_disk, history, learners, nospace, repair, replacement, versions,
 };
 use crate::confine::confine_if_enabled;
 use crate::empty_data_dir;
@@ -135,7 +135,7 @@ enum Restart {
     /// It joins the cluster at these peer URLs. It had founded one of its own, or its log is damaged. Its data is moved
     /// aside, unless a write to its own cluster came first.
     Yielded(Vec<String>),
-    /// Its store cannot be used, and is replaced first.
+    /// Its store is damaged or differs from those of the others, and is replaced first.
     FetchStore(FetchStore),
 }
 
@@ -146,6 +146,8 @@ async fn run_member(
     mut stop: &mut Pin<Box<dyn Future<Output = ()> + '_>>,
 ) -> Result<End, RunError> {
     make_auto_tls_certificates(&mut config)?;
+    // The flag was for the start of the process. Members may have been added since.
+    config.force_new_cluster &= !matches!(restart, Some(Restart::FetchStore(_)));
     let config = Arc::new(config);
     let data_dir = data_dir_of(&config);
     let has_data = Storage::is_initialized(&disk::RealDisk, &data_dir).map_err(StartError::from)?;
@@ -319,7 +321,7 @@ async fn run_member(
         member_client.clone(),
     ));
     runtimes.spawn(repair::run(node.clone(), member_client.clone()));
-    runtimes.spawn(learners::promote_when_ready(node.clone(), member_client));
+    runtimes.spawn(learners::promote_when_ready(node.clone(), member_client.clone()));
     runtimes.spawn(history::check_other_clusters(node.clone()));
     runtimes.spawn(damage::monitor(node.clone()));
     runtimes.spawn(insight::collect(node.clone()));
@@ -365,7 +367,7 @@ async fn run_member(
             None => std::future::pending().await,
         }
     };
-    let (mut refusal, mut yielded_to) = (None, None);
+    let (mut refusal, mut yielded_to, mut differs) = (None, None, None);
     let failed = tokio::select! {
         () = serve => None,
         () = stop => {
@@ -379,6 +381,11 @@ async fn run_member(
         }
         urls = history::wait_to_yield(node) => {
             yielded_to = Some(urls);
+            None
+        }
+        order = comparison::wait_for_difference(node, &member_client) => {
+            node.transfer_leader_on_shutdown().await;
+            differs = Some(order);
             None
         }
         reason = running.failure.wait() => Some(reason),
@@ -403,17 +410,11 @@ async fn run_member(
         return Ok(End::Restart(Restart::Yielded(urls)));
     }
     match failed {
-        None => Ok(End::Stopped),
+        None => Ok(differs.map_or(End::Stopped, |order| End::Restart(Restart::FetchStore(order)))),
         // The others may have compacted the value that the entry needs.
-        Some(reason)
-            if reason.starts_with(CANNOT_APPLY)
-                && node.store.has_known_damage()
-                && !config.force_new_cluster =>
-        {
-            Ok(End::Restart(Restart::FetchStore(FetchStore::from_any_member(
-                reason,
-            ))))
-        }
+        Some(reason) if reason.starts_with(CANNOT_APPLY) && node.store.has_known_damage() => Ok(
+            End::Restart(Restart::FetchStore(FetchStore::from_any_member(reason))),
+        ),
         Some(reason) => Err(RunError::Failed(reason)),
     }
 }

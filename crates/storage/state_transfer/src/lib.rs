@@ -19,12 +19,14 @@
 //! * the source keeps no state about a transfer, except for a snapshot of its store while it reads.
 //!
 //! A member with a damaged store asks instead of waiting for the leader: for single changes ([`record_requests`]), or for the
-//! same parts and end ([`Source::respond`]). `docs/formats/repair.md` describes that.
+//! same parts and end ([`Source::respond`]). `docs/formats/repair.md` describes that. [`Contents`] shows whether two
+//! members have the same state.
 //!
 //! Members in Go and older releases do not have the path. They get the whole state from crate `snapshot_db`.
 
 mod amount;
 mod compression;
+mod contents;
 mod format;
 mod live;
 mod received;
@@ -32,6 +34,7 @@ mod records;
 mod source;
 
 pub use amount::Amount;
+pub use contents::{Contents, ContentsError};
 pub use format::{FormatError, Recipient, decode_position, decode_state, encode_position};
 pub use received::{Handled, LoadError, Progress, Received, Refusal};
 pub use records::{decode_records, read_records, record_requests};

@@ -50,6 +50,10 @@ pub fn trials() -> Vec<Trial> {
             Check::Initial,
             3,
         ),
+        Trial::new(
+            "comparison_after_an_install_replaces_differing_contents",
+            |tools: &Tools| trial::runtime()?.block_on(check_comparison(tools)),
+        ),
     ]
 }
 
@@ -124,6 +128,64 @@ pub async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: Check) 
         Check::Periodic | Check::Initial => {}
     }
     wait_for_alarm(&cluster, corrupt, binaries[corrupt] != tools.ours).await
+}
+
+/// A member with a wrong value lags, and gets the changes that it lacks. Neither that nor the rolling hash shows the value.
+async fn check_comparison(tools: &Tools) -> Result<(), String> {
+    const DIFFERS: &str = "differ from those of a majority";
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned);
+    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let (corrupt, id) = (2, cluster.id(2));
+    cluster.move_leader(0).await?;
+    put(&cluster, KEY, CORRECT_VALUE).await?;
+    cluster.wait_for_equal_hashes().await?;
+    cluster.stop(corrupt).await?;
+    let data = cluster.server(corrupt).data_dir();
+    convert_to_etcd(tools, &data, None).await?;
+    replace_value(&data.join("member/snap/db"))?;
+    cluster.launch(corrupt).await?;
+    eventually("the member has learned the identity again", async || {
+        fs::metadata(data.join("member/kv/HISTORY")).map_err(|error| error.to_string())
+    })
+    .await?;
+    cluster.stop(corrupt).await?;
+    for _ in 0..40 {
+        eventually("a write", async || put(&cluster, "missed", "").await).await?;
+    }
+    cluster.launch(corrupt).await?;
+
+    eventually("the member has fetched the state", async || {
+        put(&cluster, "meanwhile", "").await?;
+        match cluster
+            .server(corrupt)
+            .has_logged("replaced the store by the state of another member")
+        {
+            true => Ok(()),
+            false => Err(cluster.server(corrupt).log_end()),
+        }
+    })
+    .await?;
+    cluster.ready(corrupt).await?;
+    cluster.wait_for_equal_hashes().await?;
+    let alarms = request_alarm(&cluster, AlarmAction::Get, 0).await?;
+    let accused: Vec<usize> = (0..3)
+        .filter(|it| cluster.server(*it).has_logged(DIFFERS))
+        .collect();
+    let entries = fs::read_dir(data.join("member")).map_err(|error| error.to_string())?;
+    let aside = entries
+        .flatten()
+        .filter(|it| it.file_name().to_string_lossy().starts_with("kv.set-aside."));
+    match (
+        &alarms[..],
+        &accused[..],
+        aside.count(),
+        cluster.id(corrupt) == id,
+    ) {
+        ([], [2], 1, true) => Ok(()),
+        found => Err(format!(
+            "alarms, differing members, stores moved aside, same ID: {found:?}"
+        )),
+    }
 }
 
 fn check_refusal(error: &str) -> Result<(), String> {

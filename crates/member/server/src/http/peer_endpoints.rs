@@ -9,6 +9,7 @@
 //! | `/keelson/contacts` | GET | the members whose votes and acknowledgements this member has received, and the connected ones |
 //! | `/keelson/storesize` | GET | the size of this member's store, its quota, and whether its disk is full |
 //! | `/keelson/statehash` | GET, with a body | checksums of the effects of entries |
+//! | `/keelson/contents` | GET, with a body | digests of everything that this member holds |
 //! | `/keelson/records`, `/keelson/state` | GET, with a body | changes or the whole state, for a member with a damaged store |
 //! | `/members/promote/<id>` | POST | a promotion, forwarded to the leader |
 //! | `/leases`, `/leases/internal` | POST | lease renewals and lease queries, forwarded to the leader |
@@ -29,6 +30,7 @@ use tokio::time::timeout;
 use types::{ErrorKind, LeaseId, MemberId};
 
 use super::{HttpResponse, not_found, text, typed, with_cluster_id};
+use crate::cluster::comparison::{self, CONTENTS_PATH};
 use crate::cluster::corruption::{self, HASH_KV_PATH, STATE_HASH_PATH};
 use crate::cluster::donor::{self, RECORDS_PATH, STATE_PATH};
 use crate::cluster::id_check::{self, CONTACTS_PATH};
@@ -69,6 +71,10 @@ impl PeerEndpoints {
                 Ok(body) => corruption::state_hash(&self.0, &body),
                 Err(refusal) => refusal,
             },
+            (CONTENTS_PATH, &Method::GET) => match body.await {
+                Ok(body) => comparison::contents(&self.0, &body),
+                Err(refusal) => refusal,
+            },
             (RECORDS_PATH | STATE_PATH, &Method::GET) => match body.await {
                 Ok(body) if path == RECORDS_PATH => donor::records(&self.0, &request.headers, body).await,
                 Ok(body) => donor::state(&self.0, &request.headers, body).await,
@@ -78,8 +84,8 @@ impl PeerEndpoints {
             (CONTACTS_PATH, &Method::GET) => id_check::contacts(&self.0),
             (STORE_SIZE_PATH, &Method::GET) => nospace::store_size(&self.0),
             (
-                OLDEST_PATH | CONTACTS_PATH | HASH_KV_PATH | STATE_HASH_PATH | STORE_SIZE_PATH | RECORDS_PATH
-                | STATE_PATH,
+                OLDEST_PATH | CONTACTS_PATH | HASH_KV_PATH | STATE_HASH_PATH | CONTENTS_PATH
+                | STORE_SIZE_PATH | RECORDS_PATH | STATE_PATH,
                 _,
             ) => method_not_allowed(Some("GET")),
             (DOWNGRADE_ENABLED, &Method::GET) => versions::downgrade_enabled(&self.0).await,

@@ -5,6 +5,7 @@
 //! know.
 
 use super::DOWNGRADE_ENABLED;
+use crate::cluster::comparison::CONTENTS_PATH;
 use crate::cluster::corruption::{HASH_KV_PATH, STATE_HASH_PATH};
 use crate::cluster::donor::{RECORDS_PATH, STATE_PATH};
 use crate::cluster::id_check::CONTACTS_PATH;
@@ -83,6 +84,7 @@ pub const ROUTES: &[(&str, Route)] = &[
     (DOWNGRADE_ENABLED, Route::Members),
     (HASH_KV_PATH, Route::Members),
     (STATE_HASH_PATH, Route::Members),
+    (CONTENTS_PATH, Route::Members),
     (OLDEST_PATH, Route::Members),
     (CONTACTS_PATH, Route::Members),
     (STORE_SIZE_PATH, Route::Members),

@@ -21,7 +21,7 @@ pub struct Member {
     pub mvcc: Arc<Mvcc>,
     pub received: Received,
     pub index: Index,
-    head: Head,
+    pub head: Head,
 }
 
 /// Everything that members must agree on.

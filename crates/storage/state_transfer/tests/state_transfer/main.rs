@@ -1,6 +1,7 @@
 //! Transfers between the stores of members with simulated disks.
 
 mod common;
+mod contents;
 mod repair;
 
 use std::io::IoSlice;

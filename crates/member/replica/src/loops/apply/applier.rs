@@ -12,15 +12,15 @@ use metrics::{Histogram, Metrics};
 use mvcc::Head;
 use parking_lot::Mutex;
 use proto::raftpb::{ConfState, Entry, EntryType, Snapshot, SnapshotMetadata};
-use state_machine::history;
 use state_machine::state_hash::StateHashes;
-use state_machine::{Applied, Effect, Machine};
+use state_machine::{Applied, Effect, Machine, Outcome, comparison, history};
 use store::Store;
 use types::go;
 use types::{Index, MemberId};
 
 use super::{CANNOT_APPLY, Committed};
 use crate::compactions::Compactions;
+use crate::comparisons::{Comparisons, Requested};
 use crate::histories::Histories;
 use crate::loops::Failure;
 use crate::loops::maintenance::MaintenanceTask;
@@ -66,6 +66,7 @@ pub struct Applier {
     pub installer: Installer,
     /// Running hashes of the applied entries.
     pub state_hashes: Arc<Mutex<StateHashes>>,
+    pub comparisons: Arc<Comparisons>,
     /// Number of applied entries between two raft snapshots. As in etcd, the entry after them triggers the
     /// snapshot.
     pub snapshot_count: u64,
@@ -152,6 +153,7 @@ impl Applier {
             .store_replaced(commit.revision, commit.compact_revision);
         self.compactions.finish(commit.compact_revision);
         self.status.set_applied(index);
+        self.comparisons.report_install();
         self.metrics.server_snapshot_apply_in_progress_total.set(0);
         let removed = self.machine.membership().removed().collect();
         self.raft.send_via_clock(Command::Installed { index, removed });
@@ -173,7 +175,7 @@ impl Applier {
         );
         let mut effects = Vec::new();
         let version = self.machine.cluster().version();
-        let mut count = 0;
+        let (mut count, mut is_compared) = (0, false);
         let mut now = Instant::now();
         for entry in entries {
             let began = now;
@@ -181,6 +183,8 @@ impl Applier {
             now = Instant::now();
             self.record_duration(entry, &applied, now - began);
             digests.push((entry.index, applied.digest));
+            is_compared = matches!(applied.outcome, Ok(Outcome::Alarm(_)))
+                && entry.data.clone().is_some_and(comparison::is_request);
             if applied.request_id != 0 {
                 results.push((applied.request_id, applied.outcome, applied.revision));
             }
@@ -188,7 +192,7 @@ impl Applier {
                 effects.push((entry.index, applied.effect));
             }
             count += 1;
-            if self.head.pending_len() >= BATCH_BYTES_MAX {
+            if self.head.pending_len() >= BATCH_BYTES_MAX || is_compared {
                 break;
             }
         }
@@ -198,6 +202,9 @@ impl Applier {
             .map(Bytes::len);
         self.bytes_since_snapshot += bytes.sum::<usize>();
         let last = &entries[count - 1];
+        if is_compared {
+            self.comparisons.announce(last.index);
+        }
         self.publish(last.index, last.term);
         self.record_digests(&digests);
         let conf_changes: Vec<_> = effects
@@ -234,6 +241,9 @@ impl Applier {
         match is_urgent {
             true => self.raft.send_via_clock(applied),
             false => self.raft.send_later(applied),
+        }
+        if is_compared {
+            self.request_comparison(last.index);
         }
         // After a downgrade of the cluster, members of the older version refuse entries of the newer one.
         let is_downgraded = self.machine.cluster().version() < version;
@@ -282,6 +292,14 @@ impl Applier {
             _ => {}
         }
         Ok(applied)
+    }
+
+    /// Keeps the state after the entry at `index`, which was the last one of its batch.
+    fn request_comparison(&self, index: Index) {
+        // Until then, the snapshot would have changes that other members have dropped.
+        let is_compacted = self.compactions.finished() >= self.head.compacted();
+        let snapshot = is_compacted.then(|| self.store.snapshot().ok()).flatten();
+        self.comparisons.request(Requested { index, snapshot });
     }
 
     fn record_digests(&self, digests: &[(Index, u64)]) {

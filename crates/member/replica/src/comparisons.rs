@@ -1,0 +1,93 @@
+//! This member's part in [comparisons of contents](state_machine::comparison): the state that the apply loop has kept for the
+//! next one, and the digests of the last ones.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use state_transfer::Contents;
+use store::Snapshot;
+use tokio::sync::Notify;
+use types::Index;
+
+/// Number of comparisons that are remembered. Other members ask for one while they read their stores.
+const REMEMBERED_MAX: usize = 16;
+
+#[derive(Default)]
+pub struct Comparisons {
+    state: Mutex<State>,
+    requested: Notify,
+    installed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    next: Option<Requested>,
+    digests: BTreeMap<Index, Digest>,
+}
+
+/// A comparison whose entry this member has applied.
+pub struct Requested {
+    pub index: Index,
+    /// The store as of that entry. `None` if a compaction was in progress.
+    pub snapshot: Option<Snapshot>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Digest {
+    Pending,
+    Done(Contents),
+    /// This member will have none.
+    Unavailable,
+}
+
+impl Comparisons {
+    /// Reports that a [`request`](Self::request) follows, before other threads see that its entry is applied.
+    pub fn announce(&self, index: Index) {
+        self.state.lock().digests.insert(index, Digest::Pending);
+    }
+
+    /// Takes the place of a comparison that has not begun. So at most two snapshots are kept, and all members do the last one.
+    pub fn request(&self, requested: Requested) {
+        let mut state = self.state.lock();
+        if let Some(skipped) = state.next.replace(requested) {
+            state.digests.remove(&skipped.index);
+        }
+        while state.digests.len() > REMEMBERED_MAX {
+            state.digests.pop_first();
+        }
+        self.requested.notify_one();
+    }
+
+    /// Waits for the next comparison.
+    pub async fn next(&self) -> Requested {
+        loop {
+            if let Some(requested) = self.state.lock().next.take() {
+                return requested;
+            }
+            self.requested.notified().await;
+        }
+    }
+
+    pub fn has_next(&self) -> bool {
+        self.state.lock().next.is_some()
+    }
+
+    pub fn finish(&self, index: Index, digest: Digest) {
+        self.state.lock().digests.insert(index, digest);
+    }
+
+    /// The digest at an entry that this member has applied, or skipped with a snapshot.
+    pub fn digest(&self, index: Index) -> Digest {
+        let state = self.state.lock();
+        state.digests.get(&index).copied().unwrap_or(Digest::Unavailable)
+    }
+
+    /// Reports that this member has installed a snapshot, which the rolling hash does not cover.
+    pub fn report_install(&self) {
+        self.installed.notify_one();
+    }
+
+    pub async fn wait_for_install(&self) {
+        self.installed.notified().await;
+    }
+}

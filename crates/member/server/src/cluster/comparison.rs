@@ -1,0 +1,251 @@
+//! Compares everything that this member holds with the others: once a day, and after it has installed a snapshot.
+//! `docs/formats/comparison.md` describes it, and [`state_machine::comparison`] has the rules.
+//!
+//! Each member judges only itself. No alarm is raised, so the cluster goes on writing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::StatusCode;
+use peer::HISTORY_HEADER;
+use replica::comparisons::{Digest, Requested};
+use replica::pacer::Pacer;
+use replica::request_ids::random_seed;
+use serde::{Deserialize, Serialize};
+use state_machine::Member;
+use state_machine::comparison::{self, Verdict, judge};
+use state_transfer::{Contents, ContentsError};
+use tasks::join_all;
+use tokio::time::{Instant, sleep, sleep_until};
+use types::{Index, MemberId};
+
+use super::member_client::MemberClient;
+use super::refetch::FetchStore;
+use crate::http::{self as endpoints, HttpResponse};
+use crate::node::Node;
+
+/// Returns the digests at an entry. Members in Go and older releases respond with 404.
+pub const CONTENTS_PATH: &str = "/keelson/contents";
+
+/// Time from the start to the first comparison, and from one to the next. Each member adds a random part of [`SPREAD`], so
+/// that usually only one of them requests it.
+const FIRST_AFTER: Duration = Duration::from_secs(3600);
+const INTERVAL: Duration = Duration::from_secs(23 * 3600);
+const SPREAD: Duration = Duration::from_secs(600);
+
+/// Time after which a comparison is repeated that some member could not do. It doubles up to [`INTERVAL`].
+const RETRY_AFTER: Duration = Duration::from_secs(60);
+
+/// Time from an installation to the request for a comparison, and between two attempts to propose it.
+const REQUEST_PAUSE: Duration = Duration::from_secs(2);
+
+/// The first and the longest pause between two requests for the digests of members that are still reading.
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
+const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Time after which a member that still has no digests counts as unavailable.
+const POLL_TIMEOUT: Duration = Duration::from_secs(3600);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Pause after each step of reading. It limits a comparison to some 50 MB/s, also while no client writes.
+const STEP_PAUSE: Duration = Duration::from_millis(1);
+
+/// The body of a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Digests {
+    changes: u64,
+    index: u64,
+    tables: u64,
+}
+
+impl From<Contents> for Digests {
+    fn from(contents: Contents) -> Self {
+        Digests {
+            changes: contents.changes,
+            index: contents.index,
+            tables: contents.tables,
+        }
+    }
+}
+
+/// The response of another member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reply {
+    Done(Digests),
+    Pending,
+    /// It could not do this comparison, but may do the next.
+    Unavailable,
+    /// It is down, does not know the path, or is not known to have the same history.
+    Absent,
+}
+
+/// The result of a comparison for this member.
+enum Outcome {
+    Finished,
+    Repeat,
+    Differs(FetchStore),
+}
+
+/// Requests and does comparisons. Returns only if the contents of this member differ from those of a majority.
+pub async fn wait_for_difference(node: &Node, client: &MemberClient) -> FetchStore {
+    let spread = || Duration::from_millis(random_seed() % SPREAD.as_millis() as u64);
+    let (mut due, mut retry_after) = (Instant::now() + FIRST_AFTER + spread(), RETRY_AFTER);
+    loop {
+        // In this order, so that a comparison that was requested before an installation does not stand for the one after it.
+        tokio::select! {
+            biased;
+            requested = node.comparisons.next() => match compare(node, client, requested).await {
+                Outcome::Differs(order) => return order,
+                Outcome::Finished => (due, retry_after) = (Instant::now() + INTERVAL + spread(), RETRY_AFTER),
+                Outcome::Repeat => {
+                    due = Instant::now() + retry_after + spread().min(retry_after);
+                    retry_after = (2 * retry_after).min(INTERVAL);
+                }
+            },
+            () = node.comparisons.wait_for_install() => due = Instant::now() + REQUEST_PAUSE,
+            () = sleep_until(due) => {
+                // The barrier keeps a member that lags or has no leader from filling the log with requests.
+                if node.read_barrier().await.is_ok() && !node.comparisons.has_next() {
+                    let _ = node.propose(comparison::request()).await;
+                }
+                due = Instant::now() + REQUEST_PAUSE;
+            }
+        }
+    }
+}
+
+async fn compare(node: &Node, client: &MemberClient, requested: Requested) -> Outcome {
+    let index = requested.index;
+    let read = read_contents(node, requested).await;
+    node.comparisons.finish(
+        index,
+        read.as_ref().map_or(Digest::Unavailable, |it| Digest::Done(*it)),
+    );
+    let own = match read {
+        Ok(own) => own,
+        Err(error) => {
+            tracing::info!("applied-index" = index, %error, "postponed the comparison of contents");
+            return Outcome::Repeat;
+        }
+    };
+    if !own.is_index_consistent {
+        tracing::error!(
+            "applied-index" = index,
+            "the key index of this member does not match its records"
+        );
+    }
+    let (own, mut pause) = (Digests::from(own), POLL_PAUSE_MIN);
+    let deadline = Instant::now() + POLL_TIMEOUT;
+    loop {
+        let mut voters = node.members();
+        voters.retain(|member| !member.is_learner);
+        let requests = voters.iter().map(async |member| match member.id == node.id {
+            true => Reply::Done(own),
+            false => request_digests(node, client, member, index).await,
+        });
+        let replies = join_all(requests).await;
+        let digests = voters
+            .iter()
+            .zip(&replies)
+            .filter_map(|(member, reply)| match reply {
+                Reply::Done(digests) => Some((member.id, *digests)),
+                _ => None,
+            });
+        let digests: Vec<(MemberId, Digests)> = digests.collect();
+        let is_confirmed = digests.iter().filter(|(_, it)| *it == own).count() > voters.len() / 2;
+        let may_wait = !is_confirmed && !node.comparisons.has_next() && Instant::now() < deadline;
+        match judge(&own, &digests, voters.len()) {
+            Verdict::Wrong(majority) => {
+                voters.retain(|member| majority.contains(&member.id));
+                let reason =
+                    format!("the contents of this member at entry {index} differ from those of a majority");
+                tracing::error!(
+                    "applied-index" = index,
+                    ?own,
+                    ?digests,
+                    "the contents of this member differ from those of a majority; it stops serving"
+                );
+                let donors = Some(voters.into_iter().flat_map(|member| member.peer_urls).collect());
+                return Outcome::Differs(FetchStore { reason, donors });
+            }
+            _ if may_wait && replies.contains(&Reply::Pending) => {}
+            Verdict::Undecided => {
+                tracing::error!(
+                    "applied-index" = index,
+                    ?own,
+                    ?digests,
+                    "the contents of members differ, and no majority agrees"
+                );
+                return Outcome::Repeat;
+            }
+            Verdict::Right => {
+                let others = digests.iter().filter(|(id, _)| *id != node.id).count();
+                tracing::info!(
+                    "applied-index" = index,
+                    "number-of-peers-checked" = others,
+                    "compared the contents with other members"
+                );
+                let may_confirm = |reply: &Reply| matches!(reply, Reply::Pending | Reply::Unavailable);
+                return match !is_confirmed && replies.iter().any(may_confirm) {
+                    true => Outcome::Repeat,
+                    false => Outcome::Finished,
+                };
+            }
+        }
+        sleep(pause).await;
+        pause = (2 * pause).min(POLL_PAUSE_MAX);
+    }
+}
+
+async fn read_contents(node: &Node, requested: Requested) -> Result<Contents, ContentsError> {
+    let snapshot = requested.snapshot.ok_or(ContentsError::Compacted)?;
+    let (node, is_awaited) = (node.clone(), Arc::new(()));
+    let awaited = Arc::downgrade(&is_awaited);
+    let read = tasks::run_blocking(move || {
+        let pacer = Pacer::new(&node.status);
+        Contents::of(&snapshot, &node.mvcc, &|| {
+            pacer.pause();
+            std::thread::sleep(STEP_PAUSE);
+            // The snapshot keeps rewritten segments from being freed.
+            let takes_space =
+                node.store.removed_files().bytes_in_use() > 0 && node.store.is_disk_nearly_full();
+            awaited.strong_count() > 0 && !takes_space
+        })
+    });
+    read.await.unwrap_or(Err(ContentsError::Interrupted))
+}
+
+async fn request_digests(node: &Node, client: &MemberClient, member: &Member, index: Index) -> Reply {
+    let body = Bytes::from(index.to_string());
+    let response = client
+        .fetch(&member.peer_urls, CONTENTS_PATH, body, RESPONSE_TIMEOUT)
+        .await;
+    let response = response
+        .ok()
+        .filter(|it| node.histories.is_same(it.headers().get(HISTORY_HEADER)));
+    response.map_or(Reply::Absent, |response| match response.status() {
+        StatusCode::OK => serde_json::from_slice(response.body()).map_or(Reply::Absent, Reply::Done),
+        StatusCode::ACCEPTED => Reply::Pending,
+        _ => Reply::Unavailable,
+    })
+}
+
+/// Serves [`CONTENTS_PATH`]. The body is the index of the entry, as decimal text.
+pub fn contents(node: &Node, body: &[u8]) -> HttpResponse {
+    let Some(index) = std::str::from_utf8(body).ok().and_then(|text| text.parse().ok()) else {
+        return endpoints::text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
+    };
+    let may_follow = node.status.applied() < index;
+    let mut response = match node.comparisons.digest(index) {
+        Digest::Done(contents) => {
+            let body = serde_json::to_vec(&Digests::from(contents)).expect("numbers are JSON");
+            endpoints::typed(StatusCode::OK, "application/json", body)
+        }
+        Digest::Unavailable if !may_follow => endpoints::text(StatusCode::GONE, "no digest at this entry\n"),
+        Digest::Unavailable | Digest::Pending => endpoints::text(StatusCode::ACCEPTED, "not yet\n"),
+    };
+    if let Some(history) = node.histories.header() {
+        response.headers_mut().insert(HISTORY_HEADER, history);
+    }
+    endpoints::with_cluster_id(response, node.cluster_id)
+}

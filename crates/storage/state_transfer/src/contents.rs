@@ -1,0 +1,135 @@
+//! Digests of everything that a store holds as of one entry. `docs/formats/comparison.md` describes them.
+//!
+//! They are equal on members with the same state, however each got it and whatever its files look like.
+
+use mvcc::{Cursor, KvFields, Mvcc, ReadError, Restored, Table};
+use store::{Snapshot, Tables};
+
+/// Number of keys that are visited while the index is locked once: some 50 µs.
+const KEYS_PER_STEP: usize = 250;
+
+/// Bytes of changes that are read in one step.
+const BYTES_PER_STEP: usize = 64 << 10;
+
+/// The values of `authEnabled` and `authRevision` in a new store. Members in Go write them, and ours leave them out.
+const DEFAULT_AUTH_SETTINGS: [&[u8]; 2] = [&[0], &1u64.to_be_bytes()];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Contents {
+    /// Of the records of all live changes.
+    pub changes: u64,
+    /// Of the keys, revisions and versions in the key index.
+    pub index: u64,
+    /// Of leases, alarms, users and roles.
+    pub tables: u64,
+    /// Whether the index has the keys, revisions and versions of the records.
+    pub is_index_consistent: bool,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ContentsError {
+    #[error("a compaction was in progress")]
+    Compacted,
+    #[error("it was interrupted")]
+    Interrupted,
+    #[error(transparent)]
+    Read(#[from] ReadError),
+}
+
+impl Contents {
+    /// Reads the whole snapshot, whose compaction must have been finished when it was taken. `mvcc` must belong to the same
+    /// store. Calls `proceed` after each short step, while no lock is held, and ends if that returns false.
+    pub fn of(
+        snapshot: &Snapshot,
+        mvcc: &Mvcc,
+        proceed: &dyn Fn() -> bool,
+    ) -> Result<Contents, ContentsError> {
+        let commit = snapshot.commit();
+        let step = || proceed().then_some(()).ok_or(ContentsError::Interrupted);
+        // Not all releases of etcd keep a tombstone at the compact revision.
+        let counts = |change: &Restored| !change.tombstone || change.rev.main > commit.compact_revision;
+
+        // The index comes first, because the next compaction changes it.
+        let (mut index, mut cursor, mut key) = (0u64, Cursor::default(), vec![]);
+        while !cursor.is_done() {
+            mvcc.export_keys(commit.revision, &mut cursor, KEYS_PER_STEP, |parts, changes| {
+                key.clear();
+                parts.write_to(&mut key);
+                for change in changes.iter().filter(|change| counts(change)) {
+                    index = index.wrapping_add(digest(change, &key));
+                }
+            });
+            step()?;
+        }
+        if mvcc.compacted() != commit.compact_revision {
+            return Err(ContentsError::Compacted);
+        }
+
+        let (mut changes, mut indexed, mut bytes) = (0u64, 0u64, 0);
+        for change in snapshot.changes() {
+            let change = change?;
+            let kv = KvFields::parse(&change.kv).map_err(|error| ReadError::Damaged(error.to_string()))?;
+            let read = Restored {
+                rev: change.rev,
+                create_rev: kv.create_rev,
+                version: kv.version,
+                tombstone: change.tombstone,
+            };
+            if counts(&read) {
+                changes = changes.wrapping_add(digest(&read, &change.kv));
+                indexed = indexed.wrapping_add(digest(&read, kv.key));
+            }
+            bytes += change.kv.len();
+            if bytes >= BYTES_PER_STEP {
+                bytes = 0;
+                step()?;
+            }
+        }
+        Ok(Contents {
+            changes,
+            index,
+            tables: digest_tables(snapshot.tables()),
+            is_index_consistent: index == indexed,
+        })
+    }
+}
+
+fn digest(change: &Restored, bytes: &[u8]) -> u64 {
+    mix([
+        change.rev.main as u64,
+        u64::from(change.rev.sub) << 1 | u64::from(change.tombstone),
+        change.create_rev as u64,
+        change.version as u64,
+        word(bytes),
+    ])
+}
+
+fn digest_tables(tables: &Tables) -> u64 {
+    let mut sum = 0u64;
+    for (table, rows) in tables {
+        for (key, value) in rows {
+            let value: &[u8] = match table {
+                // A member may have got these in another form.
+                Table::Members | Table::MembersRemoved | Table::Cluster | Table::Meta => break,
+                Table::Auth if DEFAULT_AUTH_SETTINGS.contains(&&value[..]) => continue,
+                Table::Auth | Table::AuthUsers | Table::AuthRoles => value,
+                // The times of a lease depend on a member's settings.
+                Table::Lease | Table::Alarm => &[],
+            };
+            sum = sum.wrapping_add(mix([*table as u64, word(key), word(value)]));
+        }
+    }
+    sum
+}
+
+fn word(bytes: &[u8]) -> u64 {
+    bytes.len() as u64 ^ u64::from(crc32c::crc32c(bytes)) << 32
+}
+
+/// The result can be added to others: each of its bits depends on all words.
+fn mix<const N: usize>(words: [u64; N]) -> u64 {
+    let add = |hash: u64, word: u64| (hash.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let hash: u64 = words.into_iter().fold(0, add);
+    let mixed = (hash ^ hash >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
+    mixed ^ mixed >> 32
+}
