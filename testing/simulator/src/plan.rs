@@ -169,7 +169,7 @@ impl Plan {
             store: store_options(rng),
             part_bytes: rng.pick(&[100, 400, 4000]),
             transfer_us: rng.pick(&[50_000, 200_000]),
-            backup_slowness: rng.pick(&[None, Some(1), Some(30), Some(100)]),
+            backup_slowness: rng.pick(&[None, Some(1), Some(10), Some(40)]),
             name_bytes: rng.pick(&[0, 0, 500, 3000]),
             steady_ms: rng.pick(&[0, 0, 0, 500]),
             requests: Vec::from(REQUESTS.map(|(weight, kind)| (weight * rng.pick(&[1, 1, 1, 8]), kind))),

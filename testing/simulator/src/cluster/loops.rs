@@ -271,22 +271,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// Begins a backup now and then, and reads it slowly while the store changes.
+    /// Reads one backup after the other, slowly, while the store changes.
     fn continue_backup(&mut self, process: &mut Process) -> Result<(), ProcessError> {
-        if !self
-            .plan
-            .backup_slowness
-            .is_some_and(|steps| self.rng.one_in(steps))
-        {
+        let Some(slowness) = self.plan.backup_slowness else {
             return Ok(());
-        }
-        if let Some(backup) = &mut process.backup {
-            if backup.read(&self.model, self.rng.within(1, 20) as usize)? {
-                process.backup = None;
-                self.counts.backups += 1;
+        };
+        match &mut process.backup {
+            Some(backup) if self.rng.one_in(slowness) => {
+                if backup.read(&self.model, self.rng.within(1, 3) as usize)? {
+                    process.backup = None;
+                    self.counts.backups += 1;
+                }
             }
-        } else if self.has_load {
-            process.backup = Some(Backup::begin(&process.data.store)?);
+            None if self.has_load => process.backup = Some(Backup::begin(&process.data.store)?),
+            _ => {}
         }
         Ok(())
     }
