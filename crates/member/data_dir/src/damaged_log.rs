@@ -18,19 +18,18 @@ use crate::{DataDir, HistoryFiles, StorageError, removal};
 
 pub struct DamagedLog {
     pub history: History,
-    /// The peer URLs of all members, if the store can be read.
-    pub peer_urls: Option<Vec<String>>,
+    /// The peer URLs of all members in the store. Those in the flags may belong to members that `--force-new-cluster`
+    /// has removed, and that continue another history with the same identity.
+    pub peer_urls: Vec<String>,
 }
 
 impl DamagedLog {
-    /// Returns `None` unless bytes of the log or of the snapshot file that it needs have changed, and the history has an
-    /// identity. Files that are missing or do not belong together may be an operator's unfinished work.
+    /// Returns `None` unless bytes of the log or of the snapshot file that it needs have changed, the store can be read, and
+    /// the history has an identity. Files that are missing or do not belong together may be an operator's unfinished work.
     pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir) -> Option<DamagedLog> {
         let history = HistoryFiles::new(disk.clone(), dir).of_both()?;
-        is_damaged(disk, dir).then(|| DamagedLog {
-            history,
-            peer_urls: peer_urls(disk, dir),
-        })
+        let peer_urls = is_damaged(disk, dir).then(|| peer_urls(disk, dir))??;
+        Some(DamagedLog { history, peer_urls })
     }
 
     /// Moves the member's data aside, unless it has been exchanged since [`of`](Self::of).

@@ -194,13 +194,11 @@ async fn run_member(
             "discovery token is ignored since cluster already initialized; valid logs are found"
         );
     }
+    let restart = restart.or_else(|| FetchStore::recorded(&config).map(Restart::FetchStore));
     if let Some(Restart::FetchStore(order)) = &restart {
-        let is_replaced = tokio::select! {
-            fetched = refetch::fetch_store(&config, &client, &waiting, order) => fetched.map_err(StartError::from)?,
+        tokio::select! {
+            fetched = refetch::fetch_store(&config, &client, &waiting, order) => fetched.map_err(RunError::Failed)?,
             () = &mut stop => return Ok(End::Stopped),
-        };
-        if !is_replaced {
-            return Err(RunError::Failed(order.reason.clone()));
         }
     }
     let may_repair = has_data && restart.is_none() && !config.force_new_cluster;
@@ -384,6 +382,7 @@ async fn run_member(
             None
         }
         order = comparison::wait_for_difference(node, &member_client) => {
+            order.record(&config);
             node.transfer_leader_on_shutdown().await;
             differs = Some(order);
             None
@@ -429,8 +428,7 @@ async fn restart_after(
     match &error {
         _ if error.needs_another_store() => Ok(Restart::FetchStore(FetchStore::from_any_member(error))),
         StartError::Storage(cause @ StorageError::Log(_)) => {
-            let urls = bootstrap::other_peer_urls(config);
-            let urls = refetch::give_up_log(config, client, waiting, urls, cause).await?;
+            let urls = refetch::give_up_log(config, client, waiting, cause).await?;
             urls.map(Restart::Yielded).ok_or(error)
         }
         _ => Err(error),

@@ -191,7 +191,8 @@ fn advice_for_server_error(message: &str) -> Option<&'static str> {
         "corrupt cluster" | "corrupt alarm" => {
             "A member's data differs from the others'. `etcdctl alarm list` shows which one: remove it with \
              `etcdctl member remove`, add it again with `etcdctl member add` and an empty data directory, \
-             and then clear the alarm with `etcdctl alarm disarm`. Until then, writes are refused."
+             and then clear the alarm with `etcdctl alarm disarm`. Until then, writes are refused. Without an alarm, a record \
+             of this member is damaged: use another member, and see this one's log."
         }
         "the log of this member contradicts that of its leader" => {
             "One of the two has lost acknowledged writes; see the member's log for details. Use other \

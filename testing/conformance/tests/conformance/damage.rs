@@ -36,7 +36,32 @@ pub fn trials() -> Vec<Trial> {
             "damaged_leader_hands_over_if_no_member_has_the_record",
             |tools: &Tools| trial::runtime()?.block_on(damage_all_copies(tools)),
         ),
+        Trial::new(
+            "damaged_or_overruled_store_needs_a_donor_with_a_quorum",
+            |tools: &Tools| trial::runtime()?.block_on(replace_a_store_without_a_quorum(tools)),
+        ),
     ]
+}
+
+/// A donor without a quorum may lack acknowledged writes, and the member's log may have lost them too.
+async fn replace_a_store_without_a_quorum(tools: &Tools) -> Result<(), String> {
+    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
+    put(cluster.server(0), "key", Bytes::new()).await?;
+    cluster.stop(1).await?;
+    cluster.stop(2).await?;
+    let overruled = cluster.server(1).data_dir().join("member/kv/OVERRULED");
+    fs::write(&overruled, "").map_err(|error| error.to_string())?;
+    cluster.server_mut(1).spawn()?;
+    cluster.server_mut(1).wait_for_exit().await?;
+    let is_refused = cluster
+        .server(1)
+        .has_logged("no member with a quorum has provided its state");
+    expect(is_refused, &cluster.server(1).log_end())?;
+    cluster.server_mut(2).spawn()?;
+    cluster.server_mut(2).ready().await?;
+    cluster.launch(1).await?;
+    expect(!overruled.exists(), "the store is not replaced")?;
+    cluster.wait_for_equal_hashes().await.map(drop)
 }
 
 async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {

@@ -264,3 +264,11 @@ fn damaged_log_is_moved_aside_and_never_starts_without_its_last_entries() {
         crash_everywhere(1, || damaged.after_crash(Keep::None), work, check);
     }
 }
+
+#[test]
+fn damaged_log_stays_if_the_store_cannot_name_the_members() {
+    let disk = damaged_member("MANIFEST");
+    disk.flip_bit(&files_ending(&disk, ".wal")[0], 600, 0);
+    let disk: Arc<dyn Disk> = Arc::new(disk);
+    assert!(DamagedLog::of(&disk, &dir()).is_none());
+}

@@ -82,6 +82,7 @@ impl ApplyLoop {
         let mut committed = Vec::new();
         if let Some(mut applier) = self.applier.try_lock()
             && !applier.store.backlog().is_full()
+            && !applier.store.has_known_damage()
             && self.queue.drain_if(&mut committed, is_short)
         {
             self.apply_or_stop(&mut applier, &mut committed);

@@ -39,13 +39,22 @@ pub async fn records(node: &Node, headers: &HeaderMap, body: Bytes) -> HttpRespo
 }
 
 /// Serves [`STATE_PATH`].
+///
+/// The state has every acknowledged write. The caller's log may have lost its end too, and its store can no longer show that.
 pub async fn state(node: &Node, headers: &HeaderMap, body: Bytes) -> HttpResponse {
     let is_same_history = node.histories.is_same(headers.get(HISTORY_HEADER));
+    let is_current = is_same_history && node.read_barrier().await.is_ok();
     respond(node, headers, move |node| {
         if !is_same_history {
             return Err((
                 StatusCode::FORBIDDEN,
                 "the history is not known to be the same".to_owned(),
+            ));
+        }
+        if !is_current {
+            return Err((
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this member has no quorum".to_owned(),
             ));
         }
         let recipient = decode_position(body).map_err(invalid)?;

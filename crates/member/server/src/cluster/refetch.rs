@@ -6,6 +6,8 @@
 //! Both need another member of the same history. Without one, the member's data stays as it is.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -47,21 +49,53 @@ impl FetchStore {
             donors: None,
         }
     }
+
+    /// Records the order in the store, so that it holds after a crash or a failed fetch.
+    pub fn record(&self, config: &Config) {
+        if let Err(error) = disk::replace_file(&RealDisk, &overruled_file(config), &[]) {
+            tracing::warn!(%error, "cannot record that the store has to be replaced");
+        }
+    }
+
+    /// The order that an earlier process has recorded.
+    pub fn recorded(config: &Config) -> Option<Self> {
+        let path = overruled_file(config);
+        path.exists().then(|| {
+            FetchStore::from_any_member(format_args!(
+                "the contents of this member differ from those of a majority; to serve them anyway, remove {}",
+                path.display()
+            ))
+        })
+    }
 }
 
-/// Replaces the store. Returns false if that is not possible.
+/// Exists while the store is known to differ from those of a majority. It is moved aside with the store.
+fn overruled_file(config: &Config) -> PathBuf {
+    data_dir_of(config).store().join("OVERRULED")
+}
+
+/// Whether the store is on a file system of its own. Then the new one can't take its place.
+fn is_store_mounted(config: &Config) -> bool {
+    let dir = data_dir_of(config);
+    let devices = [dir.member(), dir.store()].map(|path| path.metadata().map(|it| it.dev()));
+    matches!(devices, [Ok(member), Ok(store)] if member != store)
+}
+
+/// Replaces the store. The error is a message for the operator.
 pub async fn fetch_store(
     config: &Config,
     client: &peer::Client,
     waiting: &Waiting,
     order: &FetchStore,
-) -> Result<bool, StorageError> {
-    let Some(refetch) = Refetch::of(Arc::new(RealDisk), &data_dir_of(config))? else {
-        return Ok(false);
+) -> Result<(), String> {
+    let failed = |error: StorageError| format!("{}. It cannot be replaced: {error}", order.reason);
+    let refetch = Refetch::of(Arc::new(RealDisk), &data_dir_of(config)).map_err(failed)?;
+    let Some(refetch) = refetch.filter(|_| !is_store_mounted(config)) else {
+        return Err(order.reason.clone());
     };
     let donors = order.donors.clone().unwrap_or_else(|| refetch.peer_urls());
     if donors.is_empty() {
-        return Ok(false);
+        return Err(order.reason.clone());
     }
     tracing::warn!(
         error = order.reason,
@@ -69,24 +103,30 @@ pub async fn fetch_store(
     );
     waiting.set(FETCHING);
     let client = MemberClient::of_stopped(refetch.cluster_id, refetch.id, refetch.history, client.clone());
-    let fetching = refetch.begin()?;
+    let fetching = refetch.begin().map_err(failed)?;
     match receive_state(&fetching, &client, donors).await {
         Ok(snapshot) => {
-            fetching.finish(
-                &snapshot,
-                "the state of another member has replaced it",
-                SystemTime::now(),
-            )?;
+            fetching
+                .finish(
+                    &snapshot,
+                    "the state of another member has replaced it",
+                    SystemTime::now(),
+                )
+                .map_err(failed)?;
             let index = snapshot.metadata.map_or(0, |state| state.index);
             tracing::info!(
                 "applied-index" = index,
                 "replaced the store by the state of another member"
             );
-            Ok(true)
+            Ok(())
         }
         Err(error) => {
             tracing::warn!(error, "no other member has provided its state");
-            fetching.abandon().map(|()| false)
+            fetching.abandon().map_err(failed)?;
+            Err(format!(
+                "no member with a quorum has provided its state, so keep this data directory until the other members serve: {}",
+                order.reason
+            ))
         }
     }
 }
@@ -97,7 +137,8 @@ async fn receive_state(
     client: &MemberClient,
     mut donors: Vec<String>,
 ) -> Result<proto::raftpb::Snapshot, String> {
-    let mut deadline = Instant::now() + GIVE_UP_AFTER;
+    // Members that don't respond can take all the time, but each gets a request.
+    let (mut deadline, mut not_asked) = (Instant::now() + GIVE_UP_AFTER, donors.len());
     loop {
         let request = fetching.request().map_err(|error| error.to_string())?;
         let response = client
@@ -117,12 +158,13 @@ async fn receive_state(
         });
         match fetched {
             Ok(Fetched::All(snapshot)) => return Ok(snapshot),
-            Ok(Fetched::Part) => deadline = Instant::now() + GIVE_UP_AFTER,
+            Ok(Fetched::Part) => (deadline, not_asked) = (Instant::now() + GIVE_UP_AFTER, donors.len()),
             Err(error) => {
                 let url = donors.remove(0);
                 let error = format!("{url}: {error}");
                 donors.extend((!lacks_path).then_some(url));
-                if donors.is_empty() || deadline <= Instant::now() {
+                not_asked = not_asked.saturating_sub(1);
+                if donors.is_empty() || not_asked == 0 && deadline <= Instant::now() {
                     return Err(error);
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -132,12 +174,11 @@ async fn receive_state(
 }
 
 /// Moves the data aside if the log is damaged and the others have a quorum without this member. Returns their peer URLs,
-/// or `None` if nothing was changed. `flag_urls` are used if the store does not name the members.
+/// or `None` if nothing was changed.
 pub async fn give_up_log(
     config: &Config,
     client: &peer::Client,
     waiting: &Waiting,
-    flag_urls: Vec<String>,
     error: &StorageError,
 ) -> Result<Option<Vec<String>>, StorageError> {
     let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir_of(config));
@@ -148,7 +189,7 @@ pub async fn give_up_log(
         return Ok(None);
     };
     let own: BTreeSet<String> = config.advertise_peer.iter().map(ToString::to_string).collect();
-    let mut urls = log.peer_urls.clone().unwrap_or(flag_urls);
+    let mut urls = log.peer_urls.clone();
     urls.retain(|url| !own.contains(url));
     // A member that is not listed as started would be taken for a new one, and keep its ID.
     let can_replace = |report: &PeerReport| {

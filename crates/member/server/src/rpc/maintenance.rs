@@ -36,7 +36,7 @@ pub struct Maintenance(pub Node);
 impl maintenance_server::Maintenance for Maintenance {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         let node = &self.0;
-        let (head, alarm) = access::split(request);
+        let (head, mut alarm) = access::split(request);
         node.admit(&head)?;
         let identity = match alarm.action == AlarmAction::Get as i32 {
             true => node.require_user(&head).await,
@@ -50,6 +50,10 @@ impl maintenance_server::Maintenance for Maintenance {
             }));
         }
         check::alarm(&alarm).map_err(status)?;
+        if alarm.action == AlarmAction::Get as i32 {
+            // Listing ignores the ID, and one ID would make all members compare their contents.
+            alarm.member_id = 0;
+        }
         match node
             .propose_as(
                 identity,
