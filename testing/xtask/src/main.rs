@@ -17,7 +17,7 @@ cargo xtask advisories           checks the dependencies against the RustSec dat
 cargo xtask dist                 what is handed out, laid out by how it is used (into target/dist)
 cargo xtask clients              clients of other makes against ours (needs the registries of their languages)
 cargo xtask balancers            only its last part: etcdctl and Go's client behind HAProxy and nginx
-cargo xtask fuzz [SECONDS]       fuzzes the HTTP/2 connection (for 600 seconds)
+cargo xtask fuzz [SECONDS NAME]  fuzzes each parser, or the named ones (for 600 seconds each)
 cargo xtask deploy               deploy/ on its platforms: image, packages, Prometheus (installs their tools, as root)
 cargo xtask nightly [ROUNDS]     the long form of the crash and fault tests (10 rounds of every fault)";
 
@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         Some("dist") => dist(),
         Some("clients") => clients("run"),
         Some("balancers") => clients("balancers"),
-        Some("fuzz") => fuzz(&words.next().unwrap_or_else(|| "600".to_owned())),
+        Some("fuzz") => fuzz(words.collect()),
         Some("deploy") => deploy(),
         Some("nightly") => nightly(&words.next().unwrap_or_else(|| "10".to_owned())),
         _ => {
@@ -131,8 +131,11 @@ fn deploy() -> ExitCode {
     run_script("deploy", "deploy", &[])
 }
 
-fn fuzz(seconds: &str) -> ExitCode {
-    run_script("fuzz", "fuzz/run", &[seconds])
+fn fuzz(words: Vec<String>) -> ExitCode {
+    let seconds = words.first().map_or("600", String::as_str);
+    let targets = words.iter().skip(1).map(String::as_str);
+    let arguments: Vec<&str> = [seconds].into_iter().chain(targets).collect();
+    run_script("fuzz", "fuzz/run", &arguments)
 }
 
 /// Runs the script of a task. Its first argument is the task's directory in `target`.
