@@ -440,7 +440,8 @@ fn blocks(text: &str) -> Vec<Part> {
         let end = end.filter(is_complete);
         let inner_end = end.as_ref().map(|end| end.start);
         let inner = &text[block.end..inner_end.unwrap_or(block.end)];
-        if is_active_block(&text[at..block.start], inner) {
+        // The dashes that end the previous block may also begin this one.
+        if is_active_block(&text[at.min(block.start)..block.start], inner) {
             let found = match end {
                 Some(_) => decode(block.label, inner),
                 None => part(Kind::CutOff, &[]),
