@@ -183,9 +183,16 @@ impl Export {
             if *name != KEY_BUCKET {
                 continue;
             }
-            for change in key_rows(&self.snapshot) {
+            for (change, planned) in key_rows(&self.snapshot).zip(key_sizes(&self.snapshot)) {
                 let change = change?;
                 write_bolt_key(&change, &mut key);
+                if (key.len(), change.kv.len()) != planned {
+                    let what = format!(
+                        "the record of revision {} does not match its index",
+                        change.rev.main
+                    );
+                    return Err(ReadError::Damaged(what));
+                }
                 self.writer.put(&key, &change.kv, &mut pending);
                 if !flush(&mut pending, PIECE_BYTES, &mut send) {
                     return Ok(false);
