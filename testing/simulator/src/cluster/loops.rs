@@ -276,15 +276,13 @@ impl Cluster {
         let Some(slowness) = self.plan.backup_slowness else {
             return Ok(());
         };
-        match &mut process.backup {
-            Some(backup) if self.rng.one_in(slowness) => {
-                if backup.read(&self.model, self.rng.within(1, 3) as usize)? {
-                    process.backup = None;
-                    self.counts.backups += 1;
-                }
+        if let Some(backup) = &mut process.backup {
+            if self.rng.one_in(slowness) && backup.read(&self.model, self.rng.within(1, 3) as usize)? {
+                process.backup = None;
+                self.counts.backups += 1;
             }
-            None if self.has_load => process.backup = Some(Backup::begin(&process.data.store)?),
-            _ => {}
+        } else if self.has_load {
+            process.backup = Some(Backup::begin(&process.data.store)?);
         }
         Ok(())
     }
