@@ -427,7 +427,10 @@ pub async fn check_state_hashes(node: Node, client: MemberClient) {
         );
         raise_alarm(&node, "the state hashes of members differ", verdict).await;
         undecided = 0;
-        record_compared(&node, &mut peers, &marks);
+        // If the proposal has failed, the next round finds the difference again.
+        if node.alarms().iter().any(|it| it.alarm() == AlarmType::Corrupt) {
+            record_compared(&node, &mut peers, &marks);
+        }
     }
 }
 
