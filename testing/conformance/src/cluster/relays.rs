@@ -13,16 +13,16 @@
 //! a relay.
 //!
 //! Not every machine supports network namespaces (see [`crate::cluster::namespaces`]). Relays need only
-//! `/proc`.
+//! `/proc` and sock_diag(7).
 
 use std::collections::HashMap;
 use std::fs;
 use std::future::Future;
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -75,10 +75,14 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(10);
 impl Relays {
     /// Checks whether this machine shows which process has a connection.
     pub fn check_support() -> Result<(), String> {
-        match Path::new("/proc/net/tcp").exists() {
-            true => Ok(()),
-            false => Err("no /proc/net/tcp here: connections between members can't be told apart".into()),
-        }
+        let find_own = || {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").ok()?;
+            let target = listener.local_addr().ok()?;
+            let stream = std::net::TcpStream::connect(target).ok()?;
+            inode(stream.local_addr().ok()?.port(), target.port())
+        };
+        let unsupported = "no sock_diag here: connections between members can't be told apart";
+        find_own().map(drop).ok_or_else(|| unsupported.into())
     }
 
     /// Starts the relay of a member, which runs as process `pid`. The relay listens on `advertised_port` and
@@ -162,14 +166,36 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The inode of the socket at the `source` end of a connection on loopback.
-fn inode(source: u16, target: u16) -> Option<String> {
-    let ends = [source, target].map(|port| format!("0100007F:{port:04X}"));
-    let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    table.lines().find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        (fields.get(1..3)? == ends).then(|| fields.get(9).map(|inode| (*inode).to_owned()))?
-    })
+/// The inode of the socket at the `source` end of a connection on loopback, by sock_diag(7). `/proc/net/tcp` has it too, but
+/// takes so long to read on a busy machine that connections time out, and their repetitions keep the relay behind.
+fn inode(source: u16, target: u16) -> Option<u32> {
+    const SOCK_DIAG_BY_FAMILY: u16 = 20;
+    const NLM_F_REQUEST: u16 = 1;
+    const REQUEST_BYTES: u32 = 72;
+    /// The place of `idiag_inode` in the response.
+    const INODE_AT: usize = 84;
+    let loopback = [127, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    let request = [
+        &REQUEST_BYTES.to_ne_bytes()[..],
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+        &NLM_F_REQUEST.to_ne_bytes(),
+        &[0; 8],       // sequence number and sender
+        &[2, 6, 0, 0], // IPv4 and TCP
+        &[0xff; 4],    // any state
+        &source.to_be_bytes(),
+        &target.to_be_bytes(),
+        &loopback,
+        &loopback,
+        &[0; 4],    // any interface
+        &[0xff; 8], // no cookie
+    ];
+    let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
+    let socket = socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, protocol).ok()?;
+    rustix::io::write(&socket, &request.concat()).ok()?;
+    let mut response = [0; 512];
+    rustix::io::read(&socket, &mut response).ok()?;
+    let is_found = response[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes();
+    is_found.then_some(u32::from_ne_bytes(*response[INODE_AT..].first_chunk()?))
 }
 
 fn has_socket(pid: u32, socket: &str) -> bool {
