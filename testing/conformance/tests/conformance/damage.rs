@@ -51,14 +51,14 @@ async fn replace_a_store_without_a_quorum(tools: &Tools) -> Result<(), String> {
     cluster.stop(2).await?;
     let overruled = cluster.server(1).data_dir().join("member/kv/OVERRULED");
     fs::write(&overruled, "").map_err(|error| error.to_string())?;
-    cluster.server_mut(1).spawn()?;
+    cluster.spawn(1).await?;
     cluster.server_mut(1).wait_for_exit().await?;
     let is_refused = cluster
         .server(1)
         .has_logged("no member with a quorum has provided its state");
     expect(is_refused, &cluster.server(1).log_end())?;
-    cluster.server_mut(2).spawn()?;
-    cluster.server_mut(2).ready().await?;
+    cluster.kill(1);
+    cluster.launch(2).await?;
     cluster.launch(1).await?;
     expect(!overruled.exists(), "the store is not replaced")?;
     cluster.wait_for_equal_hashes().await.map(drop)
