@@ -410,7 +410,7 @@ pub(crate) fn read_records(
     wait: Wait,
     mut take: impl FnMut(usize, StoredRecord<'_>),
 ) -> Result<(), ReadError> {
-    // Where a file cannot be read, each record is tried by itself.
+    // After a failed read of the file, each record is read separately.
     let (mut next, mut single_until) = (0, 0);
     while next < locations.len() {
         let run = match next < single_until {

@@ -36,7 +36,7 @@ const ASKING: &str =
 
 /// The order to replace the store.
 pub struct FetchStore {
-    /// What is wrong with it. This is the error if it cannot be replaced.
+    /// The fault of the store. The member ends with this text if the store cannot be replaced.
     pub reason: String,
     /// The peer URLs of the members that may be asked. `None`: all in the log.
     pub donors: Option<Vec<String>>,

@@ -71,7 +71,7 @@ fn read(store: &Store, rev: Revision) -> Result<Bytes, ReadError> {
         .map(|()| out.remove(0))
 }
 
-/// What a member offers that has these changes.
+/// The copies that a donor with these changes returns.
 fn copies<'a>(changes: impl IntoIterator<Item = &'a Change>, is_same_history: bool) -> Copies {
     Copies {
         kvs: changes.into_iter().map(|it| (it.rev, it.kv.clone())).collect(),
