@@ -10,11 +10,12 @@ use http::HeaderValue;
 use lease::Lessor;
 use metrics::Metrics;
 use mvcc::Mvcc;
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use state_machine::history::{History, Identity, Origin, Reaction, Summary};
 use tokio::sync::Notify;
 use types::{MemberId, Revision};
 
+use crate::id_check::Confirmers;
 use crate::shared_status::SharedStatus;
 
 /// A meeting lasts this long after the last request or response. A running member sends several in a second.
@@ -54,7 +55,7 @@ struct State {
     /// The members whose data has turned out to differ, although no identity shows it.
     refused: BTreeSet<MemberId>,
     /// The members that have confirmed the ID of this one.
-    confirmers: BTreeSet<MemberId>,
+    confirmers: Confirmers,
     /// The last caller with another cluster ID, until it is asked for its members.
     other_cluster: Option<Contact>,
 }
@@ -100,7 +101,7 @@ impl Histories {
             has_asked: false,
             contacts: BTreeMap::new(),
             refused: BTreeSet::new(),
-            confirmers: BTreeSet::new(),
+            confirmers: Confirmers::default(),
             other_cluster: None,
         };
         Histories {
@@ -127,16 +128,16 @@ impl Histories {
         self.is_founding_alone() || self.sources.status.raft().lone_leader
     }
 
-    /// Records that a member has confirmed the ID of this one. See [`crate::id_check`].
-    pub fn add_confirmer(&self, id: MemberId) {
-        self.state.lock().confirmers.insert(id);
+    /// The members that have confirmed the ID of this one. No other method may be called while the guard exists.
+    pub fn confirmers(&self) -> MappedMutexGuard<'_, Confirmers> {
+        MutexGuard::map(self.state.lock(), |state| &mut state.confirmers)
     }
 
-    /// Whether this member accepts raft messages from another one. Until identities can be compared, it accepts only those
+    /// Whether this member accepts a raft message from another one. Until identities can be compared, it accepts only those
     /// of members that have confirmed its ID: a founder may have lost its data, and other such founders would confirm it.
-    pub fn listens_to(&self, id: MemberId) -> bool {
-        let state = self.state.lock();
-        !state.identity.is_founding() || state.confirmers.contains(&id)
+    pub fn accepts_message(&self, from: MemberId) -> bool {
+        let mut state = self.state.lock();
+        !state.identity.is_founding() || state.confirmers.receive_message(from)
     }
 
     pub fn summary(&self) -> Summary {

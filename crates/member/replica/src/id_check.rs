@@ -16,7 +16,7 @@
 //! In all other cases, the log has what the member has promised, and it asks nobody.
 //!
 //! Several members without data confirm each other. So a founder goes on asking, and accepts messages only from the members
-//! that have confirmed it, until its history has an identity.
+//! that have confirmed it ([`Confirmers`]), until its history has an identity.
 //!
 //! Reports of other members may be outdated, and those of Go members have less information. The reasons to
 //! refuse an ID stay true: a member that has published its client URLs has taken part in raft. Only the owner
@@ -29,6 +29,10 @@ use state_machine::history::{Identity, Origin};
 use types::{ClusterId, MemberId};
 
 use settings::Config;
+
+mod confirmers;
+
+pub use confirmers::Confirmers;
 
 /// The state of a data directory whose member ID has to be confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +85,9 @@ pub struct PeerReport {
     pub connected: Vec<MemberId>,
     /// The identity of the reporting member's history. Go members and older releases do not report this.
     pub history: Option<Identity>,
+    /// Whether the reporting member has applied the committed entries that its log had at its start. Go members and
+    /// older releases do not report this.
+    pub has_replayed: Option<bool>,
     /// The URL that the report comes from.
     pub url: String,
     /// Whether a majority had just confirmed that the reporting member is up to date.

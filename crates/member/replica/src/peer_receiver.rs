@@ -74,7 +74,7 @@ impl PeerReceiver {
     }
 
     fn submit_message(&self, message: Message) -> Result<(), Refused> {
-        match self.histories.listens_to(MemberId(message.from)) {
+        match self.histories.accepts_message(MemberId(message.from)) {
             true => self.submit(Command::Message(Box::new(message))),
             false => Err(Refused),
         }

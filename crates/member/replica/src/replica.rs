@@ -20,7 +20,7 @@ use state_machine::Member;
 use state_machine::full_disk::DiskSpace;
 use state_machine::quota::StoreSize;
 use state_machine::state_hash::StateHashes;
-use types::{ClusterId, ErrorKind, LeaseId, MemberId};
+use types::{ClusterId, ErrorKind, Index, LeaseId, MemberId};
 
 use crate::compactions::Compactions;
 use crate::comparisons::Comparisons;
@@ -81,6 +81,8 @@ pub struct Inner {
     pub process: u64,
     /// Set before this process first proposes its name and client URLs.
     pub may_have_published: AtomicBool,
+    /// The commit index that the log had when the process started.
+    pub commit_at_start: Index,
     /// When the process started. Lease times count from here.
     pub started: Instant,
 }

@@ -159,6 +159,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         lessor,
         commit,
     } = load_state(state_options, &store, &mvcc, recovered.tables, recovered.commit)?;
+    let commit_at_start = restored.hard_state.commit;
     let joined_history = bootstrap.as_ref().map_or(Identity::Unknown, |it| it.history);
     let unconfirmed = unconfirmed_data(&config, id, &restored, commit.revision, machine.membership())
         .or(joined_history.is_founding().then_some(LocalData::Empty))
@@ -349,7 +350,6 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         needs_log_file: false,
         hashes_compactions: config.gates.enabled(Gate::CompactHashCheck),
         index_compacted: compactions.finished(),
-        last_revision: 0,
         metrics: metrics.clone(),
         failure: failure.clone(),
     };
@@ -395,6 +395,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         ids,
         process: random_seed(),
         may_have_published: false.into(),
+        commit_at_start,
         started,
     });
     let running = Running {

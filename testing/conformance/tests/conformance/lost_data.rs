@@ -14,6 +14,8 @@ use testkit::ports::{MEMBER_NAME, Ports};
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
 
 pub fn trials() -> Vec<Trial> {
     let losses = [
@@ -41,6 +43,10 @@ pub fn trials() -> Vec<Trial> {
             trial::runtime()?.block_on(check_contradicting_logs(tools))
         })
         .with_etcd(),
+        Trial::new(
+            "member_without_data_is_refused_after_another_has_replayed_its_log",
+            |tools| trial::runtime()?.block_on(check_report_during_replay(tools)),
+        ),
     ];
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
         let name = format!("member_without_data_waits_for_the_other_copy_of_a_write_beside_{beside}");
@@ -174,6 +180,53 @@ pub async fn check_refusal_and_replacement(
     match kept.as_str() {
         "after\nkept\nbefore\nkept\n" => Ok(()),
         _ => Err(format!("the cluster has {kept:?}")),
+    }
+}
+
+/// A stand-in for a member in Go lists no client URLs at first, as one does that has just begun to replay its log.
+async fn check_report_during_replay(tools: &Tools) -> Result<(), String> {
+    const REPORTS_DURING_REPLAY: usize = 5;
+    let text = |error: std::io::Error| error.to_string();
+    let mut members = Members::start(binaries(tools, 3)).await?;
+    members.etcdctl(tools, 0, &["put", "key", "value"]).await?;
+    let address = members.0[0].ports.at(members.0[0].ports.peer);
+    let replayed = http::request(address, "GET", "/members", "")
+        .await
+        .map_err(text)?;
+    let cluster_id = replayed
+        .header("x-etcd-cluster-id")
+        .unwrap_or_default()
+        .to_owned();
+    let replayed = String::from_utf8_lossy(&replayed.body).into_owned();
+    let replaying = replayed.replace("clientURLs", "unknown");
+    members.0.iter_mut().for_each(Server::kill);
+    members.0[LAST].remove_data()?;
+    members.0[LAST].add_flag("--auto-replace-delay=0s".to_owned());
+
+    let listener = TcpListener::bind(address).await.map_err(text)?;
+    let mut lists = std::iter::repeat_n(replaying, REPORTS_DURING_REPLAY);
+    let stand_in = tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let mut request = [0; 4096];
+            let _ = stream.read(&mut request).await;
+            let (status, body) = match request.starts_with(b"GET /members ") {
+                true => ("200 OK", lists.next().unwrap_or(replayed.clone())),
+                false => ("404 Not Found", String::new()),
+            };
+            let response = format!(
+                "HTTP/1.1 {status}\r\nX-Etcd-Cluster-ID: {cluster_id}\r\nConnection: close\r\n\
+                 Content-Length: {}\r\n\r\n{body}",
+                body.len()
+            );
+            let _ = stream.write_all(response.as_bytes()).await;
+        }
+    });
+    members.0[LAST].spawn()?;
+    let ended = members.0[LAST].wait_for_exit().await;
+    stand_in.abort();
+    match !ended?.success() && members.0[LAST].has_logged("has already been bootstrapped") {
+        true => Ok(()),
+        false => Err(members.0[LAST].log_end()),
     }
 }
 

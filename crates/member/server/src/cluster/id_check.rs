@@ -64,6 +64,8 @@ struct Contacts {
     connected: Vec<u64>,
     /// `None` in older releases.
     history: Option<Identity>,
+    /// See [`PeerReport::has_replayed`].
+    has_replayed: Option<bool>,
 }
 
 /// Requests reports about this member from others.
@@ -123,11 +125,11 @@ impl ReportQuery<'_> {
                 .get(url, DOWNGRADE_ENABLED, CONFIRM_TIMEOUT)
                 .await
                 .is_ok_and(|response| response.status() == StatusCode::OK);
+        // This comes first, so that the list of members is not older than `has_replayed`.
+        let contacts = self.get(url, CONTACTS_PATH, self.timeout).await?;
         let response = self.get(url, "/members", self.timeout).await?;
         let (cluster_id, members) = read_members(&response)?;
-        let contacts = self.get(url, CONTACTS_PATH, self.timeout).await;
-        let contacts = contacts
-            .ok()
+        let contacts = Some(contacts)
             .filter(|response| response.status() == StatusCode::OK)
             .and_then(|response| serde_json::from_slice::<Contacts>(response.body()).ok());
         if contacts.is_some() && contacts.as_ref().map(|contacts| contacts.process) == self.process {
@@ -142,6 +144,7 @@ impl ReportQuery<'_> {
             promised_by: to_ids(contacts.promised_by),
             connected: to_ids(contacts.connected),
             history: contacts.history,
+            has_replayed: contacts.has_replayed,
             url: url.to_owned(),
             is_current,
             is_at_recorded_url: self.recorded_urls.iter().any(|recorded| recorded == url),
@@ -177,6 +180,7 @@ pub fn contacts(node: &Node) -> Response<Bytes> {
             .filter(|id| node.peers.active_since(MemberId(*id)).is_some())
             .collect(),
         history: Some(node.histories.identity()),
+        has_replayed: Some(node.status.applied() >= node.commit_at_start),
     };
     let body = serde_json::to_vec(&contacts).expect("numbers are JSON");
     endpoints::with_cluster_id(
@@ -225,14 +229,19 @@ impl<'a> IdCheck<'a> {
 
     /// Requests reports once. This member takes part in raft as soon as one of them confirms it.
     pub async fn run_once(&mut self, timeout: Duration) -> Result<(), Refusal> {
+        let senders = self.node.histories.confirmers().senders();
         let mut reports = self.request_reports(timeout).await.reports;
         let (node, member) = (self.node, &self.member);
         if node.peers.takes_part() {
-            // Members that have confirmed this process may report its own votes.
-            reports.retain(|report| report.reporter().is_none_or(|id| !node.histories.listens_to(id)));
+            // Members that this process listens to may report its own votes.
+            let is_founding = node.histories.identity().is_founding();
+            let is_ignored = |id| is_founding && !node.histories.confirmers().is_final(id);
+            reports.retain(|report| report.reporter().is_none_or(is_ignored));
         }
         // Any member may report the publication of this process, which looks like that of an earlier one.
-        if !node.may_have_published.load(Ordering::SeqCst) {
+        if node.may_have_published.load(Ordering::SeqCst) {
+            node.histories.confirmers().make_all_final();
+        } else {
             confirm(member, &reports)?;
         }
         for other in reports.iter().filter(|it| it.cluster_id != member.cluster_id) {
@@ -244,10 +253,10 @@ impl<'a> IdCheck<'a> {
         reports.retain(|report| !report.history.is_some_and(|other| other.differs_from(own)));
         let confirms = |reports: &[PeerReport]| confirm(member, reports) == Ok(true);
         for report in reports.iter().filter(|it| confirms(slice::from_ref(it))) {
-            report
-                .reporter()
-                .into_iter()
-                .for_each(|id| node.histories.add_confirmer(id));
+            if let Some(id) = report.reporter() {
+                let has_replayed = report.has_replayed.unwrap_or(senders.contains(&id));
+                node.histories.confirmers().add(id, has_replayed);
+            }
         }
         match (node.peers.takes_part(), confirms(&reports)) {
             (true, _) => {}
