@@ -32,10 +32,20 @@ impl DiskPace {
     }
 
     /// Pause between two steps of rewriting. It limits background writes to some 5 or 20 MB/s, unless they are urgent.
-    pub fn step_pause(self) -> Duration {
+    fn step_pause(self) -> Duration {
         match self {
             DiskPace::Slow | DiskPace::Normal => Duration::from_micros(12_500),
             DiskPace::Urgent => Duration::from_micros(250),
+        }
+    }
+}
+
+impl From<DiskPace> for store::Pace {
+    fn from(pace: DiskPace) -> Self {
+        store::Pace {
+            step_bytes: pace.step_bytes(),
+            step_pause: pace.step_pause(),
+            is_urgent: pace == DiskPace::Urgent,
         }
     }
 }

@@ -13,7 +13,6 @@
 pub mod apply;
 pub mod log;
 pub mod maintenance;
-mod maintenance_schedule;
 pub mod raft;
 pub mod sync;
 pub mod watch;

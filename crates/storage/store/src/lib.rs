@@ -33,7 +33,7 @@
 //! step of syncing or rewriting. The state lock may be taken while the writer lock is held, never the other
 //! way round. Readers take only the state lock, for a binary search or to clone an `Arc`.
 //!
-//! Deliberately missing: background threads. The server calls the steps. Only recovery uses a second thread,
+//! Deliberately missing: background threads. The server calls the steps, in the order of [`Maintenance`]. Only recovery uses a second thread,
 //! which reads files ahead of the index.
 
 mod compression;
@@ -48,6 +48,7 @@ mod known_damage;
 mod leftovers;
 mod load;
 mod lz4;
+mod maintenance;
 mod offsets;
 mod read;
 mod read_cache;
@@ -68,6 +69,7 @@ mod writer;
 pub use error::{Damage, DiskError, LoadError, OpenError, RewriteError, SyncError};
 pub use extend::Extension;
 pub use load::{Load, Loaded};
+pub use maintenance::{Findings, Intervals, Maintenance, Pace, Worker};
 pub use recovery::{Cut, Recovered, UnopenedStore};
 pub use repair::{Copies, LostChange, Repair};
 pub use rewrite::Rewriting;

@@ -1,8 +1,7 @@
 //! The maintenance loop: work on the files of a member that no request waits for.
 //!
-//! It removes compacted history from the key index, rewrites segments with many dead records, writes index
-//! checkpoints, verifies what the last start did not read and all segments each day, saves raft snapshots so that the raft log can be
-//! shortened, and creates segments of the raft log ahead of time.
+//! It removes compacted history from the key index, runs the store's [`Maintenance`], saves raft snapshots so that the raft
+//! log can be shortened, and creates segments of the raft log ahead of time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -12,12 +11,11 @@ use mvcc::{Cursor, Mvcc, RangeError};
 use proto::raftpb;
 use snapshot_db::v2store;
 use state_transfer::Received;
-use store::{RewriteError, Rewriting, Store, SyncError};
+use store::{Findings, Intervals, Maintenance, Store, SyncError};
 use wal::{Preparer, SnapDir};
 
 use super::Failure;
 use super::log::{LogWrite, save_snapshot};
-use super::maintenance_schedule::Schedule;
 use super::raft::{Command, RaftLoop};
 use crate::compactions::Compactions;
 use crate::disk_pace::{DiskMonitor, DiskPace, DiskUsage};
@@ -34,25 +32,12 @@ pub const MAINTENANCE_TASKS_MAX: usize = 1024;
 const COMPACT_KEYS: usize = 100;
 /// Number of bytes of a removed file that are freed at once. The raft log waits for that, up to a millisecond.
 const SLICE_BYTES: u64 = 2 << 20;
-/// Pause between two steps of compression while no client writes. A step writes only a fraction of what it copies.
-const COMPRESSION_PAUSE: Duration = Duration::from_micros(2_500);
-/// While clients write, compression pauses for this many times as long as a step has taken, of which the pacer's
-/// pauses are two thirds. So it takes about a hundredth of a core.
-const COMPRESSION_PAUSE_FACTOR: u32 = 35;
 /// Up to this size of the store, every compaction is hashed, even if the gate `CompactHashCheck` is off. It
 /// takes a fraction of a second. `HashKV` at the compacted revision then responds as Go members do, which
 /// read everything for a compaction anyway.
 const ALWAYS_HASHED_BYTES_MAX: u64 = 64 << 20;
-/// Pause between two steps that verify segments. It limits background reads to some 50 MB/s, or 12 MB/s in small steps.
-const VERIFY_PAUSE: Duration = Duration::from_millis(5);
-/// Pause between two verifications of all segments.
-const VERIFY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Pause between two writes to the next segment of the raft log, and between two parts of a file that are freed.
 const DISK_PAUSE: Duration = Duration::from_millis(2);
-/// Interval at which to check whether removed files still have readers.
-const READERS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which to look for segments to rewrite if there were none.
-const REWRITE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 pub enum MaintenanceTask {
     /// Remove the history below this revision from the key index.
@@ -92,12 +77,43 @@ pub struct MaintenanceLoop {
     pub hashes_compactions: bool,
     /// The compact revision up to which history was removed from the index.
     pub index_compacted: i64,
-    /// The revision at the last step of rewriting.
-    pub last_revision: i64,
     /// Whether the next segment of the raft log waits for room on the disk.
     pub needs_log_file: bool,
     pub metrics: Arc<Metrics>,
     pub failure: Failure,
+}
+
+struct PacedThread<'a> {
+    started: Instant,
+    pacer: &'a Pacer,
+}
+
+impl store::Worker for PacedThread<'_> {
+    fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn pause(&self) {
+        self.pacer.pause();
+    }
+}
+
+fn log_findings(findings: Findings) {
+    if let Some(error) = findings.failed_write {
+        tracing::warn!(%error, "failed to rewrite files of the store; will try again");
+    }
+    if let Some(error) = findings.damage {
+        tracing::error!(
+            %error,
+            "the store is damaged; this member returns errors for the damaged keys until they are repaired"
+        );
+    }
+    if findings.corrected_keys > 0 {
+        tracing::warn!(
+            keys = findings.corrected_keys,
+            "corrected wrong versions in the key index; compare the hashes of the members"
+        );
+    }
 }
 
 fn warn_of_full_disk() {
@@ -118,14 +134,13 @@ impl MaintenanceLoop {
     /// Runs until the queue is closed.
     pub fn run(mut self) {
         let mut tasks = Vec::new();
-        let mut schedule = Schedule::new(Instant::now());
-        let mut is_verifying = true;
+        let (mut maintenance, started) = (Maintenance::new(Intervals::default()), Instant::now());
         if self.disk.is_disk_nearly_full() {
             warn_of_full_disk();
         }
-        while self.queue.drain(&mut tasks, Some(schedule.next())) {
-            let has_tasks = !tasks.is_empty();
+        while self.queue.drain(&mut tasks, Some(started + maintenance.next())) {
             for task in tasks.drain(..) {
+                maintenance.wake();
                 match task {
                     MaintenanceTask::Compact(revision) => self.compact(revision),
                     MaintenanceTask::RaftSnapshot {
@@ -142,39 +157,11 @@ impl MaintenanceLoop {
             if self.needs_log_file {
                 self.prepare_log();
             }
-            if has_tasks || schedule.is_write_due(Instant::now()) {
-                let pause = self.write();
-                schedule.write_at = Instant::now() + pause;
-            }
-            if schedule.is_verification_due(Instant::now()) {
-                if !is_verifying {
-                    self.store.verify_all();
-                }
-                is_verifying = self.verify_step();
-                schedule.verify_at = Instant::now()
-                    + if is_verifying {
-                        VERIFY_PAUSE
-                    } else {
-                        VERIFY_INTERVAL
-                    };
-            }
-        }
-    }
-
-    /// Does a step of writing. Returns the pause before the next one.
-    fn write(&mut self) -> Duration {
-        match self.write_step() {
-            Ok(Some(pause)) => pause,
-            Ok(None) if self.store.removed_files().bytes_in_use() > 0 => READERS_CHECK_INTERVAL,
-            Ok(None) => REWRITE_CHECK_INTERVAL,
-            Err(error) => {
-                tracing::warn!(error = %error, "failed to rewrite files of the store; will try again");
-                match error {
-                    // The next step leaves the damaged segment out.
-                    RewriteError::Damaged(_) => VERIFY_PAUSE,
-                    _ => REWRITE_CHECK_INTERVAL,
-                }
-            }
+            let thread = PacedThread {
+                started,
+                pacer: &self.pacer,
+            };
+            log_findings(maintenance.step(&self.store, &self.mvcc, self.disk.pace().into(), &thread));
         }
     }
 
@@ -221,59 +208,6 @@ impl MaintenanceLoop {
         }
     }
 
-    /// Rewrites segments and writes an index checkpoint. Returns the pause before the next step, or `None` if there
-    /// is no more to write.
-    fn write_step(&mut self) -> Result<Option<Duration>, RewriteError> {
-        let pace = self.disk.pace();
-        let budget = pace.step_bytes();
-        // First, because this may free tombstones for rewriting. An error of one step does not prevent the other.
-        let checkpointed = self
-            .store
-            .checkpoint_step(&self.mvcc, budget, &|| self.pacer.pause());
-        let started = Instant::now();
-        let rewriting = self.store.rewrite_step(budget, &|| self.pace_rewriting())?;
-        let took = started.elapsed();
-        let is_checkpointing = match checkpointed {
-            Err(_) if matches!(rewriting, Rewriting::Working | Rewriting::Done) => false,
-            checkpointed => checkpointed?,
-        };
-        let revision = self.mvcc.current();
-        let has_writes = std::mem::replace(&mut self.last_revision, revision) != revision;
-        let pause = pace.step_pause();
-        Ok(match rewriting {
-            Rewriting::Idle if !is_checkpointing => None,
-            Rewriting::Compressing if !is_checkpointing && pace != DiskPace::Urgent => {
-                Some(match has_writes {
-                    true => pause.max(took * COMPRESSION_PAUSE_FACTOR),
-                    false => COMPRESSION_PAUSE,
-                })
-            }
-            _ => Some(pause),
-        })
-    }
-
-    /// Checks a part of the segments. Returns whether there is more to check.
-    fn verify_step(&self) -> bool {
-        match self.store.verify_step(&self.mvcc, self.disk.pace().step_bytes()) {
-            Ok(verified) => {
-                if verified.corrected_keys > 0 {
-                    tracing::warn!(
-                        keys = verified.corrected_keys,
-                        "corrected wrong versions in the key index; compare the hashes of the members"
-                    );
-                }
-                verified.has_more
-            }
-            Err(error) => {
-                tracing::error!(
-                    error = %error,
-                    "the store is damaged; this member returns errors for the damaged keys until they are repaired"
-                );
-                true
-            }
-        }
-    }
-
     fn measure_disk(&mut self) {
         let was_nearly_full = self.disk.is_disk_nearly_full();
         let measure = || disk_usage(&self.status, &self.store);
@@ -282,12 +216,6 @@ impl MaintenanceLoop {
             (false, true) => warn_of_full_disk(),
             (true, false) => tracing::info!("the disk is no longer nearly full"),
             _ => {}
-        }
-    }
-
-    fn pace_rewriting(&self) {
-        if self.disk.pace() != DiskPace::Urgent {
-            self.pacer.pause();
         }
     }
 
