@@ -16,6 +16,35 @@ pub struct History {
 }
 
 impl Mvcc {
+    /// Returns the changes of whole main revisions from `from` on, and the last of these revisions. It is below `upto` if
+    /// that would be more than about `max_bytes`, or if a later revision is damaged.
+    pub fn whole_revisions(
+        &self,
+        from: i64,
+        mut upto: i64,
+        max_bytes: usize,
+    ) -> Result<(Vec<Change>, i64), RangeError> {
+        let (mut changes, mut next) = (vec![], Revision::new(from, 0));
+        let reached = loop {
+            let part = match self.history(next, upto, max_bytes) {
+                Err(RangeError::Read(ReadError::Damaged(_))) if upto > from => {
+                    upto = from.midpoint(upto);
+                    continue;
+                }
+                part => part?,
+            };
+            changes.extend(part.changes);
+            match part.next {
+                None => break upto,
+                Some(rest) if rest.main > from => break rest.main - 1,
+                // The first revision is larger than a part.
+                Some(rest) => next = rest,
+            }
+        };
+        changes.retain(|change| change.rev.main <= reached);
+        Ok((changes, reached))
+    }
+
     /// Returns the changes from `from` up to and including main revision `upto_main` (or the current one, if
     /// that is lower), in parts of about `max_bytes`. A part may end within a transaction.
     ///

@@ -155,6 +155,8 @@ pub enum ErrorKind {
     LogsContradict,
     /// This member has met one with another history, and its own may have been founded by mistake.
     TwoHistories,
+    /// A watcher needs a change whose record is damaged. Other members can respond.
+    HistoryUnreadable,
     /// For health checks: a write to this member's raft log does not end.
     LogStalled,
     /// For health checks: this member leads, and no quorum acknowledges its entries.
@@ -344,6 +346,10 @@ impl ErrorKind {
             TwoHistories => (
                 Code::Unavailable,
                 "etcdserver: another member has a different history of this cluster",
+            ),
+            HistoryUnreadable => (
+                Code::Unavailable,
+                "etcdserver: a change that the watch needs is damaged on this member",
             ),
             LogStalled => (
                 Code::Unavailable,

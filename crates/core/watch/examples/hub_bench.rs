@@ -57,7 +57,7 @@ impl Bench {
             let revision = self.hub.revision() + 1;
             let event = [event(&key, revision)];
             let start = Instant::now();
-            self.hub.publish(revision, &event, &mut |_, _| None);
+            self.hub.publish(revision, &event, &mut |_, _| Ok(None));
             spent += start.elapsed();
             count += 1;
             self.drain();
@@ -155,7 +155,7 @@ fn main() {
             reached: last,
             compacted: 0,
         };
-        bench.hub.history(job, history, &mut |_, _| None);
+        bench.hub.history(job, history, &mut |_, _| Ok(None));
         reads += 1;
     }
     println!(
@@ -173,7 +173,7 @@ fn main() {
     let revision = bench.hub.revision() + 1;
     bench
         .hub
-        .publish(revision, &[event(&key(0), revision)], &mut |_, _| None);
+        .publish(revision, &[event(&key(0), revision)], &mut |_, _| Ok(None));
     let start = Instant::now();
     let responses = bench.drain();
     println!(

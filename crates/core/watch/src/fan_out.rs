@@ -14,18 +14,24 @@ use slab::Slab;
 use crate::event::Kind;
 use crate::index::Index;
 use crate::stream::Watcher;
-use crate::{Event, Frame, Limits};
+use crate::{Event, Frame, Limits, StreamId};
 
 /// Looks up the `KeyValue` of a key as of a revision: the stored bytes, or `None` when the key did
 /// not exist then or that revision is compacted.
-pub type Lookup<'a> = &'a mut dyn FnMut(&Bytes, i64) -> Option<Bytes>;
+pub type Lookup<'a> = &'a mut dyn FnMut(&Bytes, i64) -> Result<Option<Bytes>, Unreadable>;
+
+/// A value exists, but its record is damaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unreadable;
 
 pub(crate) struct FannedOut {
     /// Number of responses that were queued.
     pub responses: usize,
-    /// Watchers whose outbox is full. They were removed from the index, and their `next_revision` is the first one that
-    /// they did not get.
+    /// Watchers whose outbox is full, or that need an unreadable value. They were removed from the index, and their
+    /// `next_revision` is the first one that they did not get.
     pub refused: Vec<usize>,
+    /// The streams of the watchers that need an unreadable value.
+    pub unreadable: Vec<StreamId>,
 }
 
 /// Delivers `events` to the watchers in `index`.
@@ -37,7 +43,7 @@ pub(crate) fn fan_out(
     limits: &Limits,
     prev: Lookup<'_>,
 ) -> FannedOut {
-    let (mut queued, mut refused) = (0, Vec::new());
+    let (mut queued, mut refused, mut unreadable) = (0, Vec::new(), Vec::new());
     for range in responses(events, limits.response_bytes) {
         let mut bodies = Bodies::new(&events[range], prev);
         let first_refused = refused.len();
@@ -49,6 +55,9 @@ pub(crate) fn fan_out(
                     continue;
                 };
                 let first_revision = body.first_revision;
+                if body.events.is_err() {
+                    unreadable.push(watcher.stream());
+                }
                 if watcher.send(header, body, limits) {
                     watcher.is_quiet = false;
                     queued += 1;
@@ -66,6 +75,7 @@ pub(crate) fn fan_out(
     FannedOut {
         responses: queued,
         refused,
+        unreadable,
     }
 }
 
@@ -79,14 +89,15 @@ pub(crate) fn remove_from_index(index: &mut Index, watchers: &mut Slab<Watcher>,
 }
 
 impl Watcher {
-    /// Queues one response, in pieces if it is large; `false` when the outbox is full.
+    /// Queues one response, in pieces if it is large; `false` when the outbox is full or the body is unreadable.
     fn send(&self, header: ResponseHeader, body: Body, limits: &Limits) -> bool {
+        let Ok(events) = body.events else { return false };
         let head = WatchResponse {
             header: Some(header),
             watch_id: self.id,
             ..Default::default()
         };
-        let frame = Frame::new(head, body.events, body.count);
+        let frame = Frame::new(head, events, body.count);
         if self.options.fragment {
             self.outbox.push(frame.fragments(limits.fragment_bytes))
         } else {
@@ -115,7 +126,7 @@ fn responses(events: &[Event], max_bytes: usize) -> impl Iterator<Item = Range<u
 /// The encoded events of one response, `count` of them, which watchers share.
 #[derive(Clone)]
 struct Body {
-    events: Bytes,
+    events: Result<Bytes, Unreadable>,
     count: u32,
     first_revision: i64,
 }
@@ -130,7 +141,7 @@ struct Hit {
 /// The bodies that can be made of some events, each encoded on first use.
 struct Bodies<'a, 'p> {
     events: &'a [Event],
-    prev: &'p mut dyn FnMut(&Bytes, i64) -> Option<Bytes>,
+    prev: Lookup<'p>,
     /// Each event encoded without and with the previous value.
     single: [Vec<Option<Bytes>>; 2],
     /// Bodies with several events, by (whether previous values are included, indexes of the events).
@@ -180,38 +191,41 @@ impl<'a, 'p> Bodies<'a, 'p> {
         })
     }
 
-    fn join(&mut self, list: Vec<usize>, with_prev: bool) -> Bytes {
+    fn join(&mut self, list: Vec<usize>, with_prev: bool) -> Result<Bytes, Unreadable> {
         let id = (with_prev, list);
         if let Some(bytes) = self.joined.get(&id) {
-            return bytes.clone();
+            return Ok(bytes.clone());
         }
-        let parts: Vec<_> = id.1.iter().map(|&event| self.encode(event, with_prev)).collect();
+        let mut parts = Vec::with_capacity(id.1.len());
+        for &event in &id.1 {
+            parts.push(self.encode(event, with_prev)?);
+        }
         let mut whole = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
         parts.iter().for_each(|part| whole.extend_from_slice(part));
-        self.joined.entry(id).or_insert(whole.freeze()).clone()
+        Ok(self.joined.entry(id).or_insert(whole.freeze()).clone())
     }
 
-    fn encode(&mut self, event: usize, with_prev: bool) -> Bytes {
+    fn encode(&mut self, event: usize, with_prev: bool) -> Result<Bytes, Unreadable> {
         let cells = &mut self.single[usize::from(with_prev)];
         cells.resize(self.events.len(), None);
         if let Some(bytes) = &cells[event] {
-            return bytes.clone();
+            return Ok(bytes.clone());
         }
         let Event {
             key, revision, kind, ..
         } = &self.events[event];
         let has_prev = with_prev && *kind != Kind::Create;
         let prev = if has_prev {
-            (self.prev)(key, revision - 1)
+            (self.prev)(key, revision - 1)?
         } else {
             None
         };
         let bytes = match prev {
-            None if with_prev => self.encode(event, false),
+            None if with_prev => self.encode(event, false)?,
             prev => self.events[event].encode(prev.as_deref()),
         };
         self.single[usize::from(with_prev)][event] = Some(bytes.clone());
-        bytes
+        Ok(bytes)
     }
 }
 

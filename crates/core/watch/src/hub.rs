@@ -317,7 +317,11 @@ impl Hub {
         }
         let seen = events.partition_point(|event| event.revision <= self.header.revision);
         self.header.revision = revision;
-        let FannedOut { responses, refused } = fan_out(
+        let FannedOut {
+            responses,
+            refused,
+            unreadable,
+        } = fan_out(
             &mut self.index,
             &mut self.watchers,
             &events[seen..],
@@ -326,6 +330,7 @@ impl Hub {
             prev_kv,
         );
         self.handle_refused(refused);
+        self.end_unreadable(unreadable);
         responses
     }
 
@@ -431,7 +436,9 @@ impl Hub {
             let watcher = &mut self.watchers[key];
             watcher.place = index.insert(&watcher.range, key);
         }
-        let FannedOut { refused, .. } = fan_out(
+        let FannedOut {
+            refused, unreadable, ..
+        } = fan_out(
             &mut index,
             &mut self.watchers,
             &history.events[..end],
@@ -447,6 +454,15 @@ impl Hub {
             }
         }
         self.handle_refused(refused);
+        self.end_unreadable(unreadable);
+    }
+
+    /// Ends the streams that wait for the first revision of a job, because one of its records is damaged.
+    pub fn history_is_unreadable(&mut self, job: CatchUp) {
+        let waiting = (job.from, 0)..=(job.from, usize::MAX);
+        let mut streams = self.ready.upto(job.from);
+        streams.retain(|id| self.streams[id].behind.range(waiting.clone()).next().is_some());
+        self.end_unreadable(streams);
     }
 
     /// Removes watchers from `behind` whose next revision is in `from..=reached` and whose stream has room:
@@ -498,6 +514,14 @@ impl Hub {
                 stream.rank(&mut self.ready);
             }
             self.place(key);
+        }
+    }
+
+    /// Clients resume the watchers of a stream that has ended, perhaps at another member. They would give up one that is
+    /// cancelled.
+    fn end_unreadable(&mut self, streams: Vec<StreamId>) {
+        for stream in streams {
+            self.end_stream(stream, Some(ErrorKind::HistoryUnreadable));
         }
     }
 

@@ -59,7 +59,7 @@
 //! hub.create(stream, Create { start_revision: 4, ..Create::new(key) }, 5);
 //!
 //! // In each turn: new changes, streams that have drained or ended, the time, and history for the rest.
-//! let prev_kv = &mut |_: &Bytes, _: i64| None;
+//! let prev_kv = &mut |_: &Bytes, _: i64| Ok(None);
 //! hub.publish(6, &[Event::parse(6, false, kv(6)).unwrap()], prev_kv);
 //! hub.collect();
 //! hub.tick(1_000);
@@ -84,6 +84,7 @@
 //! * reliable: an event that a watcher cannot be given makes it catch up *from that revision*;
 //! * resumable: a watcher may start at any revision that is not compacted. If its next revision is compacted,
 //!   it is cancelled with the compact revision, and never served with a gap;
+//! * whole: a stream ends with an error rather than skip a damaged change or previous value;
 //! * bookmarkable: a progress response is queued after all events up to its revision.
 //!
 //! # Deliberately missing
@@ -107,7 +108,7 @@ mod stream;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use event::Event;
-pub use fan_out::Lookup;
+pub use fan_out::{Lookup, Unreadable};
 pub use frame::Frame;
 pub use hub::{CatchUp, History, Hub, Identity, Metrics, Options};
 pub use limits::Limits;

@@ -217,7 +217,7 @@ impl Watch for OneEvent {
             2,
         );
         let event = watch::Event::parse(3, false, bytes("k")).unwrap();
-        hub.publish(3, &[event], &mut |_, _| Some(bytes("old")));
+        hub.publish(3, &[event], &mut |_, _| Ok(Some(bytes("old"))));
         // The queued responses are read before the hub is dropped, because that ends the stream.
         let responses: Vec<_> = frames.take(2).map(|frame| Ok(frame.unwrap())).collect().await;
         Ok(Response::new(Box::pin(tokio_stream::iter(responses))))

@@ -11,13 +11,17 @@ use conformance::command::etcdctl;
 use conformance::grpc_client::channel;
 use conformance::load::Load;
 use conformance::trial::{self, Trial};
+use futures_util::{StreamExt, stream};
 use grpc::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::PutRequest;
+use grpc::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use testkit::server::Server;
 use testkit::tools::Tools;
 use testkit::{eventually, http};
+use tonic::{Code, Status};
 
 use crate::histories::wait_for_health;
 
@@ -29,6 +33,11 @@ pub fn trials() -> Vec<Trial> {
             "damaged_files_of_each_kind_are_repaired_under_load",
             |tools: &Tools| trial::runtime()?.block_on(damage_each_kind_of_file(tools)),
         ),
+        Trial::new(
+            "damaged_record_is_repaired_from_a_member_beside_etcd",
+            |tools: &Tools| trial::runtime()?.block_on(damage_beside_etcd(tools)),
+        )
+        .with_etcd(),
         Trial::new("damaged_single_member_names_its_lost_keys", |tools: &Tools| {
             trial::runtime()?.block_on(damage_a_single_member(tools))
         }),
@@ -67,12 +76,8 @@ async fn replace_a_store_without_a_quorum(tools: &Tools) -> Result<(), String> {
 async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {
     let flags = ["--snapshot-count=20", "--auto-replace-delay=1ms"].map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
-    let revision = put_victims(cluster.server(0)).await?;
+    put_victims(cluster.server(0)).await?;
     let load = Load::start(&cluster.addresses(), 1);
-    eventually("the watchers have read the victims", async || {
-        expect(load.watched_revision() >= revision, "not yet")
-    })
-    .await?;
     for (number, victim) in VICTIMS.into_iter().enumerate() {
         // A write finds the first flipped bit, and the request for a hash the second.
         damage_victim(cluster.server(number), victim).await?;
@@ -118,6 +123,32 @@ async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {
     cluster.wait_for_equal_hashes().await.map(drop)
 }
 
+/// Members in Go have no records to offer. The repair waits until the other member of ours is back.
+async fn damage_beside_etcd(tools: &Tools) -> Result<(), String> {
+    let mut cluster = Cluster::start(Network::relayed()?, &crate::lost_data::binaries(tools, 2), &[]).await?;
+    let (donor, damaged) = (1, 2);
+    put_victims(cluster.server(damaged)).await?;
+    cluster.wait_for_equal_hashes().await?;
+    cluster.stop(donor).await?;
+    eventually("two members write", async || {
+        put(cluster.server(damaged), "key", Bytes::new()).await
+    })
+    .await?;
+    damage_victim(cluster.server(damaged), VICTIMS[0]).await?;
+    let read = etcdctl(tools, cluster.address(damaged), &["get", VICTIMS[0]]).await;
+    expect(read.is_err(), "the damaged value is served")?;
+    eventually("the log names the key and the cure", async || {
+        expect(
+            cluster.server(damaged).has_logged("these keys cannot be read"),
+            "not yet",
+        )
+    })
+    .await?;
+    cluster.launch(donor).await?;
+    wait_until_intact(cluster.server(damaged)).await?;
+    cluster.wait_for_equal_hashes().await.map(drop)
+}
+
 async fn damage_all_copies(tools: &Tools) -> Result<(), String> {
     let cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 2], &[]).await?;
     put_victims(cluster.server(0)).await?;
@@ -157,6 +188,17 @@ async fn damage_a_single_member(tools: &Tools) -> Result<(), String> {
     expect(
         run(&["get", VICTIMS[0]]).await.is_err(),
         "the damaged value is served",
+    )?;
+    let status = first_event(&server, VICTIMS[0], 2).await.err();
+    expect(
+        status
+            .is_some_and(|status| status.code() == Code::Unavailable && status.message().contains("damaged")),
+        "the watch of the damaged change does not end with its error",
+    )?;
+    let later = first_event(&server, VICTIMS[1], 3).await;
+    expect(
+        later.is_ok_and(|value| value == value_of(VICTIMS[1])),
+        "a later change cannot be watched",
     )?;
     run(&["get", VICTIMS[1], "-w", "json"]).await?;
     wait_for_health(&server, &["\"true\"", "DAMAGED STORE"]).await?;
@@ -208,13 +250,11 @@ fn value_of(key: &str) -> Bytes {
     value.into()
 }
 
-/// Returns the last revision.
-async fn put_victims(server: &Server) -> Result<i64, String> {
-    let mut revision = 0;
+async fn put_victims(server: &Server) -> Result<(), String> {
     for key in VICTIMS.into_iter().chain(["filler/0", "filler/1"]) {
-        revision = put(server, key, value_of(key)).await?.0;
+        put(server, key, value_of(key)).await?;
     }
-    Ok(revision)
+    Ok(())
 }
 
 /// Returns the revision and the previous value.
@@ -231,6 +271,27 @@ async fn put(server: &Server, key: &'static str, value: Bytes) -> Result<(i64, B
         response.header.unwrap_or_default().revision,
         response.prev_kv.unwrap_or_default().value,
     ))
+}
+
+/// The value in the first event of a watch.
+async fn first_event(server: &Server, key: &'static str, start_revision: i64) -> Result<Bytes, Status> {
+    let create = WatchCreateRequest {
+        key: key.into(),
+        start_revision,
+        ..WatchCreateRequest::default()
+    };
+    let request = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
+    let requests = stream::iter([request]).chain(stream::pending());
+    let responses = WatchClient::new(channel(server.address())).watch(requests).await;
+    let mut responses = responses?.into_inner();
+    while let Some(response) = responses.message().await? {
+        if let Some(event) = response.events.into_iter().next() {
+            return Ok(event.kv.unwrap_or_default().value);
+        }
+    }
+    Err(Status::unknown("the stream has ended"))
 }
 
 /// Flips a bit of a key's value, once that is only in a segment.

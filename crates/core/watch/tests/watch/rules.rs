@@ -748,7 +748,7 @@ fn history_beyond_the_hubs_revision_is_ignored() {
         reached: 3,
         compacted: 0,
     };
-    w.hub.history(job, history, &mut |_, _| None);
+    w.hub.history(job, history, &mut |_, _| Ok(None));
     w.publish();
     assert_eq!(w.read(), ["#0@2: created", "#0@3: PUT k=2@3"]);
 }
@@ -1068,6 +1068,45 @@ fn stream_can_be_ended_with_an_error() {
     assert_eq!(w.clients[0].error, Some(ErrorKind::NoLeader));
     assert!(w.clients[0].frames.is_none(), "the error is the last thing");
     assert_eq!(w.hub.metrics().watchers, 0);
+}
+
+#[test]
+fn damaged_previous_value_ends_only_the_streams_that_need_it() {
+    let mut w = world();
+    w.connect();
+    w.commit(&[put("a", "1")]);
+    let with_previous = Create {
+        prev_kv: true,
+        ..one("a")
+    };
+    w.create(0, with_previous);
+    w.create(1, one("a"));
+    w.apply(&[put("a", "2")]);
+    let events = w.store.events(3, 3);
+    w.hub.publish(3, &events, &mut |_, _| Err(watch::Unreadable));
+    w.hub.check().unwrap();
+    assert!(w.read_of(0).iter().all(|response| !response.contains("PUT")));
+    assert_eq!(w.clients[0].error, Some(ErrorKind::HistoryUnreadable));
+    assert_eq!(w.read_of(1), ["#0@2: created", "#0@3: PUT a=2@3"]);
+    assert_eq!(w.clients[1].error, None);
+}
+
+#[test]
+fn damaged_history_ends_only_the_streams_that_wait_for_it() {
+    let mut w = world();
+    w.connect();
+    w.commit(&[put("a", "1")]);
+    w.commit(&[put("a", "2")]);
+    w.create(0, from(one("a"), 2));
+    w.create(1, from(one("a"), 3));
+    let job = w.hub.next_job().unwrap();
+    assert_eq!(job.from, 2);
+    w.hub.history_is_unreadable(job);
+    w.hub.check().unwrap();
+    w.catch_up();
+    w.read_of(0);
+    assert_eq!(w.clients[0].error, Some(ErrorKind::HistoryUnreadable));
+    assert_eq!(w.read_of(1), ["#0@3: created", "#0@3: PUT a=2@3"]);
 }
 
 #[test]

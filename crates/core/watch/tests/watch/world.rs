@@ -106,7 +106,7 @@ impl Store {
     }
 
     /// The changes in the form that the hub takes.
-    fn events(&self, from: i64, upto: i64) -> Vec<Event> {
+    pub fn events(&self, from: i64, upto: i64) -> Vec<Event> {
         let stored = |event: &mvccpb::Event| {
             let kv = event.kv.clone().unwrap();
             let tombstone = event.r#type() == EventType::Delete;
@@ -276,7 +276,7 @@ impl World {
         let events = store.events(hub.revision() + 1, revision);
         hub.publish(revision, &events, &mut |key, at| {
             *lookups += 1;
-            store.lookup(key, at)
+            Ok(store.lookup(key, at))
         });
         self.hub.check().unwrap();
     }
@@ -284,7 +284,7 @@ impl World {
     /// Publishes all changes from the beginning, including those that the hub has already seen.
     pub fn republish(&mut self, revision: i64) {
         let events = self.store.events(0, revision);
-        self.hub.publish(revision, &events, &mut |_, _| None);
+        self.hub.publish(revision, &events, &mut |_, _| Ok(None));
         self.hub.check().unwrap();
     }
 
@@ -345,7 +345,7 @@ impl World {
         };
         hub.history(batch.job, history, &mut |key, at| {
             *lookups += 1;
-            store.lookup(key, at)
+            Ok(store.lookup(key, at))
         });
         self.hub.check().unwrap();
     }

@@ -13,8 +13,10 @@ use bytes::Bytes;
 use mvcc::{Mvcc, RangeError, Wait};
 use prefix_usage::Prefixes;
 use tokio::sync::oneshot;
-use types::{ErrorKind, Revision};
-use watch::{Create, Event, History, Hub, Identity, Opener, Options, Outbox, RuntimeWaker, StreamId};
+use types::ErrorKind;
+use watch::{
+    Create, Event, History, Hub, Identity, Opener, Options, Outbox, RuntimeWaker, StreamId, Unreadable,
+};
 
 use super::Failure;
 use crate::pending::runtime_index;
@@ -354,25 +356,16 @@ impl WatchLoop {
         let Some(job) = self.hub.next_job() else {
             return Ok(());
         };
-        let mut from = Revision::new(job.from, 0);
-        let mut changes = Vec::new();
-        let reached = loop {
-            let piece = match self.mvcc.history(from, job.upto, job.max_bytes) {
-                Ok(piece) => piece,
-                // `compacted` below makes the hub cancel these watchers.
-                Err(RangeError::Compacted) => break job.from - 1,
-                Err(error) => return Err(error),
-            };
-            changes.extend(piece.changes);
-            match piece.next {
-                None => break job.upto,
-                // Only whole revisions are delivered. If the first one is larger than a piece, the rest is
-                // read too.
-                Some(next) if next.main > job.from => break next.main - 1,
-                Some(next) => from = next,
+        let (changes, reached) = match self.mvcc.whole_revisions(job.from, job.upto, job.max_bytes) {
+            // `compacted` below makes the hub cancel these watchers.
+            Err(RangeError::Compacted) => (Vec::new(), job.from - 1),
+            Err(RangeError::Read(error)) => {
+                tracing::error!(%error, revision = job.from, "cannot read a change for watchers");
+                self.hub.history_is_unreadable(job);
+                return Ok(());
             }
+            read => read?,
         };
-        changes.retain(|change| change.rev.main <= reached);
         let events = events(changes).map_err(|error| mvcc::ReadError::Damaged(error.to_string()))?;
         let history = History {
             events: &events,
@@ -416,18 +409,17 @@ fn events(changes: Vec<mvcc::Change>) -> Result<Vec<Event>, prost::DecodeError> 
 
 /// The value of a key at `revision`, which is the one before a change. As in etcd, a compacted value is left
 /// out.
-fn previous(mvcc: &Mvcc, key: &[u8], revision: i64) -> Option<Bytes> {
-    match mvcc.previous(key, revision + 1, Wait::Yes) {
-        Ok(kv) => kv,
-        Err(error) => {
-            tracing::error!(error = %error, "cannot read the previous value of a watched key");
-            None
-        }
-    }
+fn previous(mvcc: &Mvcc, key: &[u8], revision: i64) -> Result<Option<Bytes>, Unreadable> {
+    mvcc.previous(key, revision + 1, Wait::Yes).map_err(|error| {
+        tracing::error!(%error, "cannot read the previous value of a watched key");
+        Unreadable
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use types::Revision;
+
     use super::*;
 
     #[test]
