@@ -6,7 +6,6 @@
 //! Both need another member of the same history. Without one, the member's data stays as it is.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -16,6 +15,7 @@ use disk::{Disk, RealDisk};
 use http::StatusCode;
 use replica::data_dir_of;
 use replica::id_check::PeerReport;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use settings::Config;
 use state_machine::history::Identity;
 
@@ -74,11 +74,14 @@ fn overruled_file(config: &Config) -> PathBuf {
     data_dir_of(config).store().join("OVERRULED")
 }
 
-/// Whether the store is on a file system of its own. Then the new one can't take its place.
+/// Whether the store is a mount point. Then the new one can't take its place.
 fn is_store_mounted(config: &Config) -> bool {
     let dir = data_dir_of(config);
-    let devices = [dir.member(), dir.store()].map(|path| path.metadata().map(|it| it.dev()));
-    matches!(devices, [Ok(member), Ok(store)] if member != store)
+    // A bind mount has the device of its source. Kernels before 5.8 report the mount ID 0 for all.
+    let mount = |path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID);
+    let mounts = [dir.member(), dir.store()]
+        .map(|path| mount(path).map(|it| (it.stx_dev_major, it.stx_dev_minor, it.stx_mnt_id)));
+    matches!(mounts, [Ok(member), Ok(store)] if member != store)
 }
 
 /// Replaces the store. The error is a message for the operator.
