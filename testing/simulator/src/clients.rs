@@ -441,7 +441,8 @@ impl Cluster {
             }
             Err(error) => {
                 let lost_power = format!("{error:?}").contains("has lost power");
-                assert!(lost_power, "a read failed: {error:?}");
+                let is_damaged = !self.damaged.is_empty() && process.data.store.has_known_damage();
+                assert!(lost_power || is_damaged, "a read failed: {error:?}");
                 Response::Failed
             }
         };

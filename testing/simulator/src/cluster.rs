@@ -29,6 +29,7 @@ use crate::transfer::{self, Arrival};
 
 mod events;
 mod loops;
+mod maintenance;
 mod messages;
 
 use events::Due;
@@ -90,6 +91,8 @@ pub struct Cluster {
     pub leaving: BTreeSet<u64>,
     /// Members that were or will be promoted, because that was requested.
     pub promoted: BTreeSet<u64>,
+    /// The hosts on whose disks bits have flipped. They are a minority.
+    pub damaged: BTreeSet<u64>,
     /// The replacement of a member whose disk is lost.
     pub replacement: Option<Replacement>,
     /// The bug that was added on purpose.
@@ -127,6 +130,7 @@ impl Cluster {
             lost_writes: BTreeSet::new(),
             leaving: BTreeSet::new(),
             promoted: BTreeSet::new(),
+            damaged: BTreeSet::new(),
             replacement: None,
             mutant,
             due: BinaryHeap::new(),
@@ -274,20 +278,21 @@ impl Cluster {
     }
 
     /// Handles a process that has ended by itself: its machine lost power during a disk operation, or the
-    /// disk is full.
+    /// disk is full or damaged.
     fn process_failed(&mut self, id: u64, error: ProcessError) {
-        let lost_power = self.host(id).disk.crashed();
-        assert!(lost_power || error.is_full(), "{id} cannot continue: {}", error.0);
-        match lost_power {
-            true => {
-                self.note("power fails during an operation", id, [0; 3]);
-                self.lose_power(id);
+        self.kill(id);
+        if self.host(id).disk.crashed() {
+            self.note("power fails during an operation", id, [0; 3]);
+            self.lose_power(id);
+        } else if error.is_full() {
+            self.note("stops because the disk is full", id, [0; 3]);
+            self.counts.full_disks += 1;
+        } else if matches!(error, ProcessError::UnusableStore(_)) && self.damaged.contains(&id) {
+            if let Err(error) = self.refetch_store(id) {
+                return self.process_failed(id, error);
             }
-            false => {
-                self.note("stops because the disk is full", id, [0; 3]);
-                self.counts.full_disks += 1;
-                self.kill(id);
-            }
+        } else {
+            panic!("{id} cannot continue: {error:?}");
         }
         let down = self.rng.within(1_000, 300_000);
         self.after(down, Event::End(End::Restart(id)));
@@ -317,7 +322,7 @@ impl Cluster {
         }
         if host.disk.crashed() {
             self.undeliverable(id, task);
-            return self.process_failed(id, ProcessError("its power is gone".to_owned()));
+            return self.process_failed(id, ProcessError::Other("its power is gone".to_owned()));
         }
         if let Some(backlog) = &mut host.paused {
             if !matches!(task, Task::Tick) || !backlog.iter().any(|(_, it)| matches!(it, Task::Tick)) {
@@ -367,7 +372,7 @@ impl Cluster {
                 }
             }),
             Task::Chore => self.with(id, |world, process| world.chore(id, process)),
-            Task::Hub => self.with(id, |_, process| loops::turn_hub(process)),
+            Task::Hub => self.with(id, |world, process| world.turn_hub(id, process)),
             Task::Message(message) => self.deliver(id, message),
             Task::Image(message, image) => self.with(id, |world, process| {
                 match transfer::receive(&process.installer, &image, &message, &process.data.store) {

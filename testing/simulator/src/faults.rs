@@ -10,6 +10,7 @@ use crate::check::storage::{check_index, is_compact};
 use crate::clients::Request;
 use crate::cluster::{Cluster, Event, Task};
 use crate::counts::{Counts, THIN};
+use crate::damage::is_intact;
 use crate::plan::Fault;
 use crate::process::description;
 
@@ -193,6 +194,8 @@ impl Cluster {
                 self.order(id, Request::Transfer(to));
             }
             Fault::LostDisk => self.lose_disk(id),
+            Fault::StoreBit => self.damage_store(id),
+            Fault::LogBit => self.damage_log(id),
             Fault::FalseAlarm => {
                 let task = Task::Input(Input::ProcessEnded(MemberId(self.rng.pick(&ids))));
                 self.after(
@@ -306,7 +309,9 @@ impl Cluster {
                 promote_when_ready: self.rng.one_in(2),
                 ..description(next)
             }),
-            2 if !voters.is_empty() && staying > 2 => MemberChange::Remove(MemberId(self.rng.pick(&voters))),
+            2 if !voters.is_empty() && staying > 2 && self.is_minority(&[], 1) => {
+                MemberChange::Remove(MemberId(self.rng.pick(&voters)))
+            }
             3 if !learners.is_empty() => MemberChange::Remove(MemberId(self.rng.pick(&learners))),
             4 if !lasting.is_empty() => MemberChange::Promote(MemberId(self.rng.pick(&lasting))),
             5 if !all.is_empty() => MemberChange::Update {
@@ -404,6 +409,9 @@ impl Cluster {
             }
             if !process.chores.is_empty() {
                 return format!("{id} has pending tasks");
+            }
+            if self.damaged.contains(&id) && !is_intact(&process.data.store) {
+                return format!("{id} has not repaired {:?}", process.data.store.damaged_files());
             }
         }
         match self.missing_event() {

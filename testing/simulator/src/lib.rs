@@ -24,6 +24,7 @@ pub mod check;
 mod clients;
 mod cluster;
 mod counts;
+mod damage;
 mod faults;
 mod network;
 pub mod plan;

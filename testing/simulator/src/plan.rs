@@ -2,6 +2,8 @@
 //! and the kinds of faults. Each run leaves out most kinds, because faults that always occur together hide
 //! bugs that only one of them causes ("swarm testing", Groce et al.).
 
+use std::time::Duration;
+
 use raft_node::DiskComparisonConfig;
 
 use crate::rng::Rng;
@@ -36,9 +38,13 @@ pub enum Fault {
     FalseAlarm,
     /// A disk is lost with all data, and its member is replaced.
     LostDisk,
+    /// A bit flips in a file of the store.
+    StoreBit,
+    /// A bit flips in the raft log.
+    LogBit,
 }
 
-pub const FAULTS: [Fault; 14] = [
+pub const FAULTS: [Fault; 16] = [
     Fault::Kill,
     Fault::PowerLoss,
     Fault::TornWrite,
@@ -53,6 +59,8 @@ pub const FAULTS: [Fault; 14] = [
     Fault::Transfer,
     Fault::FalseAlarm,
     Fault::LostDisk,
+    Fault::StoreBit,
+    Fault::LogBit,
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -122,6 +130,9 @@ pub struct Plan {
     pub snapshots_kept: usize,
     pub wal_segment_bytes: u64,
     pub store: store::Options,
+    pub maintenance: store::Intervals,
+    /// Number of bytes of a removed file that are freed at once.
+    pub slice_bytes: u64,
     /// Size of a part of the changes that a lagging member is sent.
     pub part_bytes: usize,
     /// Longest time that a snapshot takes to arrive.
@@ -167,6 +178,12 @@ impl Plan {
             snapshots_kept: rng.pick(&[1, 2]),
             wal_segment_bytes: rng.pick(&[4 << 10, 16 << 10, 64 << 10]),
             store: store_options(rng),
+            maintenance: store::Intervals {
+                rewriting: Duration::from_millis(rng.pick(&[10, 100])),
+                removed_files: Duration::from_millis(10),
+                verification: Duration::from_millis(rng.pick(&[50, 500, 5000])),
+            },
+            slice_bytes: rng.pick(&[100, 1 << 10, 1 << 20]),
             part_bytes: rng.pick(&[100, 400, 4000]),
             transfer_us: rng.pick(&[50_000, 200_000]),
             backup_slowness: rng.pick(&[None, Some(1), Some(10), Some(40)]),

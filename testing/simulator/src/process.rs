@@ -4,13 +4,14 @@
 //! the scheduled time. The loops call production code.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, UNIX_EPOCH};
 
 use consensus::Append;
-use data_dir::{DataDir, Installer, LoadedState, StateOptions, Storage};
+use data_dir::{DataDir, HistoryFiles, Installer, LoadedState, StateOptions, Storage};
 use disk::SimDisk;
 use initial_cluster::Bootstrap;
 use lease::Lessor;
@@ -37,17 +38,36 @@ pub fn data_dir() -> DataDir {
     DataDir::new(Path::new("/data"), None)
 }
 
+const HISTORY: history::History = history::History {
+    id: 1,
+    founded_secs: 0,
+    origin: history::Origin::Nothing,
+};
+
 /// Learners that a cluster may have.
 pub const LEARNERS_MAX: usize = 2;
 
 /// The error that has ended a process. Only a failure of its disk does that.
 #[derive(Debug)]
-pub struct ProcessError(pub String);
+pub enum ProcessError {
+    /// The server would replace its store by the state of another member.
+    UnusableStore(String),
+    Other(String),
+}
 
 impl ProcessError {
+    fn mentions(&self, word: &str) -> bool {
+        let (ProcessError::UnusableStore(text) | ProcessError::Other(text)) = self;
+        text.contains(word)
+    }
+
     /// Whether the disk was full.
     pub fn is_full(&self) -> bool {
-        self.0.contains("StorageFull")
+        self.mentions("StorageFull") || self.mentions(&ErrorKind::StorageFull.to_string())
+    }
+
+    pub fn is_damage(&self) -> bool {
+        self.mentions("Damaged")
     }
 }
 
@@ -58,7 +78,7 @@ pub fn unless_full(result: Result<(), ProcessError>) -> Result<(), ProcessError>
 
 /// Returns a function that makes an error out of another one. `what` says what has failed.
 pub fn failed<E: std::fmt::Debug>(what: &'static str) -> impl Fn(E) -> ProcessError {
-    move |error| ProcessError(format!("{what}: {error:?}"))
+    move |error| ProcessError::Other(format!("{what}: {error:?}"))
 }
 
 /// A task for the log loop.
@@ -136,6 +156,7 @@ pub struct Process {
     pub is_dirty: bool,
     /// The queue of the housekeeping loop.
     pub chores: VecDeque<Chore>,
+    pub maintenance: store::Maintenance,
     /// The index of the last raft snapshot.
     pub snapshot_index: u64,
     /// As the leader: for how long all members have had room in their stores.
@@ -229,8 +250,16 @@ impl Process {
             recovered,
             restored,
             ..
-        } = Storage::open(disk, &dir, start.options(), bootstrap.as_ref(), now)
-            .map_err(failed("opening the data directory"))?;
+        } = Storage::open(disk, &dir, start.options(), bootstrap.as_ref(), now).map_err(
+            |error| match error.needs_another_store() {
+                true => ProcessError::UnusableStore(format!("{error:?}")),
+                false => failed("opening the data directory")(error),
+            },
+        )?;
+        let files = HistoryFiles::new(disk.clone(), &dir);
+        if files.of_store().is_none() {
+            files.save(&HISTORY).map_err(failed("saving the identity"))?;
+        }
         let snapshot = restored.snapshot.clone();
         let found = Mirror::found(
             (snapshot.index, snapshot.term),
@@ -277,6 +306,7 @@ impl Process {
             is_applying: false,
             is_dirty: false,
             chores: VecDeque::new(),
+            maintenance: store::Maintenance::new(start.plan.maintenance),
             opener: hub.opener(),
             hub,
             feed: VecDeque::new(),

@@ -25,9 +25,8 @@ const LIMITS: Limits = Limits {
 };
 
 impl Cluster {
-    /// Loses the disk of a member for good, unless the cluster could not go on without it.
-    pub fn lose_disk(&mut self, id: u64) {
-        let new = self.hosts.len() as u64 + 1;
+    /// Whether the cluster could go on without the disk of a member, and replace it.
+    pub fn can_lose_disk(&self, id: u64) -> bool {
         let conf = self.log.conf();
         let votes = conf.voters.contains(&id);
         let is_to_stay = |voter: &&u64| !self.leaving.contains(voter);
@@ -42,10 +41,19 @@ impl Cluster {
         };
         let informed = conf.voters.iter().filter(knows_conf).count();
         let stays_quorum = staying > 2 && informed > conf.voters.len() / 2;
-        let is_replaceable = (votes && stays_quorum || stays_learner) && new <= HOSTS_MAX;
-        if self.replacement.is_some() || self.leaving.contains(&id) || !is_replaceable {
+        let is_replaceable =
+            (votes && stays_quorum || stays_learner) && (self.hosts.len() as u64) < HOSTS_MAX;
+        let is_only_loss =
+            self.replacement.is_none() && (self.damaged.is_empty() || self.is_minority(&[id], 0));
+        is_replaceable && is_only_loss && !self.leaving.contains(&id)
+    }
+
+    /// Loses the disk of a member for good, unless the cluster could not go on without it.
+    pub fn lose_disk(&mut self, id: u64) {
+        if !self.can_lose_disk(id) {
             return;
         }
+        let (new, votes) = (self.hosts.len() as u64 + 1, self.log.conf().voters.contains(&id));
         self.note("loses its disk", id, [0; 3]);
         self.counts.lost_disks += 1;
         self.kill(id);

@@ -43,16 +43,24 @@ pub fn metadata(snapshot: &Snapshot) -> SnapshotMetadata {
     snapshot.metadata.clone().unwrap_or_default()
 }
 
+/// The raft snapshot that stands for a state.
+pub fn describe(state: &store::Snapshot) -> Result<Snapshot, ProcessError> {
+    let commit = state.commit();
+    let members = v2store::of_tables(state.tables()).map_err(failed("listing the members"))?;
+    Ok(Snapshot {
+        data: Some(members.into()),
+        metadata: Some(SnapshotMetadata {
+            conf_state: commit.conf_state.clone(),
+            index: commit.applied_index,
+            term: commit.term,
+        }),
+    })
+}
+
 /// Makes a snapshot of a store. `finished` is the compact revision up to which history is removed.
 pub fn take(store: &Store, finished: i64, part_bytes: usize) -> Result<Image, ProcessError> {
     let snapshot = store.snapshot().map_err(failed("freezing the store"))?;
-    let commit = snapshot.commit();
-    let metadata = SnapshotMetadata {
-        conf_state: commit.conf_state.clone(),
-        index: commit.applied_index,
-        term: commit.term,
-    };
-    let members = v2store::of_tables(snapshot.tables()).map_err(failed("listing the members"))?;
+    let (commit, described) = (snapshot.commit(), describe(&snapshot)?);
     // The list of live changes must not have any that the compaction still drops.
     let is_compacted = finished == commit.compact_revision;
     let source = (is_compacted && commit.applied_index % 4 > 0).then(|| store.snapshot());
@@ -65,12 +73,8 @@ pub fn take(store: &Store, finished: i64, part_bytes: usize) -> Result<Image, Pr
         true
     });
     written.map_err(failed("reading a state"))?;
-    let snapshot = Snapshot {
-        data: Some(members.into()),
-        metadata: Some(metadata),
-    };
     Ok(Image {
-        snapshot,
+        snapshot: described,
         pieces,
         source,
     })
@@ -89,13 +93,8 @@ pub fn receive(
         match receive_changes(&installer.received, &mut source.lock(), message, store, parts_max) {
             Ok(arrival) => return Ok(arrival),
             Err(Refusal::NeedsDatabase(_)) => {}
-            Err(error @ Refusal::OtherHistory(_)) => return Err(ProcessError(error.to_string())),
-            Err(Refusal::Failed(reason)) => {
-                let is_full =
-                    reason.contains(&std::io::Error::from(std::io::ErrorKind::StorageFull).to_string());
-                let kind = if is_full { "StorageFull" } else { "failed" };
-                return Err(ProcessError(format!("receiving changes: {kind}: {reason}")));
-            }
+            Err(error @ Refusal::OtherHistory(_)) => return Err(ProcessError::Other(error.to_string())),
+            Err(Refusal::Failed(reason)) => return Err(failed("receiving changes")(reason)),
         }
     }
     let file = snapshot_db::received(&installer.snap_dir, index);
@@ -113,10 +112,10 @@ fn receive_changes(
 ) -> Result<Arrival, Refusal> {
     let mut position = received.handle(store, Bytes::new())?.position;
     let mut parts = 0;
-    while let Ok(Some(part)) = source.part(position) {
-        if parts == parts_max {
+    while let Some(part) = source.part(position).transpose() {
+        let Some(part) = part.ok().filter(|_| parts < parts_max) else {
             return Ok(Arrival::Interrupted);
-        }
+        };
         position = received.handle(store, part)?.position;
         parts += 1;
     }

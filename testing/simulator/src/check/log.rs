@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::Append;
-use proto::raftpb::{ConfState, Entry, HardState};
+use proto::raftpb::{ConfState, Entry, HardState, SnapshotMetadata};
 use raft_node::Status;
 
 /// A hash of an entry's content.
@@ -31,6 +31,17 @@ pub struct Written {
     snapshot: Option<(u64, u64)>,
     entries: Vec<(u64, (u64, u64))>,
     hard_state: Option<HardState>,
+}
+
+impl Written {
+    /// The record of a snapshot, after which the log begins anew.
+    pub fn of_snapshot(metadata: &SnapshotMetadata) -> Self {
+        Written {
+            snapshot: Some((metadata.index, metadata.term)),
+            entries: Vec::new(),
+            hard_state: None,
+        }
+    }
 }
 
 impl From<&Append> for Written {

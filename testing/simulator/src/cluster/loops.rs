@@ -1,5 +1,4 @@
-//! The loops of a process beside raft: they write the log, apply entries, sync the store, take raft snapshots
-//! and deliver watch events.
+//! The loops of a process beside raft: they write the log, apply entries and deliver watch events.
 
 use mvcc::{Cursor, Wait};
 use proto::raftpb::{Snapshot, SnapshotMetadata};
@@ -12,9 +11,9 @@ use super::{Cluster, Task};
 use crate::Mutant;
 use crate::check::log::Written;
 use crate::check::model::EntryResult;
-use crate::check::storage::{Backup, check_index};
+use crate::check::storage::check_index;
 use crate::clients::Response;
-use crate::process::{Chore, News, Process, ProcessError, Work, Write, failed, unless_full};
+use crate::process::{Chore, News, Process, ProcessError, Work, Write, failed};
 use crate::transfer;
 
 /// A follower needs one snapshot to catch up. Others may have been on their way when the faults ended.
@@ -166,7 +165,11 @@ impl Cluster {
             assert_eq!(entry.index, data.applied + 1, "{id} applies entries in order");
             data.applied = entry.index;
             let applied = data.machine.apply(&mut data.head, &data.lessor, &entry, now_ms);
-            let applied = applied.map_err(failed("applying"))?;
+            // The server first waits for the repair. Here no time passes within an entry.
+            let applied = applied.map_err(|error| match data.store.has_known_damage() {
+                true => ProcessError::UnusableStore(format!("{error:?}")),
+                false => failed("applying")(error),
+            })?;
             let result = entry_result(&applied.outcome);
             let expected = self.model.expected(entry.index);
             if entry.r#type == 0 {
@@ -235,82 +238,6 @@ impl Cluster {
             self.task(wait, id, process.number, Task::Sync);
         }
     }
-
-    /// The housekeeping loop: does one step of a chore.
-    pub(super) fn chore(&mut self, id: u64, process: &mut Process) -> Result<(), ProcessError> {
-        let wait = self.rng.within(1_000, 10_000);
-        self.task(wait, id, process.number, Task::Chore);
-        unless_full(self.continue_backup(process))?;
-        match process.chores.pop_front() {
-            Some(Chore::Compact(mut cursor)) => {
-                let step = process
-                    .data
-                    .mvcc
-                    .compact_step(&mut cursor, 1 + self.rng.below(5) as usize);
-                process.data.store.mark_dead(&step.dropped);
-                if !step.done {
-                    process.chores.push_front(Chore::Compact(cursor));
-                }
-            }
-            Some(Chore::RaftSnapshot) => unless_full(self.raft_snapshot(id, process))?,
-            None if !process.preparer.is_ready() => {
-                unless_full(process.preparer.prepare(|| u64::MAX).map_err(failed("preparing")))?
-            }
-            None => {
-                let budget = self.rng.within(100, 4000);
-                let (store, mvcc) = (&process.data.store, &process.data.mvcc);
-                let written = store.checkpoint_step(mvcc, budget, &|| {}).map(drop);
-                unless_full(written.map_err(failed("writing an index checkpoint")))?;
-                let rewritten = store.rewrite_step(budget, &|| {}).map(drop);
-                unless_full(rewritten.map_err(failed("rewriting")))?;
-                let verified = store.verify_step(mvcc, budget);
-                let verified = verified.map_err(failed("verifying the store"))?;
-                assert_eq!(verified.corrected_keys, 0, "the index agrees with the records");
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads one backup after the other, slowly, while the store changes.
-    fn continue_backup(&mut self, process: &mut Process) -> Result<(), ProcessError> {
-        let Some(slowness) = self.plan.backup_slowness else {
-            return Ok(());
-        };
-        if let Some(backup) = &mut process.backup {
-            if self.rng.one_in(slowness) && backup.read(&self.model, self.rng.within(1, 3) as usize)? {
-                process.backup = None;
-                self.counts.backups += 1;
-            }
-        } else if self.has_load {
-            process.backup = Some(Backup::begin(&process.data.store)?);
-        }
-        Ok(())
-    }
-
-    pub(super) fn raft_snapshot(&mut self, id: u64, process: &mut Process) -> Result<(), ProcessError> {
-        process
-            .data
-            .store
-            .sync_step()
-            .map_err(failed("syncing the store"))?;
-        let commit = process.data.store.synced();
-        let metadata = SnapshotMetadata {
-            conf_state: commit.conf_state.clone(),
-            index: commit.applied_index,
-            term: commit.term,
-        };
-        self.note("raft snapshot", id, [metadata.index, metadata.term, 0]);
-        self.counts.raft_snapshots += 1;
-        let snapshot = Snapshot {
-            data: None,
-            metadata: Some(metadata.clone()),
-        };
-        let saved = process.snaps.save(&snapshot);
-        saved.map_err(failed("saving a snapshot"))?;
-        process.writes.push_back(Write::Snapshot(metadata.clone()));
-        self.step(process, Input::SnapshotDone(metadata));
-        Ok(())
-    }
 }
 
 fn marker(metadata: &SnapshotMetadata) -> walpb::Snapshot {
@@ -330,65 +257,51 @@ fn entry_result<E>(outcome: &Result<Outcome, E>) -> EntryResult {
     }
 }
 
-/// Passes published changes to the watch hub, and lets it read history for watchers that are behind.
-pub(super) fn turn_hub(process: &mut Process) -> Result<(), ProcessError> {
-    let mvcc = process.data.mvcc.clone();
-    let mut unreadable = None;
-    let previous = &mut |key: &bytes::Bytes, revision: i64| {
-        let previous = mvcc.previous(key, revision + 1, Wait::Yes);
-        previous.unwrap_or_else(|error| {
-            unreadable = Some(error);
-            None
-        })
-    };
-    let lost = std::mem::take(&mut process.lost);
-    if lost > 0 {
-        process.hub.overflow(lost);
-    }
-    while let Some(news) = process.feed.pop_front() {
-        match news {
-            News::Published(revision, changes) => {
-                process.hub.publish(revision, &events(changes), previous);
-            }
-            News::Compacted(revision) => process.hub.compacted(revision),
-        }
-    }
-    process.hub.collect();
-    while let Some(job) = process.hub.next_job() {
-        let mut reached = job.upto;
-        let mut changes = Vec::new();
-        let mut from = types::Revision::new(job.from, 0);
-        loop {
-            match mvcc.history(from, job.upto, job.max_bytes) {
-                Ok(piece) => {
-                    changes.extend(piece.changes);
-                    match piece.next {
-                        None => break,
-                        Some(next) if next.main > job.from => {
-                            reached = next.main - 1;
-                            break;
-                        }
-                        Some(next) => from = next,
-                    }
-                }
-                Err(mvcc::RangeError::Compacted) => {
-                    reached = job.from - 1;
-                    break;
-                }
-                Err(error) => return Err(ProcessError(format!("reading history: {error:?}"))),
-            }
-        }
-        changes.retain(|change| change.rev.main <= reached);
-        let events = events(changes);
-        let past = WatchHistory {
-            events: &events,
-            reached,
-            compacted: mvcc.compacted(),
+impl Cluster {
+    /// Passes published changes to the watch hub, and lets it read history for watchers that are behind.
+    pub(super) fn turn_hub(&mut self, id: u64, process: &mut Process) -> Result<(), ProcessError> {
+        let mvcc = process.data.mvcc.clone();
+        let mut errors = Vec::new();
+        let mut previous = |key: &bytes::Bytes, revision: i64| {
+            mvcc.previous(key, revision + 1, Wait::Yes).map_err(|error| {
+                errors.push(failed("reading a previous value")(error));
+                watch::Unreadable
+            })
         };
-        process.hub.history(job, past, previous);
+        let lost = std::mem::take(&mut process.lost);
+        if lost > 0 {
+            process.hub.overflow(lost);
+        }
+        while let Some(news) = process.feed.pop_front() {
+            match news {
+                News::Published(revision, changes) => {
+                    process.hub.publish(revision, &events(changes), &mut previous);
+                }
+                News::Compacted(revision) => process.hub.compacted(revision),
+            }
+        }
+        process.hub.collect();
+        while let Some(job) = process.hub.next_job() {
+            let read = match mvcc.whole_revisions(job.from, job.upto, job.max_bytes) {
+                Err(mvcc::RangeError::Compacted) => Ok((Vec::new(), job.from - 1)),
+                read => read.map_err(failed("reading history")),
+            };
+            let Some((changes, reached)) = self.unless_damaged(id, read)? else {
+                process.hub.history_is_unreadable(job);
+                continue;
+            };
+            let past = WatchHistory {
+                events: &events(changes),
+                reached,
+                compacted: mvcc.compacted(),
+            };
+            process.hub.history(job, past, &mut previous);
+        }
+        for error in errors {
+            self.unless_damaged::<()>(id, Err(error))?;
+        }
+        process.hub.check().map_err(ProcessError::Other)
     }
-    unreadable.map_or(Ok(()), |error| Err(failed("reading values")(error)))?;
-    process.hub.check().map_err(ProcessError)
 }
 
 fn events(changes: Vec<mvcc::Change>) -> Vec<WatchEvent> {

@@ -98,11 +98,11 @@ impl Cluster {
         mut message: Message,
     ) -> Result<(), ProcessError> {
         let to = message.to;
-        let image = Arc::new(transfer::take(
-            &process.data.store,
-            process.compacted(),
-            self.plan.part_bytes,
-        )?);
+        let image = transfer::take(&process.data.store, process.compacted(), self.plan.part_bytes);
+        let Some(image) = self.unless_damaged(id, image)?.map(Arc::new) else {
+            self.snapshot_sent(id, to, false);
+            return Ok(());
+        };
         message.snapshot = Some(image.snapshot.clone());
         let SnapshotMetadata { index, term, .. } = transfer::metadata(&image.snapshot);
         self.note("sends a state", id, [to, index, term]);
