@@ -37,6 +37,7 @@ const CALLER: &str = "b7ad6b7169203331";
 pub fn trials() -> Vec<Trial> {
     vec![
         Trial::new("put_and_range_spans_reach_the_collector", check_spans),
+        Trial::new("burst_of_spans_within_the_limit_is_complete", check_burst),
         Trial::new(
             "unresponsive_collector_does_not_fail_requests",
             check_unresponsive_collector,
@@ -201,6 +202,39 @@ fn check_spans(tools: &Tools) -> Result<(), String> {
         );
         let events: Vec<_> = put.events.iter().map(|event| event.name.as_str()).collect();
         assert_eq!(events, ["Send raft proposal", "Receive raft result"]);
+        Ok(())
+    })
+}
+
+/// Each put has two spans, so the queue holds them all even if the collector takes none meanwhile.
+fn check_burst(tools: &Tools) -> Result<(), String> {
+    const PUTS: usize = 1000;
+    trial::runtime()?.block_on(async {
+        let (collector, mut exports) = start_collector().await?;
+        let server = Server::start(&tools.ours, &flags(collector, 0)).await?;
+        let (kv, key) = (client(&server), "k".repeat(1024));
+        let puts = futures_util::stream::iter(0..PUTS).map(|_| {
+            let (mut kv, key) = (kv.clone(), key.clone().into());
+            async move { kv.put(traced(PutRequest { key, ..put() }, true)).await }
+        });
+        for response in puts.buffer_unordered(PUTS).collect::<Vec<_>>().await {
+            response.map_err(text)?;
+        }
+        let mut spans = Vec::new();
+        while spans.len() < 2 * PUTS {
+            let export = tokio::time::timeout(TIMEOUT, exports.recv()).await;
+            let export = export.map_err(text)?.ok_or("the collector is gone")?;
+            let scopes = export
+                .resource_spans
+                .into_iter()
+                .flat_map(|part| part.scope_spans);
+            spans.extend(scopes.flat_map(|scope| scope.spans));
+        }
+        let whole_key = Value::StringValue(key);
+        let with_key = spans
+            .iter()
+            .filter(|span| attribute(span, "key") == Some(&whole_key));
+        assert_eq!(with_key.count(), PUTS);
         Ok(())
     })
 }
