@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod dist;
+mod mutants;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -18,6 +19,7 @@ cargo xtask dist                 what is handed out, laid out by how it is used 
 cargo xtask clients              clients of other makes against ours (needs the registries of their languages)
 cargo xtask balancers            only its last part: etcdctl and Go's client behind HAProxy and nginx
 cargo xtask fuzz [SECONDS NAME]  fuzzes each parser, or the named ones (for 600 seconds each)
+cargo xtask mutants [SEED]       checks that tests fail for 150 small changes of the storage code (needs cargo-mutants)
 cargo xtask deploy               deploy/ on its platforms: image, packages, Prometheus (installs their tools, as root)
 cargo xtask nightly [ROUNDS]     the long form of the crash and fault tests (10 rounds of every fault)";
 
@@ -32,6 +34,7 @@ fn main() -> ExitCode {
         Some("clients") => clients("run"),
         Some("balancers") => clients("balancers"),
         Some("fuzz") => fuzz(words.collect()),
+        Some("mutants") => mutants(words.collect()),
         Some("deploy") => deploy(),
         Some("nightly") => nightly(&words.next().unwrap_or_else(|| "10".to_owned())),
         _ => {
@@ -136,6 +139,20 @@ fn fuzz(words: Vec<String>) -> ExitCode {
     let targets = words.iter().skip(1).map(String::as_str);
     let arguments: Vec<&str> = [seconds].into_iter().chain(targets).collect();
     run_script("fuzz", "fuzz/run", &arguments)
+}
+
+/// Words after the seed are options of cargo-mutants.
+fn mutants(words: Vec<String>) -> ExitCode {
+    let seed = words.first().map_or(Ok(1), |word| word.parse());
+    let seed = seed.map_err(|error| format!("the seed is not a number: {error}"));
+    match seed.and_then(|seed| mutants::run(seed, words.get(1..).unwrap_or_default())) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("cargo xtask mutants: {error}");
+            ExitCode::FAILURE
+        }
+    }
 }
 
 /// Runs the script of a task. Its first argument is the task's directory in `target`.
