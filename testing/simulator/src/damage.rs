@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use data_dir::{FetchError, Fetched, Refetch};
 use proto::raftpb::{Message, MessageType};
+use snapshot_db::v2store;
 use state_transfer::{Source, decode_position, decode_records, read_records, record_requests};
 use store::{Copies, Store};
 
@@ -170,7 +171,7 @@ fn respond(donor: &Process, request: Bytes) -> Option<Bytes> {
     let state = donor.data.store.snapshot().ok()?;
     let message = Message {
         r#type: MessageType::MsgSnap.into(),
-        snapshot: Some(transfer::describe(&state).ok()?),
+        snapshot: Some(v2store::raft_snapshot(&state).ok()?),
         ..Message::default()
     };
     let message = (donor.compacted() >= state.commit().compact_revision).then_some(message);

@@ -43,24 +43,11 @@ pub fn metadata(snapshot: &Snapshot) -> SnapshotMetadata {
     snapshot.metadata.clone().unwrap_or_default()
 }
 
-/// The raft snapshot that stands for a state.
-pub fn describe(state: &store::Snapshot) -> Result<Snapshot, ProcessError> {
-    let commit = state.commit();
-    let members = v2store::of_tables(state.tables()).map_err(failed("listing the members"))?;
-    Ok(Snapshot {
-        data: Some(members.into()),
-        metadata: Some(SnapshotMetadata {
-            conf_state: commit.conf_state.clone(),
-            index: commit.applied_index,
-            term: commit.term,
-        }),
-    })
-}
-
 /// Makes a snapshot of a store. `finished` is the compact revision up to which history is removed.
 pub fn take(store: &Store, finished: i64, part_bytes: usize) -> Result<Image, ProcessError> {
     let snapshot = store.snapshot().map_err(failed("freezing the store"))?;
-    let (commit, described) = (snapshot.commit(), describe(&snapshot)?);
+    let described = v2store::raft_snapshot(&snapshot).map_err(failed("listing the members"))?;
+    let commit = snapshot.commit();
     // The list of live changes must not have any that the compaction still drops.
     let is_compacted = finished == commit.compact_revision;
     let source = (is_compacted && commit.applied_index % 4 > 0).then(|| store.snapshot());

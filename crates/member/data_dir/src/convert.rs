@@ -25,10 +25,9 @@ use store::Store;
 use thiserror::Error;
 use wal::{SnapDir, Wal};
 
-use crate::open::exists;
 use crate::removal::{self, CONVERTED};
 use crate::survey::ReadLog;
-use crate::{DataDir, Options, Storage, StorageError};
+use crate::{DataDir, Options, Storage, StorageError, exists};
 
 /// Why a directory was not converted. It can be used as before.
 #[derive(Debug, Error)]

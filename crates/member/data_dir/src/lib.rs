@@ -46,6 +46,13 @@ pub use open::{Options, Storage, founder_count};
 pub use refetch::{FetchError, Fetched, Fetching, Refetch};
 pub use state::{LoadStateError, LoadedState, StateOptions, count_keys, load_state};
 
+/// The term of the first entries of a new cluster. No leader is elected in this term, so a log without a
+/// later term only contains the entries that add the founders.
+const BOOTSTRAP_TERM: u64 = 1;
+
+/// The vote in the log of a member that was restored from a backup and has not voted since. No member has this ID.
+const RESTORED_VOTE: u64 = u64::MAX;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataDir {
     /// `--data-dir`.
@@ -89,4 +96,8 @@ impl DataDir {
     pub fn wal(&self) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| self.member().join("wal"))
     }
+}
+
+fn exists(disk: &dyn disk::Disk, path: &Path) -> Result<bool, StorageError> {
+    disk.exists(path).map_err(StorageError::at(path))
 }

@@ -14,8 +14,7 @@ use store::Store;
 use thiserror::Error;
 
 use crate::convert::lock_log;
-use crate::open::exists;
-use crate::{DataDir, StorageError};
+use crate::{DataDir, StorageError, exists};
 
 /// The first release whose databases contain the storage version.
 const STORAGE_VERSION_SINCE: (u64, u64) = (3, 6);

@@ -27,14 +27,7 @@ use crate::install::{self, InstallError};
 use crate::judge::{Facts, Plan, State};
 use crate::removal::{self, IMPORTED};
 use crate::survey::{ReadLog, Survey};
-use crate::{DataDir, HistoryFiles, StorageError, go_data};
-
-/// The term of the first entries of a new cluster. No leader is elected in this term, so a log without a
-/// later term only contains the entries that add the founders.
-pub(crate) const BOOTSTRAP_TERM: u64 = 1;
-
-/// The vote in the log of a member that was restored from a backup and has not voted since. No member has this ID.
-pub(crate) const RESTORED_VOTE: u64 = u64::MAX;
+use crate::{BOOTSTRAP_TERM, DataDir, HistoryFiles, RESTORED_VOTE, StorageError, exists, go_data};
 
 /// Size of a log segment, as in etcd. It is small in tests, because the simulated disk is in memory.
 const LOG_SEGMENT_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 64_000_000 };
@@ -243,10 +236,6 @@ impl Storage {
         );
         Ok(())
     }
-}
-
-pub(crate) fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
-    disk.exists(path).map_err(StorageError::at(path))
 }
 
 fn create_member_dir(disk: &dyn Disk, dir: &DataDir) -> Result<(), StorageError> {

@@ -22,7 +22,7 @@ use sha2::{Digest, Sha256};
 use snapshot_db::Database;
 use types::{Index, Revision, Term};
 
-use crate::open::BOOTSTRAP_TERM;
+use crate::BOOTSTRAP_TERM;
 use crate::overlap::{self, Overlap};
 use crate::source::{Backup, SourceError};
 

@@ -23,9 +23,8 @@ use thiserror::Error;
 use types::{ClusterId, Index, MemberId};
 use wal::SnapDir;
 
-use crate::open::exists;
 use crate::survey::ReadLog;
-use crate::{DataDir, HistoryFiles, InstallError, Options, StorageError, removal};
+use crate::{DataDir, HistoryFiles, InstallError, Options, StorageError, exists, removal};
 
 /// A directory whose store is to be replaced. Its log is locked, and nothing is changed yet.
 pub struct Refetch {

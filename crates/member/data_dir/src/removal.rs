@@ -22,8 +22,7 @@ use store::Store;
 use types::{Revision, print};
 use wal::{UnopenedWal, Wal};
 
-use crate::open::{BOOTSTRAP_TERM, exists};
-use crate::{DataDir, HistoryFiles, StorageError, history_files};
+use crate::{BOOTSTRAP_TERM, DataDir, HistoryFiles, StorageError, exists, history_files};
 
 /// Precedes the time in the name of what was moved aside.
 const MARK: &str = ".set-aside.";

@@ -30,8 +30,8 @@ use wal::{SnapDir, Wal};
 
 use logging::fields::json;
 
-use crate::open::{BOOTSTRAP_TERM, RESTORED_VOTE};
 use crate::removal::NewDir;
+use crate::{BOOTSTRAP_TERM, RESTORED_VOTE};
 
 /// Size of the SHA-256 hash at the end of a backup. Without it, the file's size is a multiple of
 /// `SECTOR_BYTES`.

@@ -14,9 +14,8 @@ use wal::{SnapDir, UnopenedWal, Wal};
 
 use crate::error::{Found, StorageError};
 use crate::judge::{Facts, Log, Misfit, Plan, Refusal, State, judge};
-use crate::open::{BOOTSTRAP_TERM, Options, exists};
 use crate::overlap::{self, Overlap};
-use crate::{DataDir, HistoryFiles};
+use crate::{BOOTSTRAP_TERM, DataDir, HistoryFiles, Options, exists};
 
 /// A data directory that is read. Its log and its store are locked.
 pub struct Survey {

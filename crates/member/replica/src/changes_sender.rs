@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mvcc::ReadError;
 use peer::{ChangesError, ChangesSender, Transport};
 use proto::raftpb::Message;
+use snapshot_db::v2store;
 use state_transfer::{Recipient, Source, decode_position};
 use store::Store;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -17,7 +18,6 @@ use types::{MemberId, Revision};
 use crate::compactions::Compactions;
 use crate::histories::Histories;
 use crate::outgoing_transfers::{Content, OutgoingTransfers};
-use crate::snapshot_sender::with_state;
 
 /// A snapshot of the store is used for this long. Segments that are rewritten meanwhile occupy the disk until
 /// then.
@@ -65,10 +65,10 @@ pub async fn send(
                     compactions.wait(compacted).await;
                     break;
                 }
-                let message = message.clone();
+                let mut message = message.clone();
                 let end = blocking(store, move |_| {
-                    let message =
-                        with_state(message, source.snapshot()).map_err(|error| error.to_string())?;
+                    let snapshot = v2store::raft_snapshot(source.snapshot());
+                    message.snapshot = Some(snapshot.map_err(|error| error.to_string())?);
                     match compares {
                         true => source
                             .end_with_contents(message)

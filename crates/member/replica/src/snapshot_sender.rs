@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use peer::{ChangesError, Transport};
-use proto::raftpb::{Message, Snapshot, SnapshotMetadata};
+use proto::raftpb::Message;
 use snapshot_db::{Export, v2store};
 use store::Store;
 use thiserror::Error;
@@ -158,20 +158,6 @@ impl SnapshotSender {
 /// Freezes the store, and puts its index into the message.
 fn freeze(store: &Store, finished: i64, message: Message) -> Result<(Message, Export), SendError> {
     let export = Export::new(store.snapshot()?, finished);
-    Ok((with_state(message, export.snapshot())?, export))
-}
-
-/// Puts the position and the members of a state into a `MsgSnap`.
-pub fn with_state(mut message: Message, state: &store::Snapshot) -> Result<Message, SendError> {
-    let commit = state.commit();
-    let metadata = SnapshotMetadata {
-        conf_state: commit.conf_state.clone(),
-        index: commit.applied_index,
-        term: commit.term,
-    };
-    message.snapshot = Some(Snapshot {
-        data: Some(v2store::of_tables(state.tables())?.into()),
-        metadata: Some(metadata),
-    });
-    Ok(message)
+    let snapshot = Some(v2store::raft_snapshot(export.snapshot())?);
+    Ok((Message { snapshot, ..message }, export))
 }

@@ -5,8 +5,22 @@
 
 use mvcc::Table;
 use proto::etcdserverpb::Member;
+use proto::raftpb::{Snapshot, SnapshotMetadata};
 use serde_json::{Map, Value, json};
 use store::Tables;
+
+/// The raft snapshot that stands for a state: its position, and its members as a v2 store.
+pub fn raft_snapshot(state: &store::Snapshot) -> serde_json::Result<Snapshot> {
+    let commit = state.commit();
+    Ok(Snapshot {
+        data: Some(of_tables(state.tables())?.into()),
+        metadata: Some(SnapshotMetadata {
+            conf_state: commit.conf_state.clone(),
+            index: commit.applied_index,
+            term: commit.term,
+        }),
+    })
+}
 
 /// Encodes the members and the cluster version in a store's tables as a v2 store.
 pub fn of_tables(tables: &Tables) -> serde_json::Result<Vec<u8>> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use raft_node::Input;
+use snapshot_db::v2store;
 
 use super::{Cluster, Task};
 use crate::check::storage::Backup;
@@ -95,7 +96,7 @@ impl Cluster {
         let removed = process.installer.received.remove_installed(store);
         removed.map_err(failed("removing received changes"))?;
         let state = store.snapshot().map_err(failed("freezing the store"))?;
-        let snapshot = transfer::describe(&state)?;
+        let snapshot = v2store::raft_snapshot(&state).map_err(failed("listing the members"))?;
         let metadata = transfer::metadata(&snapshot);
         self.note("raft snapshot", id, [metadata.index, metadata.term, 0]);
         self.counts.raft_snapshots += 1;

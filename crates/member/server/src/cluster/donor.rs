@@ -9,7 +9,7 @@ use http::{HeaderMap, Response, StatusCode};
 use peer::HISTORY_HEADER;
 use proto::etcdserverpb::AlarmType;
 use proto::raftpb::{Message, MessageType};
-use replica::snapshot_sender::with_state;
+use snapshot_db::v2store;
 use state_transfer::{Source, decode_position, read_records};
 use tokio::sync::Semaphore;
 
@@ -63,9 +63,9 @@ pub async fn state(node: &Node, headers: &HeaderMap, body: Bytes) -> HttpRespons
         let message = Message {
             r#type: MessageType::MsgSnap.into(),
             from: node.id.0,
+            snapshot: Some(v2store::raft_snapshot(&snapshot).map_err(failed)?),
             ..Message::default()
         };
-        let message = with_state(message, &snapshot).map_err(failed)?;
         let message = (finished >= snapshot.commit().compact_revision).then_some(message);
         let source = Source::new(snapshot, recipient.accepts_compression);
         source.respond(recipient.position, message).map_err(failed)

@@ -14,8 +14,10 @@ use state_machine::quota::StoreSize;
 use tasks::{join_all, run_blocking};
 
 use super::member_client::MemberClient;
-use super::nospace::STORE_SIZE_PATH;
 use crate::node::Node;
+
+/// Returns the size of a member's store. Members in Go respond with 404.
+pub const STORE_SIZE_PATH: &str = "/keelson/storesize";
 
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);

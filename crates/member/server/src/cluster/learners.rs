@@ -11,9 +11,9 @@ use http::StatusCode;
 use state_machine::promotion::learner_to_promote;
 use types::{ErrorKind, MemberId};
 
+use super::full_disk::STORE_SIZE_PATH;
 use super::leader_requests;
 use super::member_client::MemberClient;
-use super::nospace::STORE_SIZE_PATH;
 use crate::node::Node;
 use crate::rpc::promote_learner;
 

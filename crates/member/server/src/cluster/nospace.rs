@@ -15,13 +15,10 @@ use state_machine::quota::{RoomTimer, StoreSize};
 use tasks::join_all;
 use types::{ErrorKind, MemberId, Term};
 
-use super::full_disk::ask_voters;
+use super::full_disk::{STORE_SIZE_PATH, ask_voters};
 use super::member_client::MemberClient;
 use crate::http as endpoints;
 use crate::node::Node;
-
-/// Returns the size of a member's store. Members in Go respond with 404.
-pub const STORE_SIZE_PATH: &str = "/keelson/storesize";
 
 /// Interval between two observations, at most. A shorter `--nospace-clear-delay` has ten in its time.
 const INTERVAL_MAX: Duration = Duration::from_secs(5);

@@ -8,8 +8,8 @@ use super::DOWNGRADE_ENABLED;
 use crate::cluster::comparison::CONTENTS_PATH;
 use crate::cluster::corruption::{HASH_KV_PATH, STATE_HASH_PATH};
 use crate::cluster::donor::{RECORDS_PATH, STATE_PATH};
+use crate::cluster::full_disk::STORE_SIZE_PATH;
 use crate::cluster::id_check::CONTACTS_PATH;
-use crate::cluster::nospace::STORE_SIZE_PATH;
 use crate::cluster::versions::OLDEST_PATH;
 use crate::insight::REPORT_PATH;
 
