@@ -16,8 +16,8 @@ pub struct History {
 }
 
 impl Mvcc {
-    /// Returns the changes of whole main revisions from `from` on, and the last of these revisions. It is below `upto` if
-    /// that would be more than about `max_bytes`, or if a later revision is damaged.
+    /// Returns the changes of whole main revisions from `from` on, and the last of these revisions. The read
+    /// stops before `upto` at about `max_bytes`, and before a damaged revision. It fails if `from` itself is damaged.
     pub fn whole_revisions(
         &self,
         from: i64,

@@ -517,8 +517,8 @@ impl Hub {
         }
     }
 
-    /// Clients resume the watchers of a stream that has ended, perhaps at another member. They would give up one that is
-    /// cancelled.
+    /// Ends whole streams, because clients then resume their watchers, perhaps at another member. They do not resume a
+    /// cancelled watcher.
     fn end_unreadable(&mut self, streams: Vec<StreamId>) {
         for stream in streams {
             self.end_stream(stream, Some(ErrorKind::HistoryUnreadable));

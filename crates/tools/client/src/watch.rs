@@ -23,9 +23,11 @@ use proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tracing::info;
+use types::ErrorKind;
 
 use crate::call::{NO_LEADER, Reopen, jittered, next_message};
 use crate::namespace::{AddPrefix, RemovePrefix};
@@ -43,6 +45,10 @@ const PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How many times in a row the token is renewed.
 const RENEWALS_MAX: u32 = 3;
+/// Streams in a row that may end at a damaged change: some six seconds, in which a member is repaired or another one used.
+const UNREADABLE_MAX: u32 = 12;
+/// After this long without such an end, the count begins again.
+const UNREADABLE_FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
 
@@ -193,6 +199,9 @@ struct Hub {
     drained: FuturesUnordered<BoxFuture<'static, u64>>,
     /// The number of consecutive streams that have failed.
     failures: u32,
+    /// The number of streams that have ended at a damaged change, and when the last one did. They create their watchers,
+    /// so `failures` does not count them.
+    unreadable: Option<(u32, Instant)>,
     reopen: Reopen,
 }
 
@@ -209,6 +218,7 @@ impl Hub {
             dropped: FuturesUnordered::new(),
             drained: FuturesUnordered::new(),
             failures: 0,
+            unreadable: None,
             reopen: Reopen::default(),
         }
     }
@@ -441,6 +451,18 @@ impl Hub {
         match &error {
             error if self.may_renew(error) => self.reopen.renew_token = true,
             error if error.server_message() == Some(NO_LEADER) => return self.end(error),
+            error if error.server_message() == Some(ErrorKind::HistoryUnreadable.text()) => {
+                let recent = self
+                    .unreadable
+                    .take()
+                    .filter(|(_, at)| at.elapsed() < UNREADABLE_FORGOTTEN_AFTER);
+                let count = recent.map_or(0, |(count, _)| count);
+                if count == UNREADABLE_MAX {
+                    return self.end(error);
+                }
+                self.unreadable = Some((count + 1, Instant::now()));
+                self.reopen.wait = pause(count);
+            }
             // Another connection exists already, or will soon.
             Error::Lost { .. } if self.failures == 0 => {}
             error if error.is_transient() => self.reopen.wait = pause(self.failures),

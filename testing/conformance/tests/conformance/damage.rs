@@ -195,6 +195,13 @@ async fn damage_a_single_member(tools: &Tools) -> Result<(), String> {
             .is_some_and(|status| status.code() == Code::Unavailable && status.message().contains("damaged")),
         "the watch of the damaged change does not end with its error",
     )?;
+    let endpoints = format!("--endpoints={}", server.endpoint());
+    let words = [&endpoints, "watch", VICTIMS[0], "--rev=2"];
+    let watched = conformance::command::run(&tools.with_our_tools().etcdctl, &words);
+    expect(
+        watched.is_err_and(|error| error.contains("damaged")),
+        "our client does not give up with the reason",
+    )?;
     let later = first_event(&server, VICTIMS[1], 3).await;
     expect(
         later.is_ok_and(|value| value == value_of(VICTIMS[1])),
