@@ -11,8 +11,8 @@ use crate::{RewriteError, Rewriting, Store};
 
 /// Pause between two steps of compression while no client writes. A step writes only a fraction of what it copies.
 const COMPRESSION_PAUSE: Duration = Duration::from_micros(2_500);
-/// While clients write, compression pauses for this many times as long as a step has taken, of which the pauses within
-/// the step are two thirds. So it takes about a hundredth of a core.
+/// While clients write, compression pauses for this many times as long as a step has taken. A step sleeps for two
+/// thirds of its time, so compression takes about a hundredth of a core.
 const COMPRESSION_PAUSE_FACTOR: u32 = 35;
 /// Pause between two steps that verify segments. It limits background reads to some 50 MB/s, or 12 MB/s in small steps.
 const VERIFY_PAUSE: Duration = Duration::from_millis(5);

@@ -7,6 +7,7 @@ mod extend;
 mod formats;
 mod full_disk;
 mod huge_batch;
+mod maintenance;
 mod model;
 mod readers;
 mod repair;

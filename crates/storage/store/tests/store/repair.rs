@@ -47,7 +47,7 @@ fn segments(disk: &SimDisk) -> Vec<(PathBuf, Vec<u8>)> {
 
 /// A running member with the key `victim`, whose record is only on the disk. Also returns its change, its file, and the
 /// range of the record there.
-fn member_with_victim() -> (SimDisk, Fixture, Change, PathBuf, std::ops::Range<usize>) {
+pub fn member_with_victim() -> (SimDisk, Fixture, Change, PathBuf, std::ops::Range<usize>) {
     let (disk, model) = stopped_member();
     let mut fixture = open(&disk, model);
     fixture.head.begin().put(b"victim", VALUE, LeaseId(0));
@@ -355,4 +355,24 @@ fn write_waits_for_the_repair_of_a_value_that_it_needs() {
         "readers do not wait"
     );
     assert_eq!(fixture.head.begin().value(victim.rev), Ok(victim.kv));
+}
+
+#[test]
+fn history_for_watchers_ends_before_a_damaged_revision() {
+    let (disk, mut fixture, victim, path, record) = member_with_victim();
+    fixture.apply(20);
+    disk.flip_bit(&path, record.end - 1, 0);
+    let (damaged, last) = (victim.rev.main, fixture.mvcc.current());
+    let read = |from| fixture.mvcc.whole_revisions(from, last, usize::MAX);
+    let mut from = fixture.mvcc.compacted() + 1;
+    assert!(from < damaged);
+    while let Ok((changes, reached)) = read(from) {
+        let expected = fixture.model.changes.iter().map(|change| change.rev);
+        let expected = expected.filter(|rev| (from..=reached).contains(&rev.main));
+        assert!(changes.iter().map(|change| change.rev).eq(expected));
+        assert!((from..damaged).contains(&reached));
+        from = reached + 1;
+    }
+    assert_eq!(from, damaged);
+    assert_eq!(read(damaged + 1).unwrap().1, last);
 }

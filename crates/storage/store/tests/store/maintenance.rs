@@ -1,0 +1,70 @@
+//! The schedule of a store's background steps.
+
+use std::time::Duration;
+
+use store::{Findings, Intervals, Maintenance, Pace, Worker};
+
+use crate::common::Fixture;
+use crate::repair::member_with_victim;
+
+const PACE: Pace = Pace {
+    step_bytes: 200,
+    step_pause: Duration::from_millis(12),
+    is_urgent: false,
+};
+
+struct At(Duration);
+
+impl Worker for At {
+    fn now(&self) -> Duration {
+        self.0
+    }
+
+    fn pause(&self) {}
+}
+
+fn step(maintenance: &mut Maintenance, fixture: &Fixture, now: Duration) -> Findings {
+    maintenance.step(&fixture.store, &fixture.mvcc, PACE, &At(now))
+}
+
+/// Does all steps that are due within the first seconds.
+fn run_until_idle(maintenance: &mut Maintenance, fixture: &Fixture) {
+    while maintenance.next() < Duration::from_secs(20) {
+        let findings = step(maintenance, fixture, maintenance.next());
+        assert!(findings.failed_write.is_none() && findings.damage.is_none());
+    }
+}
+
+#[test]
+fn maintenance_frees_space_when_it_is_woken() {
+    let (_, mut fixture, ..) = member_with_victim();
+    let mut maintenance = Maintenance::new(Intervals::default());
+    run_until_idle(&mut maintenance, &fixture);
+    fixture.apply(300);
+    fixture.sync();
+    fixture.compact_whole_index();
+    let before = fixture.store.size();
+    step(&mut maintenance, &fixture, Duration::from_secs(20));
+    assert_eq!(fixture.store.size(), before, "no step is due");
+    maintenance.wake();
+    run_until_idle(&mut maintenance, &fixture);
+    assert!(fixture.store.size() < before / 2);
+}
+
+#[test]
+fn daily_verification_finds_damage_while_writing_is_always_due() {
+    let (disk, fixture, _, path, record) = member_with_victim();
+    let intervals = Intervals::default();
+    let mut maintenance = Maintenance::new(intervals);
+    run_until_idle(&mut maintenance, &fixture);
+    disk.flip_bit(&path, record.end - 1, 0);
+    let mut finds_damage = |from: Duration| {
+        (0..1000).any(|seconds| {
+            maintenance.wake();
+            let now = from + Duration::from_secs(seconds);
+            step(&mut maintenance, &fixture, now).damage.is_some()
+        })
+    };
+    assert!(!finds_damage(intervals.verification / 2));
+    assert!(finds_damage(intervals.verification));
+}
