@@ -48,7 +48,7 @@ pub use state::{LoadStateError, LoadedState, StateOptions, count_keys, load_stat
 
 /// The term of the first entries of a new cluster. No leader is elected in this term, so a log without a
 /// later term only contains the entries that add the founders.
-const BOOTSTRAP_TERM: u64 = 1;
+pub const BOOTSTRAP_TERM: u64 = 1;
 
 /// The vote in the log of a member that was restored from a backup and has not voted since. No member has this ID.
 const RESTORED_VOTE: u64 = u64::MAX;

@@ -133,7 +133,7 @@ impl Histories {
         MutexGuard::map(self.state.lock(), |state| &mut state.confirmers)
     }
 
-    /// Whether this member accepts a raft message from another one. Until identities can be compared, it accepts only those
+    /// Records a raft message, and returns whether it is accepted. Until identities can be compared, these are only those
     /// of members that have confirmed its ID: a founder may have lost its data, and other such founders would confirm it.
     pub fn accepts_message(&self, from: MemberId) -> bool {
         let mut state = self.state.lock();

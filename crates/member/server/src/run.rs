@@ -42,6 +42,7 @@ use replica::prefix_counts::count_prefixes;
 use replica::request_ids::random_seed;
 use replica::{StartError, StartOptions, data_dir_of, start};
 use settings::{Config, Discovery, Gate, Tls, Trust};
+use types::Term;
 
 #[derive(Debug, Error)]
 pub enum RunError {
@@ -270,7 +271,7 @@ async fn run_member(
     {
         metrics_ports.stop().await;
         running.stop();
-        return end_refused(&config, refusal, &check.urls);
+        return end_refused(&config, refusal, &check.urls, node.status.raft().term);
     }
     let member_client = MemberClient::of(node);
     if has_data
@@ -399,7 +400,7 @@ async fn run_member(
     peer_ports.stop().await;
     running.stop();
     if let Some((refusal, check)) = refusal.zip(id_check) {
-        return end_refused(&config, refusal, &check.urls);
+        return end_refused(&config, refusal, &check.urls, node.status.raft().term);
     }
     if let Some(urls) = yielded_to {
         let own = node.histories.summary();
@@ -435,8 +436,13 @@ async fn restart_after(
     }
 }
 
-/// Ends a member that may not take part in raft. `urls` are those of the other members.
-fn end_refused(config: &Config, refusal: Refusal, urls: &BTreeSet<String>) -> Result<End, RunError> {
+/// Ends a member that may not take part in raft. `urls` are those of the other members, and `term` is its last one.
+fn end_refused(
+    config: &Config,
+    refusal: Refusal,
+    urls: &BTreeSet<String>,
+    term: Term,
+) -> Result<End, RunError> {
     // A registration with a discovery service can't be repeated.
     let is_registered = matches!(config.discovery, Some(Discovery::Service(_)));
     let may_restart = !is_registered && config.auto_replace_delay.is_some();
@@ -447,6 +453,10 @@ fn end_refused(config: &Config, refusal: Refusal, urls: &BTreeSet<String>) -> Re
         (LocalData::New, _) if may_restart => Restart::DataLost(refusal),
         _ => return Err(BootstrapError::from(refusal).into()),
     };
-    empty_data_dir::discard_unused(config)?;
+    // It may have held an election with other founders that have lost their data. With that log, a start asks no member.
+    match term > data_dir::BOOTSTRAP_TERM {
+        true => empty_data_dir::give_up(config, None)?,
+        false => empty_data_dir::discard_unused(config)?,
+    }
     Ok(End::Restart(restart))
 }

@@ -3,7 +3,8 @@
 //! A member that has just started lists the members as of the entries that it has replayed so far. To it, a founder that
 //! has lost its data looks like one that has never started. So its confirmation is provisional, and the founder asks again.
 //!
-//! Members in Go do not report whether they have finished the replay, but they send no raft message before.
+//! Members in Go do not report the end of their replay. But they send no raft message before they have applied the first
+//! megabyte of their log, which has the publications of the founders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,14 +42,15 @@ impl Confirmers {
         self.is_final(from)
     }
 
-    /// The provisional confirmers that have sent a raft message. Reports that are requested from now on follow their replay.
+    /// The provisional confirmers that have sent a raft message. They have replayed their logs by now.
     pub fn senders(&self) -> BTreeSet<MemberId> {
         let has_sent =
             |(_, it): &(&MemberId, &Confirmation)| **it == Confirmation::Provisional { has_sent: true };
         self.0.iter().filter(has_sent).map(|(id, _)| *id).collect()
     }
 
-    /// For a founder that has published its client URLs: no report can confirm it any more.
+    /// For a founder that has published its client URLs. Reports that list them look like those about a founder without
+    /// data, so a provisional confirmer that becomes the leader would otherwise be ignored for ever.
     pub fn make_all_final(&mut self) {
         self.0.values_mut().for_each(|it| *it = Confirmation::Final);
     }

@@ -50,6 +50,9 @@ const UNCONFIRMED_FOUNDER: &str = "no other member has confirmed the ID of this 
 const UNCONFIRMED_URLS: &str = "the peer URLs of this member have changed, and no other member has confirmed its ID; \
     start the others and run `etcdctl member update`. If all members have new addresses, stop them and run \
     `etcdutl recover DIRECTORY... --data-dir=NEW`. The log has each address and error";
+const OTHER_ORIGIN: &str = "another member founds this cluster from other data, and none has served yet; stop all \
+    members. Then restore the same backup on each, or remove their data and set --initial-cluster-state=new to begin \
+    with an empty cluster";
 
 /// The other members that a member has heard from.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -220,7 +223,7 @@ impl<'a> IdCheck<'a> {
             }
             if !node.peers.takes_part() && reminder.is_due(Instant::now()) {
                 let received = self.request_reports(RUNNING_TIMEOUT).await;
-                log_delay(&self.member, &received);
+                log_delay(&self.member, node.histories.identity(), &received);
             }
             tokio::time::sleep(ROUND_PAUSE).await;
         }
@@ -233,10 +236,10 @@ impl<'a> IdCheck<'a> {
         let mut reports = self.request_reports(timeout).await.reports;
         let (node, member) = (self.node, &self.member);
         if node.peers.takes_part() {
-            // Members that this process listens to may report its own votes.
+            // A member whose messages are accepted may report the votes of this process, so only the others count.
             let is_founding = node.histories.identity().is_founding();
-            let is_ignored = |id| is_founding && !node.histories.confirmers().is_final(id);
-            reports.retain(|report| report.reporter().is_none_or(is_ignored));
+            let is_unsettled = |id| is_founding && !node.histories.confirmers().is_final(id);
+            reports.retain(|report| report.reporter().is_none_or(is_unsettled));
         }
         // Any member may report the publication of this process, which looks like that of an earlier one.
         if node.may_have_published.load(Ordering::SeqCst) {
@@ -248,13 +251,16 @@ impl<'a> IdCheck<'a> {
             let transport = node.peers.transport();
             transport.introduce(&other.url, STARTING_TIMEOUT).await;
         }
-        // A member of another history can refuse this one, but not confirm it.
+        // A member of another history can refuse this one, but not confirm it. Nor can one that is replaying its log.
         let own = node.histories.identity();
         reports.retain(|report| !report.history.is_some_and(|other| other.differs_from(own)));
+        if member.data != LocalData::UrlsChanged {
+            reports.retain(|report| report.has_replayed != Some(false));
+        }
         let confirms = |reports: &[PeerReport]| confirm(member, reports) == Ok(true);
         for report in reports.iter().filter(|it| confirms(slice::from_ref(it))) {
             if let Some(id) = report.reporter() {
-                let has_replayed = report.has_replayed.unwrap_or(senders.contains(&id));
+                let has_replayed = report.has_replayed == Some(true) || senders.contains(&id);
                 node.histories.confirmers().add(id, has_replayed);
             }
         }
@@ -307,7 +313,9 @@ fn cure(member: &UnconfirmedMember) -> &'static str {
 }
 
 /// Logs why this member is not confirmed yet.
-fn log_delay(member: &UnconfirmedMember, received: &Reports) {
+fn log_delay(member: &UnconfirmedMember, own: Identity, received: &Reports) {
+    let mut histories = received.reports.iter().filter_map(|report| report.history);
+    let has_other_origin = histories.any(|other| other.is_founding() && other.differs_from(own));
     let is_other = |report: &&PeerReport| report.cluster_id != member.cluster_id;
     match received.reports.iter().find(is_other) {
         Some(other) => tracing::error!(
@@ -323,7 +331,7 @@ fn log_delay(member: &UnconfirmedMember, received: &Reports) {
         None => tracing::warn!(
             "local-member-id" = %member.id,
             error = received.describe_failures(),
-            cure = cure(member),
+            cure = if has_other_origin { OTHER_ORIGIN } else { cure(member) },
             "waiting for another member to confirm this member's ID"
         ),
     }

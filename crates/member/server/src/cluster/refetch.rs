@@ -77,7 +77,7 @@ fn overruled_file(config: &Config) -> PathBuf {
 /// Whether the store is a mount point. Then the new one can't take its place.
 fn is_store_mounted(config: &Config) -> bool {
     let dir = data_dir_of(config);
-    // A bind mount has the device of its source. Kernels before 5.8 report the mount ID 0 for all.
+    // A bind mount has the device of its source. Only the mount ID reveals it, from Linux 5.8 on.
     let mount = |path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID);
     let mounts = [dir.member(), dir.store()]
         .map(|path| mount(path).map(|it| (it.stx_dev_major, it.stx_dev_minor, it.stx_mnt_id)));

@@ -220,6 +220,8 @@ impl Applier {
         effects
             .into_iter()
             .for_each(|(_, effect)| self.notify_loops(effect));
+        // After the effects: a reader that sees this index also sees the members and alarms as of it.
+        self.status.set_applied(last.index);
         // Before raft learns of the entries. If one is the first of a new leader, raft reports earlier proposals
         // without a result as lost.
         let returned_at = Instant::now();

@@ -24,7 +24,6 @@ impl Applier {
         if !changes.is_empty() {
             self.watches.publish(revision, changes);
         }
-        self.status.set_applied(index);
         self.sync.appended(backlog);
     }
 
