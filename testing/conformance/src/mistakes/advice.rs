@@ -24,6 +24,9 @@ pub enum Advice {
 /// This advice is also about the members of the other history, which may not know of the meeting.
 pub const CHOOSE_A_HISTORY: &str = "move their data directories away";
 
+/// This advice comes with [`Advice::Restart`].
+pub const LIST_THE_MEMBERS: &str = "list the members that `etcdctl member list` shows";
+
 const PHRASES: &[(&str, Advice)] = &[
     ("start the member again", Advice::Restart),
     ("start it again", Advice::Restart),

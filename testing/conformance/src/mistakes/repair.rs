@@ -195,7 +195,15 @@ async fn follow(
     serving: Option<Serving>,
 ) -> Result<(), String> {
     match (advice, serving) {
-        (Advice::Restart, _) => site.start(members),
+        (Advice::Restart, serving) => {
+            let listed = serving.map_or_else(Vec::new, |it| it.list.members);
+            for member in members {
+                if site[*member].log().concat().contains(advice::LIST_THE_MEMBERS) && !listed.is_empty() {
+                    site.join_listed(*member, &listed);
+                }
+            }
+            site.start(members)
+        }
         (Advice::KeepOneState, _) => {
             members
                 .iter()

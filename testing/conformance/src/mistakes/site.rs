@@ -226,6 +226,13 @@ impl Site {
         };
         let added = with_timeout(self.cluster_client(at).member_add(request)).await;
         let listed = added.map_err(|status| format!("member add: {status}"))?.members;
+        self.join_listed(member, &listed);
+        self.start(&[member])?;
+        self.wait_until_serving(&[member]).await
+    }
+
+    /// Sets the flags with which a member joins the cluster of these members.
+    pub fn join_listed(&mut self, member: Member, listed: &[proto::etcdserverpb::Member]) {
         let mut members = self.members();
         members.retain(|it| {
             listed
@@ -234,8 +241,6 @@ impl Site {
         });
         self[member].settings.initial_cluster = self.initial_cluster(&members);
         self[member].settings.state = ClusterState::Existing;
-        self.start(&[member])?;
-        self.wait_until_serving(&[member]).await
     }
 
     /// Removes a member from the cluster of another one, if that lists it.
