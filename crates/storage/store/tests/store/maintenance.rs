@@ -5,7 +5,7 @@ use std::time::Duration;
 use store::{Findings, Intervals, Maintenance, Pace, Worker};
 
 use crate::common::Fixture;
-use crate::repair::member_with_victim;
+use crate::repair::{member_with_victim, segments};
 
 const PACE: Pace = Pace {
     step_bytes: 200,
@@ -53,11 +53,12 @@ fn maintenance_frees_space_when_it_is_woken() {
 
 #[test]
 fn daily_verification_finds_damage_while_writing_is_always_due() {
-    let (disk, fixture, _, path, record) = member_with_victim();
+    let (disk, fixture, ..) = member_with_victim();
     let intervals = Intervals::default();
     let mut maintenance = Maintenance::new(intervals);
     run_until_idle(&mut maintenance, &fixture);
-    disk.flip_bit(&path, record.end - 1, 0);
+    let (path, bytes) = &segments(&disk)[0];
+    disk.flip_bit(path, bytes.len() / 2, 0);
     let mut finds_damage = |from: Duration| {
         (0..1000).any(|seconds| {
             maintenance.wake();

@@ -38,7 +38,7 @@ fn open(disk: &SimDisk, model: Model) -> Fixture {
     Fixture { model, ..fixture }
 }
 
-fn segments(disk: &SimDisk) -> Vec<(PathBuf, Vec<u8>)> {
+pub fn segments(disk: &SimDisk) -> Vec<(PathBuf, Vec<u8>)> {
     let files = disk.files().into_iter();
     files
         .filter(|(path, _)| path.extension().is_some_and(|it| it == "seg"))
