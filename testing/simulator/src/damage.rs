@@ -9,11 +9,11 @@ use data_dir::{FetchError, Fetched, Refetch};
 use proto::raftpb::{Message, MessageType};
 use snapshot_db::v2store;
 use state_transfer::{Source, decode_position, decode_records, read_records, record_requests};
-use store::{Copies, Store};
+use store::Copies;
 
 use crate::check::log::Written;
 use crate::cluster::Cluster;
-use crate::process::{Process, ProcessError, data_dir, failed};
+use crate::process::{Data, Process, ProcessError, data_dir, failed};
 use crate::transfer;
 
 impl Cluster {
@@ -179,8 +179,8 @@ fn respond(donor: &Process, request: Bytes) -> Option<Bytes> {
     source.respond(recipient.position, message).ok()
 }
 
-/// Whether all changes in a store can be read. Reading them marks the damaged segments.
-pub fn is_intact(store: &Store) -> bool {
+/// Whether all changes in a store can be read and hashed. Hashing also reads dead records. Both mark the damaged segments.
+pub fn is_intact(Data { store, mvcc, .. }: &Data) -> bool {
     let is_readable = |state: store::Snapshot| state.changes().all(|change| change.is_ok());
-    store.snapshot().is_ok_and(is_readable) && !store.has_known_damage()
+    store.snapshot().is_ok_and(is_readable) && mvcc.hash_kv(0).is_ok() && !store.has_known_damage()
 }

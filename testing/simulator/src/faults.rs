@@ -410,7 +410,7 @@ impl Cluster {
             if !process.chores.is_empty() {
                 return format!("{id} has pending tasks");
             }
-            if self.damaged.contains(&id) && !is_intact(&process.data.store) {
+            if self.damaged.contains(&id) && !is_intact(&process.data) {
                 return format!("{id} has not repaired {:?}", process.data.store.damaged_files());
             }
         }
