@@ -278,7 +278,11 @@ impl Process {
             recovered.tables,
             recovered.commit,
         );
-        let data = Data::new(store, recovered.mvcc, state.map_err(failed("loading the state"))?);
+        let state = state.map_err(|error| match error.needs_another_store() {
+            true => ProcessError::UnusableStore(format!("{error:?}")),
+            false => failed("loading the state")(error),
+        })?;
+        let data = Data::new(store, recovered.mvcc, state);
         let raft = consensus::Config::new(MemberId(start.id), 10, start.seed);
         let config = raft_node::Config {
             request_timeout_ms: REQUEST_TIMEOUT_MS,

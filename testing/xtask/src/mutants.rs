@@ -15,7 +15,8 @@ const CRATES: [&str; 7] = [
     "raft_node",
 ];
 
-/// There are thousands of mutants, and each takes a build and a run of its crate's tests.
+/// There are thousands of mutants, and each takes a build and a run of its crate's tests. cargo-mutants 27 adds
+/// all those that delete a field of a struct, because it does not apply filters to them.
 const SAMPLE: usize = 150;
 
 /// Tests the sample that a seed selects. `options` are passed to cargo-mutants. Returns whether all were caught.
