@@ -118,10 +118,11 @@ pub(crate) fn starts_with_valid_record(bytes: &[u8], before: u32, is_first: bool
         return false;
     };
     let data = match (Kind::from_wire(kind), fields.next()) {
-        (Some(Kind::Checksum), Some((3, Value::Bytes(_)))) => b"",
+        (Some(Kind::Checksum), Some((3, Value::Bytes(offset)))) if is_first || !offset.is_empty() => b"",
         // A checksum record after the first is a sync mark and contains its offset. Without the offset, the
-        // file ends within the mark.
+        // mark is torn.
         (Some(Kind::Checksum), _) if is_first => b"",
+        (Some(Kind::Checksum), _) => return false,
         (Some(_), Some((3, Value::Bytes(data)))) => data,
         _ => return false,
     };

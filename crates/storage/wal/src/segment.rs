@@ -204,15 +204,16 @@ fn classify_tail(
         });
     };
     let torn = match what {
-        Damage::PastEnd => {
-            let rest = segment.get(at, u64::MAX)?;
-            rest.get(LENGTH_BYTES..)
-                .is_none_or(|record| !frame::starts_with_valid_record(record, crc, at == 0))
-        }
+        Damage::PastEnd => true,
         Damage::Malformed | Damage::Checksum { .. } => has_lost_sector(segment, at)?,
         _ => false,
     };
-    Ok(if torn && !followed_by_sync_mark(segment, at)? {
+    // With a flipped bit in its length, a whole record seems to reach into the zeros after the log, or past the file.
+    let mut is_whole = || -> io::Result<bool> {
+        let record = segment.get(at, u64::MAX)?.get(LENGTH_BYTES..);
+        Ok(record.is_some_and(|record| frame::starts_with_valid_record(record, crc, at == 0)))
+    };
+    Ok(if torn && !is_whole()? && !followed_by_sync_mark(segment, at)? {
         Tail::Torn(what)
     } else {
         Tail::Damaged(what)

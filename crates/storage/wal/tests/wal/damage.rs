@@ -261,6 +261,23 @@ fn flipped_bit_is_reported_with_offset_or_harmless() {
     }
 }
 
+#[test]
+fn flipped_length_in_the_last_write_is_not_taken_for_a_torn_end() {
+    let disk = log();
+    let whole = replay(&disk.after_crash(Keep::All)).unwrap();
+    let path = segments(&disk).pop().unwrap();
+    let frames = frames(&disk.contents(&path));
+    // Reserved space, into which a longer record reaches.
+    disk.open_writable(&path).unwrap().set_len(1 << 16).unwrap();
+    for start in &frames[..frames.len() - 1] {
+        for bit in 0..16 {
+            let (copy, at) = (disk.after_crash(Keep::All), start + bit / 8);
+            copy.flip_bit(&path, at, (bit % 8) as u8);
+            expect_refused_or_harmless(&copy, &whole, &frames, at);
+        }
+    }
+}
+
 /// Expects an error with the right offset, or an unchanged log: some bytes are never read, namely padding and
 /// the offset in a sync mark.
 fn expect_refused_or_harmless(disk: &SimDisk, whole: &Replay, frames: &[usize], at: usize) {
