@@ -38,7 +38,7 @@ impl Default for Intervals {
     }
 }
 
-/// How fast the steps may use the disk.
+/// Limits for the disk traffic of maintenance.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     /// Number of bytes that one step writes and syncs, or reads.
@@ -57,7 +57,7 @@ pub trait Worker {
     fn pause(&self);
 }
 
-/// What the steps have to report. None of it ends the maintenance.
+/// The errors and corrections of one step. Maintenance continues after each of them.
 #[derive(Debug, Default)]
 pub struct Findings {
     pub failed_write: Option<RewriteError>,
