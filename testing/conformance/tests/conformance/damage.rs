@@ -152,8 +152,11 @@ async fn damage_beside_etcd(tools: &Tools) -> Result<(), String> {
 async fn damage_all_copies(tools: &Tools) -> Result<(), String> {
     let cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 2], &[]).await?;
     put_victims(cluster.server(0)).await?;
-    for number in 0..2 {
-        damage_victim(cluster.server(number), VICTIMS[0]).await?;
+    // A write can fail during the handover, so both copies are located before either is damaged.
+    let first = locate_victim(cluster.server(0), VICTIMS[0]).await?;
+    let second = locate_victim(cluster.server(1), VICTIMS[0]).await?;
+    for (path, at) in [first, second] {
+        flip_bit(&path, at)?;
     }
     let read = etcdctl(tools, cluster.address(0), &["get", VICTIMS[0]]).await;
     expect(read.is_err(), "the damaged value is served")?;
@@ -301,8 +304,13 @@ async fn first_event(server: &Server, key: &'static str, start_revision: i64) ->
     Err(Status::unknown("the stream has ended"))
 }
 
-/// Flips a bit of a key's value, once that is only in a segment.
 async fn damage_victim(server: &Server, key: &str) -> Result<(), String> {
+    let (path, at) = locate_victim(server, key).await?;
+    flip_bit(&path, at)
+}
+
+/// Returns the file and the offset of a key's value, once that is only in a segment.
+async fn locate_victim(server: &Server, key: &str) -> Result<(PathBuf, u64), String> {
     let find = |key: &str| {
         let start = value_of(key).slice(..32);
         for path in files_ending(&server.data_dir().join("member/kv"), ".seg")? {
@@ -317,8 +325,7 @@ async fn damage_victim(server: &Server, key: &str) -> Result<(), String> {
     eventually("the fillers are in a segment", async || find("filler/1")).await?;
     put(server, "filler/last", value_of("filler/last").slice(..32)).await?;
     eventually("the fillers are synced", async || find("filler/last")).await?;
-    let (path, at) = eventually("the value is in a segment", async || find(key)).await?;
-    flip_bit(&path, at)
+    eventually("the value is in a segment", async || find(key)).await
 }
 
 fn files_ending(dir: &Path, ending: &str) -> Result<Vec<PathBuf>, String> {
