@@ -35,6 +35,14 @@ pub enum Origin {
     Earlier,
 }
 
+/// The record of a member that is [`Identity::Founding`]. After its first election, the log no longer shows that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Founding {
+    pub origin: Origin,
+    /// The number of founders in its first log. It is 0 if the member has joined others that were founding.
+    pub founders: u64,
+}
+
 /// The identity of a member's history, as far as the member knows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

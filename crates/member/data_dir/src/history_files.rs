@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use disk::Disk;
-use state_machine::history::History;
+use serde::de::DeserializeOwned;
+use state_machine::history::{Founding, History};
 
 use crate::DataDir;
 
@@ -36,6 +37,20 @@ impl HistoryFiles {
         read(&*self.disk, &self.of_store)
     }
 
+    /// The store's file has this until the history gets its identity.
+    pub fn founding(&self) -> Option<Founding> {
+        read(&*self.disk, &self.of_store)
+    }
+
+    /// Records that this member founds a history, or with `None` that it does not. It must have no identity.
+    pub fn save_founding(&self, founding: Option<Founding>) -> io::Result<()> {
+        if self.founding() == founding {
+            return Ok(());
+        }
+        let json = serde_json::to_vec(&founding)?;
+        disk::replace_file(&*self.disk, &self.of_store, &[IoSlice::new(&json)])
+    }
+
     /// It may be left from an earlier log, if Go's files were copied over the directory.
     pub fn of_log(&self) -> Option<History> {
         read(&*self.disk, &self.of_log)
@@ -60,7 +75,7 @@ impl HistoryFiles {
 }
 
 /// A member whose file is missing or damaged learns the identity from the others again.
-fn read(disk: &dyn Disk, path: &Path) -> Option<History> {
+fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> Option<T> {
     let json: Vec<u8> = disk::read_file(&*disk.open(path).ok()?).ok()?;
     serde_json::from_slice(&json).ok()
 }

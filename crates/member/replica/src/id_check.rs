@@ -16,7 +16,8 @@
 //! In all other cases, the log has what the member has promised, and it asks nobody.
 //!
 //! Several members without data confirm each other. So a founder goes on asking, and accepts messages only from the members
-//! that have confirmed it ([`Confirmers`]), until its history has an identity.
+//! that have confirmed it ([`Confirmers`]), until its history has an identity. If it is restarted before, it asks anew
+//! ([`Progress`]).
 //!
 //! Reports of other members may be outdated, and those of Go members have less information. The reasons to
 //! refuse an ID stay true: a member that has published its client URLs has taken part in raft. Only the owner
@@ -25,7 +26,7 @@
 use std::fmt;
 
 use state_machine::Member;
-use state_machine::history::{Identity, Origin};
+use state_machine::history::{History, Identity, Origin};
 use types::{ClusterId, MemberId};
 
 use settings::Config;
@@ -47,6 +48,19 @@ pub enum LocalData {
     UrlsChanged,
 }
 
+/// How far an earlier process has come with founding a cluster from this log. The others may report its votes and its
+/// publication, which look like those of a member that has lost its data since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The log has not taken part in raft.
+    None,
+    /// The log has no entry with a history. So the entries that others have applied were committed without this member,
+    /// and they can replace it.
+    MayHaveVoted,
+    /// The log's first entry with a history has this one.
+    Proposed(History),
+}
+
 /// A member whose ID has to be confirmed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnconfirmedMember {
@@ -57,6 +71,7 @@ pub struct UnconfirmedMember {
     /// The peer URLs in the flags.
     pub peer_urls: Vec<String>,
     pub data: LocalData,
+    pub progress: Progress,
 }
 
 impl UnconfirmedMember {
@@ -67,6 +82,7 @@ impl UnconfirmedMember {
             name: config.name.clone(),
             peer_urls: config.advertise_peer.iter().map(ToString::to_string).collect(),
             data,
+            progress: Progress::None,
         }
     }
 }
@@ -186,7 +202,7 @@ impl PeerReport {
             .filter(|_| is_same_cluster || member.data == LocalData::Empty);
         let here = self.owner_of_urls.and_then(|id| self.find(id));
         match own {
-            Some(own) if has_taken_part(own) => lost(own.id),
+            Some(own) if has_taken_part(own) && !self.may_be_about(member.progress, own) => lost(own.id),
             Some(_) => Ok(true),
             // The cluster may have been restored with another token, or founded by other members than the flags list.
             None if member.data != LocalData::Restored && here.is_some_and(has_taken_part) => {
@@ -202,6 +218,15 @@ impl PeerReport {
                 Some(here) if has_taken_part(here) => lost(here.id),
                 here => Err(Reason::Removed(here.map(|member| member.id))),
             },
+        }
+    }
+
+    /// Whether the part that `own` has taken according to this report can be that of a log with this `progress`.
+    fn may_be_about(&self, progress: Progress, own: &Member) -> bool {
+        match (progress, self.history.and_then(Identity::history)) {
+            (Progress::None, _) | (Progress::MayHaveVoted, Some(_)) => false,
+            (Progress::MayHaveVoted, None) => !has_published(own),
+            (Progress::Proposed(proposed), reported) => reported.is_none_or(|it| it.id == proposed.id),
         }
     }
 
@@ -342,6 +367,7 @@ mod tests {
             name: "c".into(),
             peer_urls: vec!["http://c".into()],
             data,
+            progress: Progress::None,
         }
     }
 
@@ -391,6 +417,43 @@ mod tests {
             );
             assert_eq!(verdict(data, &[all(false)]), Ok(true));
             assert_eq!(verdict(data, &[all(true)]), Ok(true), "the others are running");
+        }
+    }
+
+    #[test]
+    fn id_check_of_a_restarted_founder_accepts_only_reports_about_its_own_log() {
+        let history = |id| History {
+            id,
+            founded_secs: 0,
+            origin: Origin::Nothing,
+        };
+        let known = |id| Some(Identity::Known(history(id)));
+        let founding = Some(Identity::Founding(Origin::Nothing));
+        for (progress, reported, has_published, is_confirmed) in [
+            (Progress::None, founding, false, false),
+            (Progress::MayHaveVoted, founding, false, true),
+            (Progress::MayHaveVoted, None, false, true),
+            (Progress::MayHaveVoted, None, true, false),
+            (Progress::MayHaveVoted, known(1), false, false),
+            (Progress::Proposed(history(1)), known(1), true, true),
+            (Progress::Proposed(history(1)), known(2), true, false),
+            (Progress::Proposed(history(1)), None, true, true),
+        ] {
+            let report = PeerReport {
+                history: reported,
+                promised_by: vec![C],
+                ..report(vec![member(3, "http://c", has_published)])
+            };
+            let founder = UnconfirmedMember {
+                progress,
+                ..unconfirmed(LocalData::New)
+            };
+            let verdict = confirm(&founder, &[report]).ok();
+            assert_eq!(
+                verdict,
+                is_confirmed.then_some(true),
+                "{progress:?}, {reported:?}"
+            );
         }
     }
 

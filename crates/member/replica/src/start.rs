@@ -1,19 +1,19 @@
 //! Starts a member: opens the data directory, creates the loops and connects them. Also stops it.
 
+mod identity;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use auth::Tokens;
-use consensus::Restored;
 use disk::{Disk, RealDisk, Unsynced};
-use initial_cluster::{Bootstrap, has_peer_urls};
+use initial_cluster::Bootstrap;
 use mvcc::Head;
 use parking_lot::Mutex;
 use peer::Transport;
-use state_machine::Membership;
-use state_machine::history::{Identity, Origin};
+use state_machine::history::Identity;
 use state_machine::state_hash::StateHashes;
 use thiserror::Error;
 use tokio::runtime::Handle;
@@ -24,7 +24,7 @@ use crate::comparisons::Comparisons;
 use crate::disk_pace::DiskMonitor;
 use crate::gauges::register_gauges;
 use crate::histories::{self, Histories};
-use crate::id_check::{LocalData, UnconfirmedMember};
+use crate::id_check::UnconfirmedMember;
 use crate::job_progress::JobProgress;
 use crate::loops::apply::{Applier, ApplyLoop, COMMITTED_MAX, Committed};
 use crate::loops::log::{LogLoop, LogWrite, WRITES_MAX};
@@ -47,7 +47,7 @@ use crate::shared_status::SharedStatus;
 use crate::snapshot_sender::SnapshotSender;
 use data_dir::{
     DataDir, HistoryFiles, Installer, LoadStateError, LoadedState, StateOptions, Storage, StorageError,
-    count_keys, founder_count, load_state,
+    count_keys, load_state,
 };
 use metrics::Metrics;
 use settings::{Config, GRPC_OVERHEAD_BYTES, Gate, VERSION};
@@ -160,10 +160,6 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         commit,
     } = load_state(state_options, &store, &mvcc, recovered.tables, recovered.commit)?;
     let commit_at_start = restored.hard_state.commit;
-    let joined_history = bootstrap.as_ref().map_or(Identity::Unknown, |it| it.history);
-    let unconfirmed = unconfirmed_data(&config, id, &restored, commit.revision, machine.membership())
-        .or(joined_history.is_founding().then_some(LocalData::Empty))
-        .map(|data| UnconfirmedMember::new(&config, id, cluster_id, data));
     let lessor = Arc::new(Mutex::new(lessor));
 
     let failure = Failure::default();
@@ -200,25 +196,35 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
     metrics.debugging_mvcc_keys_total.set(keys);
 
     let files = HistoryFiles::new(disk.clone(), &dir);
-    if let Some(history) = joined_history.history() {
+    let joined = bootstrap.as_ref().map(|it| it.history);
+    if let Some(history) = joined.and_then(Identity::history) {
         files.save(&history).map_err(StorageError::History)?;
     }
-    let history = match (files.of_store(), founder_count(&restored)) {
-        (Some(history), _) => Identity::Known(history),
-        (None, None) => joined_history,
-        (None, Some(_)) if is_new(&restored, commit.revision) => Identity::Founding(Origin::Nothing),
-        (None, Some(_)) => Identity::Founding(Origin::Backup {
-            revision: commit.revision,
-            keys,
-        }),
+    let facts = identity::Facts {
+        id,
+        restored: &restored,
+        membership: machine.membership(),
+        revision: commit.revision,
+        keys,
+        stored: files.of_store(),
+        recorded: files.founding(),
+        joined,
     };
+    let (history, founding) = (facts.identity(), facts.founding());
+    if facts.stored.is_none() {
+        files.save_founding(founding).map_err(StorageError::History)?;
+    }
+    let unconfirmed = facts.unconfirmed_data(&config).map(|data| UnconfirmedMember {
+        progress: facts.progress(),
+        ..UnconfirmedMember::new(&config, id, cluster_id, data)
+    });
     let sources = histories::Sources {
         files,
         status: status.clone(),
         mvcc: mvcc.clone(),
         lessor: lessor.clone(),
         metrics: metrics.clone(),
-        founds_alone: founder_count(&restored) == Some(1),
+        founds_alone: founding.is_some_and(|it| it.founders == 1),
         began_empty: history.is_founding() || restored.entries.is_empty() && commit.applied_index == 0,
     };
     let histories = Arc::new(Histories::new(history, sources));
@@ -451,33 +457,6 @@ fn peer_config(
         write_timeout: config.peer_write_timeout,
         disk,
     }
-}
-
-/// Whether a log with only the founders begins a new cluster. `etcdutl snapshot restore` adds a snapshot after them.
-fn is_new(restored: &Restored, revision: i64) -> bool {
-    restored.snapshot.index == 0 && revision <= types::Revision::FIRST
-}
-
-/// Returns the kind of data in the data directory, if another member has to confirm the ID of this one.
-fn unconfirmed_data(
-    config: &Config,
-    id: MemberId,
-    restored: &Restored,
-    revision: i64,
-    membership: &Membership,
-) -> Option<LocalData> {
-    if config.force_new_cluster {
-        return None;
-    }
-    if let Some(founders) = founder_count(restored) {
-        let data = match is_new(restored, revision) {
-            true => LocalData::New,
-            false => LocalData::Restored,
-        };
-        return (founders > 1).then_some(data);
-    }
-    let recorded = membership.get(id).filter(|_| membership.members().count() > 1)?;
-    (!has_peer_urls(recorded, &config.advertise_peer)).then_some(LocalData::UrlsChanged)
 }
 
 impl Running {

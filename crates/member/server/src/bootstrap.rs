@@ -304,7 +304,7 @@ async fn request_reports(
 }
 
 /// The peer URLs of the other members in `--initial-cluster`.
-fn other_peer_urls(config: &Config) -> Vec<String> {
+pub fn other_peer_urls(config: &Config) -> Vec<String> {
     let others = config
         .initial_cluster
         .iter()

@@ -14,7 +14,7 @@ use crate::access::jwt::JwtError;
 use crate::admission::large_reads::{self, LargeReads};
 use crate::admission::write_coalescing;
 use crate::bootstrap::{self, BootstrapError};
-use crate::cluster::id_check::{IdCheck, STARTING_TIMEOUT};
+use crate::cluster::id_check::{IdCheck, STARTING_TIMEOUT, wait_for_stalled_founding};
 use crate::cluster::member_client::MemberClient;
 use crate::cluster::refetch::{self, FetchStore};
 use crate::cluster::{
@@ -42,7 +42,6 @@ use replica::prefix_counts::count_prefixes;
 use replica::request_ids::random_seed;
 use replica::{StartError, StartOptions, data_dir_of, start};
 use settings::{Config, Discovery, Gate, Tls, Trust};
-use types::Term;
 
 #[derive(Debug, Error)]
 pub enum RunError {
@@ -138,6 +137,8 @@ enum Restart {
     Yielded(Vec<String>),
     /// Its store is damaged or differs from those of the others, and is replaced first.
     FetchStore(FetchStore),
+    /// See [`wait_for_stalled_founding`].
+    CheckId,
 }
 
 async fn run_member(
@@ -210,7 +211,7 @@ async fn run_member(
             // This may take long if the member has to be replaced.
             let begin = async {
                 match restart {
-                    None | Some(Restart::FetchStore(_)) => {
+                    None | Some(Restart::FetchStore(_) | Restart::CheckId) => {
                         bootstrap::begin(&config, &client, &waiting, None).await
                     }
                     Some(Restart::DataLost(refusal)) => {
@@ -271,7 +272,7 @@ async fn run_member(
     {
         metrics_ports.stop().await;
         running.stop();
-        return end_refused(&config, refusal, &check.urls, node.status.raft().term);
+        return end_refused(&config, refusal, &check.urls, node);
     }
     let member_client = MemberClient::of(node);
     if has_data
@@ -366,7 +367,7 @@ async fn run_member(
             None => std::future::pending().await,
         }
     };
-    let (mut refusal, mut yielded_to, mut differs) = (None, None, None);
+    let (mut refusal, mut yielded_to, mut restart) = (None, None, None);
     let failed = tokio::select! {
         () = serve => None,
         () = stop => {
@@ -385,7 +386,11 @@ async fn run_member(
         order = comparison::wait_for_difference(node, &member_client) => {
             order.record(&config);
             node.transfer_leader_on_shutdown().await;
-            differs = Some(order);
+            restart = Some(Restart::FetchStore(order));
+            None
+        }
+        () = wait_for_stalled_founding(node) => {
+            restart = Some(Restart::CheckId);
             None
         }
         reason = running.failure.wait() => Some(reason),
@@ -400,7 +405,7 @@ async fn run_member(
     peer_ports.stop().await;
     running.stop();
     if let Some((refusal, check)) = refusal.zip(id_check) {
-        return end_refused(&config, refusal, &check.urls, node.status.raft().term);
+        return end_refused(&config, refusal, &check.urls, node);
     }
     if let Some(urls) = yielded_to {
         let own = node.histories.summary();
@@ -410,7 +415,7 @@ async fn run_member(
         return Ok(End::Restart(Restart::Yielded(urls)));
     }
     match failed {
-        None => Ok(differs.map_or(End::Stopped, |order| End::Restart(Restart::FetchStore(order)))),
+        None => Ok(restart.map_or(End::Stopped, End::Restart)),
         // The others may have compacted the value that the entry needs.
         Some(reason) if reason.starts_with(CANNOT_APPLY) && node.store.has_known_damage() => Ok(
             End::Restart(Restart::FetchStore(FetchStore::from_any_member(reason))),
@@ -436,26 +441,25 @@ async fn restart_after(
     }
 }
 
-/// Ends a member that may not take part in raft. `urls` are those of the other members, and `term` is its last one.
+/// Ends a member that may not take part in raft. `urls` are those of the other members.
 fn end_refused(
     config: &Config,
     refusal: Refusal,
     urls: &BTreeSet<String>,
-    term: Term,
+    node: &Node,
 ) -> Result<End, RunError> {
     // A registration with a discovery service can't be repeated.
     let is_registered = matches!(config.discovery, Some(Discovery::Service(_)));
     let may_restart = !is_registered && config.auto_replace_delay.is_some();
     let restart = match (refusal.member.data, &refusal.reason) {
-        // With its empty log, the next start would ask nobody.
         (LocalData::Empty, _) => Restart::Yielded(urls.iter().cloned().collect()),
         (LocalData::New, Reason::ExpectedElsewhere(urls)) if may_restart => Restart::Yielded(urls.clone()),
         (LocalData::New, _) if may_restart => Restart::DataLost(refusal),
         _ => return Err(BootstrapError::from(refusal).into()),
     };
-    // It may have held an election with other founders that have lost their data. With that log, a start asks no member.
-    match term > data_dir::BOOTSTRAP_TERM {
-        true => empty_data_dir::give_up(config, None)?,
+    // It may have held an election with other founders that have lost their data.
+    match node.status.raft().term > data_dir::BOOTSTRAP_TERM {
+        true => empty_data_dir::give_up(config, node.histories.identity().history())?,
         false => empty_data_dir::discard_unused(config)?,
     }
     Ok(End::Restart(restart))

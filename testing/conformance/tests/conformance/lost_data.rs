@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use conformance::command::{etcdctl, run};
 use conformance::trial::{self, Trial};
@@ -46,6 +47,14 @@ pub fn trials() -> Vec<Trial> {
         Trial::new(
             "member_without_data_is_refused_after_another_has_replayed_its_log",
             |tools| trial::runtime()?.block_on(check_report_during_replay(tools)),
+        ),
+        Trial::new(
+            "founder_without_data_is_refused_after_it_was_killed_in_an_election",
+            |tools| trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, true)),
+        ),
+        Trial::new(
+            "founder_keeps_its_id_after_it_was_killed_in_the_first_election",
+            |tools| trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, false)),
         ),
     ];
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
@@ -181,6 +190,53 @@ pub async fn check_refusal_and_replacement(
         "after\nkept\nbefore\nkept\n" => Ok(()),
         _ => Err(format!("the cluster has {kept:?}")),
     }
+}
+
+/// The last member founds the cluster again, and is killed with a vote in its log. If the others have no data either, that
+/// is an ordinary first start.
+async fn check_founder_killed_in_an_election(tools: &Tools, others_have_data: bool) -> Result<(), String> {
+    let mut members = Members::start(binaries(tools, 3)).await?;
+    members.0.iter_mut().for_each(Server::kill);
+    for server in &members.0[if others_have_data { LAST } else { 0 }..] {
+        server.remove_data()?;
+    }
+    let founder = &mut members.0[LAST];
+    founder.add_flag("--auto-replace-delay=0s".to_owned());
+    founder.spawn()?;
+    let data = founder.data_dir().join("member");
+    eventually("the member is founding", async || {
+        fs::metadata(data.join("kv/HISTORY")).map_err(|error| error.to_string())
+    })
+    .await?;
+    founder.kill();
+    append_vote(&data.join("wal")).map_err(|error| error.to_string())?;
+    for server in &mut members.0[..LAST] {
+        server.spawn()?;
+    }
+    for server in &mut members.0[..LAST] {
+        server.ready().await?;
+    }
+    let founder = &mut members.0[LAST];
+    if !others_have_data {
+        return founder.launch().await;
+    }
+    founder.spawn()?;
+    match !founder.wait_for_exit().await?.success() && founder.has_logged("has already been bootstrapped") {
+        true => Ok(()),
+        false => Err(founder.log_end()),
+    }
+}
+
+fn append_vote(log: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    let (disk, options) = (Arc::new(disk::RealDisk), wal::Options::default());
+    let (mut log, replay) = wal::Wal::open(disk, log, &Default::default(), options)?;
+    let voted = proto::raftpb::HardState {
+        term: 2,
+        vote: 1,
+        ..replay.hard_state
+    };
+    log.append(&[], Some(&voted));
+    Ok(log.sync().map(drop)?)
 }
 
 /// A stand-in for a member in Go lists no client URLs at first, as one does that has just begun to replay its log.

@@ -22,11 +22,12 @@ use state_machine::Member;
 use state_machine::history::Identity;
 use types::{ClusterId, MemberId};
 
+use crate::bootstrap::other_peer_urls;
 use crate::http::{self as endpoints, CLUSTER_ID, DOWNGRADE_ENABLED};
 use crate::node::Node;
 use crate::waiting::{CATCHING_UP, Reminder};
 use initial_cluster::{Url, has_peer_urls, peer_urls};
-use replica::id_check::{LocalData, PeerReport, Refusal, UnconfirmedMember, confirm};
+use replica::id_check::{LocalData, PeerReport, Progress, Refusal, UnconfirmedMember, confirm};
 
 /// Returns the `Contacts` of a member. Members in Go respond with 404.
 pub const CONTACTS_PATH: &str = "/keelson/contacts";
@@ -202,10 +203,15 @@ pub struct IdCheck<'a> {
 
 impl<'a> IdCheck<'a> {
     pub fn new(node: &'a Node, member: UnconfirmedMember) -> Self {
+        // A member that had joined founders may not have received the entries that add them.
+        let urls = match (member.data, member.progress) {
+            (LocalData::Empty, Progress::MayHaveVoted) => other_peer_urls(&node.config),
+            _ => Vec::new(),
+        };
         IdCheck {
             node,
             member,
-            urls: BTreeSet::new(),
+            urls: urls.into_iter().collect(),
         }
     }
 
@@ -235,6 +241,11 @@ impl<'a> IdCheck<'a> {
         let senders = self.node.histories.confirmers().senders();
         let mut reports = self.request_reports(timeout).await.reports;
         let (node, member) = (self.node, &self.member);
+        if member.progress != Progress::None && !node.histories.identity().is_founding() {
+            // Its own log has given it an identity, which keeps other histories out from now on.
+            self.take_part();
+            return Ok(());
+        }
         if node.peers.takes_part() {
             // A member whose messages are accepted may report the votes of this process, so only the others count.
             let is_founding = node.histories.identity().is_founding();
@@ -264,15 +275,19 @@ impl<'a> IdCheck<'a> {
                 node.histories.confirmers().add(id, has_replayed);
             }
         }
-        match (node.peers.takes_part(), confirms(&reports)) {
-            (true, _) => {}
-            (false, true) => {
-                node.waiting.set(CATCHING_UP);
-                node.take_part();
-            }
-            (false, false) => node.waiting.set(cure(member)),
+        if confirms(&reports) {
+            self.take_part();
+        } else if !node.peers.takes_part() {
+            node.waiting.set(cure(member));
         }
         Ok(())
+    }
+
+    fn take_part(&self) {
+        if !self.node.peers.takes_part() {
+            self.node.waiting.set(CATCHING_UP);
+            self.node.take_part();
+        }
     }
 
     async fn request_reports(&mut self, timeout: Duration) -> Reports {
@@ -303,6 +318,25 @@ impl<'a> IdCheck<'a> {
         self.urls.extend(listed.cloned());
         received
     }
+}
+
+/// Returns if this member has proposed its publication as a founder, and then has no leader for long. The members that
+/// confirmed its ID may be gone, and the reports of others can be judged only against its log, which a restart does.
+pub async fn wait_for_stalled_founding(node: &Node) {
+    while node.histories.identity().is_founding() {
+        let leaderless = node.status.wait_leaderless(node.request_timeout());
+        let is_leaderless = tokio::time::timeout(2 * node.request_timeout(), leaderless)
+            .await
+            .is_ok();
+        let has_published = node.may_have_published.load(Ordering::SeqCst);
+        if is_leaderless && has_published && node.histories.identity().is_founding() {
+            tracing::info!(
+                "the founding of the cluster has stalled; restarting to check this member's ID again"
+            );
+            return;
+        }
+    }
+    std::future::pending().await
 }
 
 fn cure(member: &UnconfirmedMember) -> &'static str {

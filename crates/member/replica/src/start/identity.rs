@@ -1,0 +1,102 @@
+//! Derives from a member's data the identity with which it starts, and whether others have to confirm its ID.
+
+use consensus::Restored;
+use data_dir::founder_count;
+use initial_cluster::has_peer_urls;
+use settings::Config;
+use state_machine::Membership;
+use state_machine::history::{self, Founding, History, Identity, Origin};
+use types::{MemberId, Revision};
+
+use crate::id_check::{LocalData, Progress};
+
+pub struct Facts<'a> {
+    pub id: MemberId,
+    pub restored: &'a Restored,
+    pub membership: &'a Membership,
+    pub revision: i64,
+    pub keys: i64,
+    /// The identity in the store's file.
+    pub stored: Option<History>,
+    /// The record of an earlier process that was founding.
+    pub recorded: Option<Founding>,
+    /// The identity of the members that this one has joined, if it had no data.
+    pub joined: Option<Identity>,
+}
+
+impl Facts<'_> {
+    pub fn identity(&self) -> Identity {
+        match (self.stored, self.founding()) {
+            (Some(history), _) => Identity::Known(history),
+            (None, Some(founding)) => Identity::Founding(founding.origin),
+            (None, None) => Identity::Unknown,
+        }
+    }
+
+    /// `None` if the history has an identity, or may have one that this member has missed.
+    pub fn founding(&self) -> Option<Founding> {
+        let (origin, founders) = match (self.stored, founder_count(self.restored), self.joined) {
+            (Some(_), ..) => return None,
+            (None, Some(founders), _) => (self.origin(), founders),
+            (None, None, Some(Identity::Founding(origin))) => (origin, 0),
+            (None, None, Some(_)) => return None,
+            (None, None, None) => return self.recorded.filter(|it| self.is_unfinished(it)),
+        };
+        Some(Founding { origin, founders })
+    }
+
+    /// The origin of a log with only the founders. `etcdutl snapshot restore` adds a snapshot after them.
+    fn origin(&self) -> Origin {
+        match self.restored.snapshot.index == 0 && self.revision <= Revision::FIRST {
+            true => Origin::Nothing,
+            false => Origin::Backup {
+                revision: self.revision,
+                keys: self.keys,
+            },
+        }
+    }
+
+    /// Whether the record still holds. A later snapshot may stand for the entry with the identity. Writes or the member's
+    /// own publication show that Go members or an older release have served this history.
+    fn is_unfinished(&self, founding: &Founding) -> bool {
+        let (snapshot_index, revision) = match founding.origin {
+            Origin::Backup { revision, .. } => (founding.founders, revision),
+            Origin::Nothing | Origin::Earlier => (0, Revision::FIRST),
+        };
+        let own = self.membership.get(self.id);
+        self.restored.snapshot.index == snapshot_index
+            && self.revision <= revision
+            && own.is_none_or(|own| own.client_urls.is_empty())
+    }
+
+    /// Returns the kind of data in the data directory, if another member has to confirm the ID of this one.
+    pub fn unconfirmed_data(&self, config: &Config) -> Option<LocalData> {
+        if config.force_new_cluster {
+            return None;
+        }
+        let first_log = founder_count(self.restored).map(|founders| Founding {
+            origin: self.origin(),
+            founders,
+        });
+        if let Some(Founding { origin, founders }) = first_log.or(self.founding()) {
+            return match (founders, origin) {
+                (0, _) => Some(LocalData::Empty),
+                (1, _) => None,
+                (_, Origin::Backup { .. }) => Some(LocalData::Restored),
+                _ => Some(LocalData::New),
+            };
+        }
+        let recorded = self.membership.get(self.id)?;
+        let has_moved = !has_peer_urls(recorded, &config.advertise_peer);
+        (has_moved && self.membership.members().count() > 1).then_some(LocalData::UrlsChanged)
+    }
+
+    pub fn progress(&self) -> Progress {
+        if self.joined.is_some() || founder_count(self.restored).is_some() || self.founding().is_none() {
+            return Progress::None;
+        }
+        let mut entries = self.restored.entries.iter();
+        let proposed = entries.find_map(|entry| history::of_entry(entry.data.clone()?));
+        proposed.map_or(Progress::MayHaveVoted, Progress::Proposed)
+    }
+}
