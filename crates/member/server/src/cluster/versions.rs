@@ -192,7 +192,7 @@ pub async fn check_other_members(node: &Node, client: &MemberClient) -> Result<(
     Ok(())
 }
 
-/// Whether this member can join the cluster. At least one member must report the cluster version, all
+/// Whether this member can join the cluster. At least one member must respond, all
 /// reported versions must be supported, and no member may be too old. While the cluster is being downgraded,
 /// it may be one version above the newest supported one.
 pub async fn may_join(client: &MemberClient, others: &[Member]) -> bool {
@@ -206,11 +206,21 @@ pub async fn may_join(client: &MemberClient, others: &[Member]) -> bool {
     if versions.iter().any(|versions| versions.is_too_old()) {
         return false;
     }
-    let clusters: Vec<Version> = versions
+    are_supported(&cluster_versions(&versions), is_downgrading(client, others).await)
+}
+
+/// The reported cluster versions. A cluster that waits for this member to elect its first leader has none, and will
+/// have at most the versions of its servers.
+fn cluster_versions(reported: &[&MemberVersions]) -> Vec<Version> {
+    let decided: Vec<Version> = reported
         .iter()
-        .filter_map(|versions| Version::parse(&versions.etcdcluster))
+        .filter_map(|it| Version::parse(&it.etcdcluster))
         .collect();
-    are_supported(&clusters, is_downgrading(client, others).await)
+    let servers = reported.iter().filter_map(|it| Version::parse(&it.etcdserver));
+    match decided.is_empty() {
+        true => servers.map(Version::minor_version).collect(),
+        false => decided,
+    }
 }
 
 fn are_supported(clusters: &[Version], downgrading: bool) -> bool {
