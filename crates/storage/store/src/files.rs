@@ -59,6 +59,9 @@ pub(crate) struct Manifest {
     /// File name of the index checkpoint; empty: none yet.
     #[prost(string, tag = "7")]
     pub index_checkpoint: String,
+    /// The segments have all changes after this main revision, even dead ones. Older releases leave it out.
+    #[prost(int64, optional, tag = "8")]
+    pub complete_after: Option<i64>,
 }
 
 /// The entry of a segment in the manifest.

@@ -26,7 +26,8 @@
 //! * sealed segments never change: rewriting creates a new file, and readers of the old one continue with it;
 //! * a damaged record is never returned; a verified copy from another member may take its place (`repair`);
 //! * the manifest names only files that are durable with all their content;
-//! * a rewrite drops a record only after the commit of the compaction that made it obsolete is durable.
+//! * a rewrite drops a record only after the commit of the compaction that made it obsolete is durable, and
+//!   not while an archive needs it (`hold`).
 //!
 //! There are two locks. The *state* lock protects what is in memory: the list of segments, their changes, and
 //! the newest batches. It is never held during I/O. The *writer* lock protects the files and is held for one
@@ -41,6 +42,7 @@ mod disk_space;
 mod error;
 mod extend;
 mod files;
+mod hold;
 mod index_checkpoint;
 mod index_schedule;
 mod index_writer;
@@ -68,6 +70,7 @@ mod writer;
 
 pub use error::{Damage, DiskError, LoadError, OpenError, RewriteError, SyncError};
 pub use extend::Extension;
+pub use hold::HeldRow;
 pub use load::{Load, Loaded};
 pub use maintenance::{Findings, Intervals, Maintenance, Pace, Worker};
 pub use recovery::{Cut, Recovered, UnopenedStore};

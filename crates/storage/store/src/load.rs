@@ -288,6 +288,10 @@ impl Loaded<'_> {
         }
         let tables = store.write(|writer| {
             manifest.next_id = writer.manifest.next_id;
+            manifest.complete_after = Some(commit.compact_revision);
+            if let Some(hold) = &mut *store.hold.lock() {
+                hold.forget_rows(commit.applied_index);
+            }
             let (disk, dir) = (&*store.disk, &store.dir);
             // The names of the files must be durable before the manifest refers to them.
             disk.sync_dir(dir)

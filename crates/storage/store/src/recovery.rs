@@ -238,6 +238,7 @@ fn create(disk: &dyn Disk, dir: &Path) -> Result<Manifest, OpenError> {
     let mut manifest = Manifest {
         next_id: 1,
         version: PLAIN_VERSION,
+        complete_after: Some(0),
         ..Manifest::default()
     };
     let first = Segment::create(disk, dir, Revision::FIRST + 1, manifest.new_id())?;
@@ -413,9 +414,12 @@ impl StoreFiles {
         disk: Arc<dyn Disk>,
         dir: PathBuf,
         options: Options,
-        manifest: Manifest,
+        mut manifest: Manifest,
         lock: Option<Arc<dyn File>>,
     ) -> UnopenedStore {
+        manifest
+            .complete_after
+            .get_or_insert(self.commit.compact_revision);
         let (end, file_len) = (self.end.clone(), self.file_len);
         let unusable_checkpoint = self.unusable_checkpoint.take();
         let StoreParts {
@@ -434,6 +438,7 @@ impl StoreFiles {
             state: RwLock::new(state),
             writer: Mutex::new(writer),
             verification: Mutex::new(verification),
+            hold: Mutex::default(),
             size: AtomicU64::new(size),
             live: AtomicU64::new(live),
             dead_marks: AtomicU64::new(0),

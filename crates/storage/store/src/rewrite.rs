@@ -91,6 +91,8 @@ pub(crate) struct Job {
     /// Live bytes of the inputs that are not copied yet; too many if some died just before the job began.
     rest: u64,
     drops_tombstones: bool,
+    /// The main revision of the last change that was not copied.
+    last_dropped: Option<i64>,
     /// Whether compression is the only reason for this job.
     only_compresses: bool,
     /// Tombstones after this main revision are copied even if they are dead.
@@ -238,7 +240,7 @@ impl Writer {
             let open = &state.open;
             (Arc::clone(&state.sealed), open.first, open.len, open.live_bytes())
         };
-        let extents = self.extents(&sealed, store.options.compression);
+        let extents = self.extents(&sealed, store);
         let target = store.segment_target();
         let free_bytes = store.free_bytes();
         let repaired = sealed.iter().position(|it| it.file.damage.take_rewrite_request());
@@ -304,19 +306,23 @@ impl Writer {
             compressor,
             rest: live,
             drops_tombstones: false,
+            last_dropped: None,
             only_compresses: !is_planned,
             tombstones_kept_after,
         })))
     }
 
-    fn extents(&self, sealed: &[Arc<Segment>], compression: bool) -> Vec<Extent> {
+    fn extents(&self, sealed: &[Arc<Segment>], store: &Store) -> Vec<Extent> {
+        // An archive that needs earlier changes has a gap anyway.
+        let held_after = store.held_after().max(self.manifest.complete_after.unwrap_or(0));
         let tombstones_kept_after = self.tombstones_kept_after();
         let extent = |segment: &Arc<Segment>| {
             let extent = segment.extent(tombstones_kept_after);
             let failed_with = self.damaged.get(&segment.id);
             Extent {
-                is_outdated: extent.is_compressed && !compression,
-                is_damaged: failed_with.is_some_and(|live| *live == segment.liveness.lock().live_bytes),
+                is_outdated: extent.is_compressed && !store.options.compression,
+                is_skipped: segment.ends_after(held_after)
+                    || failed_with.is_some_and(|live| *live == segment.liveness.lock().live_bytes),
                 ..extent
             }
         };
@@ -326,7 +332,7 @@ impl Writer {
     /// Returns how many bytes have to be copied until nothing is left to rewrite.
     fn remaining_bytes(&self, store: &Store, policy: RewritePolicy) -> u64 {
         let sealed = Arc::clone(&store.state.read().sealed);
-        let mut extents = self.extents(&sealed, store.options.compression);
+        let mut extents = self.extents(&sealed, store);
         let mut rest = 0;
         if let Some(job) = &self.job {
             rest = job.rest;
@@ -379,6 +385,7 @@ impl Writer {
         let output = (output.revisions.len() > 0).then_some(output);
         let mut manifest = self.manifest.clone();
         manifest.rewritten_at = compacted.max(0);
+        manifest.complete_after = manifest.complete_after.max(job.last_dropped);
         manifest
             .segments
             .splice(range.clone(), output.as_ref().map(Segment::entry));
@@ -438,6 +445,7 @@ impl Job {
             let is_dead = dead.contains(self.change);
             if is_dead && !segment.is_kept(self.change, self.tombstones_kept_after) {
                 self.drops_tombstones |= segment.revisions.tombstone(self.change);
+                self.last_dropped = Some(segment.revisions.revision(self.change).main);
             } else {
                 bytes += segment.revisions.record_len(self.change);
                 plain_bytes += u64::from(segment.revisions.kv_len(self.change));

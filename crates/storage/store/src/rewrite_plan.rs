@@ -38,7 +38,7 @@ impl Extent {
     }
 
     fn is_mergeable(&self, target: u64) -> bool {
-        self.payload < target / MERGE_RUN as u64 && !self.is_damaged
+        self.payload < target / MERGE_RUN as u64 && !self.is_skipped
     }
 }
 
@@ -50,7 +50,7 @@ impl RewritePolicy {
                 segment.id < created_before && segment.has_more_dead_than(THOROUGH_DEAD_PART)
             }
         };
-        (has_enough_dead || segment.is_outdated) && !segment.is_damaged
+        (has_enough_dead || segment.is_outdated) && !segment.is_skipped
     }
 
     /// The number of adjacent small segments that are worth merging.
@@ -114,7 +114,7 @@ pub(crate) fn first_compressible(
     let room = free_bytes / 2;
     let is_candidate = |segment: &Extent| {
         !segment.is_compressed
-            && !segment.is_damaged
+            && !segment.is_skipped
             && !incompressible.contains(&segment.id)
             && segment.live <= room
     };
@@ -153,7 +153,7 @@ pub(crate) fn rewritten(live: u64) -> Option<Extent> {
         plain: live,
         is_compressed: false,
         is_outdated: false,
-        is_damaged: false,
+        is_skipped: false,
     })
 }
 
@@ -196,7 +196,7 @@ mod tests {
             plain: payload,
             is_compressed: false,
             is_outdated: false,
-            is_damaged: false,
+            is_skipped: false,
         }
     }
 
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn damaged_segment_is_in_no_plan() {
         let mut segments = [extent(0, 100, 40), extent(1, 100, 10), extent(2, 100, 30)];
-        segments[1].is_damaged = true;
+        segments[1].is_skipped = true;
         let policy = RewritePolicy::HalfDead;
         assert_eq!(plan(&segments, 1000, policy), Some(0..1));
         assert_eq!(plan(&segments[1..], 1000, policy), Some(1..2));

@@ -94,8 +94,8 @@ pub(crate) struct Extent {
     pub is_compressed: bool,
     /// Whether the segment has to be rewritten because the store must not have compressed ones.
     pub is_outdated: bool,
-    /// Whether a live record cannot be read, so that the segment cannot be rewritten.
-    pub is_damaged: bool,
+    /// Whether the segment cannot be rewritten, because it is held or a live record cannot be read.
+    pub is_skipped: bool,
 }
 
 impl Segment {
@@ -332,7 +332,7 @@ impl Segment {
             plain: self.plain_bytes,
             is_compressed: !self.file.dictionary.is_empty(),
             is_outdated: false,
-            is_damaged: false,
+            is_skipped: false,
         }
     }
 

@@ -32,6 +32,7 @@ pub struct Snapshot {
     segments: Vec<Frozen>,
     tail: Vec<Arc<SealedBatch>>,
     dead_in_tail: BTreeSet<Revision>,
+    complete_after: i64,
     pause: Box<dyn Fn() + Send + Sync>,
     /// Counted by [`Store::open_snapshots`].
     _counted: Arc<()>,
@@ -81,6 +82,7 @@ impl Store {
                 segments: state.sealed.iter().chain([&open]).map(freeze).collect(),
                 tail: state.tail.unsynced().cloned().collect(),
                 dead_in_tail: state.tail.dead().clone(),
+                complete_after: writer.manifest.complete_after.unwrap_or(i64::MAX),
                 pause: Box::new(|| {}),
                 _counted: Arc::clone(&self.snapshots),
             }
@@ -127,7 +129,7 @@ impl Snapshot {
                 kv_len: revisions.kv_len(i) as usize,
             })
         });
-        synced.chain(self.tail_changes().map(ChangeSize::from))
+        synced.chain(self.tail_changes(false).map(ChangeSize::from))
     }
 
     /// The changes that belong to the history, in revision order. They are read in parts. The iterator ends
@@ -160,6 +162,7 @@ impl Snapshot {
         Changes {
             snapshot: self,
             only_with_lease: false,
+            with_dead: false,
             segment,
             change: change.map_or(0, |frozen| frozen.segment.revisions.seek(from)),
             tail_from: from,
@@ -168,9 +171,17 @@ impl Snapshot {
         }
     }
 
-    fn tail_changes(&self) -> impl Iterator<Item = &Change> {
+    /// All changes from a revision on, including those that a compaction has dropped. `None` if some of them are gone.
+    pub fn all_changes_from(&self, from: Revision) -> Option<Changes<'_>> {
+        (from.main > self.complete_after).then(|| Changes {
+            with_dead: true,
+            ..self.changes_from(from)
+        })
+    }
+
+    fn tail_changes(&self, with_dead: bool) -> impl Iterator<Item = &Change> {
         let changes = self.tail.iter().flat_map(|batch| &batch.changes);
-        changes.filter(|change| !self.dead_in_tail.contains(&change.rev))
+        changes.filter(move |change| with_dead || !self.dead_in_tail.contains(&change.rev))
     }
 }
 
@@ -178,6 +189,7 @@ impl Snapshot {
 pub struct Changes<'a> {
     snapshot: &'a Snapshot,
     only_with_lease: bool,
+    with_dead: bool,
     segment: usize,
     change: usize,
     /// Changes that are not synced are left out before this revision.
@@ -203,7 +215,7 @@ impl Iterator for Changes<'_> {
 impl Changes<'_> {
     fn read_more(&mut self) -> Result<(), ReadError> {
         let Some(Frozen { segment, dead }) = self.snapshot.segments.get(self.segment) else {
-            let tail = self.snapshot.tail_changes();
+            let tail = self.snapshot.tail_changes(self.with_dead);
             let tail = tail.filter(|change| change.rev >= self.tail_from);
             let selected = tail.filter(|change| !self.only_with_lease || has_lease(change));
             self.ready.extend(selected.cloned());
@@ -215,7 +227,7 @@ impl Changes<'_> {
         let mut bytes = 0;
         while self.change < segment.revisions.len() && bytes < READ_BYTES {
             let is_selected = !self.only_with_lease || segment.revisions.has_lease(self.change);
-            if is_selected && !dead.contains(self.change) {
+            if is_selected && (self.with_dead || !dead.contains(self.change)) {
                 bytes += u64::from(segment.revisions.kv_len(self.change));
                 locations.push(segment.location(self.change));
             }

@@ -13,6 +13,7 @@ use proto::storepb::Commit;
 use types::Revision;
 
 use crate::error::SyncError;
+use crate::hold::Hold;
 use crate::segment::{SEGMENT_HEADER, Segment};
 use crate::state::State;
 use crate::verify::Verification;
@@ -91,6 +92,8 @@ pub struct Store {
     pub(crate) state: RwLock<State>,
     pub(crate) writer: Mutex<Writer>,
     pub(crate) verification: Mutex<Verification>,
+    /// No other lock is taken while this one is held.
+    pub(crate) hold: Mutex<Option<Hold>>,
     /// Bytes of all segments and unsynced batches. `live` counts only the live records.
     pub(crate) size: AtomicU64,
     pub(crate) live: AtomicU64,
@@ -110,6 +113,11 @@ impl Store {
         let live: u64 = batch.changes.iter().map(|change| u64::from(change.len())).sum();
         self.size.fetch_add(batch.bytes.len() as u64, Ordering::Relaxed);
         self.live.fetch_add(live, Ordering::Relaxed);
+        if !batch.tables.is_empty()
+            && let Some(hold) = &mut *self.hold.lock()
+        {
+            hold.add_rows(&batch);
+        }
         let mut state = self.state.write();
         debug_assert!(state.appended.revision <= batch.commit.revision);
         state.appended = batch.commit.clone();

@@ -1,0 +1,121 @@
+//! Keeps what an archive has not received yet.
+//!
+//! A compaction only marks changes as dead. They stay in their segments until these are rewritten, so a hold on the
+//! rewriting keeps them without a copy, also across restarts. The manifest says after which revision none is missing.
+//!
+//! The segments have no index of table changes, so the latest ones are kept in memory.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use mvcc::record::{Content, Frame};
+use mvcc::{SealedBatch, TableChange};
+use types::Index;
+
+use crate::Store;
+use crate::segment::Segment;
+
+/// Memory for table changes. Beyond it, the oldest ones are forgotten.
+const ROW_BYTES_MAX: usize = 16 << 20;
+
+/// A change of a small table, with its place in the history.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeldRow {
+    /// The last entry of its batch.
+    pub index: Index,
+    /// It follows the changes of this main revision.
+    pub revision: i64,
+    pub change: TableChange,
+}
+
+pub(crate) struct Hold {
+    revision: i64,
+    /// All table changes after this entry are in `rows`.
+    index: Index,
+    rows: VecDeque<HeldRow>,
+    row_bytes: usize,
+}
+
+impl Store {
+    /// From now on, rewriting drops no change after `revision`, and the table changes after the entry at `index` are kept.
+    /// The first call must not run at the same time as [`append`](Self::append).
+    pub fn hold(&self, revision: i64, index: Index) {
+        let appended = self.state.read().appended.applied_index;
+        let mut hold = self.hold.lock();
+        let hold = hold.get_or_insert_with(|| Hold {
+            revision,
+            index: appended,
+            rows: VecDeque::new(),
+            row_bytes: 0,
+        });
+        hold.revision = revision;
+        hold.forget_rows(index.min(appended));
+    }
+
+    /// The table changes after the entry at `index`. `None` if some are not kept.
+    pub fn rows_after(&self, index: Index) -> Option<Vec<HeldRow>> {
+        let hold = self.hold.lock();
+        let hold = hold.as_ref().filter(|hold| hold.index <= index)?;
+        let start = hold.rows.partition_point(|row| row.index <= index);
+        Some(hold.rows.range(start..).cloned().collect())
+    }
+
+    /// The dead bytes in the segments that the hold keeps from being rewritten.
+    pub fn held_bytes(&self) -> u64 {
+        let sealed = self.state.read().sealed.clone();
+        let revision = self.held_after();
+        let held = sealed.iter().filter(|segment| segment.ends_after(revision));
+        held.map(|segment| segment.extent(i64::MAX))
+            .map(|extent| extent.payload - extent.live)
+            .sum()
+    }
+
+    pub(crate) fn held_after(&self) -> i64 {
+        self.hold.lock().as_ref().map_or(i64::MAX, |hold| hold.revision)
+    }
+}
+
+impl Segment {
+    pub(crate) fn ends_after(&self, main: i64) -> bool {
+        self.revisions.last().is_some_and(|last| last.main > main)
+    }
+}
+
+impl Hold {
+    /// Copies the table changes of a batch, so that they do not keep it in memory.
+    pub(crate) fn add_rows(&mut self, batch: &SealedBatch) {
+        let mut offset = 0;
+        while let Ok(frame) = Frame::decode(&batch.bytes[offset..]) {
+            if let Ok((Content::Table(change), _)) = Content::read(&batch.bytes, offset) {
+                let row = HeldRow {
+                    index: batch.commit.applied_index,
+                    revision: frame.rev.main,
+                    change: TableChange {
+                        table: change.table,
+                        key: Bytes::copy_from_slice(&change.key),
+                        value: change.value.as_deref().map(Bytes::copy_from_slice),
+                    },
+                };
+                self.row_bytes += row.bytes();
+                self.rows.push_back(row);
+            }
+            offset += frame.len();
+        }
+        while self.row_bytes > ROW_BYTES_MAX {
+            self.forget_rows(self.rows[0].index);
+        }
+    }
+
+    /// Forgets the table changes up to the entry at `index`.
+    pub(crate) fn forget_rows(&mut self, index: Index) {
+        self.index = self.index.max(index);
+        let count = self.rows.partition_point(|row| row.index <= index);
+        self.row_bytes -= self.rows.drain(..count).map(|row| row.bytes()).sum::<usize>();
+    }
+}
+
+impl HeldRow {
+    fn bytes(&self) -> usize {
+        size_of::<HeldRow>() + self.change.key.len() + self.change.value.as_ref().map_or(0, Bytes::len)
+    }
+}
