@@ -78,7 +78,14 @@ fn messages(dir: &Path) -> Result<(), Box<dyn Error>> {
 }
 
 /// The .proto files of the services in crate `grpc`.
-const SERVICE_FILES: [&str; 5] = ["etcdserverpb", "v3lockpb", "v3electionpb", "health", "progress"];
+const SERVICE_FILES: [&str; 6] = [
+    "etcdserverpb",
+    "v3lockpb",
+    "v3electionpb",
+    "health",
+    "progress",
+    "past",
+];
 
 /// Packages whose messages are in crate `proto`.
 const PACKAGES: [&str; 8] = [

@@ -157,13 +157,17 @@ mod tests {
 
     use super::*;
 
-    /// Methods without a route. The last one is not etcd's, and the others have no route in etcd either.
-    const WITHOUT_A_ROUTE: [&str; 5] = [
+    /// Methods without a route. Those of etcd have no route there either.
+    const WITHOUT_A_ROUTE: [&str; 9] = [
         "/etcdserverpb.KV/RangeStream",
         "/grpc.health.v1.Health/Check",
         "/grpc.health.v1.Health/List",
         "/grpc.health.v1.Health/Watch",
+        "/keelson.v1.Archive/Check",
+        "/keelson.v1.Archive/Read",
+        "/keelson.v1.Archive/Status",
         "/keelson.v1.Progress/Watch",
+        "/keelson.v1.Times/Get",
     ];
 
     #[test]

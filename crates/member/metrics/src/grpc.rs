@@ -12,7 +12,7 @@ use super::text::Text;
 /// Services and their methods. Methods are unary unless their type is given. The flag is set if a service is
 /// shown before its first call. As in etcd, this is not the case for locks and elections, nor for Keelson's
 /// own service.
-const SERVICES: [(&str, bool, &str); 10] = [
+const SERVICES: [(&str, bool, &str); 12] = [
     (
         "etcdserverpb.KV",
         true,
@@ -49,6 +49,8 @@ const SERVICES: [(&str, bool, &str); 10] = [
         "Campaign Proclaim Leader Observe:server_stream Resign",
     ),
     ("keelson.v1.Progress", false, "Watch:server_stream"),
+    ("keelson.v1.Times", false, "Get"),
+    ("keelson.v1.Archive", false, "Status Check Read:server_stream"),
 ];
 
 /// The type of a method with one message in each direction.

@@ -104,7 +104,8 @@ fn digest(change: &Restored, bytes: &[u8]) -> u64 {
     ])
 }
 
-fn digest_tables(tables: &Tables) -> u64 {
+/// The digest of leases, alarms, users and roles.
+pub fn digest_tables(tables: &Tables) -> u64 {
     let mut sum = 0u64;
     for (table, rows) in tables {
         for (key, value) in rows {

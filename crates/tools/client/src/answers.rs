@@ -6,7 +6,7 @@ use http::uri::PathAndQuery;
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeStreamResponse, SnapshotRequest, SnapshotResponse};
 use proto::keelson::v1::progress_request::Job;
-use proto::keelson::v1::{ProgressRequest, ProgressResponse};
+use proto::keelson::v1::{ArchiveReadRequest, ArchiveReadResponse, ProgressRequest, ProgressResponse};
 use proto::v3electionpb::{LeaderRequest, LeaderResponse};
 use tonic::Streaming;
 use tonic_prost::ProstCodec;
@@ -61,6 +61,15 @@ impl Client {
     /// run Keelson know this call.
     pub fn progress(&self, job: Job) -> Answers<ProgressRequest, ProgressResponse> {
         self.answers("/keelson.v1.Progress/Watch", ProgressRequest { job: job.into() })
+    }
+
+    /// Reads the changes of a key range from a member's archive. Keys are not mapped into a namespace. Only members
+    /// that run Keelson know this call.
+    pub fn archive_read(
+        &self,
+        request: ArchiveReadRequest,
+    ) -> Answers<ArchiveReadRequest, ArchiveReadResponse> {
+        self.answers("/keelson.v1.Archive/Read", request)
     }
 
     fn answers<Q, A>(&self, path: &'static str, request: Q) -> Answers<Q, A> {

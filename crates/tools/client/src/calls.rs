@@ -3,6 +3,7 @@
 use prost::Message;
 use proto::etcdserverpb::*;
 use proto::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
+use proto::keelson::v1::*;
 use proto::v3electionpb::*;
 use proto::v3lockpb::*;
 
@@ -127,6 +128,13 @@ calls! {
 
     /// Returns whether a member is healthy, by gRPC's standard protocol; [`Client::at`] selects the member.
     health_check(HealthCheckRequest) -> HealthCheckResponse = "grpc.health.v1.Health/Check", call Always;
+
+    /// Returns the times of the revisions that a member has. Only members that run Keelson know this call.
+    times(TimesRequest) -> TimesResponse = "keelson.v1.Times/Get", call Always;
+    /// Describes the archive of a member; [`Client::at`] selects it. Only members that run Keelson know this call.
+    archive_status(ArchiveStatusRequest) -> ArchiveStatusResponse = "keelson.v1.Archive/Status", call Always;
+    /// Has a member compare its archive with its store; [`Client::at`] selects it.
+    archive_check(ArchiveCheckRequest) -> ArchiveCheck = "keelson.v1.Archive/Check", call IfUnsent;
 }
 
 impl Client {
@@ -170,7 +178,7 @@ mod tests {
 
     /// Calls that are not in the table: streams, which have modules of their own, and two of the three health
     /// checks, because one is enough.
-    const OTHER_CALLS: [&str; 8] = [
+    const OTHER_CALLS: [&str; 9] = [
         "etcdserverpb.KV/RangeStream",
         "etcdserverpb.Watch/Watch",
         "etcdserverpb.Lease/LeaseKeepAlive",
@@ -179,6 +187,7 @@ mod tests {
         "grpc.health.v1.Health/List",
         "grpc.health.v1.Health/Watch",
         "keelson.v1.Progress/Watch",
+        "keelson.v1.Archive/Read",
     ];
 
     #[test]

@@ -17,7 +17,7 @@ use tonic::body::Body;
 use types::CODE_NAMES;
 
 /// The calls that are streams, and the kinds of streams they are.
-const STREAMS: [(&str, &str); 7] = [
+const STREAMS: [(&str, &str); 8] = [
     ("etcdserverpb.KV/RangeStream", "server_stream"),
     ("etcdserverpb.Watch/Watch", "bidi_stream"),
     ("etcdserverpb.Lease/LeaseKeepAlive", "bidi_stream"),
@@ -25,6 +25,7 @@ const STREAMS: [(&str, &str); 7] = [
     ("v3electionpb.Election/Observe", "server_stream"),
     ("grpc.health.v1.Health/Watch", "server_stream"),
     ("keelson.v1.Progress/Watch", "server_stream"),
+    ("keelson.v1.Archive/Read", "server_stream"),
 ];
 
 /// The metrics of all calls in etcd's API.

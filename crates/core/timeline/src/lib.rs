@@ -1,0 +1,152 @@
+//! The times of revisions, to the second.
+//!
+//! A member that is caught up notes its revision at the start of each second. A [`Timeline`] keeps those [`Mark`]s that
+//! are next to a change. If marks are missing, because the member was down or lagging, a revision only has the
+//! interval between the marks around it. Times are never interpolated.
+//!
+//! Invariant: seconds ascend strictly, and revisions and indexes never descend.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+
+/// Three days of writes in every second, in 6 MB. Beyond it, the oldest mark is forgotten.
+pub const MARKS_MAX: usize = 1 << 18;
+
+/// At the start of this second, the cluster was at this revision and log index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Mark {
+    /// Since 1970.
+    pub secs: i64,
+    pub revision: i64,
+    pub index: u64,
+}
+
+/// The marks around a time whose revision is not known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Nearest {
+    pub before: Option<Mark>,
+    pub after: Option<Mark>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Timeline(VecDeque<Mark>);
+
+impl Timeline {
+    /// Adds the newest mark. Marks that contradict it are dropped: the clock was set back, or a crash has undone
+    /// entries that are applied again.
+    pub fn push(&mut self, mark: Mark) {
+        let contradicts =
+            |last: &Mark| last.secs >= mark.secs || last.revision > mark.revision || last.index > mark.index;
+        while self.0.back().is_some_and(contradicts) {
+            self.0.pop_back();
+        }
+        let is_same_state = |it: &&Mark| (it.revision, it.index) == (mark.revision, mark.index);
+        if self.0.iter().rev().take(2).filter(is_same_state).count() == 2 {
+            self.0.pop_back();
+        }
+        if self.0.len() == MARKS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(mark);
+    }
+
+    /// Forgets the marks that only earlier revisions need.
+    pub fn forget_before(&mut self, revision: i64) {
+        let earlier = self.0.partition_point(|mark| mark.revision < revision);
+        self.0.drain(..earlier.saturating_sub(1));
+    }
+
+    /// The marks after a second, oldest first.
+    pub fn marks_after(&self, secs: i64) -> impl DoubleEndedIterator<Item = Mark> + ExactSizeIterator {
+        self.0
+            .range(self.0.partition_point(|mark| mark.secs <= secs)..)
+            .copied()
+    }
+
+    pub fn marks(&self) -> impl DoubleEndedIterator<Item = Mark> + ExactSizeIterator {
+        self.0.iter().copied()
+    }
+
+    /// The revision at the start of a second.
+    pub fn revision_at(&self, secs: i64) -> Result<i64, Nearest> {
+        match self.around(self.0.partition_point(|mark| mark.secs <= secs)) {
+            (Some(before), _) if before.secs == secs => Ok(before.revision),
+            (Some(before), Some(after)) if before.revision == after.revision => Ok(before.revision),
+            (before, after) => Err(Nearest { before, after }),
+        }
+    }
+
+    /// The seconds in one of which a revision was created.
+    pub fn time_of(&self, revision: i64) -> Option<RangeInclusive<i64>> {
+        let (before, after) = self.around(self.0.partition_point(|mark| mark.revision < revision));
+        Some(before?.secs..=after?.secs - 1)
+    }
+
+    fn around(&self, at: usize) -> (Option<Mark>, Option<Mark>) {
+        let before = at.checked_sub(1).and_then(|at| self.0.get(at));
+        (before.copied(), self.0.get(at).copied())
+    }
+}
+
+impl FromIterator<Mark> for Timeline {
+    fn from_iter<I: IntoIterator<Item = Mark>>(marks: I) -> Self {
+        let mut timeline = Timeline::default();
+        marks.into_iter().for_each(|mark| timeline.push(mark));
+        timeline
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark((secs, revision): (i64, i64)) -> Mark {
+        let index = 0;
+        Mark {
+            secs,
+            revision,
+            index,
+        }
+    }
+
+    fn timeline(marks: &[(i64, i64)]) -> Timeline {
+        marks.iter().copied().map(mark).collect()
+    }
+
+    #[test]
+    fn timeline_knows_idle_seconds_but_not_those_without_marks() {
+        let timeline = timeline(&[(10, 1), (11, 1), (12, 1), (13, 1), (14, 4), (20, 9)]);
+        assert_eq!(timeline.marks().len(), 4);
+        assert_eq!(
+            [10, 12, 13, 14, 20].map(|secs| timeline.revision_at(secs)),
+            [1, 1, 1, 4, 9].map(Ok)
+        );
+        for (secs, before, after) in [
+            (9, None, Some((10, 1))),
+            (15, Some((14, 4)), Some((20, 9))),
+            (21, Some((20, 9)), None),
+        ] {
+            let (before, after) = (before.map(mark), after.map(mark));
+            assert_eq!(timeline.revision_at(secs), Err(Nearest { before, after }));
+        }
+        let times = [1, 2, 4, 5, 10].map(|revision| timeline.time_of(revision));
+        assert_eq!(times, [None, Some(13..=13), Some(13..=13), Some(14..=19), None]);
+    }
+
+    #[test]
+    fn timeline_drops_times_that_a_clock_jump_has_made_ambiguous() {
+        let timeline = timeline(&[(10, 1), (11, 2), (900, 3), (901, 4), (14, 5)]);
+        assert_eq!(timeline.time_of(2), Some(10..=10));
+        assert_eq!(timeline.time_of(4), Some(11..=13));
+    }
+
+    #[test]
+    fn timeline_keeps_the_time_of_the_compact_revision() {
+        let mut timeline = timeline(&[(10, 1), (11, 2), (12, 3), (13, 4)]);
+        timeline.forget_before(3);
+        assert_eq!(
+            [2, 3].map(|revision| timeline.time_of(revision)),
+            [None, Some(11..=11)]
+        );
+    }
+}

@@ -1,0 +1,99 @@
+//! The operations that an archive needs from object storage, and a bucket in memory for tests.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::Error;
+
+/// Names are relative to the archive's URL, with `/` between directories. Each operation sees all that have ended before it.
+pub trait Bucket: Send + Sync {
+    /// Writes an object atomically and durably. Returns false if the name is taken. After an error, it may exist.
+    fn create(&self, name: &str, content: Bytes) -> Result<bool, Error>;
+    fn get(&self, name: &str) -> Result<Option<Bytes>, Error>;
+    /// All objects below a directory whose names sort after `after`, in any order.
+    fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error>;
+    /// The objects and directories that are in no directory.
+    fn top_level(&self) -> Result<Vec<String>, Error>;
+    /// Removes objects in any order. A missing one is not an error.
+    fn remove(&self, names: &[String]) -> Result<(), Error>;
+    /// Ends all calls that wait, and all later ones, with [`Error::Interrupted`].
+    fn close(&self) {}
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub name: String,
+    pub bytes: u64,
+}
+
+/// The fate of a request to a [`MemoryBucket`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    None,
+    LostRequest,
+    /// The request takes effect, a removal only for its last half.
+    LostResponse,
+}
+
+#[derive(Default)]
+pub struct MemoryBucket {
+    pub objects: Mutex<BTreeMap<String, Bytes>>,
+    /// For the next requests. Later ones succeed.
+    pub faults: Mutex<VecDeque<Fault>>,
+}
+
+impl MemoryBucket {
+    fn request<T>(&self, act: impl FnOnce(&mut BTreeMap<String, Bytes>, Fault) -> T) -> Result<T, Error> {
+        let fault = self.faults.lock().pop_front().unwrap_or(Fault::None);
+        let result = (fault != Fault::LostRequest).then(|| act(&mut self.objects.lock(), fault));
+        result
+            .filter(|_| fault == Fault::None)
+            .ok_or_else(|| Error::Bucket(format!("{fault:?}")))
+    }
+}
+
+impl Bucket for MemoryBucket {
+    fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
+        self.request(|objects, _| {
+            !objects.contains_key(name) && objects.insert(name.to_owned(), content).is_none()
+        })
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
+        self.request(|objects, _| objects.get(name).cloned())
+    }
+
+    fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {
+        let dir = format!("{dir}/");
+        self.request(|objects, _| {
+            let below = objects
+                .iter()
+                .filter(|(name, _)| name.starts_with(&dir) && name.as_str() > after);
+            below
+                .map(|(name, content)| Listed {
+                    name: name.clone(),
+                    bytes: content.len() as u64,
+                })
+                .collect()
+        })
+    }
+
+    fn top_level(&self) -> Result<Vec<String>, Error> {
+        self.request(|objects, _| {
+            let mut names: Vec<_> = objects.keys().filter_map(|name| name.split('/').next()).collect();
+            names.dedup();
+            names.into_iter().map(str::to_owned).collect()
+        })
+    }
+
+    fn remove(&self, names: &[String]) -> Result<(), Error> {
+        self.request(|objects, fault| {
+            let skipped = if fault == Fault::None { 0 } else { names.len() / 2 };
+            names[skipped..]
+                .iter()
+                .for_each(|name| drop(objects.remove(name)));
+        })
+    }
+}

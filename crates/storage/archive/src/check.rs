@@ -1,0 +1,133 @@
+//! Checks of a history: of its objects alone, and of its content against a member's store.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use mvcc::KvFields;
+use store::{Snapshot, Tables};
+
+use crate::catalog::{Base, Catalog};
+use crate::format::Kind;
+use crate::history::note_unreadable;
+use crate::replay::Plan;
+use crate::{Error, History, Member, Report, Target};
+
+impl History {
+    /// Reads every object as a restore would. Returns those that are missing or can't be read.
+    pub fn verify(&self, report: Report<'_>) -> Result<Vec<Error>, Error> {
+        let catalog = self.catalog()?;
+        let summary = self.summary_of(&catalog)?;
+        let (mut problems, mut done) = (summary.problems, 0);
+        for span in &summary.spans {
+            let ends = span
+                .bases
+                .iter()
+                .skip(1)
+                .map(|next| next.name.sequence)
+                .chain([span.last_sequence]);
+            for (base, last_sequence) in span.bases.iter().zip(ends) {
+                let before = done;
+                let mut report = |read, _| {
+                    done = before + read;
+                    report(done.min(catalog.bytes), catalog.bytes)
+                };
+                let replayed = self.replay(
+                    &whole(&catalog, last_sequence),
+                    base,
+                    &mut |_| Ok(()),
+                    &mut report,
+                );
+                if note_unreadable(replayed, &mut problems)?.is_none() {
+                    // The replay has stopped at the first one.
+                    let parts = base.parts.keys().map(|number| self.read(&base.part(*number)));
+                    let changes = catalog
+                        .following(base.name.sequence)
+                        .take_while(|it| it.first <= last_sequence);
+                    for read in parts.chain(changes.map(|it| self.read_changes(it))) {
+                        note_unreadable(read, &mut problems)?;
+                    }
+                }
+            }
+        }
+        match summary.spans.is_empty() && problems.is_empty() {
+            true => Err(Error::NoBase),
+            false => Ok(problems),
+        }
+    }
+
+    /// Reads the parts of a base.
+    pub(crate) fn verify_base(&self, member: &Member<'_>, base: &Base) -> Result<(), Error> {
+        let plan = whole(&Catalog::default(), base.name.sequence);
+        self.replay(&plan, base, &mut |_| member.step(), &mut |_, _| Ok(()))
+            .map(drop)
+    }
+
+    /// Compares the state at the end of a section with a snapshot. It needs no files, and some 20 bytes for each key.
+    pub(crate) fn compare(
+        &self,
+        member: &Member<'_>,
+        catalog: &Catalog,
+        base: &Base,
+        (snapshot, sequence): (&Snapshot, u64),
+    ) -> Result<(), Error> {
+        let (mut keys, mut tables) = (CurrentKeys::default(), Tables::new());
+        let mut sink = |kind| {
+            match kind {
+                Kind::Change(change) => keys.add(change.tombstone, &change.kv)?,
+                other => other.apply_to(&mut tables),
+            }
+            member.step()
+        };
+        let reached = self.replay(&whole(catalog, sequence), base, &mut sink, &mut |_, _| Ok(()))?;
+        let archived = keys.take_digest();
+        for change in snapshot.changes() {
+            let change = change.map_err(Error::of_store)?;
+            keys.add(change.tombstone, &change.kv)?;
+            member.step()?;
+        }
+        let revision = snapshot.commit().revision;
+        let what = if (reached.revision, archived) != (revision, keys.take_digest()) {
+            "the keys"
+        } else if state_transfer::digest_tables(&tables) != state_transfer::digest_tables(snapshot.tables()) {
+            "the leases, alarms, users or roles"
+        } else {
+            return Ok(());
+        };
+        Err(Error::Differs { revision, what })
+    }
+}
+
+/// The plan for all events up to the end of a section.
+fn whole(catalog: &Catalog, last_sequence: u64) -> Plan {
+    Plan {
+        catalog: catalog.clone(),
+        bases: Vec::new(),
+        last_sequence,
+        target: Target::Latest,
+    }
+}
+
+/// A hash of the last `KeyValue` of each key, by a hash of the key.
+#[derive(Default)]
+struct CurrentKeys(HashMap<u64, u64>);
+
+impl CurrentKeys {
+    fn add(&mut self, tombstone: bool, kv: &[u8]) -> Result<(), Error> {
+        let mut hasher = DefaultHasher::new();
+        KvFields::parse(kv)
+            .map_err(Error::of_store)?
+            .key
+            .hash(&mut hasher);
+        let key = hasher.finish();
+        crc32c::crc32c(kv).hash(&mut hasher);
+        match tombstone {
+            true => self.0.remove(&key),
+            false => self.0.insert(key, hasher.finish()),
+        };
+        Ok(())
+    }
+
+    fn take_digest(&mut self) -> u64 {
+        self.0.drain().fold(0, |sum, (_, hash)| sum.wrapping_add(hash))
+    }
+}

@@ -1,0 +1,216 @@
+//! The outer layers of an object: encryption in the format of `age`, a checksum, and compression.
+
+use std::io::{Read, Write};
+use std::path::Path;
+
+use age::secrecy::ExposeSecret;
+use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
+use bytes::{BufMut, Bytes};
+use disk::{Disk, RealDisk};
+
+use crate::Error;
+
+const MAGIC: &[u8; 7] = b"KEELARC";
+const VERSION: u8 = 1;
+/// Magic, version, checksum and length.
+const HEADER_LEN: usize = 16;
+const AGE_MAGIC: &[u8] = b"age-encryption.org/";
+
+/// The highest ratio that LZ4 reaches. A larger length is refused before memory is reserved for it.
+const RATIO_MAX: usize = 255;
+/// Enough for hundreds of keys.
+const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The content of a key file. Objects are encrypted with its first key, and read with any. The default has none.
+#[derive(Default)]
+pub struct Keys {
+    recipient: Option<Box<dyn Recipient + Send>>,
+    identities: Vec<Box<dyn Identity + Send + Sync>>,
+}
+
+/// The text of a new key file, as `age-keygen` writes it.
+pub fn generate_key() -> String {
+    #[allow(deprecated, reason = "every release of `age` reads this kind of key")]
+    let key = age::x25519::Identity::generate();
+    format!(
+        "# public key: {}\n{}\n",
+        key.to_public(),
+        key.to_string().expose_secret()
+    )
+}
+
+impl Keys {
+    pub fn read(path: &Path) -> Result<Keys, Error> {
+        let read = || {
+            let file = RealDisk.open(path)?;
+            match file.len()? <= KEY_FILE_BYTES_MAX {
+                true => types::text::decode(&disk::read_file(&*file)?),
+                false => Err(std::io::Error::other("it is too large")),
+            }
+        };
+        let keys = read()
+            .map_err(|error| error.to_string())
+            .and_then(|text| Keys::parse(&text));
+        keys.map_err(|problem| Error::KeyFile {
+            path: path.to_owned(),
+            problem,
+        })
+    }
+
+    fn parse(text: &str) -> Result<Keys, String> {
+        const CURE: &str =
+            "it needs a line that begins with AGE-SECRET-KEY-; `etcdutl archive keygen` writes one";
+        let lines: Vec<&str> = text.split(['\n', '\r']).map(str::trim).collect();
+        let parse = |text: &str| IdentityFile::from_buffer(text.as_bytes());
+        let all =
+            parse(&lines.join("\n")).map_err(|_| format!("it has a line that is no secret key: {CURE}"))?;
+        let first = lines
+            .iter()
+            .find(|line| !line.is_empty() && !line.starts_with('#'));
+        let recipient = first.and_then(|line| parse(line).ok()?.to_recipients().ok()?.pop());
+        Ok(Keys {
+            recipient: Some(recipient.ok_or(CURE)?),
+            identities: all.into_identities().map_err(|error| error.to_string())?,
+        })
+    }
+
+    /// Leaves only the key with which objects are written.
+    pub(crate) fn current(mut self) -> Keys {
+        self.identities.truncate(1);
+        self
+    }
+
+    pub(crate) fn seal(&self, plain: &[u8]) -> Result<Bytes, Error> {
+        let len = u32::try_from(plain.len()).map_err(|_| Error::of_store("a section exceeds 4 GiB"))?;
+        let block = lz4_flex::block::compress(plain);
+        let mut header = Vec::with_capacity(HEADER_LEN);
+        header.put_slice(MAGIC);
+        header.put_u8(VERSION);
+        header.put_u32_le(crc32c::crc32c_append(crc32c::crc32c(&len.to_le_bytes()), &block));
+        header.put_u32_le(len);
+        let Some(recipient) = &self.recipient else {
+            return Ok([header, block].concat().into());
+        };
+        let encryptor = Encryptor::with_recipients(std::iter::once(&**recipient as &dyn Recipient));
+        let encryptor = encryptor.map_err(Error::of_store)?;
+        let encrypt = || {
+            // The header of `age`, and its tag for each 64 KiB.
+            let mut writer =
+                encryptor.wrap_output(Vec::with_capacity(block.len() + block.len() / 1024 + 4096))?;
+            writer.write_all(&header)?;
+            writer.write_all(&block)?;
+            writer.finish()
+        };
+        encrypt().map(Bytes::from).map_err(Error::of_store)
+    }
+
+    pub(crate) fn open(&self, name: &str, object: Bytes) -> Result<Bytes, Error> {
+        let wrong_key = |problem| Error::WrongKey {
+            name: name.to_owned(),
+            problem,
+        };
+        let object = match self.recipient.is_some() {
+            // Otherwise anyone who can write to the bucket could add objects.
+            true if object.starts_with(MAGIC) => {
+                return Err(wrong_key(
+                    "it is not encrypted; read it without --archive-key-file",
+                ));
+            }
+            false if object.starts_with(AGE_MAGIC) => {
+                return Err(wrong_key("it is encrypted; name its key with --archive-key-file"));
+            }
+            false => object,
+            true => self.decrypt(object).map_err(|error| match error {
+                DecryptError::NoMatchingKeys => {
+                    wrong_key("no key in --archive-key-file fits; add the one that wrote it")
+                }
+                _ => Error::damaged(name, "it cannot be decrypted"),
+            })?,
+        };
+        unpack(name, &object)
+    }
+
+    fn decrypt(&self, object: Bytes) -> Result<Bytes, DecryptError> {
+        let identities = self
+            .identities
+            .iter()
+            .map(|identity| &**identity as &dyn Identity);
+        let mut plain = Vec::with_capacity(object.len());
+        Decryptor::new_buffered(&object[..])?
+            .decrypt(identities)?
+            .read_to_end(&mut plain)?;
+        Ok(plain.into())
+    }
+}
+
+fn unpack(name: &str, object: &[u8]) -> Result<Bytes, Error> {
+    let parts = object
+        .split_first_chunk::<HEADER_LEN>()
+        .filter(|(header, _)| header.starts_with(MAGIC));
+    let (header, block) = parts.ok_or_else(|| Error::damaged(name, "it has no header"))?;
+    let u32_at = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
+    if crc32c::crc32c(&object[12..]) != u32_at(8) || header[MAGIC.len()] < VERSION {
+        return Err(Error::damaged(name, "its checksum does not match"));
+    }
+    if header[MAGIC.len()] > VERSION {
+        return Err(Error::Newer(name.to_owned()));
+    }
+    let len = u32_at(12) as usize;
+    let plain = (len / RATIO_MAX <= block.len()).then(|| lz4_flex::block::decompress(block, len).ok());
+    let plain = plain.flatten().filter(|plain| plain.len() == len);
+    plain
+        .map(Bytes::from)
+        .ok_or_else(|| Error::damaged(name, "it cannot be decompressed"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_file_encrypts_with_its_first_key_and_reads_with_all() {
+        let (old, new) = (generate_key(), generate_key());
+        let keys = |text: &str| Keys::parse(text).unwrap();
+        let both = keys(&format!("\r\n{}  {old}", new.replace('\n', " \r\n")));
+        let (earlier, later) = (keys(&old).seal(b"earlier").unwrap(), both.seal(b"later").unwrap());
+        assert_eq!(both.open("a", earlier.clone()).unwrap(), "earlier");
+        assert_eq!(keys(&new).open("a", later.clone()).unwrap(), "later");
+        let plain = Keys::default().seal(b"plain").unwrap();
+        for (keys, object) in [
+            (keys(&old), &later),
+            (Keys::default(), &later),
+            (keys(&old), &plain),
+            (both.current(), &earlier),
+        ] {
+            assert!(matches!(
+                keys.open("a", object.clone()),
+                Err(Error::WrongKey { .. })
+            ));
+        }
+    }
+
+    #[test]
+    fn key_file_errors_do_not_show_the_file() {
+        let key = generate_key();
+        for text in ["", "# comment\n", "age1secret", &key[..key.len() - 2]] {
+            let error = Keys::parse(text).err().unwrap();
+            assert!(
+                error.contains("keygen") && !error.contains("KEY-1") && !error.contains("age1"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn object_with_a_flipped_bit_or_cut_short_is_refused() {
+        for keys in [Keys::default(), Keys::parse(&generate_key()).unwrap()] {
+            let object = keys.seal(b"some changes, some changes").unwrap();
+            for at in 0..object.len() {
+                let mut flipped = object.to_vec();
+                flipped[at] ^= 1;
+                assert!(keys.open("a", flipped.into()).is_err(), "{at}");
+                assert!(keys.open("a", object.slice(..at)).is_err(), "{at}");
+            }
+        }
+    }
+}

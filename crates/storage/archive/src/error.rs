@@ -1,0 +1,77 @@
+//! The errors of an archive. Each names its cure, and none has a credential or a key.
+
+use std::path::PathBuf;
+
+use timeline::{Mark, Nearest};
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The bucket can't be reached, or has refused a request.
+    #[error("{0}")]
+    Bucket(String),
+    #[error(
+        "this storage overwrites objects despite If-None-Match, so members could destroy each other's; use one with conditional writes"
+    )]
+    Overwrites,
+    #[error("cannot use the key file {}: {problem}", path.display())]
+    KeyFile { path: PathBuf, problem: String },
+    #[error("cannot read object {name}: {problem}")]
+    WrongKey { name: String, problem: &'static str },
+    #[error("object {0} is missing")]
+    Missing(String),
+    #[error("object {name} is damaged: {problem}")]
+    Damaged { name: String, problem: &'static str },
+    #[error("object {0} is of a newer format; use a newer release of Keelson")]
+    Newer(String),
+    #[error("the archive differs from the store at revision {revision}: {what} are not the same")]
+    Differs { revision: i64, what: &'static str },
+    #[error("there is no archive at this URL; check the bucket and the prefix")]
+    Empty,
+    #[error("this history has no complete base yet, so nothing can be restored from it")]
+    NoBase,
+    #[error("the archive has no history {name:?}; it has {names}")]
+    NoSuchHistory { name: String, names: String },
+    #[error("the newest history may not have the newest data; choose one with --history: {names}")]
+    Ambiguous { names: String },
+    #[error("the URL has other files, such as {0:?}; use an empty prefix")]
+    OtherFiles(String),
+    #[error(
+        "the URL has the archive of another history ({0}), and this cluster was not restored from it; use an empty prefix, or restore it with `etcdutl archive restore`"
+    )]
+    OtherHistory(String),
+    #[error("the archive cannot restore {wanted}; {}", describe(nearest))]
+    Outside { wanted: String, nearest: Nearest },
+    /// The store of the member, or a temporary one.
+    #[error("{0}")]
+    Store(String),
+    #[error("this member is not up to date; try again, or use another member")]
+    Lagging,
+    #[error("it was interrupted")]
+    Interrupted,
+}
+
+impl Error {
+    /// Whether other objects than those that were read may still serve.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Error::Missing(_) | Error::Damaged { .. })
+    }
+
+    pub(crate) fn damaged(name: &str, problem: &'static str) -> Self {
+        let name = name.to_owned();
+        Error::Damaged { name, problem }
+    }
+
+    pub(crate) fn of_store(error: impl std::fmt::Display) -> Self {
+        Error::Store(error.to_string())
+    }
+}
+
+fn describe(nearest: &Nearest) -> String {
+    let show = |mark: Mark| format!("revision {} at {}", mark.revision, moment::format(mark.secs));
+    match (nearest.before.map(show), nearest.after.map(show)) {
+        (Some(before), Some(after)) => format!("the nearest are {before} and {after}"),
+        (Some(before), None) => format!("the latest is {before}"),
+        (None, Some(after)) => format!("the earliest is {after}"),
+        (None, None) => "it has no complete base".to_owned(),
+    }
+}

@@ -1,0 +1,205 @@
+//! The messages in an object.
+
+use bytes::Bytes;
+use mvcc::{Change, Table, TableChange};
+use prost::{Message, Oneof};
+use proto::keelson::v1::{ArchivedChange, Mark};
+use store::Tables;
+use types::Revision;
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Object {
+    /// Its name, so that it can't pass for another one.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(message, repeated, tag = "2")]
+    pub sections: Vec<Section>,
+}
+
+/// The events between two positions. A part of a base has only `to`, and the result of a check neither.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Section {
+    #[prost(message, required, tag = "1")]
+    pub from: Position,
+    #[prost(message, required, tag = "2")]
+    pub to: Position,
+    #[prost(message, repeated, tag = "3")]
+    pub events: Vec<Event>,
+    /// The reason for which a check has failed.
+    #[prost(string, tag = "4")]
+    pub failure: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Position {
+    /// The number of the section that ends here. The first is 1.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// The number of the last section that stands for a gap. Such a section has no events, and the first one is one.
+    #[prost(uint64, tag = "2")]
+    pub gap: u64,
+    /// All changes up to this revision are archived.
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+    /// All table changes up to this log entry are archived.
+    #[prost(uint64, tag = "4")]
+    pub index: u64,
+    /// It may be one of the next revision, if a transaction is larger than a section.
+    #[prost(message, optional, tag = "5")]
+    pub last: Option<LastChange>,
+    /// The time of the last mark or gap.
+    #[prost(int64, tag = "6")]
+    pub secs: i64,
+    /// Whether the last event is a mark.
+    #[prost(bool, tag = "7")]
+    pub is_timed: bool,
+    /// The member that has written the section.
+    #[prost(fixed64, tag = "8")]
+    pub uploader: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct LastChange {
+    #[prost(int64, tag = "1")]
+    pub main: i64,
+    #[prost(uint32, tag = "2")]
+    pub sub: u32,
+    #[prost(fixed32, tag = "3")]
+    pub crc: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Event {
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4")]
+    pub kind: Option<Kind>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub(crate) enum Kind {
+    #[prost(message, tag = "1")]
+    Change(ArchivedChange),
+    #[prost(message, tag = "2")]
+    Row(Row),
+    /// All rows are removed. The current ones follow.
+    #[prost(message, tag = "3")]
+    ClearTables(()),
+    #[prost(message, tag = "4")]
+    Mark(Mark),
+}
+
+/// A change of a small table.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Row {
+    #[prost(uint32, tag = "1")]
+    pub table: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: Bytes,
+    /// `None` removes the row.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub value: Option<Bytes>,
+}
+
+impl Position {
+    /// The first change that is not archived.
+    pub fn next(&self) -> Revision {
+        match self.last.filter(|last| last.main > self.revision) {
+            Some(last) => Revision::new(last.main, last.sub.saturating_add(1)),
+            None => Revision::new(self.revision.saturating_add(1), 0),
+        }
+    }
+}
+
+impl From<&Change> for LastChange {
+    fn from(change: &Change) -> Self {
+        LastChange {
+            main: change.rev.main,
+            sub: change.rev.sub,
+            crc: crc32c::crc32c(&change.kv),
+        }
+    }
+}
+
+impl From<Kind> for Event {
+    fn from(kind: Kind) -> Self {
+        Event { kind: Some(kind) }
+    }
+}
+
+impl From<Change> for Kind {
+    fn from(change: Change) -> Self {
+        let Change {
+            rev, tombstone, kv, ..
+        } = change;
+        Kind::Change(ArchivedChange {
+            main: rev.main,
+            sub: rev.sub,
+            tombstone,
+            kv,
+        })
+    }
+}
+
+impl From<TableChange> for Kind {
+    fn from(TableChange { table, key, value }: TableChange) -> Self {
+        Kind::Row(Row {
+            table: table as u32,
+            key,
+            value,
+        })
+    }
+}
+
+impl Row {
+    pub fn table(&self) -> Option<Table> {
+        Table::from_number(self.table.try_into().ok()?)
+    }
+}
+
+impl Kind {
+    /// Changes the tables, if this is an event of theirs.
+    pub fn apply_to(self, tables: &mut Tables) {
+        match self {
+            Kind::ClearTables(()) => tables.clear(),
+            Kind::Row(row) => {
+                let Some(rows) = row.table().map(|table| tables.entry(table).or_default()) else {
+                    return;
+                };
+                // They are copied, so that they do not keep their object in memory.
+                match row.value {
+                    Some(value) => {
+                        rows.insert(Bytes::copy_from_slice(&row.key), Bytes::copy_from_slice(&value))
+                    }
+                    None => rows.remove(&row.key),
+                };
+            }
+            Kind::Change(_) | Kind::Mark(_) => {}
+        }
+    }
+}
+
+/// The events that write the rows of one table.
+pub(crate) fn rows_of(tables: &Tables, table: Table) -> impl Iterator<Item = Kind> {
+    let rows = tables.get(&table).into_iter().flatten();
+    rows.map(move |(key, value)| {
+        TableChange {
+            table,
+            key: key.clone(),
+            value: Some(value.clone()),
+        }
+        .into()
+    })
+}
+
+/// The events that replace all tables.
+pub(crate) fn all_rows(tables: &Tables) -> impl Iterator<Item = Kind> {
+    let rows = Table::ALL.into_iter().flat_map(|table| rows_of(tables, table));
+    std::iter::once(Kind::ClearTables(())).chain(rows)
+}
+
+impl Section {
+    pub fn has_only_marks(&self) -> bool {
+        self.events
+            .iter()
+            .all(|event| matches!(event.kind, Some(Kind::Mark(_))))
+    }
+}

@@ -1,0 +1,259 @@
+//! The directory of one history: its objects, and the moments that they can restore.
+
+use std::fmt;
+
+use prost::Message;
+use proto::keelson::v1::ArchiveCheck;
+use timeline::Mark;
+
+use crate::catalog::{Base, Catalog, Changes};
+use crate::format::{Object, Position, Section};
+use crate::{Archive, Error, Keys};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HistoryName {
+    /// 1 for the first history of an archive, and one more for each that is restored from it.
+    pub generation: u32,
+    pub cluster_id: u64,
+    /// The identity of the cluster's history. 0 if it had none, as beside members in Go.
+    pub id: u64,
+}
+
+#[derive(Clone)]
+pub struct History {
+    pub name: HistoryName,
+    pub(crate) archive: Archive,
+}
+
+/// Revisions without a gap, each of which can be restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Span {
+    pub first: Mark,
+    pub last: Mark,
+    pub(crate) bases: Vec<Base>,
+    pub(crate) last_sequence: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Summary {
+    pub spans: Vec<Span>,
+    pub bytes: u64,
+    pub objects: u64,
+    /// The member that has written the last section, and the revision at its end. 0 if it can't be read.
+    pub uploader: u64,
+    pub revision: i64,
+    pub last_check: Option<ArchiveCheck>,
+    /// Objects that are missing or can't be read.
+    pub problems: Vec<Error>,
+}
+
+impl HistoryName {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let [generation, cluster_id, id] = text.split('-').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let hex = |text| u64::from_str_radix(text, 16).ok();
+        let name = HistoryName {
+            generation: generation.parse().ok()?,
+            cluster_id: hex(cluster_id)?,
+            id: hex(id)?,
+        };
+        (name.to_string() == text).then_some(name)
+    }
+}
+
+impl fmt::Display for HistoryName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{:03}-{:016x}-{:016x}",
+            self.generation, self.cluster_id, self.id
+        )
+    }
+}
+
+impl History {
+    pub(crate) fn new(archive: Archive, name: HistoryName) -> Self {
+        History { name, archive }
+    }
+
+    pub fn summary(&self) -> Result<Summary, Error> {
+        self.summary_of(&self.catalog()?)
+    }
+
+    pub(crate) fn summary_of(&self, catalog: &Catalog) -> Result<Summary, Error> {
+        let missing = catalog.missing().into_iter();
+        let mut problems: Vec<Error> = missing.map(|name| Error::Missing(self.path(&name))).collect();
+        let spans = self.spans(catalog, &mut problems)?;
+        let head = note_unreadable(self.head_of(catalog), &mut problems)?
+            .flatten()
+            .unwrap_or_default();
+        let mut last_check = None;
+        if let Some(name) = catalog.checks.last() {
+            let read = note_unreadable(self.read(&name.to_string()), &mut problems)?;
+            last_check = read
+                .and_then(|mut sections| sections.pop())
+                .map(|section| ArchiveCheck {
+                    secs: name.secs,
+                    revision: section.to.revision,
+                    failure: section.failure,
+                });
+        }
+        Ok(Summary {
+            spans,
+            bytes: catalog.bytes,
+            objects: catalog.objects,
+            uploader: head.uploader,
+            revision: head.revision,
+            last_check,
+            problems,
+        })
+    }
+
+    pub(crate) fn catalog(&self) -> Result<Catalog, Error> {
+        Ok(Catalog::of(
+            &self.archive.bucket.list(&self.name.to_string(), "")?,
+        ))
+    }
+
+    /// Lists only the sections from `sequence` on that are not merged. The newest one never is.
+    pub(crate) fn catalog_from(&self, sequence: u64) -> Result<Catalog, Error> {
+        let after = self.path(&Changes::single(sequence.saturating_sub(1)).to_string());
+        Ok(Catalog::of(
+            &self.archive.bucket.list(&self.path("changes/0"), &after)?,
+        ))
+    }
+
+    pub(crate) fn head(&self) -> Result<Option<Position>, Error> {
+        self.head_of(&self.catalog()?)
+    }
+
+    pub(crate) fn head_of(&self, catalog: &Catalog) -> Result<Option<Position>, Error> {
+        let head = |changes: Changes| self.position_at(changes, changes.last);
+        catalog.needed().last().map(head).transpose()
+    }
+
+    fn position_at(&self, changes: Changes, sequence: u64) -> Result<Position, Error> {
+        Ok(self.read_changes(changes)?[(sequence - changes.first) as usize].to)
+    }
+
+    /// Reads an object or a few for each span. Those that can't be read are added to `problems`.
+    pub(crate) fn spans(&self, catalog: &Catalog, problems: &mut Vec<Error>) -> Result<Vec<Span>, Error> {
+        let mut spans: Vec<Span> = Vec::new();
+        for base in catalog.complete_bases() {
+            match spans.last_mut() {
+                Some(span) if base.name.sequence <= span.last_sequence => span.bases.push(base.clone()),
+                _ => spans.push(self.span_from(base, catalog, problems)?),
+            }
+        }
+        Ok(spans)
+    }
+
+    fn span_from(&self, base: &Base, catalog: &Catalog, problems: &mut Vec<Error>) -> Result<Span, Error> {
+        let start = base.name.sequence;
+        let first = Mark {
+            secs: base.name.secs,
+            revision: base.name.revision,
+            index: 0,
+        };
+        let mut span = Span {
+            first,
+            last: first,
+            bases: vec![base.clone()],
+            last_sequence: catalog.reach(start),
+        };
+        while let Some(changes) = catalog.following(start).find(|it| it.last >= span.last_sequence) {
+            if span.last_sequence <= start {
+                break;
+            }
+            match note_unreadable(self.position_at(changes, span.last_sequence), problems)? {
+                Some(end) if end.gap <= start => {
+                    (span.last.secs, span.last.revision) = (end.secs.max(first.secs), end.revision);
+                    break;
+                }
+                Some(end) => span.last_sequence = end.gap.min(span.last_sequence) - 1,
+                None if problems.last().is_some_and(Error::is_damage) => {
+                    span.last_sequence = start.max(changes.first - 1)
+                }
+                // The key would fit none of the objects before it either.
+                None => span.last_sequence = start,
+            }
+        }
+        Ok(span)
+    }
+
+    pub(crate) fn path(&self, name: &str) -> String {
+        format!("{}/{name}", self.name)
+    }
+
+    /// Returns false if the name is taken.
+    pub(crate) fn create(&self, name: &str, sections: Vec<Section>) -> Result<bool, Error> {
+        let name = self.path(name);
+        let plain = Object {
+            name: name.clone(),
+            sections,
+        }
+        .encode_to_vec();
+        let sealed = self.archive.keys()?.seal(&plain)?;
+        drop(plain);
+        self.archive.bucket.create(&name, sealed)
+    }
+
+    pub(crate) fn read(&self, name: &str) -> Result<Vec<Section>, Error> {
+        self.read_with(&self.archive.keys()?, name)
+    }
+
+    pub(crate) fn read_with(&self, keys: &Keys, name: &str) -> Result<Vec<Section>, Error> {
+        let name = self.path(name);
+        let sealed = self
+            .archive
+            .bucket
+            .get(&name)?
+            .ok_or_else(|| Error::Missing(name.clone()))?;
+        let object = Object::decode(keys.open(&name, sealed)?)
+            .map_err(|_| Error::damaged(&name, "it cannot be decoded"))?;
+        match object.name == name {
+            true => Ok(object.sections),
+            false => Err(Error::damaged(&name, "it was written under another name")),
+        }
+    }
+
+    /// The result has exactly the sections that the name promises.
+    pub(crate) fn read_changes(&self, changes: Changes) -> Result<Vec<Section>, Error> {
+        let sections = self.read(&changes.to_string())?;
+        match sections
+            .iter()
+            .map(|section| section.to.sequence)
+            .eq(changes.first..=changes.last)
+        {
+            true => Ok(sections),
+            false => Err(Error::damaged(
+                &self.path(&changes.to_string()),
+                "it has other sections than its name says",
+            )),
+        }
+    }
+
+    pub(crate) fn remove(&self, names: impl IntoIterator<Item = String>) -> Result<(), Error> {
+        let names: Vec<String> = names.into_iter().map(|name| self.path(&name)).collect();
+        match names.is_empty() {
+            true => Ok(()),
+            false => self.archive.bucket.remove(&names),
+        }
+    }
+}
+
+/// Moves an error to the end of `problems` if it concerns only the object that was read.
+pub(crate) fn note_unreadable<T>(
+    result: Result<T, Error>,
+    problems: &mut Vec<Error>,
+) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.is_damage() || matches!(error, Error::WrongKey { .. }) => {
+            problems.retain(|known| *known != error);
+            problems.push(error);
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}

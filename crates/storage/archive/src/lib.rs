@@ -1,0 +1,146 @@
+//! Every revision of a cluster in object storage, with its leases, users and roles.
+//!
+//! ```text
+//!   store ── Uploader ──► changes/0/7, 8, 9 … ── Upkeep ──► changes/1/…   merged, later removed
+//!     └───── Upkeep ────► bases/…               History::restore, History::send_changes ◄── base + changes
+//! ```
+//!
+//! A [`History`] is a sequence of numbered *sections* with changes, table rows and marks of time. Each begins at the
+//! position at which the one before it ends. A *base* is the whole state at the end of a section. All members compute the
+//! same changes, so any of them can write the next section. `docs/formats/archive.md` describes the objects.
+//!
+//! Invariants:
+//! * an object never changes, and is created only if its name is free. That is the only lock between members;
+//! * a member continues a history only if its own store continues the last section;
+//! * an object is removed only after those that take its place were read back;
+//! * other histories than a member's own are never changed.
+//!
+//! All calls block. Time is an argument, and the network is behind [`Bucket`].
+
+mod bucket;
+mod catalog;
+mod check;
+mod envelope;
+mod error;
+mod format;
+mod history;
+mod member;
+mod replay;
+mod restore;
+mod section;
+mod upkeep;
+mod uploader;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub use bucket::{Bucket, Fault, Listed, MemoryBucket};
+pub use envelope::{Keys, generate_key};
+pub use error::Error;
+pub use history::{History, HistoryName, Span, Summary};
+pub use member::{Member, Now, Settings};
+pub use replay::{Report, Target};
+pub use restore::{Restore, Restored};
+pub use upkeep::Upkeep;
+pub use uploader::{Archived, Uploader};
+
+/// Begins the names of the objects that test a bucket.
+const PROBE: &str = "probe-";
+
+/// A bucket or a prefix in it, with the histories of a cluster and of its restored copies.
+#[derive(Clone)]
+pub struct Archive {
+    bucket: Arc<dyn Bucket>,
+    key_file: Option<PathBuf>,
+}
+
+impl Archive {
+    /// The key file is read again for each object, so it can be replaced at any time.
+    pub fn new(bucket: Arc<dyn Bucket>, key_file: Option<PathBuf>) -> Self {
+        Archive { bucket, key_file }
+    }
+
+    /// All histories, the oldest first.
+    pub fn histories(&self) -> Result<Vec<History>, Error> {
+        let mut names: Vec<_> = self
+            .bucket
+            .top_level()?
+            .iter()
+            .filter_map(|it| HistoryName::parse(it))
+            .collect();
+        names.sort();
+        Ok(names
+            .into_iter()
+            .map(|name| History::new(self.clone(), name))
+            .collect())
+    }
+
+    /// The history with this name or generation. By default it is the newest, unless an older one has gone on beside it.
+    pub fn history(&self, name: Option<&str>) -> Result<History, Error> {
+        let mut histories = self.histories()?;
+        let names = histories
+            .iter()
+            .map(|it| it.name.to_string())
+            .collect::<Vec<_>>()
+            .join(", ");
+        if let Some(name) = name.filter(|_| !histories.is_empty()) {
+            histories.retain(|it| it.name.to_string() == name || name.parse() == Ok(it.name.generation));
+            let only = histories.pop().filter(|_| histories.is_empty());
+            return only.ok_or(Error::NoSuchHistory {
+                name: name.to_owned(),
+                names,
+            });
+        }
+        let newest = histories.pop().ok_or(Error::Empty)?;
+        let Some(older) = histories.pop() else {
+            return Ok(newest);
+        };
+        // The older one may be unreadable because its key was replaced.
+        let end = older.head().ok().flatten().map_or(0, |head| head.secs);
+        match newest
+            .catalog()?
+            .bases
+            .first()
+            .is_some_and(|base| base.name.secs >= end)
+        {
+            true => Ok(newest),
+            false => Err(Error::Ambiguous { names }),
+        }
+    }
+
+    /// Checks that objects can be listed, written and read, and are never overwritten. `id` tells callers apart. Returns
+    /// the error of the removal, which an archive can do without.
+    pub fn probe(&self, id: u64) -> Result<Option<Error>, Error> {
+        let (name, content) = (format!("{PROBE}{id:x}"), self.keys()?.seal(&[])?);
+        if self.histories()?.is_empty() {
+            self.check_no_other_files()?;
+        }
+        self.bucket.create(&name, content.clone())?;
+        let overwrites = self.bucket.create(&name, content)?;
+        let read: Result<Option<Bytes>, Error> = self.bucket.get(&name);
+        let removed = self.bucket.remove(std::slice::from_ref(&name));
+        match (overwrites, read?) {
+            (true, _) => Err(Error::Overwrites),
+            (false, None) => Err(Error::Missing(name)),
+            (false, Some(_)) => Ok(removed.err()),
+        }
+    }
+
+    fn check_no_other_files(&self) -> Result<(), Error> {
+        // File systems and volumes bring directories of their own.
+        let is_other = |name: &String| {
+            !(name.starts_with(PROBE)
+                || name.starts_with('.')
+                || name == "lost+found"
+                || HistoryName::parse(name).is_some())
+        };
+        let other = self.bucket.top_level()?.into_iter().find(is_other);
+        other.map_or(Ok(()), |name| Err(Error::OtherFiles(name)))
+    }
+
+    fn keys(&self) -> Result<Keys, Error> {
+        self.key_file.as_deref().map_or(Ok(Keys::default()), Keys::read)
+    }
+}

@@ -1,0 +1,79 @@
+//! The parts of a running member that archiving needs.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use store::{Snapshot, Store};
+use timeline::Timeline;
+
+use crate::Error;
+
+pub struct Member<'a> {
+    pub id: u64,
+    pub cluster_id: u64,
+    /// The identity of its history, if it has one.
+    pub history_id: Option<u64>,
+    /// When its history began, in seconds since 1970. 0 if that is not known.
+    pub founded_secs: i64,
+    /// It must be [held](Store::hold) since it was opened.
+    pub store: &'a Store,
+    /// It must be locked while the commit for a mark is read.
+    pub timeline: &'a Mutex<Timeline>,
+    /// Waits until all entries are applied that were committed before the call. Returns false if that fails.
+    pub catch_up: &'a dyn Fn() -> bool,
+    /// Whether this member has a connection to another one.
+    pub is_connected: &'a dyn Fn(u64) -> bool,
+    /// Called between the steps of long work. It may pause, and returns false to end the work.
+    pub proceed: &'a dyn Fn() -> bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// Since 1970.
+    pub secs: i64,
+    /// By a clock that never jumps.
+    pub uptime: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// The time between two uploads.
+    pub interval: Duration,
+    pub retention: Duration,
+    /// Bytes of changes after which a section or a part of a base ends.
+    pub section_bytes: usize,
+    /// The number of small objects that are worth merging.
+    pub merged_objects: usize,
+}
+
+impl Settings {
+    pub fn new(interval: Duration, retention: Duration) -> Self {
+        Settings {
+            interval,
+            retention,
+            section_bytes: 8 << 20,
+            merged_objects: 50,
+        }
+    }
+
+    /// The time for which a member relies on the end of the archive that it has seen.
+    pub(crate) fn head_validity(&self) -> Duration {
+        self.interval.saturating_mul(30)
+    }
+
+    /// The time between two rounds of upkeep. Merged sections are removed a round later. By then no uploader relies on
+    /// their names being taken.
+    pub(crate) fn upkeep_period(&self) -> Duration {
+        self.head_validity().saturating_mul(2)
+    }
+}
+
+impl Member<'_> {
+    pub(crate) fn snapshot(&self) -> Result<Snapshot, Error> {
+        self.store.snapshot().map_err(Error::of_store)
+    }
+
+    pub(crate) fn step(&self) -> Result<(), Error> {
+        (self.proceed)().then_some(()).ok_or(Error::Interrupted)
+    }
+}

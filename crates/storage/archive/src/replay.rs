@@ -1,0 +1,388 @@
+//! Reads a base and the sections after it, up to a moment. Every event is checked before it is passed on.
+
+use mvcc::KvFields;
+use proto::keelson::v1::{ArchiveReadRequest, ArchiveReadResponse};
+use timeline::{Mark, Nearest};
+use types::{KeyRange, Revision};
+
+use crate::catalog::{Base, Catalog, Changes};
+use crate::format::{Kind, Position, Section};
+use crate::{Error, History, Span};
+
+/// Objects that are fetched and decrypted at the same time.
+const PARALLEL_READS: usize = 4;
+/// Size at which a message of [`History::send_changes`] ends. gRPC's usual limit is 4 MiB.
+const MESSAGE_BYTES: usize = 256 << 10;
+
+/// A moment to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    Latest,
+    /// With the leases, users and roles as they were just before the next revision.
+    Revision(i64),
+    /// The start of a second since 1970.
+    Time(i64),
+}
+
+/// Gets the bytes that are read so far, and an upper limit for all. An error ends the reading.
+pub type Report<'a> = &'a mut dyn FnMut(u64, u64) -> Result<(), Error>;
+
+type Sink<'a> = &'a mut dyn FnMut(Kind) -> Result<(), Error>;
+
+/// The objects from which a moment can be read.
+pub(crate) struct Plan {
+    pub catalog: Catalog,
+    /// Each one would do. The newest is the fastest.
+    pub bases: Vec<Base>,
+    pub last_sequence: u64,
+    pub target: Target,
+}
+
+impl History {
+    /// Finds the objects for a moment, or the nearest moments that have some.
+    pub(crate) fn plan(&self, target: Target) -> Result<Plan, Error> {
+        let (catalog, mut problems) = (self.catalog()?, Vec::new());
+        let spans = self.spans(&catalog, &mut problems)?;
+        let newest = spans.last().ok_or(Error::NoBase)?;
+        let outside = |target: Target| {
+            let wrong_key = problems.iter().find(|it| !it.is_damage());
+            wrong_key.cloned().unwrap_or_else(|| target.outside(&spans))
+        };
+        let target = match target {
+            // Restoring less than the archive has must be the caller's decision.
+            Target::Latest if newest.last_sequence < catalog.last_sequence() => return Err(outside(target)),
+            Target::Latest => Target::Revision(newest.last.revision),
+            target => target,
+        };
+        let has_target = |span: &&Span| target.cmp(span.first).is_ge() && target.cmp(span.last).is_le();
+        let span = spans
+            .iter()
+            .rev()
+            .find(has_target)
+            .ok_or_else(|| outside(target))?;
+        let is_before = |base: &&Base| target.cmp(base.mark()).is_ge();
+        let bases = span.bases.iter().filter(is_before).cloned().collect();
+        Ok(Plan {
+            catalog,
+            bases,
+            last_sequence: span.last_sequence,
+            target,
+        })
+    }
+
+    /// Passes the events up to the plan's target to `sink`. Returns the revision there, with the time of the last mark.
+    pub(crate) fn replay(
+        &self,
+        plan: &Plan,
+        base: &Base,
+        sink: Sink<'_>,
+        report: Report<'_>,
+    ) -> Result<Mark, Error> {
+        let needed = |catalog: &Catalog, after| -> Vec<Changes> {
+            catalog
+                .following(after)
+                .take_while(|it| after < plan.last_sequence && it.first <= plan.last_sequence)
+                .collect()
+        };
+        let mut objects = needed(&plan.catalog, base.name.sequence);
+        let (mut done, total) = (0, base.bytes() + objects.iter().map(|it| it.bytes).sum::<u64>());
+        let mut replay = Replay::new(base, plan.target, sink);
+        for numbers in base
+            .parts
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+            .chunks(PARALLEL_READS)
+        {
+            for (number, part) in numbers
+                .iter()
+                .zip(in_parallel(numbers, |number| self.read(&base.part(*number))))
+            {
+                replay.base_part(&self.path(&base.part(*number)), part?)?;
+                done += base.parts[number];
+                report(done, total)?;
+            }
+        }
+        let mut unreadable = Vec::new();
+        while !objects.is_empty() {
+            let next: Vec<Changes> = objects.drain(..objects.len().min(PARALLEL_READS)).collect();
+            for (changes, read) in next
+                .iter()
+                .zip(in_parallel(&next, |changes| self.read_changes(*changes)))
+            {
+                let sections = match read {
+                    // It may have been merged meanwhile, or its sources may still exist.
+                    Err(error) if error.is_damage() => {
+                        unreadable.push(*changes);
+                        let mut catalog = self.catalog()?;
+                        catalog.changes.retain(|it| !unreadable.contains(it));
+                        objects = needed(&catalog, replay.position.sequence);
+                        if objects.is_empty() {
+                            return Err(error);
+                        }
+                        break;
+                    }
+                    read => read?,
+                };
+                let name = self.path(&changes.to_string());
+                for section in sections
+                    .into_iter()
+                    .filter(|it| it.to.sequence <= plan.last_sequence)
+                {
+                    if let Some(reached) = replay.section(&name, section)? {
+                        return Ok(reached);
+                    }
+                }
+                done = total.min(done + changes.bytes);
+                report(done, total)?;
+            }
+        }
+        let missing = Changes::single(replay.position.sequence + 1);
+        match replay.position.sequence == plan.last_sequence {
+            true => replay.finish(),
+            false => Err(Error::Missing(self.path(&missing.to_string()))),
+        }
+    }
+
+    /// Yields the messages of the call `Archive.Read`. `send` returns false if the receiver is gone.
+    pub fn send_changes(
+        &self,
+        request: &ArchiveReadRequest,
+        send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
+    ) -> Result<(), Error> {
+        let plan = self.plan(match (request.revision, request.secs) {
+            (0, 0) => Target::Latest,
+            (0, secs) => Target::Time(secs),
+            (revision, _) => Target::Revision(revision),
+        })?;
+        let is_early =
+            |base: &&Base| request.since_revision == 0 || base.name.revision <= request.since_revision;
+        let base = plan
+            .bases
+            .iter()
+            .rev()
+            .find(is_early)
+            .or(plan.bases.first())
+            .ok_or(Error::NoBase)?;
+        let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
+        let empty = || ArchiveReadResponse {
+            first_revision: base.name.revision,
+            ..Default::default()
+        };
+        let (mut message, mut bytes) = (empty(), 0);
+        let send = std::cell::RefCell::new(|message| send(message).then_some(()).ok_or(Error::Interrupted));
+        let mut sink = |kind| {
+            match kind {
+                Kind::Change(mut change)
+                    if KvFields::parse(&change.kv).is_ok_and(|kv| range.contains(kv.key)) =>
+                {
+                    // The copy does not keep the whole object in memory.
+                    change.kv = change.kv.to_vec().into();
+                    bytes += change.kv.len() + size_of_val(&change);
+                    message.changes.push(change);
+                }
+                Kind::Mark(mark) => {
+                    bytes += size_of_val(&mark);
+                    message.marks.push(mark);
+                }
+                _ => {}
+            }
+            if bytes < MESSAGE_BYTES {
+                return Ok(());
+            }
+            bytes = 0;
+            send.borrow_mut()(std::mem::replace(&mut message, empty()))
+        };
+        // An empty message after each object shows whether the receiver is still there.
+        let reached = self.replay(&plan, base, &mut sink, &mut |_, _| send.borrow_mut()(empty()))?;
+        send.borrow_mut()(ArchiveReadResponse {
+            revision: reached.revision,
+            ..message
+        })
+    }
+}
+
+fn in_parallel<T: Sync, R: Send>(
+    items: &[T],
+    read: impl Fn(&T) -> Result<R, Error> + Sync,
+) -> Vec<Result<R, Error>> {
+    std::thread::scope(|scope| {
+        let read = &read;
+        let start = |item| std::thread::Builder::new().spawn_scoped(scope, move || read(item));
+        let threads: Vec<_> = items.iter().map(start).collect();
+        let results = threads.into_iter().map(|thread| {
+            thread
+                .map_err(Error::of_store)?
+                .join()
+                .unwrap_or(Err(Error::Interrupted))
+        });
+        results.collect()
+    })
+}
+
+impl Base {
+    fn mark(&self) -> Mark {
+        Mark {
+            secs: self.name.secs,
+            revision: self.name.revision,
+            index: 0,
+        }
+    }
+}
+
+impl Target {
+    /// Whether this moment is before or after a mark.
+    fn cmp(self, mark: Mark) -> std::cmp::Ordering {
+        match self {
+            Target::Latest => std::cmp::Ordering::Greater,
+            Target::Revision(revision) => revision.cmp(&mark.revision),
+            Target::Time(secs) => secs.cmp(&mark.secs),
+        }
+    }
+
+    fn outside(self, spans: &[Span]) -> Error {
+        self.between(
+            spans
+                .iter()
+                .rev()
+                .map(|span| span.last)
+                .find(|last| self.cmp(*last).is_gt()),
+            spans
+                .iter()
+                .map(|span| span.first)
+                .find(|first| self.cmp(*first).is_lt()),
+        )
+    }
+
+    fn between(self, before: Option<Mark>, after: Option<Mark>) -> Error {
+        let wanted = match self {
+            Target::Latest => "its last changes, which follow a gap or a missing object".to_owned(),
+            Target::Revision(revision) => format!("revision {revision}"),
+            Target::Time(secs) => moment::format(secs),
+        };
+        Error::Outside {
+            wanted,
+            nearest: Nearest { before, after },
+        }
+    }
+}
+
+struct Replay<'a> {
+    target: Target,
+    sink: Sink<'a>,
+    position: Position,
+    last_change: Revision,
+    revision: i64,
+    /// The last mark, or the base.
+    mark: Mark,
+    /// Table changes wait for the next event, which may show that they are later than the target.
+    rows: Vec<Kind>,
+}
+
+impl<'a> Replay<'a> {
+    fn new(base: &Base, target: Target, sink: Sink<'a>) -> Self {
+        Replay {
+            target,
+            sink,
+            position: Position::default(),
+            last_change: Revision::new(Revision::FIRST, u32::MAX),
+            revision: base.name.revision,
+            mark: base.mark(),
+            rows: Vec::new(),
+        }
+    }
+
+    fn base_part(&mut self, name: &str, sections: Vec<Section>) -> Result<(), Error> {
+        for section in sections {
+            self.position = section.to;
+            for event in section.events {
+                let kind = self.check(name, event.kind)?;
+                if self.last_change.main > self.revision {
+                    return Err(Error::damaged(name, "it has a later revision than its base"));
+                }
+                (self.sink)(kind)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the target's revision and time once it is reached.
+    fn section(&mut self, name: &str, section: Section) -> Result<Option<Mark>, Error> {
+        if section.to.sequence <= self.position.sequence {
+            return Ok(None);
+        }
+        if section.from != self.position || section.to.gap != section.from.gap {
+            return Err(Error::damaged(name, "it does not continue the object before it"));
+        }
+        for event in section.events {
+            match (self.check(name, event.kind)?, self.target) {
+                (Kind::Change(change), _) if !(0..=1).contains(&(change.main - self.revision)) => {
+                    return Err(Error::damaged(name, "a revision is missing"));
+                }
+                (Kind::Change(change), Target::Revision(last)) if change.main > last => {
+                    return self.finish().map(Some);
+                }
+                (Kind::Change(change), _) => {
+                    self.revision = change.main;
+                    self.pass_on(Kind::Change(change))?;
+                }
+                (Kind::Mark(mark), Target::Time(secs)) if mark.secs > secs => {
+                    let after = Mark {
+                        secs: mark.secs,
+                        revision: self.revision,
+                        index: 0,
+                    };
+                    return match self.revision == self.mark.revision {
+                        true => Ok(Some(Mark { secs, ..self.mark })),
+                        false => Err(self.target.between(Some(self.mark), Some(after))),
+                    };
+                }
+                (Kind::Mark(mark), target) => {
+                    self.mark = Mark {
+                        secs: mark.secs,
+                        revision: self.revision,
+                        index: 0,
+                    };
+                    self.pass_on(Kind::Mark(mark))?;
+                    if target == Target::Time(self.mark.secs) {
+                        return Ok(Some(self.mark));
+                    }
+                }
+                (row, _) => self.rows.push(row),
+            }
+        }
+        self.position = section.to;
+        Ok(None)
+    }
+
+    fn pass_on(&mut self, kind: Kind) -> Result<(), Error> {
+        self.rows.drain(..).chain([kind]).try_for_each(&mut *self.sink)
+    }
+
+    fn finish(&mut self) -> Result<Mark, Error> {
+        if matches!(self.target, Target::Time(_)) && self.revision != self.mark.revision {
+            return Err(self.target.between(Some(self.mark), None));
+        }
+        self.rows.drain(..).try_for_each(&mut *self.sink)?;
+        Ok(Mark {
+            revision: self.revision,
+            ..self.mark
+        })
+    }
+
+    fn check(&mut self, name: &str, kind: Option<Kind>) -> Result<Kind, Error> {
+        let is_valid = match &kind {
+            Some(Kind::Change(change)) => {
+                let rev = Revision::new(change.main, change.sub);
+                let fits =
+                    |kv: KvFields<'_>| !kv.key.is_empty() && (change.tombstone || kv.mod_rev == rev.main);
+                rev > std::mem::replace(&mut self.last_change, rev)
+                    && KvFields::parse(&change.kv).is_ok_and(fits)
+            }
+            Some(Kind::Row(row)) => row.table().is_some(),
+            _ => true,
+        };
+        kind.filter(|_| is_valid)
+            .ok_or_else(|| Error::damaged(name, "it has an invalid event"))
+    }
+}

@@ -1,0 +1,163 @@
+//! Loads a moment of a history into a temporary store, from which a backup can be written.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use disk::Disk;
+use mvcc::{Batch, Head, KvFields, Table};
+use prost::Message;
+use proto::leasepb::Lease;
+use proto::storepb::Commit;
+use store::{Snapshot, Store, Tables};
+use timeline::Mark;
+use types::Revision;
+
+use crate::catalog::Base;
+use crate::format::Kind;
+use crate::replay::Plan;
+use crate::{Error, History, Report, Target};
+
+/// The row of table `meta` with the newest history that the archive had at the restore. It permits a cluster to add the
+/// next one.
+pub(crate) const ORIGIN_ROW: &[u8] = b"keelsonArchiveOrigin";
+
+/// For a lease that was granted and ended while no member could archive table changes one by one.
+const UNKNOWN_TTL_SECS: i64 = 60;
+
+pub struct Restore<'a> {
+    pub target: Target,
+    pub disk: Arc<dyn Disk>,
+    /// An empty directory for the store. The caller removes it.
+    pub dir: &'a Path,
+    /// Whether to drop all earlier revisions. Otherwise those are kept that the cluster had then.
+    pub compacts: bool,
+}
+
+pub struct Restored {
+    pub snapshot: Snapshot,
+    /// The revision, and the last time that the archive has before the moment.
+    pub reached: Mark,
+    /// The errors of newer bases than the one that was used.
+    pub damage: Vec<Error>,
+}
+
+impl History {
+    pub fn restore(&self, restore: &Restore<'_>, report: Report<'_>) -> Result<Restored, Error> {
+        let plan = self.plan(restore.target)?;
+        let mut damage: Vec<Error> = Vec::new();
+        for base in plan.bases.iter().rev() {
+            match self.load(restore, &plan, base, report) {
+                Ok((snapshot, reached)) => {
+                    return Ok(Restored {
+                        snapshot,
+                        reached,
+                        damage,
+                    });
+                }
+                // An older base does not help with damaged changes.
+                Err(error) if error.is_damage() && error.to_string().contains(&base.name.to_string()) => {
+                    damage.push(error)
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Err(damage.into_iter().next().unwrap_or(Error::NoBase))
+    }
+
+    fn load(
+        &self,
+        restore: &Restore<'_>,
+        plan: &Plan,
+        base: &Base,
+        report: Report<'_>,
+    ) -> Result<(Snapshot, Mark), Error> {
+        let options = store::Options {
+            compression: false,
+            ..store::Options::default()
+        };
+        let (store, empty) =
+            Store::open(restore.disk.clone(), restore.dir, options).map_err(Error::of_store)?;
+        let (mut load, mut tables) = (store.load().map_err(Error::of_store)?, Tables::new());
+        let mut sink = |kind| match kind {
+            Kind::Change(it) => load
+                .push_change(Revision::new(it.main, it.sub), it.tombstone, &it.kv)
+                .map_err(Error::of_store),
+            other => {
+                other.apply_to(&mut tables);
+                Ok(())
+            }
+        };
+        let reached = self.replay(plan, base, &mut sink, report)?;
+
+        // Alarms are about the disks of members that the new cluster does not have.
+        tables.remove(&Table::Alarm);
+        let newest = self
+            .archive
+            .histories()?
+            .pop()
+            .map_or(self.name, |newest| newest.name);
+        let meta = tables.entry(Table::Meta).or_default();
+        meta.insert(ORIGIN_ROW.into(), newest.to_string().into());
+        let compacted = meta
+            .get(Head::SCHEDULED_COMPACT)
+            .and_then(|row| Revision::from_bolt_key(row));
+        let commit = Commit {
+            applied_index: 1,
+            term: 1,
+            conf_state: None,
+            revision: reached.revision,
+            compact_revision: match restore.compacts {
+                true => reached.revision,
+                false => compacted.map_or(-1, |it| it.main.clamp(-1, reached.revision)),
+            },
+        };
+        let mut batch = Batch::default();
+        for (table, rows) in &tables {
+            rows.iter()
+                .for_each(|(key, value)| batch.table(commit.revision, *table, key, Some(value)));
+        }
+        load.push(&batch.seal(commit.clone())).map_err(Error::of_store)?;
+        load.finish()
+            .and_then(|loaded| loaded.adopt(&empty.mvcc))
+            .map_err(Error::of_store)?;
+
+        for id in unknown_leases(&store, &empty.mvcc, &tables)? {
+            let row = Lease {
+                id,
+                ttl: UNKNOWN_TTL_SECS,
+                remaining_ttl: 0,
+            };
+            batch.table(
+                commit.revision,
+                Table::Lease,
+                &id.to_be_bytes(),
+                Some(&row.encode_to_vec()),
+            );
+        }
+        store.append(batch.seal(commit));
+        Ok((store.snapshot().map_err(Error::of_store)?, reached))
+    }
+}
+
+/// The leases of current keys that the tables lack. Without them, these keys would never expire.
+fn unknown_leases(store: &Store, mvcc: &Arc<mvcc::Mvcc>, tables: &Tables) -> Result<BTreeSet<i64>, Error> {
+    let (snapshot, view) = (store.snapshot().map_err(Error::of_store)?, mvcc.view());
+    let mut unknown = BTreeSet::new();
+    for change in snapshot.changes_with_lease() {
+        let change = change.map_err(Error::of_store)?;
+        let kv = KvFields::parse(&change.kv).map_err(Error::of_store)?;
+        let is_known = tables
+            .get(&Table::Lease)
+            .is_some_and(|rows| rows.contains_key(&kv.lease.to_be_bytes()[..]));
+        if !is_known
+            && view
+                .get(kv.key)
+                .map_err(Error::of_store)?
+                .is_some_and(|key| key.mod_rev == change.rev)
+        {
+            unknown.insert(kv.lease);
+        }
+    }
+    Ok(unknown)
+}

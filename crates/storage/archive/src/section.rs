@@ -1,0 +1,180 @@
+//! Builds the next section from a snapshot of the store.
+
+use mvcc::Table;
+use proto::keelson::v1::Mark;
+use store::{Changes, Snapshot};
+use types::{Index, Revision};
+
+use crate::format::{Event, Kind, LastChange, Position, Section, all_rows, rows_of};
+use crate::{Error, Member, Now};
+
+/// A last mark that is further in the future shows that a clock was wrong.
+const CLOCK_SKEW_MAX_SECS: i64 = 60;
+
+/// An event that is not a change. It follows the changes of `revision`.
+struct Placed {
+    revision: i64,
+    index: Index,
+    kind: Kind,
+}
+
+/// Whether the member has something that the archive lacks. Reads no files.
+pub(crate) fn has_news(member: &Member<'_>, head: &Position, now: Now) -> bool {
+    let commit = member.store.appended();
+    let has_rows = || {
+        member
+            .store
+            .rows_after(head.index)
+            .is_none_or(|rows| !rows.is_empty())
+    };
+    head.gap == 0
+        || commit.revision > head.revision
+        || commit.applied_index > head.index && has_rows()
+        || !head.is_timed && !marks(member, head, now).is_empty()
+}
+
+/// The section after `head`, which the snapshot must include. It is a gap if the store no longer has the next changes.
+pub(crate) fn next_section(
+    member: &Member<'_>,
+    snapshot: &Snapshot,
+    head: &Position,
+    bytes_max: usize,
+    now: Now,
+) -> Result<Section, Error> {
+    let to = Position {
+        sequence: head.sequence + 1,
+        uploader: member.id,
+        ..*head
+    };
+    let mut section = Section {
+        from: *head,
+        to,
+        ..Section::default()
+    };
+    match snapshot.all_changes_from(head.next()).filter(|_| head.gap > 0) {
+        Some(changes) => section.fill(member, snapshot, changes, bytes_max, now)?,
+        None => section.skip_to(snapshot, now)?,
+    }
+    Ok(section)
+}
+
+impl Section {
+    fn skip_to(&mut self, snapshot: &Snapshot, now: Now) -> Result<(), Error> {
+        let commit = snapshot.commit();
+        let last = snapshot.changes_from(Revision::new(commit.revision, 0)).last();
+        self.to = Position {
+            gap: self.to.sequence,
+            revision: commit.revision,
+            index: commit.applied_index,
+            last: last
+                .transpose()
+                .map_err(Error::of_store)?
+                .as_ref()
+                .map(LastChange::from),
+            secs: now.secs,
+            is_timed: false,
+            ..self.to
+        };
+        Ok(())
+    }
+
+    fn fill(
+        &mut self,
+        member: &Member<'_>,
+        snapshot: &Snapshot,
+        changes: Changes<'_>,
+        bytes_max: usize,
+        now: Now,
+    ) -> Result<(), Error> {
+        let commit = snapshot.commit();
+        let (placed, has_each_row) = rows_and_marks(member, snapshot, &self.from, now);
+        let mut placed = placed.into_iter().peekable();
+        let mut bytes = 0;
+        for change in changes {
+            let change = change.map_err(Error::of_store)?;
+            self.to.revision = change.rev.main - 1;
+            while let Some(event) = placed.next_if(|it| it.revision < change.rev.main) {
+                // Other members have other batches, so a batch counts only once all its rows are archived.
+                if has_each_row && placed.peek().is_none_or(|next| next.index > event.index) {
+                    self.to.index = event.index;
+                }
+                self.push(event.kind);
+            }
+            if bytes >= bytes_max {
+                return Ok(());
+            }
+            bytes += size_of::<Event>() + change.kv.len();
+            self.to.last = Some(LastChange::from(&change));
+            self.push(change.into());
+        }
+        placed.for_each(|event| self.push(event.kind));
+        (self.to.revision, self.to.index) = (commit.revision, commit.applied_index);
+        Ok(())
+    }
+
+    fn push(&mut self, kind: Kind) {
+        self.to.is_timed = matches!(kind, Kind::Mark(_));
+        if let Kind::Mark(mark) = &kind {
+            self.to.secs = mark.secs;
+        }
+        self.events.push(kind.into());
+    }
+}
+
+/// The table changes and marks between `head` and the snapshot, in order, and whether each table change is among them.
+/// If not, the tables are replaced at the end. Their leases also come first, because the changes may need them.
+fn rows_and_marks(
+    member: &Member<'_>,
+    snapshot: &Snapshot,
+    head: &Position,
+    now: Now,
+) -> (Vec<Placed>, bool) {
+    let (commit, tables) = (snapshot.commit(), snapshot.tables());
+    let place = |revision, index| {
+        move |kind| Placed {
+            revision,
+            index,
+            kind,
+        }
+    };
+    let rows = member.store.rows_after(head.index);
+    let has_each_row = rows.is_some();
+    let mut placed: Vec<Placed> = match rows {
+        Some(rows) => rows
+            .into_iter()
+            .map(|row| place(row.revision, row.index)(row.change.into()))
+            .collect(),
+        None => {
+            let leases = rows_of(tables, Table::Lease).map(place(head.revision, head.index));
+            leases
+                .chain(all_rows(tables).map(place(commit.revision, commit.applied_index)))
+                .collect()
+        }
+    };
+    placed.extend(marks(member, head, now));
+    placed.retain(|it| it.index <= commit.applied_index);
+    // The sort is stable, so a mark follows the rows of its batch.
+    placed.sort_by_key(|it| (it.index, it.revision));
+    (placed, has_each_row)
+}
+
+fn marks(member: &Member<'_>, head: &Position, now: Now) -> Vec<Placed> {
+    let after = if head.secs > now.secs + CLOCK_SKEW_MAX_SECS {
+        0
+    } else {
+        head.secs
+    };
+    let timeline = member.timeline.lock();
+    let marks = timeline.marks_after(after);
+    let later = marks.filter(|it| Revision::new(it.revision + 1, 0) >= head.next() && it.index >= head.index);
+    let place = |timeline::Mark {
+                     secs,
+                     revision,
+                     index,
+                 }| Placed {
+        revision,
+        index,
+        kind: Kind::Mark(Mark { secs, revision }),
+    };
+    later.map(place).collect()
+}

@@ -1,0 +1,287 @@
+//! The slow work on a history: bases, checks, merging and retention. It runs beside the [`Uploader`], on the same member.
+
+mod base;
+mod merge;
+mod retention;
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use proto::keelson::v1::ArchiveCheck;
+
+use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
+use crate::format::Section;
+use crate::uploader::End;
+use crate::{Error, History, Member, Now, Settings, Summary, Uploader};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const CHECK_PERIOD_SECS: i64 = 24 * 3600;
+/// The uploader of an idle cluster may be gone unnoticed. Any member does a check that is overdue by this time.
+const CHECK_GRACE_SECS: i64 = 3600;
+/// A member that stands by lists the archive only for its metrics, once in this many periods.
+const STANDBY_PERIODS: u32 = 10;
+/// The number of intervals after which a failed round is repeated.
+const RETRY_INTERVALS: u32 = 5;
+
+pub struct Upkeep {
+    settings: Settings,
+    last_round: Option<Round>,
+    /// The objects that merged ones covered in the last round.
+    covered: Vec<Changes>,
+    /// Bases that retention has found damaged.
+    damaged_bases: Vec<BaseName>,
+    removal_failed_at: Option<Duration>,
+    rechecked_at: Option<Duration>,
+}
+
+#[derive(Clone, Copy)]
+struct Round {
+    at: Duration,
+    sequence: u64,
+    gap: u64,
+    is_uploader: bool,
+    /// Whether work is left even if no section is added.
+    is_unfinished: bool,
+    has_failed: bool,
+}
+
+impl Upkeep {
+    pub fn new(settings: Settings) -> Self {
+        Upkeep {
+            settings,
+            last_round: None,
+            covered: Vec::new(),
+            damaged_bases: Vec::new(),
+            removal_failed_at: None,
+            rechecked_at: None,
+        }
+    }
+
+    /// Does a round of work if one is due, and returns the state of the history after it.
+    pub fn step(
+        &mut self,
+        member: &Member<'_>,
+        uploader: &Mutex<Uploader>,
+        now: Now,
+    ) -> Result<Option<Summary>, Error> {
+        let end = uploader.lock().end();
+        let Some(end) = end.filter(|end| end.position.gap > 0 && self.is_due(member, end, now)) else {
+            return Ok(None);
+        };
+        let result = self.round(member, uploader, &end, now);
+        let has_failed_check = |it: &Summary| it.last_check.as_ref().is_some_and(|it| !it.failure.is_empty());
+        self.last_round = Some(Round {
+            at: now.uptime,
+            sequence: end.position.sequence,
+            gap: end.position.gap,
+            is_uploader: end.position.uploader == member.id,
+            is_unfinished: !self.covered.is_empty() || result.as_ref().is_ok_and(has_failed_check),
+            has_failed: result.is_err(),
+        });
+        result.map(Some)
+    }
+
+    fn is_due(&self, member: &Member<'_>, end: &End, now: Now) -> bool {
+        let Some(last) = self.last_round else {
+            return true;
+        };
+        let (period, is_uploader) = (self.settings.upkeep_period(), end.position.uploader == member.id);
+        let pause = if last.has_failed {
+            self.settings.interval.saturating_mul(RETRY_INTERVALS)
+        } else if is_uploader && (end.position.gap != last.gap || !last.is_uploader) {
+            Duration::ZERO
+        } else if end.position.sequence == last.sequence && !last.is_unfinished {
+            HOUR.min(self.settings.retention).max(period)
+        } else {
+            period.saturating_mul(if is_uploader { 1 } else { STANDBY_PERIODS })
+        };
+        now.uptime - last.at >= pause
+    }
+
+    fn round(
+        &mut self,
+        member: &Member<'_>,
+        uploader: &Mutex<Uploader>,
+        end: &End,
+        now: Now,
+    ) -> Result<Summary, Error> {
+        let history = &end.history;
+        let mut catalog = history.catalog()?;
+        if catalog.last_sequence() < end.position.sequence {
+            uploader.lock().forget_end();
+            return Err(Error::Missing(
+                history.path(&Changes::single(end.position.sequence).to_string()),
+            ));
+        }
+        let since_check = catalog
+            .checks
+            .last()
+            .map(|check| now.secs.saturating_sub(check.secs));
+        let is_overdue = since_check.is_some_and(|secs| secs >= CHECK_PERIOD_SECS + CHECK_GRACE_SECS);
+        if end.position.uploader != member.id && !is_overdue {
+            self.covered.clear();
+            return history.summary_of(&catalog);
+        }
+        // The result of the last check may be in the future, if a clock was wrong.
+        let is_check_due = since_check.is_none_or(|secs| secs.saturating_abs() >= CHECK_PERIOD_SECS);
+        let may_recheck = self.rechecked_at.is_none_or(|at| now.uptime - at >= HOUR);
+        let rechecks = may_recheck && catalog.checks.last().is_some_and(|check| check.has_failed);
+        if base::is_due(history, &catalog, &end.position, &self.settings, now)? {
+            base::write(member, uploader, &catalog, &self.settings, now)?;
+            catalog = history.catalog()?;
+        }
+        if is_check_due || rechecks {
+            self.rechecked_at = rechecks.then_some(now.uptime).or(self.rechecked_at);
+            self.check(member, uploader, now)?;
+            catalog = history.catalog()?;
+        }
+        let has_removed = self.remove(member, history, &catalog, now)?;
+        if merge::merge(member, history, &catalog, &self.settings)? || has_removed {
+            catalog = history.catalog()?;
+        }
+        self.covered = merge::covered(&catalog);
+        history.summary_of(&catalog)
+    }
+
+    /// Reads the archive as a restore would, compares the result with the store, and records the outcome. If the
+    /// comparison fails, a new base follows.
+    pub fn check(
+        &mut self,
+        member: &Member<'_>,
+        uploader: &Mutex<Uploader>,
+        now: Now,
+    ) -> Result<ArchiveCheck, Error> {
+        match self.check_newest_base(member, uploader, now) {
+            Err(Error::NoBase) => self.check_newest_base(member, uploader, now),
+            result => result,
+        }
+    }
+
+    /// If there is no base to check, this writes one instead.
+    fn check_newest_base(
+        &mut self,
+        member: &Member<'_>,
+        uploader: &Mutex<Uploader>,
+        now: Now,
+    ) -> Result<ArchiveCheck, Error> {
+        let (
+            snapshot,
+            End {
+                history, position, ..
+            },
+        ) = uploader.lock().align(member, now)?;
+        let catalog = history.catalog()?;
+        let is_written = |base: &&Base| {
+            base.last_part.is_some() && (position.gap..=position.sequence).contains(&base.name.sequence)
+        };
+        let Some(base) = catalog.bases.iter().rev().find(is_written) else {
+            base::write(member, uploader, &catalog, &self.settings, now)?;
+            return Err(Error::NoBase);
+        };
+        let compare = || {
+            if let Some(number) = base.missing_part() {
+                return Err(Error::Missing(history.path(&base.part(number))));
+            }
+            history.compare(member, &catalog, base, (&snapshot, position.sequence))?;
+            verify_skipped(member, &history, &catalog, base)
+        };
+        let failure = match compare() {
+            Ok(()) => String::new(),
+            Err(
+                error @ (Error::Missing(_)
+                | Error::Damaged { .. }
+                | Error::Differs { .. }
+                | Error::WrongKey { .. }),
+            ) => error.to_string(),
+            Err(error) => return Err(error),
+        };
+        drop(snapshot);
+        let name = CheckName {
+            secs: now.secs,
+            base: base.name,
+            has_failed: !failure.is_empty(),
+        };
+        history.create(
+            &name.to_string(),
+            vec![Section {
+                to: position,
+                failure: failure.clone(),
+                ..Section::default()
+            }],
+        )?;
+        if name.has_failed {
+            tracing::error!(
+                error = failure,
+                "the check of the archive has failed; a new base follows"
+            );
+            base::write(member, uploader, &catalog, &self.settings, now)?;
+        } else {
+            tracing::info!(
+                revision = position.revision,
+                "the archive restores what the store has"
+            );
+        }
+        self.last_round = self.last_round.map(|last| Round {
+            is_unfinished: true,
+            ..last
+        });
+        Ok(ArchiveCheck {
+            secs: now.secs,
+            revision: position.revision,
+            failure,
+        })
+    }
+
+    /// Removes covered and outdated objects. Returns whether there were any.
+    fn remove(
+        &mut self,
+        member: &Member<'_>,
+        history: &History,
+        catalog: &Catalog,
+        now: Now,
+    ) -> Result<bool, Error> {
+        if self
+            .removal_failed_at
+            .is_some_and(|at| now.uptime - at < HOUR.min(self.settings.retention))
+        {
+            return Ok(false);
+        }
+        let cutoff = now
+            .secs
+            .saturating_sub_unsigned(self.settings.retention.as_secs());
+        let mut groups = retention::outdated(member, history, catalog, cutoff, now, &mut self.damaged_bases)?;
+        groups.push(merge::removable(history, catalog, &self.covered)?);
+        let has_any = groups.iter().any(|group| !group.is_empty());
+        if let Err(error) = groups.into_iter().try_for_each(|group| history.remove(group)) {
+            self.removal_failed_at = Some(now.uptime);
+            tracing::warn!(
+                %error,
+                cure = "permit deletions, or remove old objects by a rule of the bucket",
+                "cannot remove old objects from the archive; it keeps growing"
+            );
+        }
+        Ok(has_any)
+    }
+}
+
+/// Reads the sections before `base` that no check has read. After a failed one, their damage is known already.
+fn verify_skipped(
+    member: &Member<'_>,
+    history: &History,
+    catalog: &Catalog,
+    base: &Base,
+) -> Result<(), Error> {
+    let Some(last_check) = catalog.checks.last().filter(|check| !check.has_failed) else {
+        return Ok(());
+    };
+    let skipped = catalog
+        .following(last_check.base.sequence)
+        .take_while(|it| it.last <= base.name.sequence);
+    for changes in skipped {
+        match history.read_changes(changes) {
+            Ok(_) | Err(Error::WrongKey { .. }) => member.step()?,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! Decides when a history needs a new base, and writes it.
+
+use parking_lot::Mutex;
+
+use crate::catalog::{BaseName, Catalog};
+use crate::format::{Event, Kind, Position, Section, all_rows};
+use crate::{Error, History, Member, Now, Settings, Uploader};
+
+/// With changes of this many sections' size, a restore takes some seconds even if the base is small.
+const SECTIONS_MIN: u64 = 32;
+const AGE_MAX_SECS: u64 = 24 * 3600;
+
+/// Whether the newest base does not lead to the head, is slow to restore from, or keeps old objects from being removed.
+pub(super) fn is_due(
+    history: &History,
+    catalog: &Catalog,
+    head: &Position,
+    settings: &Settings,
+    now: Now,
+) -> Result<bool, Error> {
+    let Some(base) = catalog.complete_bases().next_back() else {
+        return Ok(true);
+    };
+    let name = base.name;
+    let has_failed = catalog
+        .checks
+        .iter()
+        .any(|check| check.has_failed && check.base == name);
+    let bytes: u64 = catalog
+        .following(name.sequence)
+        .map(|changes| changes.bytes)
+        .sum();
+    // One section may follow only for the time of the base.
+    let has_changes = head.revision > name.revision || head.sequence > name.sequence + 1;
+    let is_old = now.secs.abs_diff(name.secs) > AGE_MAX_SECS.min(settings.retention.as_secs() / 2);
+    if has_failed
+        || name.sequence < head.gap
+        || catalog.reach(name.sequence) < head.sequence
+        || bytes > base.bytes().max(SECTIONS_MIN * settings.section_bytes as u64)
+        || (has_changes && is_old)
+    {
+        return Ok(true);
+    }
+    // After the key was replaced, the new one alone has to restore the latest revision.
+    match history.read_with(
+        &history.archive.keys()?.current(),
+        &base.part(base.last_part.unwrap_or(0)),
+    ) {
+        Err(Error::WrongKey { .. } | Error::Damaged { .. }) => Ok(true),
+        read => read.map(|_| false),
+    }
+}
+
+pub(super) fn write(
+    member: &Member<'_>,
+    uploader: &Mutex<Uploader>,
+    catalog: &Catalog,
+    settings: &Settings,
+    now: Now,
+) -> Result<(), Error> {
+    let (snapshot, end) = uploader.lock().align(member, now)?;
+    let same_section = catalog
+        .bases
+        .iter()
+        .filter(|base| base.name.sequence == end.position.sequence);
+    let name = BaseName {
+        sequence: end.position.sequence,
+        secs: same_section.map(|base| base.name.secs).fold(now.secs, i64::max) + 1,
+        revision: end.position.revision,
+        member: member.id,
+    };
+    let mut number = 0;
+    let mut upload = |events, is_last| {
+        let part = name.part(number, is_last);
+        number += 1;
+        let is_new = end.history.create(
+            &part,
+            vec![Section {
+                to: end.position,
+                events,
+                ..Section::default()
+            }],
+        )?;
+        // A request may have been repeated after its response was lost. No other member uses this name.
+        match is_new {
+            true => Ok(()),
+            false => end.history.read(&part).map(drop),
+        }
+    };
+    let mut events: Vec<Event> = all_rows(snapshot.tables()).map(Event::from).collect();
+    let mut bytes = 0;
+    for change in snapshot.changes() {
+        let change = change.map_err(Error::of_store)?;
+        bytes += size_of::<Event>() + change.kv.len();
+        events.push(Kind::from(change).into());
+        if bytes >= settings.section_bytes {
+            upload(std::mem::take(&mut events), false)?;
+            bytes = 0;
+        }
+        member.step()?;
+    }
+    upload(events, false)?;
+    // The last part is empty, so that it is cheap to find out with which key a base was written.
+    upload(Vec::new(), true)?;
+    tracing::info!(
+        revision = name.revision,
+        parts = number,
+        "added a base to the archive"
+    );
+    Ok(())
+}
