@@ -28,6 +28,12 @@ pub enum HashError {
 /// Hashes the keys in a file up to a revision; 0 is the newest. `report` gets the progress of building the
 /// index.
 pub fn hash_kv(disk: &dyn Disk, path: &Path, revision: i64, report: Report<'_>) -> Result<HashKv, HashError> {
+    let mvcc = open_keys(disk, path, report)?;
+    mvcc.hash_kv(revision).map_err(HashError::Range)
+}
+
+/// Builds the key index of a file. The values stay in the file, which the result keeps open.
+pub fn open_keys(disk: &dyn Disk, path: &Path, report: Report<'_>) -> Result<Arc<Mvcc>, ImportError> {
     let source = Source::open(disk, path)?;
     let commit = source.take_commit(&mut source.tables()?, &LogPosition::default())?;
     let compacted = commit.compact_revision;
@@ -57,7 +63,7 @@ pub fn hash_kv(disk: &dyn Disk, path: &Path, revision: i64, report: Report<'_>) 
     let current = commit.revision.max(last.main).max(compacted);
     let mvcc = Mvcc::new(index, Arc::new(FileValues(source)), current, compacted);
     mvcc.set_bump_row(bump_row);
-    mvcc.hash_kv(revision).map_err(HashError::Range)
+    Ok(mvcc)
 }
 
 impl Source {

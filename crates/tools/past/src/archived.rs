@@ -1,0 +1,91 @@
+//! The changes of a selection in an archive, read directly or through a member.
+
+use client::Client;
+use proto::keelson::v1::{ArchiveReadRequest, ArchiveReadResponse};
+use tokio::sync::mpsc;
+
+use crate::cluster::ArchiveStream;
+use crate::{ArchiveLocation, Error, Moment, Selection};
+
+/// Messages that are read ahead of their consumer.
+pub const QUEUED_MAX: usize = 2;
+
+pub struct Archived {
+    messages: Messages,
+    is_complete: bool,
+}
+
+enum Messages {
+    Member(Box<ArchiveStream>),
+    Bucket(mpsc::Receiver<Result<ArchiveReadResponse, Error>>),
+}
+
+/// The request for the changes up to a moment. With `since_revision` 0, only the state at the moment is complete.
+pub fn request(selection: &Selection, until: Moment, since_revision: i64) -> ArchiveReadRequest {
+    let (revision, secs) = match until {
+        Moment::Latest => (0, 0),
+        Moment::Revision(revision) => (revision, 0),
+        // In the request, 0 would stand for the end of the archive.
+        Moment::Time(secs) => (0, secs.max(1)),
+    };
+    ArchiveReadRequest {
+        key: selection.key.clone(),
+        range_end: selection.range_end.clone(),
+        revision,
+        secs,
+        since_revision,
+    }
+}
+
+impl Archived {
+    /// Returns `None` if no member has an archive.
+    pub async fn of_cluster(client: &Client, request: &ArchiveReadRequest) -> Result<Option<Self>, Error> {
+        let stream = ArchiveStream::open(client, request).await?;
+        Ok(stream.map(|stream| Archived::new(Messages::Member(Box::new(stream)))))
+    }
+
+    pub fn at(location: &ArchiveLocation, request: ArchiveReadRequest) -> Self {
+        let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+        let location = location.clone();
+        drop(tasks::run_blocking(move || {
+            let mut send = |message| sender.blocking_send(Ok(message)).is_ok();
+            if let Err(error) = read(location, &request, &mut send) {
+                let _ = sender.blocking_send(Err(error.into()));
+            }
+        }));
+        Archived::new(Messages::Bucket(receiver))
+    }
+
+    fn new(messages: Messages) -> Self {
+        Archived {
+            messages,
+            is_complete: false,
+        }
+    }
+
+    /// Returns `None` only after the message that has the revision of the moment. A part of the changes would look like a
+    /// state in which the other keys don't exist.
+    pub async fn next(&mut self) -> Result<Option<ArchiveReadResponse>, Error> {
+        let message = match &mut self.messages {
+            Messages::Member(stream) => stream.next().await?,
+            Messages::Bucket(receiver) => receiver.recv().await.transpose()?,
+        };
+        match &message {
+            Some(message) => self.is_complete = message.revision > 0,
+            None if self.is_complete => {}
+            None => return Err(Error::Archive("the archive was not read to its end".into())),
+        }
+        Ok(message)
+    }
+}
+
+fn read(
+    location: ArchiveLocation,
+    request: &ArchiveReadRequest,
+    send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
+) -> Result<(), archive::Error> {
+    let archive = archive::Archive::new(bucket::open(&location.url)?, location.key_file);
+    archive
+        .history(location.history.as_deref())?
+        .send_changes(request, send)
+}

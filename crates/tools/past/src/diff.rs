@@ -1,0 +1,104 @@
+//! The keys that differ between two states: a merge of their sorted pages.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use proto::mvccpb::KeyValue;
+
+use crate::kubernetes::Inventory;
+use crate::{Error, Pages, State};
+
+/// A key whose existence, value or lease differs. At least one side exists.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Difference {
+    pub key: Bytes,
+    pub before: Option<KeyValue>,
+    pub after: Option<KeyValue>,
+}
+
+impl Difference {
+    /// The newer of the values.
+    pub fn value(&self) -> &[u8] {
+        let kv = self.after.as_ref().or(self.before.as_ref());
+        kv.map_or(&[], |kv| &kv.value)
+    }
+}
+
+pub struct Diff {
+    before: Side,
+    after: Side,
+    /// Set if the selection is a namespace of Kubernetes.
+    pub(crate) inventory: Option<Inventory>,
+    recreated: u64,
+}
+
+impl Diff {
+    /// Both states must have the same selection.
+    pub async fn new(before: &State, after: &State) -> Result<Diff, Error> {
+        Ok(Diff {
+            before: Side::of(before),
+            after: Side::of(after),
+            inventory: Inventory::of(before).await?,
+            recreated: 0,
+        })
+    }
+
+    /// The next difference in key order, or `None` after the last one.
+    pub async fn next(&mut self) -> Result<Option<Difference>, Error> {
+        loop {
+            let (order, key) = match (self.before.peek().await?, self.after.peek().await?) {
+                (None, None) => return Ok(None),
+                (Some(before), None) => (Ordering::Less, before.clone()),
+                (None, Some(after)) => (Ordering::Greater, after.clone()),
+                (Some(before), Some(after)) => (before.cmp(after), before.min(after).clone()),
+            };
+            let before = order.is_le().then(|| self.before.page.pop_front()).flatten();
+            let after = order.is_ge().then(|| self.after.page.pop_front()).flatten();
+            if content(&before) == content(&after) {
+                continue;
+            }
+            let is_recreated = |inventory: &Inventory| {
+                let mut sides = before.iter().chain(&after);
+                sides.any(|kv| inventory.is_recreated(kv))
+            };
+            match self.inventory.as_ref().is_some_and(is_recreated) {
+                true => self.recreated += 1,
+                false => return Ok(Some(Difference { key, before, after })),
+            }
+        }
+    }
+
+    /// The number of differences so far that were skipped, because controllers of Kubernetes create these objects.
+    pub fn recreated(&self) -> u64 {
+        self.recreated
+    }
+}
+
+fn content(kv: &Option<KeyValue>) -> Option<(&Bytes, i64)> {
+    kv.as_ref().map(|kv| (&kv.value, kv.lease))
+}
+
+struct Side {
+    pages: Pages,
+    page: VecDeque<KeyValue>,
+}
+
+impl Side {
+    fn of(state: &State) -> Self {
+        Side {
+            pages: state.pages(false),
+            page: VecDeque::new(),
+        }
+    }
+
+    /// The next key.
+    async fn peek(&mut self) -> Result<Option<&Bytes>, Error> {
+        while self.page.is_empty()
+            && let Some(page) = self.pages.next().await?
+        {
+            self.page = page.kvs.into();
+        }
+        Ok(self.page.front().map(|kv| &kv.key))
+    }
+}

@@ -1,0 +1,91 @@
+//! Why the past could not be read or restored.
+
+use std::io;
+use std::path::PathBuf;
+
+use thiserror::Error;
+use timeline::{Mark, Nearest};
+use types::ErrorKind;
+
+#[derive(Debug, Error)]
+pub enum Error {
+    #[error(transparent)]
+    Client(#[from] client::Error),
+    /// The cluster has compacted the moment, and none of the members that can be reached has an archive.
+    #[error("{}", ErrorKind::Compacted.text())]
+    Compacted,
+    #[error("the cluster does not record the times of revisions")]
+    ClusterWithoutTimes,
+    #[error("{} has no times of revisions", .0.display())]
+    PathWithoutTimes(PathBuf),
+    #[error("the revision at {} is not known{}", moment::format(*secs), nearest_text(nearest))]
+    UnknownTime { secs: i64, nearest: Nearest },
+    #[error("{} has the revisions from {first} to {last}, but not {revision}", path.display())]
+    NotInPath {
+        path: PathBuf,
+        revision: i64,
+        first: i64,
+        last: i64,
+    },
+    /// A backup or a data directory can't be read. The text names it.
+    #[error("{0}")]
+    Path(String),
+    /// The archive can't be read, or does not have the moment.
+    #[error("{0}")]
+    Archive(String),
+    #[error("cannot read the keys: {0}")]
+    Read(String),
+    #[error("cannot use temporary files in {}: {}", std::env::temp_dir().display(), .0)]
+    Temporary(#[from] io::Error),
+    #[error("no deletion of the namespace {0} was found")]
+    NoDeletion(String),
+    #[error(
+        "the namespace {0} is stored encrypted or in an unknown format, so the start of its deletion is not known"
+    )]
+    OpaqueNamespace(String),
+}
+
+fn nearest_text(nearest: &Nearest) -> String {
+    let text = |mark: &Mark| format!("{} (revision {})", moment::format(mark.secs), mark.revision);
+    match (&nearest.before, &nearest.after) {
+        (Some(before), Some(after)) => {
+            format!(
+                "; the nearest known times are {} and {}",
+                text(before),
+                text(after)
+            )
+        }
+        (Some(last), None) => format!("; the last known time is {}", text(last)),
+        (None, Some(first)) => format!("; the first known time is {}", text(first)),
+        (None, None) => String::new(),
+    }
+}
+
+impl From<tasks::Stopped> for Error {
+    fn from(_: tasks::Stopped) -> Self {
+        Error::Read("the thread has stopped".into())
+    }
+}
+
+impl From<archive::Error> for Error {
+    fn from(error: archive::Error) -> Self {
+        Error::Archive(error.to_string())
+    }
+}
+
+impl From<mvcc::RangeError> for Error {
+    fn from(error: mvcc::RangeError) -> Self {
+        Error::Read(error.to_string())
+    }
+}
+
+impl From<prost::DecodeError> for Error {
+    fn from(error: prost::DecodeError) -> Self {
+        Error::Read(error.to_string())
+    }
+}
+
+/// Whether the server has responded with this error of etcd's.
+pub fn is_kind(error: &client::Error, kind: ErrorKind) -> bool {
+    error.server_message() == Some(kind.text())
+}

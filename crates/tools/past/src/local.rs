@@ -1,0 +1,185 @@
+//! Keys that are read on this machine, with the server's own rules for ranges: those of a backup, of a data directory, or
+//! of a temporary store with the changes from an archive.
+//!
+//! Temporary directories are removed as soon as their files are open, so that no values stay behind if the process is killed.
+
+use std::fs::Permissions;
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use disk::RealDisk;
+use mvcc::{Batch, KvFields, Mvcc, RangeOptions, SortOrder, SortTarget, Wait};
+use prost::Message;
+use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, range_request};
+use proto::keelson::v1::ArchiveReadResponse;
+use proto::mvccpb::KeyValue;
+use proto::storepb::Commit;
+use store::Store;
+use tempfile::TempDir;
+use tokio::sync::mpsc;
+use types::{KeyRange, Revision};
+
+use crate::archived::{Archived, QUEUED_MAX};
+use crate::{Error, Moment, Selection};
+
+/// A backup or a data directory at one of its revisions.
+pub struct Copy {
+    pub mvcc: Arc<Mvcc>,
+    pub revision: i64,
+    /// Says which writes may be missing.
+    pub warning: Option<String>,
+}
+
+pub async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error> {
+    let wanted = match moment {
+        Moment::Latest => None,
+        Moment::Revision(revision) => Some(revision),
+        Moment::Time(_) => return Err(Error::PathWithoutTimes(path.to_owned())),
+    };
+    match path.metadata() {
+        Ok(found) if found.is_file() || found.is_dir() => {}
+        Ok(_) => return Err(Error::Path(format!("{} is not a regular file", path.display()))),
+        Err(_) if path.ends_with("snap/db") => {}
+        Err(error) => return Err(Error::Path(format!("cannot open {}: {error}", path.display()))),
+    }
+    let directory = private_directory()?;
+    let (original, scratch) = (path.to_owned(), directory.path().join("member"));
+    let copy = tasks::run_blocking(move || read_path(&original, &scratch)).await??;
+    let (first, last) = (copy.mvcc.compacted().max(Revision::FIRST), copy.revision);
+    match wanted.unwrap_or(last) {
+        revision if (first..=last).contains(&revision) => Ok(Copy { revision, ..copy }),
+        revision => Err(Error::NotInPath {
+            path: path.to_owned(),
+            revision,
+            first,
+            last,
+        }),
+    }
+}
+
+fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
+    let source = data_dir::source::Source::at(path);
+    let without_log = source.without_log();
+    let missing = without_log.is_some().then(|| "there is no member/wal".to_owned());
+    let backup = without_log.unwrap_or(source).read(scratch, SystemTime::now());
+    let backup = backup.map_err(|error| Error::Path(error.to_string()))?;
+    let mvcc = snapshot_db::open_keys(&RealDisk, &backup.file, &mut |_, _| {});
+    let mvcc = mvcc.map_err(|error| Error::Path(error.to_string()))?;
+    let warning = |why| {
+        let path = path.display();
+        format!("{path} was read without its raft log, so the last writes may be missing: {why}")
+    };
+    Ok(Copy {
+        revision: mvcc.current(),
+        mvcc,
+        warning: missing.or(backup.log_error).map(warning),
+    })
+}
+
+/// Returns the selected keys as they are after the last of the archived changes.
+pub async fn load(mut archived: Archived, selection: &Selection) -> Result<Arc<Mvcc>, Error> {
+    let directory = private_directory()?;
+    let (path, selection) = (directory.path().join("store"), selection.clone());
+    let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+    let loaded = tasks::run_blocking(move || write_store(&path, &selection, receiver));
+    while let Some(message) = archived.next().await? {
+        if sender.send(message).await.is_err() {
+            break;
+        }
+    }
+    drop(sender);
+    loaded.await?
+}
+
+fn write_store(
+    path: &Path,
+    selection: &Selection,
+    mut messages: mpsc::Receiver<ArchiveReadResponse>,
+) -> Result<Arc<Mvcc>, Error> {
+    let disk = Arc::new(disk::Unsynced(RealDisk));
+    let (store, empty) = Store::open(disk, path, store::Options::default()).map_err(io::Error::other)?;
+    let mut load = store.load().map_err(io::Error::other)?;
+    let (mut last, mut revision) = (Revision::new(Revision::FIRST, 0), 0);
+    while let Some(message) = messages.blocking_recv() {
+        revision = message.revision;
+        for change in message.changes {
+            let rev = Revision::new(change.main, change.sub);
+            let fields = KvFields::parse(&change.kv).ok().filter(|_| rev > last);
+            let damaged = || Error::Archive(format!("the archived change {rev} is damaged"));
+            if selection.contains(fields.ok_or_else(damaged)?.key) {
+                let pushed = load.push_change(rev, change.tombstone, &change.kv);
+                pushed.map_err(io::Error::other)?;
+            }
+            last = rev;
+        }
+    }
+    if revision < last.main {
+        return Err(Error::Archive("the archive was not read to its end".into()));
+    }
+    // With this compact revision, the key index has only the last change of each key.
+    let end = Batch::default().seal(Commit {
+        revision,
+        compact_revision: revision,
+        ..Commit::default()
+    });
+    let adopted = load.push(&end).and_then(|()| load.finish()?.adopt(&empty.mvcc));
+    adopted.map_err(io::Error::other)?;
+    Ok(empty.mvcc)
+}
+
+fn private_directory() -> io::Result<TempDir> {
+    let mut builder = tempfile::Builder::new();
+    builder
+        .prefix("etcdctl-")
+        .permissions(Permissions::from_mode(0o700));
+    builder.tempdir()
+}
+
+/// Responds to a request as a server would.
+pub fn range(mvcc: &Arc<Mvcc>, request: RangeRequest) -> Result<RangeResponse, Error> {
+    let options = RangeOptions {
+        revision: request.revision,
+        limit: request.limit,
+        order: match request.sort_order() {
+            range_request::SortOrder::None => SortOrder::None,
+            range_request::SortOrder::Ascend => SortOrder::Ascend,
+            range_request::SortOrder::Descend => SortOrder::Descend,
+        },
+        target: match request.sort_target() {
+            range_request::SortTarget::Key => SortTarget::Key,
+            range_request::SortTarget::Version => SortTarget::Version,
+            range_request::SortTarget::Create => SortTarget::Create,
+            range_request::SortTarget::Mod => SortTarget::Mod,
+            range_request::SortTarget::Value => SortTarget::Value,
+        },
+        keys_only: request.keys_only,
+        count_only: request.count_only,
+        min_mod: request.min_mod_revision,
+        max_mod: request.max_mod_revision,
+        min_create: request.min_create_revision,
+        max_create: request.max_create_revision,
+        ..RangeOptions::new(KeyRange::from_wire(request.key, request.range_end))
+    };
+    let result = mvcc.range(&options, Wait::Yes)?;
+    Ok(RangeResponse {
+        header: Some(header(result.revision)),
+        kvs: result
+            .kvs
+            .into_iter()
+            .map(KeyValue::decode)
+            .collect::<Result<_, _>>()?,
+        more: result.more,
+        count: result.count,
+    })
+}
+
+/// The header of a response that no member has sent.
+pub fn header(revision: i64) -> ResponseHeader {
+    ResponseHeader {
+        revision,
+        ..Default::default()
+    }
+}

@@ -1,0 +1,179 @@
+//! The keys that a command is about.
+
+use bytes::Bytes;
+use proto::etcdserverpb::RangeRequest;
+use types::KeyRange;
+
+use crate::kubernetes::Namespace;
+
+/// Some or all keys of a key range. Reading them requires the permission for the whole range.
+#[derive(Clone, Debug)]
+pub struct Selection {
+    pub(crate) key: Bytes,
+    pub(crate) range_end: Bytes,
+    filter: Option<Filter>,
+}
+
+#[derive(Clone, Debug)]
+enum Filter {
+    Pattern(Vec<Token>),
+    Namespace(Namespace),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Token {
+    Byte(u8),
+    AnyCharacter,
+    AnyText,
+}
+
+impl Selection {
+    /// A key range as requests encode it.
+    pub fn range(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> Self {
+        Selection {
+            key: key.into(),
+            range_end: range_end.into(),
+            filter: None,
+        }
+    }
+
+    /// All keys that begin with `prefix`, which may be empty.
+    pub fn prefix(prefix: &[u8]) -> Self {
+        let key = if prefix.is_empty() { &[0] } else { prefix };
+        Selection::range(key.to_vec(), client::prefix_end(prefix))
+    }
+
+    /// The keys that match a pattern as a whole. `*` stands for any text, also with `/`, and `?` for one character. After
+    /// `\`, a character stands for itself.
+    pub fn matching(pattern: &[u8]) -> Self {
+        let tokens = tokens(pattern);
+        let literal = |token: &Token| match token {
+            Token::Byte(byte) => Some(*byte),
+            _ => None,
+        };
+        let prefix: Vec<u8> = tokens.iter().map_while(literal).collect();
+        match tokens[prefix.len()..] {
+            [] => Selection::range(prefix, ""),
+            [Token::AnyText] => Selection::prefix(&prefix),
+            _ => Selection {
+                filter: Some(Filter::Pattern(tokens)),
+                ..Selection::prefix(&prefix)
+            },
+        }
+    }
+
+    /// A namespace of Kubernetes with all its objects.
+    pub fn kubernetes(namespace: Namespace) -> Self {
+        let all = Selection::prefix(namespace.prefix().as_bytes());
+        Selection {
+            filter: Some(Filter::Namespace(namespace)),
+            ..all
+        }
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.key_range().contains(key)
+            && match &self.filter {
+                None => true,
+                Some(Filter::Pattern(tokens)) => matches(tokens, key),
+                Some(Filter::Namespace(namespace)) => namespace.contains(key),
+            }
+    }
+
+    pub fn is_single_key(&self) -> bool {
+        self.range_end.is_empty()
+    }
+
+    pub fn namespace(&self) -> Option<&Namespace> {
+        match &self.filter {
+            Some(Filter::Namespace(namespace)) => Some(namespace),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_whole_range(&self) -> bool {
+        self.filter.is_none()
+    }
+
+    pub(crate) fn key_range(&self) -> KeyRange {
+        KeyRange::from_wire(self.key.clone(), self.range_end.clone())
+    }
+
+    pub(crate) fn request(&self) -> RangeRequest {
+        RangeRequest {
+            key: self.key.clone(),
+            range_end: self.range_end.clone(),
+            ..Default::default()
+        }
+    }
+}
+
+fn tokens(pattern: &[u8]) -> Vec<Token> {
+    let (mut bytes, mut tokens) = (pattern.iter().copied(), Vec::new());
+    while let Some(byte) = bytes.next() {
+        tokens.push(match byte {
+            b'*' => Token::AnyText,
+            b'?' => Token::AnyCharacter,
+            b'\\' => Token::Byte(bytes.next().unwrap_or(byte)),
+            _ => Token::Byte(byte),
+        });
+    }
+    tokens
+}
+
+/// After a mismatch, only the last `*` takes more of the key, so the time is at most the product of both lengths.
+fn matches(mut tokens: &[Token], mut key: &[u8]) -> bool {
+    let mut after_star: Option<(&[Token], &[u8])> = None;
+    loop {
+        (tokens, key) = match (tokens, key) {
+            ([], []) => return true,
+            ([Token::AnyText, rest @ ..], _) => *after_star.insert((rest, key)),
+            ([Token::AnyCharacter, rest @ ..], [_, ..]) => (rest, after_character(key)),
+            ([Token::Byte(wanted), rest @ ..], [byte, others @ ..]) if wanted == byte => (rest, others),
+            _ => match after_star {
+                Some((rest, key @ [_, ..])) => *after_star.insert((rest, after_character(key))),
+                _ => return false,
+            },
+        };
+    }
+}
+
+/// Skips a character of UTF-8, or else one byte.
+fn after_character(key: &[u8]) -> &[u8] {
+    let start = key[..key.len().min(4)].utf8_chunks().next();
+    let character = start.and_then(|chunk| chunk.valid().chars().next());
+    &key[character.map_or(1, char::len_utf8)..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pattern_matches_whole_keys() {
+        for (pattern, key, expected) in [
+            ("/registry/*/shop/*", "/registry/pods/shop/a", true),
+            ("/registry/*/shop/*", "/registry/services/specs/shop/a", true),
+            ("/registry/*/shop/*", "/registry/pods/shopping/a", false),
+            ("/registry/*/shop/*", "/registry/namespaces/shop", false),
+            ("*a*b", "xaxbxb", true),
+            ("*a*b", "xaxbx", false),
+            ("a?c", "a節c", true),
+            ("a?c", "ac", false),
+            ("*??", "節", false),
+            (r"a\*", "a*", true),
+            (r"a\*", "ab", false),
+            ("a", "ab", false),
+            ("*", "any", true),
+        ] {
+            let selection = Selection::matching(pattern.as_bytes());
+            assert_eq!(selection.contains(key.as_bytes()), expected, "{pattern} {key}");
+        }
+    }
+
+    #[test]
+    fn pattern_reads_only_the_range_of_its_literal_start() {
+        let request = Selection::matching(b"/app/*/x").request();
+        assert_eq!((request.key, request.range_end), ("/app/".into(), "/app0".into()));
+    }
+}

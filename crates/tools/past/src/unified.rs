@@ -1,0 +1,78 @@
+//! The difference between two values as text.
+
+use std::time::Duration;
+
+use similar::TextDiff;
+use types::print::size;
+
+use crate::kubernetes;
+
+/// After this time, a longer difference is good enough.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the hunks of a unified diff, or one line about binary values. It is empty if the values are equal. Control
+/// characters other than tabs and line ends are escaped. An object of Kubernetes is compared field by field.
+pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8]) -> String {
+    if before == after {
+        return String::new();
+    }
+    let as_objects = |value: &[u8]| match value {
+        [] => Some(String::new()),
+        _ => kubernetes::as_text(key, value),
+    };
+    let as_text = |value: &[u8]| {
+        str::from_utf8(value)
+            .ok()
+            .filter(|it| !it.contains('\0'))
+            .map(str::to_owned)
+    };
+    let objects = as_objects(before).zip(as_objects(after)).filter(|(a, b)| a != b);
+    let Some((old, new)) = objects.or_else(|| as_text(before).zip(as_text(after))) else {
+        let [before, after] = [before, after].map(|value| size(value.len() as u64));
+        return format!("Binary values differ: {before} before, {after} after\n");
+    };
+    // Most values have no line end, which is worth a remark only if it is part of the difference.
+    let has_remark = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
+    let [old, new] = [old, new].map(
+        |text| match has_remark || text.is_empty() || text.ends_with('\n') {
+            true => escaped(&text),
+            false => escaped(&text) + "\n",
+        },
+    );
+    let diff = TextDiff::configure()
+        .timeout(SEARCH_TIMEOUT)
+        .diff_lines(&old, &new);
+    diff.unified_diff().to_string()
+}
+
+fn escaped(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character.is_control() && !matches!(character, '\n' | '\t') {
+            true => escaped.extend(character.escape_default()),
+            false => escaped.push(character),
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unified_diff_shows_changed_lines_as_harmless_text() {
+        let diff = |before: &[u8], after: &[u8]| unified_diff(b"k", before, after);
+        assert_eq!(diff(b"a\nb", b"a\nc"), "@@ -1,2 +1,2 @@\n a\n-b\n+c\n");
+        assert_eq!(diff(b"", b"\x1b[2J\r"), "@@ -0,0 +1 @@\n+\\u{1b}[2J\\r\n");
+        assert_eq!(
+            diff(b"a\n", b"a"),
+            "@@ -1 +1 @@\n-a\n+a\n\\ No newline at end of file\n"
+        );
+        assert_eq!(
+            diff(b"\xff", b"ab"),
+            "Binary values differ: 1 B before, 2 B after\n"
+        );
+        assert_eq!(diff(b"\xff", b"\xff"), "");
+    }
+}
