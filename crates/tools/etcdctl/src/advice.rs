@@ -183,7 +183,8 @@ fn advice_for_server_error(message: &str) -> Option<&'static str> {
              --quota-backend-bytes."
         }
         "mvcc: required revision has been compacted" => {
-            "Revisions before the last compaction are no longer available. Omit --rev to read the newest one."
+            "Revisions before the last compaction are no longer available. Omit --rev to read the newest one. `get`, \
+             `diff` and `undo` read older ones with --from: a backup, a data directory, or the URL of the archive."
         }
         "mvcc: required revision is a future revision" => {
             "`etcdctl endpoint status -w fields` shows the newest revision."

@@ -113,8 +113,12 @@ pub enum Command {
     Tree(Tree),
     /// Shows the number and size of the keys under each prefix
     Du(Du),
-    /// Shows all values of a key that are not compacted
+    /// Shows the changes of keys, with their times
     History(History),
+    /// Shows how keys differ between two moments
+    Diff(Diff),
+    /// Puts keys back to an earlier moment
+    Undo(Undo),
     /// Manages the members of the cluster
     Member(Group<Member>),
     /// Shows the health, status and hashes of endpoints
@@ -222,6 +226,8 @@ pub struct Get {
     /// Stream the results; requires a server with version 3.7.
     #[arg(long)]
     pub stream: bool,
+    #[command(flatten)]
+    pub past: Past,
 }
 
 #[derive(Args, Debug)]
@@ -363,6 +369,8 @@ pub struct Ls {
     /// Read the state at this revision.
     #[arg(long, default_value = "0", value_parser = integer)]
     pub rev: i64,
+    #[command(flatten)]
+    pub past: Past,
 }
 
 #[derive(Args, Debug)]
@@ -376,6 +384,11 @@ pub struct Tree {
     /// Maximum depth; 0 means all levels.
     #[arg(long, default_value = "0", value_parser = integer)]
     pub depth: i64,
+    /// Read the state at this revision.
+    #[arg(long, default_value = "0", value_parser = integer)]
+    pub rev: i64,
+    #[command(flatten)]
+    pub past: Past,
 }
 
 #[derive(Args, Debug)]
@@ -392,13 +405,118 @@ pub struct Du {
 }
 
 #[derive(Args, Debug)]
-#[command(override_usage = "etcdctl history [options] <key>")]
+#[command(override_usage = "etcdctl history [options] <key> [range_end]")]
 pub struct History {
-    #[arg(hide = true)]
-    pub words: Vec<OsString>,
-    /// Maximum number of values, newest first; 0 means all that are not compacted.
+    #[command(flatten)]
+    pub keys: Keys,
+    /// Show only this many of the newest changes; 0 means all.
     #[arg(long, default_value = "0", value_parser = integer)]
     pub limit: i64,
+    /// Show only the changes since this time.
+    #[arg(long, value_name = "TIME")]
+    pub since: Option<String>,
+    /// Show only the changes up to this revision.
+    #[arg(long, default_value = "0", value_parser = integer)]
+    pub rev: i64,
+    #[command(flatten)]
+    pub past: Past,
+}
+
+#[derive(Args, Debug)]
+#[command(
+    override_usage = "etcdctl diff [options] <key> [range_end]",
+    after_help = "--at, --rev and --from select the first state. Without --to-at, --to-rev and --to, the second is the \
+                  current one of the cluster."
+)]
+pub struct Diff {
+    #[command(flatten)]
+    pub keys: Keys,
+    /// Read the state at this revision.
+    #[arg(long, default_value = "0", value_parser = integer)]
+    pub rev: i64,
+    #[command(flatten)]
+    pub past: Past,
+    /// Compare with the state at this time.
+    #[arg(long, value_name = "TIME")]
+    pub to_at: Option<String>,
+    /// Compare with the state at this revision.
+    #[arg(long, default_value = "0", value_parser = integer)]
+    pub to_rev: i64,
+    /// Read the second state from this backup, data directory or archive.
+    #[arg(long, value_name = "PATH_OR_URL")]
+    pub to: Option<String>,
+    /// Print only which keys differ.
+    #[arg(long)]
+    pub keys_only: bool,
+}
+
+#[derive(Args, Debug)]
+#[command(
+    override_usage = "etcdctl undo [options] <key> [range_end]",
+    after_help = "The exit status is 5 if the plan was declined or not carried out completely."
+)]
+pub struct Undo {
+    #[command(flatten)]
+    pub keys: Keys,
+    /// Read the state at this revision.
+    #[arg(long, default_value = "0", value_parser = integer)]
+    pub rev: i64,
+    #[command(flatten)]
+    pub past: Past,
+    /// Only put back deleted keys, and leave existing ones as they are.
+    #[arg(long)]
+    pub deleted_only: bool,
+    /// Print the whole plan, and write nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Write without a question.
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+// The keys of `history`, `diff` and `undo`.
+#[derive(Args, Debug)]
+pub struct Keys {
+    #[arg(hide = true)]
+    pub words: Vec<OsString>,
+    /// Select all keys with this prefix.
+    #[arg(long)]
+    pub prefix: bool,
+    /// Select all keys from this one on, in byte order.
+    #[arg(long)]
+    pub from_key: bool,
+    /// Select the keys that match: * is any text, also with slashes, and ? is one character.
+    #[arg(long = "match", value_name = "PATTERN")]
+    pub pattern: Option<OsString>,
+    /// Select a namespace of Kubernetes with its objects. diff and undo go back to before its deletion by default.
+    #[arg(long, value_name = "NAME")]
+    pub kubernetes_namespace: Option<String>,
+    /// The --etcd-prefix of the API server.
+    #[arg(long, default_value = past::kubernetes::DEFAULT_PREFIX)]
+    pub kubernetes_prefix: String,
+}
+
+// The time and the source of an earlier state.
+#[derive(Args, Debug)]
+pub struct Past {
+    /// Go back to this time: '10m ago', 14:05, '2026-12-26 14:05', or RFC 3339.
+    #[arg(long, value_name = "TIME")]
+    pub at: Option<String>,
+    /// Read from this backup, data directory or archive instead of the cluster.
+    #[arg(long, value_name = "PATH_OR_URL")]
+    pub from: Option<String>,
+    /// File with the key of an encrypted archive.
+    #[arg(long, value_name = "FILE")]
+    pub archive_key_file: Option<std::path::PathBuf>,
+    /// The history to read, if the archive has several.
+    #[arg(long, value_name = "NAME")]
+    pub history: Option<String>,
+}
+
+impl Past {
+    pub fn is_given(&self) -> bool {
+        self.at.is_some() || self.from.is_some() || self.archive_key_file.is_some() || self.history.is_some()
+    }
 }
 
 #[derive(Debug, Subcommand)]

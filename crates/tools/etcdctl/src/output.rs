@@ -22,6 +22,7 @@ use proto::etcdserverpb as pb;
 
 pub use diagnosis::Diagnosis;
 pub use model::{Health, Output, Style};
+pub use tree::Value;
 pub use types::print::{Format, hex, quoted, size, took};
 
 use crate::failure::{Failure, Status};
@@ -38,6 +39,20 @@ impl Style {
             Format::Table => table::render(output).ok_or_else(unsupported),
             Format::Protobuf => protobuf(output).ok_or_else(unsupported),
         }
+    }
+
+    /// Like [`render`](Self::render), for a result that exists only as JSON and YAML.
+    pub fn render_tree(self, tree: &Value) -> Result<Vec<u8>, Failure> {
+        match self.format {
+            Format::Json => Ok(json::render(tree)),
+            Format::Yaml => Ok(yaml::render(tree, self.hex)),
+            other => Err(Failure::new(Status::Feature, other.unsupported())),
+        }
+    }
+
+    /// The result as JSON and YAML have it.
+    pub fn tree(self, output: &Output) -> Value {
+        tree::of(output, self.hex)
     }
 }
 

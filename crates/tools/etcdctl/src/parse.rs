@@ -20,8 +20,8 @@ const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL
 pub const HELP: &str = "etcdctl --help lists commands, and etcdctl <command> --help their options.";
 
 /// Commands that etcd's etcdctl lacks.
-const ADDED: [&str; 9] = [
-    "ls", "tree", "du", "history", "top", "doctor", "man", "status", "restore",
+const ADDED: [&str; 11] = [
+    "ls", "tree", "du", "history", "diff", "undo", "top", "doctor", "man", "status", "restore",
 ];
 
 /// The action for a command line.
@@ -206,7 +206,7 @@ pub fn line<T: CommandFactory + FromArgMatches>(
     cli::parse(&ADDED, words.clone()).map_err(|error| explain(&error, &words).0)
 }
 
-fn variable_of(flag: &str) -> String {
+pub fn variable_of(flag: &str) -> String {
     format!("ETCDCTL_{}", flag.replace('-', "_").to_uppercase())
 }
 

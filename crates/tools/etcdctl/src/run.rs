@@ -5,9 +5,13 @@ mod check;
 mod cluster;
 mod connection;
 pub mod context;
+mod diff;
 mod doctor;
+mod document;
+mod history;
 mod http;
 mod ids;
+mod interrupt;
 mod keys;
 mod lease;
 mod line_parser;
@@ -15,6 +19,7 @@ mod locks;
 mod members;
 mod memory;
 mod mirror;
+mod moments;
 mod pages;
 mod progress;
 mod prompt;
@@ -25,6 +30,7 @@ mod srv;
 mod survey;
 mod top;
 mod txn;
+mod undo;
 mod users;
 mod watch;
 
@@ -47,7 +53,9 @@ pub async fn run(line: CommandLine, given: GivenFlags) -> Result<(), Failure> {
         Command::Ls(ls) => browse::ls(&context, &ls).await,
         Command::Tree(tree) => browse::tree(&context, &tree).await,
         Command::Du(du) => browse::du(&context, &du).await,
-        Command::History(history) => browse::history(&context, &history).await,
+        Command::History(history) => history::run(&context, &history).await,
+        Command::Diff(diff) => diff::run(&context, &diff).await,
+        Command::Undo(undo) => undo::run(&context, &undo).await,
         Command::Member(member) => cluster::member(&context, member.command).await,
         Command::Endpoint(endpoint) => cluster::endpoint(&context, endpoint).await,
         Command::Doctor(doctor) => doctor::run(&context, &doctor).await,

@@ -84,6 +84,11 @@ pub async fn run(
     };
     let of_file = is_status("etcdutl", "snapshot");
     let in_cells = of_file || is_status("etcdctl", "endpoint");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let (stdout, errors) = match line.words.get(1).is_some_and(|word| word == "history") {
+        true => (without_times(&stdout), without_times(&errors)),
+        false => (stdout.to_string(), errors.to_string()),
+    };
     out.extend(stdout.lines().map(|line| {
         let line = if of_file {
             masked_file(line)
@@ -93,7 +98,6 @@ pub async fn run(
         let line = masked(&line, names);
         format!("  | {}", if in_cells { masked_cells(&line, ", ") } else { line })
     }));
-    let errors = String::from_utf8_lossy(&output.stderr);
     let errors = errors.lines().filter(|line| !is_log(line));
     out.extend(errors.map(|line| format!("  ! {}", masked(line, names))));
     // Editors remove blanks at the end of a line.
@@ -276,6 +280,18 @@ fn learn_member(stdout: &str, names: &mut IdNames) {
     if let Some(id) = id {
         names.members = [names.all_members(), &[id]].concat();
     }
+}
+
+/// Removes the times from the output of `etcdctl history`. Whether they are known depends on the speed of the machine.
+fn without_times(text: &str) -> String {
+    static TIMES: LazyLock<Regex> = LazyLock::new(|| {
+        pattern(concat!(
+            r"(?m)^ +(?:time|earliest|latest): .*\n|^The times .*\n",
+            r#"|,"(?:time|earliest|latest)":"[^"]*""#,
+            r"|  +(?:time unknown|(?:between )?[0-9]{4}-.*)$",
+        ))
+    });
+    TIMES.replace_all(text, "").into_owned()
 }
 
 /// Masks the values of a line that differ between runs.

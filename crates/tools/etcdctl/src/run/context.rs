@@ -11,7 +11,7 @@ use client::{Client, Config, User};
 use crate::arguments::Global;
 use crate::failure::{Failure, Status};
 use crate::output::{Format, Output, Style};
-use crate::parse::{GivenFlags, HELP};
+use crate::parse::{GivenFlags, HELP, variable_of};
 use crate::run::connection::{self, Wait};
 use crate::run::{prompt, shell, srv};
 
@@ -143,6 +143,42 @@ impl Context {
         let usual = self.long_job_timeout().unwrap_or(longer);
         let while_down = while_down.max(usual);
         connection::open(config, Wait { usual, while_down }).await
+    }
+
+    /// The flags of this command line that another one needs to reach the same cluster as the same user. Passwords and
+    /// tokens are left out.
+    pub fn connection_flags(&self) -> Vec<String> {
+        let global = &self.global;
+        let user = global
+            .user
+            .split(':')
+            .next()
+            .filter(|_| global.password.is_empty());
+        let flags = [
+            (
+                "endpoints",
+                types::print::without_user(&global.endpoints.join(",")),
+            ),
+            ("discovery_srv", global.discovery_srv.clone()),
+            ("discovery_srv_name", global.discovery_srv_name.clone()),
+            ("insecure_discovery", global.insecure_discovery.to_string()),
+            ("insecure_transport", global.insecure_transport.to_string()),
+            (
+                "insecure_skip_tls_verify",
+                global.insecure_skip_tls_verify.to_string(),
+            ),
+            ("cacert", global.cacert.clone()),
+            ("cert", global.cert.clone()),
+            ("key", global.key.clone()),
+            ("user", user.unwrap_or(&global.user).to_owned()),
+        ];
+        let is_variable = |flag| std::env::var_os(variable_of(flag)).is_some_and(|value| !value.is_empty());
+        let given = flags
+            .iter()
+            .filter(|(flag, _)| self.given.has(flag) && !is_variable(*flag));
+        given
+            .map(|(flag, value)| format!("--{}={value}", flag.replace('_', "-")))
+            .collect()
     }
 
     /// Whether `--endpoints` had an empty entry, as from a variable that is not set.

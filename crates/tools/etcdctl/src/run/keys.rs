@@ -8,7 +8,7 @@ use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, Ran
 use proto::keelson::v1::progress_request::Job;
 
 use super::context::{self, Context, bytes, text, unknown_value, wrong_argument_count};
-use super::{ids, progress, prompt};
+use super::{ids, moments, progress, prompt};
 use crate::arguments::{Compaction, Delete, Get, Put};
 use crate::failure::{Failure, Status};
 use crate::output::{Format, Output, Style, quoted};
@@ -20,13 +20,13 @@ const DELETE_DELAY: Duration = Duration::from_secs(2);
 
 pub async fn get(context: &Context, get: &Get) -> Result<(), Failure> {
     let request = get_request(get)?;
-    let client = match request.serializable {
-        true => context.connect_without_leader().await?,
-        false => context.connect().await?,
-    };
-    let response = match get.stream {
-        true => stream_range(&client, request).await?,
-        false => client.range(request).await?,
+    let response = match get.past.is_given() {
+        true => {
+            let selection = past::Selection::range(request.key.clone(), request.range_end.clone());
+            let state = moments::state(context, &selection, &get.past, get.rev).await?;
+            state.range(request).await?
+        }
+        false => read(context, request, get.stream).await?,
     };
     if get.count_only && context.style.format != Format::Fields {
         return Err(Failure::arguments(
@@ -43,6 +43,17 @@ pub async fn get(context: &Context, get: &Get) -> Result<(), Failure> {
         ..context.style
     };
     context.show_as(style, &Output::Get(response))
+}
+
+async fn read(context: &Context, request: RangeRequest, is_streamed: bool) -> Result<RangeResponse, Failure> {
+    let client = match request.serializable {
+        true => context.connect_without_leader().await?,
+        false => context.connect().await?,
+    };
+    match is_streamed {
+        true => stream_range(&client, request).await,
+        false => Ok(client.range(request).await?),
+    }
 }
 
 /// Joins the parts of a streamed response.

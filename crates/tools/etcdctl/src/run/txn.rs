@@ -94,6 +94,11 @@ fn operation(line: &str) -> Result<RequestOp, Failure> {
         parse::line(words).map_err(|why| invalid(format!("invalid txn request: {line} ({why})")))?;
     let request = match operation {
         Operation::Put(put) => Request::RequestPut(keys::put_request(&put, || None)?),
+        Operation::Get(get) if get.past.is_given() => {
+            return Err(Failure::arguments(
+                "a transaction cannot read with --at or --from",
+            ));
+        }
         Operation::Get(get) => Request::RequestRange(keys::get_request(&get)?),
         Operation::Del(delete) => Request::RequestDeleteRange(keys::delete_request(&delete)?),
     };

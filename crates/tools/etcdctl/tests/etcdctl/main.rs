@@ -2,8 +2,11 @@
 
 mod connection;
 mod doctor;
+mod kubernetes;
+mod moments;
 mod prompt;
 mod servers;
 mod snapshot;
 mod terminal;
 mod top;
+mod undo;

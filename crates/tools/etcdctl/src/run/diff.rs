@@ -1,0 +1,113 @@
+//! The command `diff`: the keys that were added, changed and deleted between two moments.
+
+use past::{Difference, Source, kubernetes, unified_diff};
+use proto::mvccpb::KeyValue;
+
+use super::context::Context;
+use super::document::{Buffered, Document, map};
+use super::moments::{self, count, label};
+use crate::arguments::Diff;
+use crate::failure::Failure;
+use crate::output::{Value, hex};
+
+const KINDS: [&str; 3] = ["added", "changed", "deleted"];
+
+pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
+    let (selection, past, to) = (
+        moments::selection("diff", &arguments.keys)?,
+        &arguments.past,
+        arguments.to.as_deref(),
+    );
+    moments::check_archive_flags(past, to)?;
+    let moment = moments::moment("to-", arguments.to_at.as_deref(), arguments.to_rev)?;
+    let mut document = Document::new(context.style, "changes")?;
+    let (before, source, first) = moments::earlier_state(context, &selection, past, arguments.rev).await?;
+    let source = match to.is_none() && (moment.is_some() || matches!(source, Source::Cluster(_))) {
+        true => source,
+        false => moments::source(context, to, past).await?,
+    };
+    let moment = moment.unwrap_or_default();
+    let after = moments::open(&source, &selection, moment).await?;
+
+    let mut diff = past::Diff::new(&before, &after).await?;
+    let (mut out, mut counts) = (Buffered::default(), [0; KINDS.len()]);
+    while let Some(difference) = diff.next().await? {
+        counts[kind(&difference)] += 1;
+        match &mut document {
+            Some(document) => document.push(fields(&difference, arguments.keys_only))?,
+            None => out.write(text(&difference, arguments.keys_only, context.style.hex))?,
+        }
+    }
+    if let Some(document) = document {
+        let mut fields = vec![
+            ("from_revision", Value::Int(before.revision)),
+            ("to_revision", Value::Int(after.revision)),
+        ];
+        fields.extend(KINDS.into_iter().zip(counts.map(Value::Uint)));
+        return document.finish(fields);
+    }
+    out.flush()?;
+    let ([added, changed, deleted], second) = (counts, moments::describe(&after, &source, moment));
+    eprintln!("From {first} to {second}: {added} added, {changed} changed, {deleted} deleted.");
+    if diff.recreated() > 0 {
+        eprintln!(
+            "Not shown: {} that controllers create.",
+            count(diff.recreated(), "object")
+        );
+    }
+    Ok(())
+}
+
+/// The position in [`KINDS`].
+fn kind(difference: &Difference) -> usize {
+    match (&difference.before, &difference.after) {
+        (None, _) => 0,
+        (Some(_), Some(_)) => 1,
+        (_, None) => 2,
+    }
+}
+
+fn text(difference: &Difference, keys_only: bool, in_hex: bool) -> String {
+    let Difference { key, before, after } = difference;
+    let object = kubernetes::object_name(key, difference.value());
+    let mut text = format!(
+        "{:<7} {}\n",
+        KINDS[kind(difference)],
+        label(key, object.as_deref(), in_hex)
+    );
+    if keys_only {
+        return text;
+    }
+    if let (Some(before), Some(after)) = (before, after)
+        && before.lease != after.lease
+    {
+        text += &format!("Lease: {:x} before, {:x} after\n", before.lease, after.lease);
+    }
+    let [old, new] = [before, after].map(|kv| kv.as_ref().map(|kv| kv.value.clone()).unwrap_or_default());
+    text + &match in_hex {
+        true => unified_diff(key, hex(&old).as_bytes(), hex(&new).as_bytes()),
+        false => unified_diff(key, &old, &new),
+    }
+}
+
+fn fields(difference: &Difference, keys_only: bool) -> Vec<(&'static str, Value)> {
+    let Difference { key, before, after } = difference;
+    let side = |kv: &KeyValue| {
+        let mut fields = vec![
+            ("create_revision", Value::Int(kv.create_revision)),
+            ("mod_revision", Value::Int(kv.mod_revision)),
+            ("version", Value::Int(kv.version)),
+        ];
+        fields.extend((!keys_only).then(|| ("value", Value::Bytes(kv.value.clone()))));
+        fields.extend((kv.lease != 0).then_some(("lease", Value::Int(kv.lease))));
+        map(fields)
+    };
+    let mut fields = vec![
+        ("type", Value::Text(KINDS[kind(difference)].into())),
+        ("key", Value::Bytes(key.clone())),
+    ];
+    fields.extend(kubernetes::object_name(key, difference.value()).map(|name| ("object", Value::Text(name))));
+    fields.extend(before.as_ref().map(|kv| ("before", side(kv))));
+    fields.extend(after.as_ref().map(|kv| ("after", side(kv))));
+    fields
+}

@@ -1,0 +1,195 @@
+//! What the commands about the past share: flags as a selection, a source and a moment, and the names of keys.
+
+use std::time::SystemTime;
+
+use past::kubernetes::Namespace;
+use past::{ArchiveLocation, Error, Moment, Origin, Selection, Source, State};
+use types::print::without_user;
+
+use super::context::{Context, bytes, wrong_argument_count};
+use super::interrupt::interruptible;
+use crate::arguments::{Keys, Past};
+use crate::failure::{Failure, Status};
+use crate::key_tree::printable;
+use crate::parse::HELP;
+use crate::ranges;
+
+pub const OTHER_SOURCES: &str = "--from reads a backup, a data directory, or the URL of an archive.";
+
+pub fn selection(command: &str, keys: &Keys) -> Result<Selection, Failure> {
+    let has_range = !keys.words.is_empty() || keys.prefix || keys.from_key;
+    match (&keys.pattern, &keys.kubernetes_namespace) {
+        (None, None) if matches!(keys.words.len(), 1 | 2) => {
+            let range = ranges::from_arguments(&keys.words, keys.prefix, keys.from_key)?;
+            Ok(Selection::range(range.key, range.range_end))
+        }
+        (None, None) => {
+            let needs = format!("{command} command needs one argument as key");
+            Err(wrong_argument_count(&keys.words, 2, &needs))
+        }
+        (Some(pattern), None) if !has_range => Ok(Selection::matching(&bytes(pattern))),
+        (None, Some(name)) if !has_range => match Namespace::new(&keys.kubernetes_prefix, name) {
+            Some(namespace) => Ok(Selection::kubernetes(namespace)),
+            None => Err(
+                Failure::arguments(format!("{name:?} is not the name of a namespace"))
+                    .advice("A name has lower-case letters, digits and hyphens."),
+            ),
+        },
+        _ => Err(Failure::arguments(
+            "select keys by only one of an argument, --match and --kubernetes-namespace",
+        )
+        .advice("Quote a pattern, so that the shell does not expand it.")),
+    }
+}
+
+/// The moment of `--at` or `--rev`, if one is given. The names of both flags begin with `prefix`.
+pub fn moment(prefix: &str, at: Option<&str>, revision: i64) -> Result<Option<Moment>, Failure> {
+    match at {
+        Some(_) if revision != 0 => Err(Failure::arguments(format!(
+            "`--{prefix}at` and `--{prefix}rev` cannot be set at the same time, choose one"
+        ))),
+        Some(text) => time(&format!("{prefix}at"), text).map(Some),
+        None => Ok((revision > 0).then_some(Moment::Revision(revision))),
+    }
+}
+
+pub fn time(flag: &str, text: &str) -> Result<Moment, Failure> {
+    let secs = moment::parse(text, SystemTime::now());
+    Ok(Moment::Time(
+        secs.map_err(|why| Failure::arguments(format!("--{flag}: {why}")))?,
+    ))
+}
+
+/// The source that `--from` or a flag like it names; the cluster if there is none.
+pub async fn source(context: &Context, place: Option<&str>, past: &Past) -> Result<Source, Failure> {
+    Ok(match place {
+        None => Source::Cluster(context.connect().await?),
+        Some("") => return Err(Failure::arguments("the source is empty").advice(OTHER_SOURCES)),
+        Some(url) if is_url(url) => Source::Archive(ArchiveLocation {
+            url: url.to_owned(),
+            key_file: past.archive_key_file.clone(),
+            history: past.history.clone(),
+        }),
+        Some(path) => Source::Path(path.into()),
+    })
+}
+
+fn is_url(place: &str) -> bool {
+    let scheme = place.split_once("://").map(|(scheme, _)| scheme);
+    scheme.is_some_and(|scheme| !scheme.contains('/'))
+}
+
+/// Refuses the flags for an archive if none of the places is one.
+pub fn check_archive_flags(past: &Past, other_place: Option<&str>) -> Result<(), Failure> {
+    let has_archive = past.from.as_deref().into_iter().chain(other_place).any(is_url);
+    match !has_archive && (past.archive_key_file.is_some() || past.history.is_some()) {
+        true => Err(Failure::arguments(
+            "--archive-key-file and --history need --from with the URL of an archive",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// The state that `get`, `ls` or `tree` reads.
+pub async fn state(
+    context: &Context,
+    selection: &Selection,
+    past: &Past,
+    revision: i64,
+) -> Result<State, Failure> {
+    check_archive_flags(past, None)?;
+    let moment = moment("", past.at.as_deref(), revision)?.unwrap_or_default();
+    let source = source(context, past.from.as_deref(), past).await?;
+    let state = open(&source, selection, moment).await?;
+    if let Moment::Time(_) = moment {
+        eprintln!("Reading {}.", describe(&state, &source, moment));
+    }
+    Ok(state)
+}
+
+/// The earlier state of `diff` or `undo`, with its source and its description.
+pub async fn earlier_state(
+    context: &Context,
+    selection: &Selection,
+    past: &Past,
+    revision: i64,
+) -> Result<(State, Source, String), Failure> {
+    let moment = moment("", past.at.as_deref(), revision)?;
+    if revision < 0 || (moment.is_none() && past.from.is_none() && selection.namespace().is_none()) {
+        return Err(
+            Failure::arguments("the earlier moment is missing: set --at, --rev or --from").advice(HELP),
+        );
+    }
+    let source = source(context, past.from.as_deref(), past).await?;
+    let moment = match (moment, selection.namespace()) {
+        (None, Some(namespace)) => interruptible(namespace.before_deletion(&source)).await?,
+        _ => moment.unwrap_or_default(),
+    };
+    let state = open(&source, selection, moment).await?;
+    let description = describe(&state, &source, moment);
+    Ok((state, source, description))
+}
+
+pub async fn open(source: &Source, selection: &Selection, moment: Moment) -> Result<State, Failure> {
+    let state = interruptible(State::open(source, selection, moment)).await?;
+    warn(state.warning.as_deref());
+    Ok(state)
+}
+
+pub fn warn(warning: Option<&str>) {
+    if let Some(warning) = warning {
+        eprintln!("Warning: {warning}");
+    }
+}
+
+/// For example `revision 12 (2026-12-26 14:05:00 +01:00) of the archive`.
+pub fn describe(state: &State, source: &Source, moment: Moment) -> String {
+    let time = match moment {
+        Moment::Time(secs) => format!(" ({})", moment::format(secs)),
+        _ => String::new(),
+    };
+    let place = match source {
+        Source::Cluster(_) if state.origin == Origin::Archive => " of the archive".to_owned(),
+        Source::Cluster(_) => String::new(),
+        Source::Path(path) => format!(" of {}", path.display()),
+        Source::Archive(location) => format!(" of {}", without_user(&location.url)),
+    };
+    format!("revision {}{time}{place}", state.revision)
+}
+
+/// The name of a key for people: kind and name for an object of Kubernetes.
+pub fn label(key: &[u8], object: Option<&str>, in_hex: bool) -> String {
+    printable(object.filter(|_| !in_hex).map_or(key, str::as_bytes), in_hex)
+}
+
+/// For example `1 key` or `2 keys`.
+pub fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let advice = match &error {
+            Error::Client(error) => return error.clone().into(),
+            Error::Compacted => format!("No member that can be reached has an archive. {OTHER_SOURCES}"),
+            Error::ClusterWithoutTimes => {
+                "Only members that run Keelson do. Use --rev; `etcdctl history` shows revisions.".into()
+            }
+            Error::PathWithoutTimes(_) => "Use --rev, or omit the time to read its newest state.".into(),
+            Error::UnknownTime { .. } => format!(
+                "A member knows the times since the last compaction at which it was running and caught up. Use another \
+                 time, or --rev. {OTHER_SOURCES}"
+            ),
+            Error::Path(_) => format!("{OTHER_SOURCES} For an archive in a directory, that is file:///PATH."),
+            Error::Temporary(_) => "Set TMPDIR to a directory with room for the data.".into(),
+            Error::NoDeletion(_) => {
+                format!("Set the moment with --at or --rev. If it is compacted, {OTHER_SOURCES}")
+            }
+            Error::OpaqueNamespace(_) => "Set the moment with --at or --rev.".into(),
+            Error::NotInPath { .. } | Error::Archive(_) | Error::Read(_) => {
+                return Failure::new(Status::Error, error);
+            }
+        };
+        Failure::new(Status::Error, error).advice(advice)
+    }
+}

@@ -1,0 +1,322 @@
+//! Tests of reading the past: `--at`, `--from`, `history` and `diff`.
+
+#![allow(clippy::disallowed_methods, reason = "it starts programs")]
+
+use std::process::Output;
+
+use client::{Client, Config};
+use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use testkit::server::Server;
+use testkit::tools;
+use tokio::runtime::Runtime;
+
+use crate::servers::{etcdctl, output};
+
+/// An endpoint without a server.
+const NO_SERVER: &str = "--endpoints=unix:///dev/null";
+
+/// A server, with a client and etcdctl.
+pub struct Cluster {
+    pub client: Client,
+    pub endpoint: String,
+    pub server: Server,
+    pub runtime: Runtime,
+    archive: TempDir,
+}
+
+impl Cluster {
+    pub fn start(flags: &[&str]) -> Cluster {
+        Cluster::with(
+            TempDir::new().unwrap(),
+            flags.iter().map(ToString::to_string).collect(),
+        )
+    }
+
+    pub fn with_archive() -> Cluster {
+        let archive = TempDir::new().unwrap();
+        let url = format!("--archive-url=file://{}", archive.path().display());
+        let cluster = Cluster::with(archive, vec![url, "--archive-interval=100ms".into()]);
+        cluster.wait_for(&["get", "k", &cluster.archive_flag()]);
+        cluster
+    }
+
+    fn with(archive: TempDir, flags: Vec<String>) -> Cluster {
+        let runtime = Runtime::new().unwrap();
+        let server = runtime.block_on(Server::start(tools::ours(), &flags)).unwrap();
+        Cluster {
+            client: runtime
+                .block_on(Client::connect(Config::new([server.endpoint()])))
+                .unwrap(),
+            endpoint: format!("--endpoints={}", server.endpoint()),
+            server,
+            runtime,
+            archive,
+        }
+    }
+
+    pub fn archive_flag(&self) -> String {
+        format!("--from=file://{}", self.archive.path().display())
+    }
+
+    /// Returns the revision of the write.
+    pub fn put(&self, key: &str, value: impl AsRef<[u8]>) -> i64 {
+        let request = PutRequest {
+            key: key.to_owned().into(),
+            value: value.as_ref().to_vec().into(),
+            ..Default::default()
+        };
+        self.runtime
+            .block_on(self.client.put(request))
+            .unwrap()
+            .header
+            .unwrap()
+            .revision
+    }
+
+    /// Returns the revision after the deletion.
+    pub fn delete(&self, key: &str) -> i64 {
+        let request = DeleteRangeRequest {
+            key: key.to_owned().into(),
+            ..Default::default()
+        };
+        self.runtime
+            .block_on(self.client.delete_range(request))
+            .unwrap()
+            .header
+            .unwrap()
+            .revision
+    }
+
+    /// Compacts all earlier writes, and returns the compact revision.
+    pub fn compact(&self) -> i64 {
+        let revision = self.put("compacted", "");
+        let request = CompactionRequest {
+            revision,
+            physical: true,
+        };
+        self.runtime.block_on(self.client.compact(request)).unwrap();
+        revision
+    }
+
+    /// Compacts all earlier writes, and waits until they are archived.
+    pub fn compact_into_archive(&self) {
+        self.wait_for(&[
+            "get",
+            "k",
+            &format!("--rev={}", self.compact()),
+            &self.archive_flag(),
+        ]);
+    }
+
+    /// Repeats a command until it succeeds.
+    pub fn wait_for(&self, words: &[&str]) {
+        const ATTEMPTS_MAX: usize = 1000;
+        let succeeds = |_| {
+            std::thread::sleep(std::time::Duration::from_millis(50));
+            output(&self.endpoint, words).status.success()
+        };
+        assert!(
+            (0..ATTEMPTS_MAX).any(succeeds),
+            "{:?}",
+            output(&self.endpoint, words)
+        );
+    }
+
+    pub fn stdout(&self, words: &[&str]) -> String {
+        stdout(output(&self.endpoint, words))
+    }
+
+    pub fn json(&self, words: &[&str]) -> Value {
+        serde_json::from_str(&self.stdout(&[words, &["-w", "json"]].concat())).unwrap()
+    }
+
+    /// The standard error of a command that must end with this status.
+    pub fn failure(&self, status: i32, words: &[&str]) -> String {
+        let output = output(&self.endpoint, words);
+        assert_eq!(output.status.code(), Some(status), "{words:?}: {output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    /// Revisions 2 to 5 are the earlier state of the prefix `a/`, and 6 to 8 change it.
+    pub fn write_example(&self) {
+        for (key, value) in [
+            ("a/1", "one\ntwo"),
+            ("a/2", "gone"),
+            ("a/3", "same"),
+            ("b", "other"),
+        ] {
+            self.put(key, value);
+        }
+        self.put("a/1", "one\n2");
+        self.delete("a/2");
+        self.put("a/4", "new");
+    }
+}
+
+pub fn stdout(output: Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+const EXAMPLE_DIFF: &str = "\
+changed a/1
+@@ -1,2 +1,2 @@
+ one
+-two
++2
+deleted a/2
+@@ -1 +0,0 @@
+-gone
+added   a/4
+@@ -0,0 +1 @@
++new
+";
+
+/// The lines without their times and their alignment.
+fn columns(history: &str) -> Vec<String> {
+    let is_time = |word: &&str| ["time", "between"].contains(word) || word.matches('-').count() == 2;
+    let line =
+        |line: &str| Vec::from_iter(line.split_whitespace().take_while(|word| !is_time(word))).join(" ");
+    history.lines().map(line).collect()
+}
+
+#[test]
+fn diff_shows_added_changed_and_deleted_keys() {
+    let cluster = Cluster::start(&[]);
+    cluster.write_example();
+    assert_eq!(
+        cluster.stdout(&["diff", "a/", "--prefix", "--rev=5"]),
+        EXAMPLE_DIFF
+    );
+    let keys = |words: &[&str]| cluster.stdout(&[&["diff", "--keys-only"], words].concat());
+    assert_eq!(keys(&["--match=*/2", "--rev=5"]), "deleted a/2\n");
+    assert_eq!(
+        keys(&["a/2", "c", "--rev=3", "--to-rev=5"]),
+        "added   a/3\nadded   b\n"
+    );
+    assert_eq!(
+        cluster.json(&["diff", "a/2", "--rev=5"]),
+        json!({
+            "changes": [{
+                "type": "deleted",
+                "key": "YS8y",
+                "before": {"create_revision": 3, "mod_revision": 3, "version": 1, "value": "Z29uZQ=="},
+            }],
+            "from_revision": 5, "to_revision": 8, "added": 0, "changed": 0, "deleted": 1,
+        })
+    );
+    assert_eq!(cluster.json(&["diff", "b", "--rev=5"])["changes"], json!([]));
+}
+
+#[test]
+fn past_commands_refuse_unclear_arguments() {
+    for (line, text) in [
+        ("undo a", "set --at, --rev or --from"),
+        ("undo --rev=1", "needs one argument"),
+        ("undo a --rev=1 -w json", "--dry-run or --yes"),
+        ("undo a --match=a* --rev=1", "only one of"),
+        ("undo --kubernetes-namespace=a/b", "not the name of a namespace"),
+        ("diff a --rev=1 --at=14:05", "cannot be set at the same time"),
+        ("get a --at=", "invalid time"),
+        ("get a --from=", "the source is empty"),
+        ("ls --history=x", "URL of an archive"),
+    ] {
+        let output = output(NO_SERVER, &Vec::from_iter(line.split(' ')));
+        let is_named = String::from_utf8_lossy(&output.stderr).contains(text);
+        assert!(
+            output.status.code() == Some(128) && is_named,
+            "{line}: {output:?}"
+        );
+    }
+}
+
+#[test]
+fn from_reads_a_backup_and_a_data_directory_without_a_server() {
+    let mut cluster = Cluster::start(&[]);
+    cluster.write_example();
+    let [backup, temporary] = ["backup.db", "tmp"].map(|name| cluster.server.directory().join(name));
+    std::fs::create_dir(&temporary).unwrap();
+    cluster.stdout(&["snapshot", "save", backup.to_str().unwrap()]);
+    let data_dir = format!("--from={}", cluster.server.data_dir().display());
+    assert!(
+        cluster
+            .failure(1, &["ls", &data_dir])
+            .contains("is used by a running member")
+    );
+    cluster.runtime.block_on(cluster.server.stop()).unwrap();
+    for from in [format!("--from={}", backup.display()), data_dir] {
+        let run = |words: &[&str]| {
+            etcdctl(NO_SERVER, words)
+                .arg(&from)
+                .env("TMPDIR", &temporary)
+                .output()
+                .unwrap()
+        };
+        assert_eq!(stdout(run(&["get", "a/2", "--rev=5"])), "a/2\ngone\n");
+        let newest = [
+            "get",
+            "a/",
+            "--prefix",
+            "--sort-by=MODIFY",
+            "--order=DESCEND",
+            "--limit=1",
+        ];
+        assert_eq!(stdout(run(&newest)), "a/4\nnew\n");
+        assert_eq!(stdout(run(&["ls", "a/"])), "a/1\na/3\na/4\n");
+        assert_eq!(stdout(run(&["tree", "a/", "--rev=2"])), "a/\n└── 1\n\n1 key\n");
+        assert_eq!(
+            columns(&stdout(run(&["history", "a/2"]))),
+            ["3 PUT v1 \"gone\"", "7 DELETE"]
+        );
+        assert_eq!(
+            stdout(run(&["diff", "a/", "--prefix", "--rev=5", "--to-rev=8"])),
+            EXAMPLE_DIFF
+        );
+        let future = String::from_utf8(run(&["ls", "--rev=9"]).stderr).unwrap();
+        assert!(
+            future.contains("has the revisions from 1 to 8, but not 9"),
+            "{future}"
+        );
+    }
+    assert_eq!(temporary.read_dir().unwrap().count(), 0);
+    let mut bytes = std::fs::read(&backup).unwrap();
+    bytes[20_000] ^= 1;
+    std::fs::write(&backup, bytes).unwrap();
+    assert!(
+        cluster
+            .failure(1, &["ls", "--from", backup.to_str().unwrap()])
+            .contains("sha256")
+    );
+}
+
+#[test]
+fn history_selects_keys_and_reports_a_compaction() {
+    let cluster = Cluster::start(&[]);
+    cluster.write_example();
+    let history = |words: &[&str]| columns(&cluster.stdout(&[&["history"], words].concat()));
+    assert_eq!(
+        history(&["a/", "--prefix", "--limit=2"]),
+        ["7 DELETE a/2", "8 PUT v1 a/4 \"new\""]
+    );
+    assert_eq!(history(&["--match=?/2", "--rev=6"]), ["3 PUT v1 a/2 \"gone\""]);
+    cluster.compact();
+    assert_eq!(
+        history(&["a/", "--prefix", "--limit=1"]),
+        ["8 PUT v1 a/4 \"new\""]
+    );
+    assert!(
+        cluster
+            .failure(0, &["history", "a/1"])
+            .contains("up to revision 9 are compacted")
+    );
+    for words in [
+        &["history", "a/2"][..],
+        &["get", "a/2", "--rev=5"],
+        &["diff", "a/2", "--rev=5"],
+    ] {
+        let text = cluster.failure(1, words);
+        assert!(text.contains("compacted") && text.contains("--from"), "{text}");
+    }
+}
