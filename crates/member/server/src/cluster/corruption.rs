@@ -522,6 +522,17 @@ fn record_compared(node: &Node, peers: &mut HashMap<MemberId, Peer>, marks: &Mar
     }
 }
 
+/// Logs the cure for an alarm CORRUPT that was raised before this process started.
+pub fn warn_about_alarm(node: &Node) {
+    for alarm in node.alarms().iter().filter(|it| it.alarm() == AlarmType::Corrupt) {
+        tracing::error!(
+            "corrupt-member-id" = %MemberId(alarm.member_id),
+            cure = "replace that member if the cluster still has it, then run `etcdctl alarm disarm`",
+            "alarm CORRUPT is still active"
+        );
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
