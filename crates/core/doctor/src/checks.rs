@@ -1,5 +1,6 @@
 //! The checks. Each takes the facts and returns its findings.
 
+mod archive;
 mod split;
 
 use std::collections::BTreeSet;
@@ -58,6 +59,8 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         leader,
         alarms,
         replacements,
+        archive::uploads,
+        archive::contents,
         quota,
         certificates,
         disks,

@@ -54,6 +54,41 @@ pub struct Member {
     /// Its URLs to which the observer could not connect.
     pub unreachable_urls: Vec<UrlFailure>,
     pub set_aside: Vec<SetAside>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<Archive>,
+}
+
+/// A member's view of its archive. Times are seconds since 1970, and 0 if they are not known.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Archive {
+    /// The earliest and the latest moment that can be restored.
+    pub first_secs: i64,
+    pub first_revision: i64,
+    pub last_secs: i64,
+    pub last_revision: i64,
+    pub gaps: usize,
+    /// The time for which uploads have failed or not ended.
+    pub lag_secs: i64,
+    pub bytes: u64,
+    pub checked_secs: i64,
+    pub is_check_failed: bool,
+    /// Why the member cannot write it.
+    pub error: Option<String>,
+    /// Why the last check has failed, or an object that is missing.
+    pub damage: Option<String>,
+}
+
+impl Archive {
+    /// Leaves out URLs and paths.
+    pub fn without_details(self) -> Self {
+        let hide = |text: Option<String>| text.map(|_| "see etcdctl archive status".to_owned());
+        Archive {
+            error: hide(self.error),
+            damage: hide(self.damage),
+            ..self
+        }
+    }
 }
 
 /// Data that a member has moved aside, because it may be the only copy.

@@ -52,6 +52,17 @@ pub enum Problem {
         sides: String,
     },
     DamagedStore,
+    ArchiveFails {
+        /// `None` if an upload does not end.
+        error: Option<String>,
+        lag_secs: i64,
+    },
+    ArchiveDamaged {
+        damage: String,
+    },
+    ArchiveGaps {
+        gaps: usize,
+    },
     Replaced {
         ago_secs: i64,
     },
@@ -162,6 +173,9 @@ fn id(problem: &Problem) -> &'static str {
         Problem::MemberListsDiffer { .. } => "member-lists-differ",
         Problem::TwoHistories { .. } => "two-histories",
         Problem::DamagedStore => "damaged-store",
+        Problem::ArchiveFails { .. } => "archive-fails",
+        Problem::ArchiveDamaged { .. } => "archive-damaged",
+        Problem::ArchiveGaps { .. } => "archive-gap",
         Problem::Replaced { .. } => "member-replaced",
         Problem::NoResponse { .. } => "no-response",
         Problem::NeverStarted { .. } => "never-started",

@@ -27,7 +27,8 @@ mod texts;
 
 pub use checks::examine;
 pub use facts::{
-    Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, SetAside, Status, UrlFailure,
+    Alarm, Archive, Certificate, Clock, Directory, Facts, Measurements, Member, Port, SetAside, Status,
+    UrlFailure,
 };
 pub use finding::{Finding, Gravity, Problem};
 pub use flags::{comparable_flags, setting};

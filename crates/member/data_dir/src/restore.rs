@@ -104,13 +104,18 @@ impl fmt::Display for Hex {
     }
 }
 
+/// Returns the errors of [`restore`] that do not depend on the backup.
+pub fn check(restore: &Restore) -> Result<(), RestoreError> {
+    check_initial_cluster(&restore.name, &restore.initial_cluster, &restore.advertise_peer)?;
+    check_no_data(&RealDisk, restore)
+}
+
 /// Creates the directory. If that fails, removes what was created.
 pub fn restore(restore: &Restore, report: Report<'_>) -> Result<(), RestoreError> {
-    check_initial_cluster(&restore.name, &restore.initial_cluster, &restore.advertise_peer)?;
+    check(restore)?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let member = restore.data_dir.join("member");
     let wal_dir = restore.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-    check_no_data(&*disk, restore, &wal_dir)?;
     tracing::info!(
         path = %restore.backup.display(),
         "wal-dir" = %wal_dir.display(),
@@ -178,15 +183,22 @@ fn create(
 }
 
 /// Returns an error if existing data would be overwritten.
-fn check_no_data(disk: &dyn Disk, restore: &Restore, wal_dir: &Path) -> Result<(), RestoreError> {
+fn check_no_data(disk: &dyn Disk, restore: &Restore) -> Result<(), RestoreError> {
     let exists = |path: &Path| disk.exists(path).map_err(error_at(path));
     let data_dir = &restore.data_dir;
-    if exists(data_dir)? && !disk.list(data_dir).map_err(error_at(data_dir))?.is_empty() {
+    // A new volume has this directory.
+    if exists(data_dir)?
+        && disk
+            .list(data_dir)
+            .map_err(error_at(data_dir))?
+            .iter()
+            .any(|name| name != "lost+found")
+    {
         return Err(RestoreError::DataDirNotEmpty(data_dir.clone()));
     }
-    match restore.wal_dir.is_some() && exists(wal_dir)? {
-        true => Err(RestoreError::WalDirExists(wal_dir.to_owned())),
-        false => Ok(()),
+    match &restore.wal_dir {
+        Some(wal_dir) if exists(wal_dir)? => Err(RestoreError::WalDirExists(wal_dir.clone())),
+        _ => Ok(()),
     }
 }
 

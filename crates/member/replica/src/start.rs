@@ -148,6 +148,10 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         recovered,
         restored,
     } = Storage::open(disk, &dir, storage_options, bootstrap.as_ref(), SystemTime::now())?;
+    if config.archive.is_some() {
+        // The end of the archive is not known yet.
+        store.hold(0, 0);
+    }
     let mvcc = recovered.mvcc;
     let state_options = StateOptions {
         election_timeout_ms: config.election_timeout.as_millis() as u64,

@@ -198,6 +198,14 @@ impl AllowedPaths {
         for file in RESOLVER_FILES {
             paths.system.extend(directories_of_resolver_file(Path::new(file)));
         }
+        if let Some(archive) = &config.archive {
+            // A file that is missing is an error of the archive alone.
+            let files = archive.key_file.iter().cloned().chain(bucket::credential_files());
+            paths
+                .system
+                .extend(files.flat_map(|file| directories_of_file(&file)));
+            paths.write.extend(crate::archiver::create_directory(archive));
+        }
         if config.pprof {
             // Profiles read the names of functions from the binary and its libraries.
             paths.system.extend(LIBRARIES.iter().map(PathBuf::from));

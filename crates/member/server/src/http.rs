@@ -34,6 +34,7 @@ use serde::Serialize;
 use types::{ClusterId, ErrorKind, MemberId};
 
 use crate::access::passwords::LoginError;
+use crate::archiver::{self, Archiver};
 use crate::listen::{ClientAddress, TlsClient};
 use crate::node::Node;
 use crate::waiting::CATCHING_UP;
@@ -86,6 +87,10 @@ pub trait MemberStatus: Clone + Send + Sync + 'static {
     fn has_users(&self) -> bool;
     /// `None` while the member stops.
     fn raft_status(&self) -> impl Future<Output = Option<RaftStatus>> + Send;
+    /// `None` if this member has no archive.
+    fn archive(&self) -> Option<doctor::Archive> {
+        None
+    }
     /// The load by prefix.
     fn prefix_usages(&self) -> Vec<PrefixUsage>;
     /// Checks the password or the token of a request.
@@ -157,6 +162,10 @@ impl MemberStatus for Node {
 
     fn raft_status(&self) -> impl Future<Output = Option<RaftStatus>> + Send {
         self.raft_status()
+    }
+
+    fn archive(&self) -> Option<doctor::Archive> {
+        self.archiver.as_ref().map(Archiver::facts)
     }
 
     fn prefix_usages(&self) -> Vec<PrefixUsage> {
@@ -344,9 +353,12 @@ impl<M: MemberStatus> Inner<M> {
             Some(_) => Vec::new(),
         };
         self.metrics.scrapes_in_flight.add(1);
-        let body = self
-            .metrics
-            .encode_with(|text| insight::metrics::write(&usages, text));
+        let body = self.metrics.encode_with(|text| {
+            insight::metrics::write(&usages, text);
+            if let Some(archive) = self.member.archive() {
+                archiver::write_metrics(&archive, text);
+            }
+        });
         self.metrics.scrapes_in_flight.add(-1);
         self.metrics.scrapes.with(&["200"]).inc();
         typed(StatusCode::OK, metrics::CONTENT_TYPE, body)

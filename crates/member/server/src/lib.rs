@@ -23,6 +23,7 @@
 //! | TLS, connection limits and timeouts | [`listen`] |
 //! | what operators see of the load | [`insight`] |
 //! | the console in the browser | `console` |
+//! | the times of revisions, and the archive | [`times`], [`archiver`] |
 //! | the files that the process may open | `confine` |
 //!
 //! Raft, the log, watches and background work are in crate [`replica`], the flags in crate `settings`.
@@ -32,6 +33,7 @@
 
 mod access;
 pub mod admission;
+pub mod archiver;
 pub mod bootstrap;
 pub mod cluster;
 mod confine;
@@ -45,6 +47,7 @@ pub mod node;
 pub mod rpc;
 mod rpc_metrics;
 mod run;
+pub mod times;
 pub mod traces;
 pub mod waiting;
 

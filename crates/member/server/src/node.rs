@@ -14,9 +14,11 @@ use crate::access::{Head, TokenProvider};
 use crate::admission::large_reads::LargeReads;
 use crate::admission::response_memory::ResponseMemory;
 use crate::admission::write_limit::WriteLimit;
+use crate::archiver::Archiver;
 use crate::http::{RaftProgress, RaftStatus};
 use crate::insight::Insight;
 use crate::rpc::status;
+use crate::times::Times;
 use crate::waiting::Waiting;
 
 /// This member, for request handlers. Cheap to clone.
@@ -31,6 +33,8 @@ pub struct Inner {
     pub large_reads: LargeReads,
     pub writes: WriteLimit,
     pub insight: Insight,
+    pub times: Times,
+    pub archiver: Option<Archiver>,
     pub waiting: Waiting,
 }
 
@@ -57,6 +61,8 @@ impl Node {
         let passwords = Passwords::new(replica.config.bcrypt_cost, cores);
         let writes = WriteLimit::new(replica.request_timeout());
         Node(Arc::new(Inner {
+            times: Times::open(&replica.config),
+            archiver: replica.config.archive.clone().map(Archiver::new),
             replica,
             tokens,
             passwords,

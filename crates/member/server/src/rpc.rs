@@ -13,6 +13,7 @@ mod lease;
 mod lock;
 mod lock_steps;
 mod maintenance;
+mod past;
 mod require_leader;
 mod services;
 mod watch;
@@ -35,6 +36,7 @@ pub use kv::Kv;
 pub use lease::Leases;
 pub use lock::Lock;
 pub use maintenance::Maintenance;
+pub use past::Past;
 pub use services::Services;
 pub use watch::Watches;
 

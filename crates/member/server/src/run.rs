@@ -23,7 +23,6 @@ use crate::cluster::{
 use crate::confine::confine_if_enabled;
 use crate::empty_data_dir;
 use crate::http::{EarlyEndpoints, HttpEndpoints, PeerEndpoints, Port};
-use crate::insight;
 use crate::listen::{
     self, ConnectionRuntimes, Limits, ListenError, Listeners, PeerRoutes, Ports, Router,
     make_auto_tls_certificates,
@@ -33,6 +32,7 @@ use crate::rpc::Services;
 use crate::rpc_metrics::Telemetry;
 use crate::traces::Tracer;
 use crate::waiting::{CATCHING_UP, OPENING, Waiting};
+use crate::{archiver, insight, times};
 use data_dir::{Storage, StorageError};
 use metrics::Metrics;
 use replica::background;
@@ -57,6 +57,9 @@ pub enum RunError {
     Start(#[from] StartError),
     #[error("cannot start the connection threads: {0}")]
     Threads(std::io::Error),
+    /// Only a check of the configuration fails for this. A member starts without its archive.
+    #[error("--archive-url: {0}")]
+    Archive(#[from] archive::Error),
     /// The server can't continue.
     #[error("{0}")]
     Failed(String),
@@ -77,7 +80,7 @@ fn peer_client(tls: &Tls) -> Result<Option<tls::Client>, ListenError> {
 }
 
 /// Checks the configuration without touching data or ports or connecting to other members: the files of
-/// certificates and keys, and the initial cluster if there is no data yet.
+/// certificates and keys, the initial cluster if there is no data yet, and the bucket of the archive.
 pub fn check(config: &Config) -> Result<(), RunError> {
     listen::check(config)?;
     peer_client(&config.peer_tls)?;
@@ -88,7 +91,7 @@ pub fn check(config: &Config) -> Result<(), RunError> {
     {
         config.check_initial_cluster().map_err(BootstrapError::from)?;
     }
-    Ok(())
+    Ok(config.archive.iter().try_for_each(archiver::check)?)
 }
 
 /// Runs a server until `stop` resolves or it fails. Calls `ready` when it has caught up and serves clients.
@@ -325,6 +328,9 @@ async fn run_member(
     runtimes.spawn(history::check_other_clusters(node.clone()));
     runtimes.spawn(damage::monitor(node.clone()));
     runtimes.spawn(insight::collect(node.clone()));
+    if node.archiver.is_some() {
+        runtimes.spawn(archiver::limit_hold(node.clone()));
+    }
     runtimes.spawn(count_prefixes(replica.clone()));
     runtimes.spawn(background::expire_leases(replica.clone()));
     runtimes.spawn(background::checkpoint_leases(replica.clone()));
@@ -345,6 +351,12 @@ async fn run_member(
         let catch_up = async {
             background::publish(replica.clone()).await;
             replacement::promote(node.clone()).await;
+            times::mark_start(node);
+            runtimes.spawn(times::keep(node.clone()));
+            if let Some(archiver) = &node.archiver {
+                archiver.start(node, &runtimes.handle(0));
+            }
+            corruption::warn_about_alarm(node);
         };
         let let_operators_read = async {
             background::wait_for_contradiction(replica).await;
@@ -400,6 +412,10 @@ async fn run_member(
     if let Some(tracer) = &tracer {
         // Spans that are not sent by then are lost.
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, tracer.flush()).await;
+    }
+    times::mark_stop(node);
+    if let Some(archiver) = &node.archiver {
+        archiver.stop();
     }
     node.peers.stop();
     peer_ports.stop().await;

@@ -166,6 +166,7 @@ pub struct Config {
     pub bcrypt_cost: u32,
 
     pub auto_compaction: AutoCompaction,
+    pub archive: Option<ArchiveConfig>,
     /// The interval between progress notifications of an idle watch.
     pub watch_progress_interval: Duration,
     /// An entry that takes longer to apply is logged.
@@ -255,6 +256,7 @@ impl Default for Config {
             password_chars_min: 0,
             bcrypt_cost: BCRYPT_COST_DEFAULT,
             auto_compaction: AutoCompaction::Off,
+            archive: None,
             watch_progress_interval: Duration::from_secs(600),
             slow_apply: Duration::from_millis(100),
             slow_request: Duration::from_millis(300),
@@ -286,6 +288,18 @@ pub struct Tls {
     pub client_cert_auth: bool,
     /// Whether the other end's certificate must be valid for the address that it connects from.
     pub checks_address: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArchiveConfig {
+    /// It has no credentials.
+    pub url: String,
+    /// `None`: objects are not encrypted.
+    pub key_file: Option<PathBuf>,
+    /// The time between two uploads.
+    pub interval: Duration,
+    /// The age up to which moments can be restored.
+    pub retention: Duration,
 }
 
 /// Settings of distributed tracing.

@@ -40,7 +40,7 @@ pub enum Fault {
 #[derive(Default)]
 pub struct MemoryBucket {
     pub objects: Mutex<BTreeMap<String, Bytes>>,
-    /// For the next requests. Later ones succeed.
+    /// For the next requests. Later ones succeed. So do reads, whose order depends on threads.
     pub faults: Mutex<VecDeque<Fault>>,
 }
 
@@ -62,7 +62,7 @@ impl Bucket for MemoryBucket {
     }
 
     fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
-        self.request(|objects, _| objects.get(name).cloned())
+        Ok(self.objects.lock().get(name).cloned())
     }
 
     fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {

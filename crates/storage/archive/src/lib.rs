@@ -43,7 +43,7 @@ pub use history::{History, HistoryName, Span, Summary};
 pub use member::{Member, Now, Settings};
 pub use replay::{Report, Target};
 pub use restore::{Restore, Restored};
-pub use upkeep::Upkeep;
+pub use upkeep::{Upkeep, warn_cannot_remove};
 pub use uploader::{Archived, Uploader};
 
 /// Begins the names of the objects that test a bucket.

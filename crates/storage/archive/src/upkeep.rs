@@ -254,14 +254,18 @@ impl Upkeep {
         let has_any = groups.iter().any(|group| !group.is_empty());
         if let Err(error) = groups.into_iter().try_for_each(|group| history.remove(group)) {
             self.removal_failed_at = Some(now.uptime);
-            tracing::warn!(
-                %error,
-                cure = "permit deletions, or remove old objects by a rule of the bucket",
-                "cannot remove old objects from the archive; it keeps growing"
-            );
+            warn_cannot_remove(&error);
         }
         Ok(has_any)
     }
+}
+
+pub fn warn_cannot_remove(error: &Error) {
+    tracing::warn!(
+        %error,
+        cure = "permit the members to delete objects",
+        "cannot remove old objects from the archive; it keeps growing"
+    );
 }
 
 /// Reads the sections before `base` that no check has read. After a failed one, their damage is known already.

@@ -201,7 +201,10 @@ impl Uploader {
             return Ok(end);
         }
         if !self.is_probed {
-            self.archive.probe(member.id)?;
+            self.archive
+                .probe(member.id)?
+                .iter()
+                .for_each(crate::warn_cannot_remove);
             self.is_probed = true;
         }
         let histories = self.archive.histories()?;

@@ -12,6 +12,8 @@ pub fn masked(name: &str, value: &str) -> String {
     match user {
         Some((user, _)) => format!("{user}:{MASK}"),
         None if name.ends_with("-password") && !value.is_empty() => MASK.into(),
+        // Such a URL is refused, but only after the command line is logged.
+        None if name.ends_with("archive-url") && value.contains(['?', '#']) => MASK.into(),
         None if value.contains("://") || name.ends_with("endpoints") => without_user(value),
         None => value.to_owned(),
     }
@@ -66,6 +68,7 @@ mod tests {
                 "--advertise-client-urls=http://u:seven@h:1",
                 "--advertise-client-urls=http://h:1",
             ),
+            ("--archive-url=az://c?sig=eight", "--archive-url=***"),
             ("--pre-vote", "--pre-vote"),
             ("--name=a:b", "--name=a:b"),
             ("--name", "--name"),

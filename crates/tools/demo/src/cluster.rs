@@ -124,9 +124,12 @@ impl Cluster {
             (member.child, member.role) = (None, Role::Down);
         }
         if std::mem::take(&mut member.is_to_wipe) {
-            match fs::remove_dir_all(self.plan.data_dir(planned)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.to_string()),
-                _ => {}
+            let archive = (self.plan.planned_members.len() == 1).then(|| self.plan.archive_dir());
+            for directory in archive.into_iter().chain([self.plan.data_dir(planned)]) {
+                match fs::remove_dir_all(directory) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.to_string()),
+                    _ => {}
+                }
             }
         }
         if std::mem::take(&mut member.is_to_start) {

@@ -58,6 +58,8 @@ pub enum Command {
     Member(Verb, usize),
     /// Fills the store, and makes room again.
     Fill,
+    /// Deletes all keys, and gets them back from the archive.
+    Erase,
     Quit,
 }
 
@@ -68,11 +70,12 @@ impl Command {
         let word = words.next().unwrap_or_default();
         match word {
             "f" | "fill" => return Ok(Command::Fill),
+            "e" | "erase" => return Ok(Command::Erase),
             "q" | "quit" => return Ok(Command::Quit),
             _ => {}
         }
         let verb = Verb::parse(word).ok_or(
-            "commands are kill, stop, restart, partition, delay, wipe with a member's number, fill, and quit",
+            "commands are kill, stop, restart, partition, delay, wipe with a member's number, fill, erase, and quit",
         )?;
         match words.next().map(str::parse) {
             Some(Ok(number)) if (1..=members).contains(&number) => Ok(Command::Member(verb, number)),
@@ -107,7 +110,7 @@ impl Input {
         let typed = key.to_ascii_lowercase();
         Some(match (Verb::parse(&typed.to_string()), pending_verb) {
             (Some(verb), _) => Input::PendingVerb(Some(verb)),
-            (None, _) if matches!(typed, 'f' | 'q') => Input::line(&typed.to_string(), members),
+            (None, _) if matches!(typed, 'e' | 'f' | 'q') => Input::line(&typed.to_string(), members),
             (None, Some(pending_verb)) => Input::line(&format!("{} {typed}", pending_verb.name()), members),
             (None, None) if typed.is_ascii_digit() => {
                 Input::Invalid(format!("{typed} needs a letter before it: k, s, r, p, d or w"))

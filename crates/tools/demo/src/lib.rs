@@ -10,6 +10,7 @@
 //! * `cluster` owns the processes.
 //! * `slow_disk` delays the syncs of a member.
 //! * `writer` writes, so that a slow disk and a full store have an effect.
+//! * `erase` deletes all keys, and gets them back from the archive.
 //! * `input` turns keys and lines into commands.
 //! * `screen` draws the table, or prints lines.
 //!
@@ -20,6 +21,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod cluster;
+mod erase;
 mod input;
 mod plan;
 mod relays;
@@ -172,6 +174,11 @@ async fn control(
                     screen.add_news("> fill");
                     screen.set_pending_verb(None);
                     writer.fill();
+                }
+                Input::Command(Command::Erase) => {
+                    screen.add_news("> erase");
+                    screen.set_pending_verb(None);
+                    writer.erase();
                 }
                 Input::PendingVerb(pending_verb) => screen.set_pending_verb(pending_verb),
                 Input::Invalid(problem) => {

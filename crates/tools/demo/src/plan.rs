@@ -123,6 +123,19 @@ impl Plan {
         self.directory.path().join(&member.name)
     }
 
+    /// The directory of the archive. A member that starts as a new cluster needs it to be empty.
+    pub fn archive_dir(&self) -> PathBuf {
+        self.directory.path().join("archive")
+    }
+
+    fn archive_url(&self) -> String {
+        let absolute = std::path::absolute(self.archive_dir()).ok();
+        absolute
+            .and_then(|path| url::Url::from_file_path(path).ok())
+            .map(String::from)
+            .unwrap_or_default()
+    }
+
     /// Path of the CA certificate that clients need.
     pub fn ca_path(&self) -> PathBuf {
         self.directory.path().join("ca.crt")
@@ -162,6 +175,7 @@ impl Plan {
             "--initial-cluster-token=demo".to_owned(),
             format!("--auto-replace-delay={REPLACE_DELAY}"),
             format!("--quota-backend-bytes={QUOTA_BYTES}"),
+            format!("--archive-url={}", self.archive_url()),
             format!("--nospace-clear-delay={NOSPACE_CLEAR_DELAY}"),
         ];
         if self.tls {

@@ -218,7 +218,7 @@ fn head(plan: &Plan, is_terminal: bool) -> String {
     }
     text += "  etcdctl put mykey \"myvalue\"\n\n";
     if !is_terminal {
-        text += "Commands: kill N, stop N, restart N, partition N and delay N (once more to undo it), wipe N, fill, quit\n\n";
+        text += "Commands: kill N, stop N, restart N, partition N and delay N (once more to undo it), wipe N, fill, erase, quit\n\n";
     }
     text
 }
@@ -263,7 +263,7 @@ fn prompt(pending_verb: Option<Verb>, members: usize) -> String {
         Some(verb) => format!("  {} which member? {which}, Esc for none", verb.name()),
         None => format!(
             "  k kill, s stop, r restart, p partition, d delay disk, w wipe disk, and {which}\n  \
-             f fill the store, q quit"
+             f fill the store, e erase all keys and get them back, q quit"
         ),
     }
 }

@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use types::ErrorKind;
 
+use crate::erase::erase_and_restore;
 use crate::plan::Plan;
 
 /// The keys that the demo writes.
@@ -21,7 +22,7 @@ const PREFIX: &str = "demo/";
 const FILL_BYTES: usize = 1 << 20;
 
 /// Pause between two writes.
-const PAUSE: Duration = Duration::from_millis(50);
+pub const PAUSE: Duration = Duration::from_millis(50);
 /// An election takes about a second.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -30,7 +31,7 @@ pub struct Writer {
     config: Config,
     news: UnboundedSender<String>,
     constant: Option<JoinHandle<()>>,
-    filling: Option<JoinHandle<()>>,
+    job: Option<JoinHandle<()>>,
 }
 
 impl Writer {
@@ -50,7 +51,7 @@ impl Writer {
             config,
             news,
             constant: None,
-            filling: None,
+            job: None,
         };
         (writer, receiver)
     }
@@ -71,18 +72,29 @@ impl Writer {
 
     /// Fills the store, and makes room again.
     pub fn fill(&mut self) {
-        if self
-            .filling
-            .as_ref()
-            .is_some_and(|filling| !filling.is_finished())
-        {
-            let _ = self.news.send("the store is being filled already".to_owned());
+        let (config, news) = (self.config.clone(), self.news.clone());
+        self.begin("fill the store", async move { fill(config, &news).await });
+    }
+
+    /// Deletes all keys, and gets them back from the archive.
+    pub fn erase(&mut self) {
+        let (config, news) = (self.config.clone(), self.news.clone());
+        let tell = move |text| drop(news.send(text));
+        self.begin("get the keys back", async move {
+            erase_and_restore(Client::connect(config).await?, tell).await
+        });
+    }
+
+    /// Runs a job, unless the last one is still running.
+    fn begin(&mut self, what: &'static str, job: impl Future<Output = Result<(), Error>> + Send + 'static) {
+        let news = self.news.clone();
+        if self.job.as_ref().is_some_and(|job| !job.is_finished()) {
+            let _ = news.send("the demo is still filling the store or restoring keys".to_owned());
             return;
         }
-        let (config, news) = (self.config.clone(), self.news.clone());
-        self.filling = Some(tasks::spawn(async move {
-            if let Err(error) = fill(config, &news).await {
-                let _ = news.send(format!("the demo can't fill the store: {error}"));
+        self.job = Some(tasks::spawn(async move {
+            if let Err(error) = job.await {
+                let _ = news.send(format!("the demo can't {what}: {error}"));
             }
         }));
     }
@@ -130,7 +142,7 @@ async fn fill(config: Config, news: &UnboundedSender<String>) -> Result<(), Erro
     Ok(())
 }
 
-fn put(name: &str, value: Vec<u8>) -> PutRequest {
+pub fn put(name: &str, value: Vec<u8>) -> PutRequest {
     PutRequest {
         key: format!("{PREFIX}{name}").into(),
         value: value.into(),

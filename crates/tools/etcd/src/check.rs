@@ -2,7 +2,8 @@
 //! the source of each value.
 //!
 //! It checks what a start checks before it needs data, ports or other members: the settings, the certificate
-//! and key files, the initial cluster. It creates no files, opens none for writing, and listens on no port.
+//! and key files, the initial cluster. It creates no files, opens none for writing, and listens on no port. Only in an
+//! archive does it write an object, which it removes again.
 
 use diagnostics::secrets::masked;
 use serde::Serialize;

@@ -3,6 +3,7 @@
 //! its default route is passed in as an argument.
 
 mod advice;
+mod archive;
 mod discovery;
 mod invalid;
 mod tls;
@@ -177,6 +178,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         password_chars_min: flags.auth_min_password_length as usize,
         bcrypt_cost: bcrypt_cost(flags.bcrypt_cost),
         auto_compaction: auto_compaction(&flags.auto_compaction_mode, &flags.auto_compaction_retention)?,
+        archive: archive::archive(flags)?,
         watch_progress_interval: positive(flags.watch_progress_notify_interval)
             .unwrap_or(WATCH_PROGRESS_DEFAULT)
             .max(WATCH_PROGRESS_MIN),

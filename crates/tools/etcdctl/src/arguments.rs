@@ -135,6 +135,8 @@ pub enum Command {
     Defrag(Defrag),
     /// Saves backups
     Snapshot(Group<Snapshot>),
+    /// Shows and checks the archive
+    Archive(Group<Archive>),
     /// Prepares the cluster for an older version
     Downgrade(Group<Downgrade>),
     /// Copies keys to another cluster and keeps them up to date
@@ -633,6 +635,14 @@ pub enum Snapshot {
         #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
         words: Vec<OsString>,
     },
+}
+
+#[derive(Clone, Copy, Debug, Subcommand)]
+pub enum Archive {
+    /// Shows from when to when the archive can restore, its lag, its size and the last check
+    Status,
+    /// Has a member read the archive as a restore would, and compare the result with its store
+    Check,
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,5 +1,6 @@
 //! Runs commands: [`run`] dispatches them to one module for each kind.
 
+mod archive;
 mod browse;
 mod check;
 mod cluster;
@@ -65,6 +66,7 @@ pub async fn run(line: CommandLine, given: GivenFlags) -> Result<(), Failure> {
         Command::Defrag(defrag) => cluster::defrag(&context, &defrag).await,
         Command::Downgrade(downgrade) => cluster::downgrade(&context, downgrade.command).await,
         Command::Snapshot(snapshot) => snapshot::run(&context, snapshot.command).await,
+        Command::Archive(archive) => archive::run(&context, archive.command).await,
         Command::MakeMirror(mirror) => mirror::run(&context, mirror).await,
         Command::Lock(lock) => locks::lock(&context, &lock).await,
         Command::Elect(elect) => locks::elect(&context, &elect).await,

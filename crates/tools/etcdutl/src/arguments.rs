@@ -36,6 +36,12 @@ pub enum Command {
         #[command(subcommand)]
         command: Snapshot,
     },
+    /// Restores any moment from an archive, and lists or verifies it
+    #[command(arg_required_else_help = true)]
+    Archive {
+        #[command(subcommand)]
+        command: ArchiveCommand,
+    },
     /// Prints the hash of the key-value history in a database file
     Hashkv {
         /// A backup, a database, or the data directory of a stopped member.
@@ -112,6 +118,63 @@ pub struct Restore {
     /// A backup, a database, or the data directory of a stopped member.
     #[arg(value_name = "FILE")]
     pub file: Vec<PathBuf>,
+    #[command(flatten)]
+    pub member: NewMember,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ArchiveCommand {
+    /// Restores a moment as the data directory of a member of a new cluster, or as a backup
+    #[command(
+        after_help = "The revisions of a data directory are always moved ahead and marked compacted, by default by 1000000000."
+    )]
+    Restore(Box<ArchiveRestore>),
+    /// Shows from when to when each history can be restored
+    List(ArchiveSource),
+    /// Reads all objects, and names those that are missing or damaged
+    Verify(ArchiveSource),
+    /// Writes a new key for --archive-key-file
+    Keygen {
+        /// The file to create.
+        file: PathBuf,
+    },
+}
+
+#[derive(Args, Debug)]
+pub struct ArchiveSource {
+    /// The value of the cluster's --archive-url.
+    pub url: String,
+    /// File with the keys of the archive. The default is the variable ETCD_ARCHIVE_KEY_FILE.
+    #[arg(long, value_name = "FILE")]
+    pub archive_key_file: Option<PathBuf>,
+    /// One history of the archive, by its name or its first number. A restore uses the newest by default.
+    #[arg(long)]
+    pub history: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub struct ArchiveRestore {
+    #[command(flatten)]
+    pub source: ArchiveSource,
+    /// The time to restore: RFC 3339, '2026-12-26 14:05', 14:05 or '10m ago'. The default is the latest.
+    #[arg(long, value_name = "TIME", conflicts_with = "revision")]
+    pub at: Option<String>,
+    /// The revision to restore.
+    #[arg(long, alias = "rev", value_parser = go_int)]
+    pub revision: Option<i64>,
+    /// Write a backup instead of a data directory. Go's etcdutl restores it too.
+    #[arg(long, value_name = "FILE", conflicts_with = "NewMember")]
+    pub output: Option<PathBuf>,
+    /// Do nothing if the data directory has a member's data, or if the archive is empty.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
+          action = clap::ArgAction::Set, value_parser = go_bool, hide_default_value = true, conflicts_with = "output")]
+    pub if_empty: bool,
+    #[command(flatten)]
+    pub member: NewMember,
+}
+
+#[derive(Args, Debug)]
+pub struct NewMember {
     /// The new data directory. The default is NAME.etcd.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub data_dir: String,

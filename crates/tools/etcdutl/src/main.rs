@@ -6,6 +6,7 @@
 // It sleeps while it waits for a lock.
 #![allow(clippy::disallowed_methods)]
 
+mod archive;
 mod arguments;
 mod database;
 mod log;
@@ -18,7 +19,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
-use arguments::{Arguments, Command, Layout, Restore, Snapshot};
+use arguments::{Arguments, Command, Layout, NewMember, Restore, Snapshot};
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches};
 use data_dir::DataDir;
@@ -36,7 +37,7 @@ use types::go;
 use types::print::Format;
 
 /// Commands that etcd's etcdutl lacks.
-const ADDED: [&str; 3] = ["convert", "man", "recover"];
+const ADDED: [&str; 4] = ["archive", "convert", "man", "recover"];
 
 /// Interval between attempts when another process has locked the directory.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -290,6 +291,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             };
             Ok(format!("{report}\n"))
         }
+        Command::Archive { command } => archive::run(command, format),
         Command::Recover(flags) => recover::recover(flags, format),
         Command::Completion { shell } => {
             let script = cli::completion::script(shell, Arguments::command(), "etcdutl");
@@ -343,9 +345,9 @@ fn is_locked(error: &MaintainError) -> bool {
     matches!(error, MaintainError::Storage(error) if error.is_locked())
 }
 
-fn restore_backup(flags: Restore) -> Result<String, Failure> {
+fn restore_backup(Restore { file, member: flags }: Restore) -> Result<String, Failure> {
     let error = Failure::arguments("snapshot restore requires exactly one argument");
-    let backup = one_file(flags.file, error)?;
+    let backup = one_file(file, error)?;
     match (flags.bump_revision > 0, flags.mark_compacted) {
         (true, false) => {
             let text = "--mark-compacted required if --revision-bump > 0";
@@ -363,14 +365,22 @@ fn restore_backup(flags: Restore) -> Result<String, Failure> {
         }
         _ => {}
     }
-    let data_dir = match flags.data_dir.as_str() {
+    let database = Database::at(&backup, "open", &data_dir_of(&flags))?;
+    create_data_dir(&restore_request(flags, database.file.clone())?)?;
+    Ok(String::new())
+}
+
+fn data_dir_of(flags: &NewMember) -> String {
+    match flags.data_dir.as_str() {
         "" => format!("{}.etcd", flags.name),
         folder => folder.to_owned(),
-    };
-    let database = Database::at(&backup, "open", &data_dir)?;
-    let request = data_dir::restore::Restore {
-        backup: database.file.clone(),
-        data_dir: data_dir.into(),
+    }
+}
+
+fn restore_request(flags: NewMember, backup: PathBuf) -> Result<data_dir::restore::Restore, Failure> {
+    Ok(data_dir::restore::Restore {
+        backup,
+        data_dir: data_dir_of(&flags).into(),
         wal_dir: Some(flags.wal_dir)
             .filter(|folder| !folder.is_empty())
             .map(PathBuf::from),
@@ -382,9 +392,7 @@ fn restore_backup(flags: Restore) -> Result<String, Failure> {
         skip_hash_check: flags.skip_hash_check,
         bump_revision: Some(flags.bump_revision).filter(|bump| *bump > 0),
         now: SystemTime::now(),
-    };
-    create_data_dir(&request)?;
-    Ok(String::new())
+    })
 }
 
 fn create_data_dir(request: &data_dir::restore::Restore) -> Result<(), Failure> {

@@ -49,6 +49,25 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             "磁碟上有紀錄未通過校驗。讀取這些鍵會傳回錯誤，它也無法備份，或將狀態傳送給其他成員。".to_owned(),
             "請檢查它的磁碟。若其他 Keelson 成員有這些紀錄，它會自行修復。若問題持續，它的日誌會列出這些鍵：請以 `etcdctl member replace` 替換它；若它是唯一的成員，請還原備份。".to_owned(),
         ),
+        Problem::ArchiveFails { error, lag_secs } => (
+            format!("{member} 無法寫入封存"),
+            format!(
+                "上一次成功的上傳開始於 {} 前。原因：{}。",
+                span(*lag_secs, UNITS),
+                error.as_deref().unwrap_or("儲存服務沒有回應")
+            ),
+            "修正後以 etcd check-config 測試。在此之前，成員最多保留 1 GiB 已壓縮的變更；超過後封存會出現缺口。".to_owned(),
+        ),
+        Problem::ArchiveDamaged { damage } => (
+            "部分時間點無法從封存還原".to_owned(),
+            format!("原因：{damage}。新的基準備份會讓之後的時間點可以還原。"),
+            "請查看 etcdctl archive status，並找出是什麼更動或刪除了物件，例如儲存桶的規則。".to_owned(),
+        ),
+        Problem::ArchiveGaps { gaps } => (
+            format!("封存有 {gaps} 個缺口"),
+            "在沒有成員能上傳的期間，變更已被壓縮並捨棄。".to_owned(),
+            "etcdctl archive status 會顯示時間。保留期過後缺口即消失。".to_owned(),
+        ),
         Problem::Replaced { ago_secs } => (
             format!("{member} 沒有資料，已於 {}前被替換", span(*ago_secs, UNITS)),
             "它的磁碟遺失，或啟動時 --data-dir 有誤、未掛載磁碟區。預設情況下，一小時內遺失資料的另一個成員會等待管理員處理。".to_owned(),

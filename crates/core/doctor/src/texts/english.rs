@@ -58,6 +58,27 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
              names the keys: replace it with `etcdctl member replace`, or restore a backup if it is the only member."
                 .to_owned(),
         ),
+        Problem::ArchiveFails { error, lag_secs } => (
+            format!("{member} cannot write the archive"),
+            format!(
+                "Its last upload that succeeded began {} ago. Reason: {}.",
+                span(*lag_secs, UNITS),
+                error.as_deref().unwrap_or("the storage does not respond")
+            ),
+            "Correct that, and test it with etcd check-config. Until then the member keeps up to 1 GiB of compacted \
+             changes; after that the archive gets a gap."
+                .to_owned(),
+        ),
+        Problem::ArchiveDamaged { damage } => (
+            "Some moments cannot be restored from the archive".to_owned(),
+            format!("Reason: {damage}. A new base makes the later ones restorable again."),
+            "See etcdctl archive status. Find out what has changed or removed objects, such as a rule of the bucket.".to_owned(),
+        ),
+        Problem::ArchiveGaps { gaps } => (
+            format!("The archive has gaps: {gaps}"),
+            "Changes were compacted and dropped while no member could upload them.".to_owned(),
+            "etcdctl archive status shows the times. A gap ends with the retention.".to_owned(),
+        ),
         Problem::Replaced { ago_secs } => (
             format!("{member} had no data, and was replaced {} ago", span(*ago_secs, UNITS)),
             "Its disk was lost, or it was started with a wrong --data-dir or without its volume. By default, another \

@@ -54,6 +54,7 @@ pub fn find(node: &Node, statuses: &[(u64, MemberStatus)], shows_details: bool) 
             facts.client_urls.clone_from(&member.client_ur_ls);
         } else {
             facts.flags = None;
+            facts.archive = facts.archive.map(doctor::Archive::without_details);
             facts.unreachable_urls.clear();
             for certificate in &mut facts.certificates {
                 certificate.subject = match certificate.port {
@@ -119,6 +120,7 @@ fn facts(status: &MemberStatus) -> Member {
                 .collect(),
         }),
         set_aside: report.map(|report| report.set_aside.clone()).unwrap_or_default(),
+        archive: report.and_then(|report| report.archive.clone()),
         measurements: report.map(measurements).unwrap_or_default(),
         clock: status
             .exchange

@@ -99,6 +99,8 @@ pub struct MemberReport {
     /// The notice about damage in the member's store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<doctor::Archive>,
 }
 
 impl Report {
@@ -153,6 +155,7 @@ impl MemberReport {
     pub fn with_details(mut self, shows_details: bool) -> Self {
         if !shows_details {
             self.flags = None;
+            self.archive = self.archive.map(doctor::Archive::without_details);
             disks::without_paths(&mut self.directories);
             disks::with_names_only(&mut self.set_aside);
         }
@@ -195,6 +198,7 @@ impl MemberReport {
             watchers: node.watches.counts().watchers as u64,
             leases: node.lessor.lock().len() as u64,
             two_histories,
+            archive: node.archiver.as_ref().map(|archiver| archiver.facts()),
             damage: crate::cluster::damage::notice(node),
         }
     }

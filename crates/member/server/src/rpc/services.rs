@@ -16,7 +16,9 @@ use grpc::etcdserverpb::cluster_server::ClusterServer;
 use grpc::etcdserverpb::lease_server::LeaseServer;
 use grpc::etcdserverpb::maintenance_server::MaintenanceServer;
 use grpc::grpc::health::v1::health_server::HealthServer;
+use grpc::keelson::v1::archive_server::ArchiveServer;
 use grpc::keelson::v1::progress_server::ProgressServer;
+use grpc::keelson::v1::times_server::TimesServer;
 use grpc::v3electionpb::election_server::ElectionServer;
 use grpc::v3lockpb::lock_server::LockServer;
 use grpc_encoding::{Encoding, RequestBody, Serving};
@@ -26,7 +28,7 @@ use hyper::service::Service;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::{Auth, Cluster, Election, Health, JobProgress, Kv, Leases, Lock, Maintenance, Watches};
+use super::{Auth, Cluster, Election, Health, JobProgress, Kv, Leases, Lock, Maintenance, Past, Watches};
 use crate::admission::fair_pool::Kind;
 use crate::admission::response_memory::Reservation;
 use crate::listen::GrpcRequestBody;
@@ -45,6 +47,8 @@ pub struct Services {
     lock: LockServer<Lock>,
     election: ElectionServer<Election>,
     job_progress: ProgressServer<JobProgress>,
+    times: TimesServer<Past>,
+    archive: ArchiveServer<Past>,
     /// For [`direct`](super::direct) calls.
     pub(super) node: Node,
     pub(super) message_bytes_max: usize,
@@ -64,6 +68,8 @@ impl Services {
             lock: LockServer::new(Lock(node.clone())).max_decoding_message_size(max),
             election: ElectionServer::new(Election(node.clone())).max_decoding_message_size(max),
             job_progress: ProgressServer::new(JobProgress(node.clone())).max_decoding_message_size(max),
+            times: TimesServer::new(Past(node.clone())).max_decoding_message_size(max),
+            archive: ArchiveServer::new(Past(node.clone())).max_decoding_message_size(max),
             node: node.clone(),
             message_bytes_max: max,
         }
@@ -116,6 +122,8 @@ impl Services {
             "v3lockpb.Lock" => call(&self.lock, request),
             "v3electionpb.Election" => call(&self.election, request),
             "keelson.v1.Progress" => call(&self.job_progress, request),
+            "keelson.v1.Times" => call(&self.times, request),
+            "keelson.v1.Archive" => call(&self.archive, request),
             unknown => {
                 let refusal = Status::unimplemented(format!("unknown service {unknown}"));
                 return ServiceFuture::ready(refusal, self.message_bytes_max);

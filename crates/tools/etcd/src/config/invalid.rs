@@ -72,6 +72,9 @@ pub enum Invalid {
     AuthToken(String),
     #[error("error parsing CompactionRetention: {0}")]
     Retention(String),
+    /// The field of the flag, and the problem.
+    #[error("--{flag}: {1}", flag = .0.replace('_', "-"))]
+    Archive(&'static str, String),
     #[error("error setting up initial cluster: {0}")]
     InitialCluster(UrlError),
 }
@@ -111,6 +114,7 @@ impl Invalid {
                 "peer_cert_allowed_hostname",
             ],
             Invalid::AuthToken(_) => &["auth_token"],
+            Invalid::Archive(field, _) => std::slice::from_ref(field),
             Invalid::Retention(_) => &["auto_compaction_retention", "auto_compaction_mode"],
             Invalid::InitialCluster(_) => &["initial_cluster"],
         }

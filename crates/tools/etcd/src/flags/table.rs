@@ -257,6 +257,13 @@ flags! {
     bcrypt_cost: u64 = "10", Served, "Cost of hashing a password, 4 to 31.";
     auth_token_ttl: u64 = "300", Served, "Seconds a simple token lives after its last use.";
 }
+"Archive" {
+    archive_url: String = "", Served, "Archive every revision there: file:///DIRECTORY, or s3://, gs:// or az:// with BUCKET/PREFIX.";
+    archive_key_file: String = "", Served, "File with age keys. The archive is encrypted with the first.";
+    archive_unencrypted: bool = "false", Served, "Permit a remote archive without a key.";
+    archive_interval: Duration = "1s", Served, "Time between two uploads, if there are changes.";
+    archive_retention: String = "7d", Served, "How far back the archive can restore.";
+}
 "Monitoring" {
     enable_pprof: bool = "false", Served, "Serve profiles of the CPU under /debug/pprof/.";
     metrics: String = "basic", Served, "'extensive' also measures how long gRPC calls take.";

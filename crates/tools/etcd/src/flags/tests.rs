@@ -48,6 +48,11 @@ fn flag_table_has_etcds_flags_and_ours() {
     let mut theirs: Vec<_> = include_str!("../../tests/data/flags.txt").lines().collect();
     theirs.extend([
         "auth-min-password-length",
+        "archive-interval",
+        "archive-key-file",
+        "archive-retention",
+        "archive-unencrypted",
+        "archive-url",
         "auto-replace-delay",
         "client-cert-allowed-cn",
         "confine-files",

@@ -155,6 +155,17 @@ fn demo_leader_with_a_slow_disk_hands_over() {
 }
 
 #[test]
+fn demo_gets_erased_keys_back_from_the_archive() {
+    let mut demo = Demo::start(&[]);
+    demo.wait_for_line(|line| line == "all members are ready");
+    demo.command("erase");
+    demo.wait_for_line(|line| line.starts_with("the demo has deleted all 3 keys"));
+    demo.wait_for_line(|line| line == "3 keys are back from the archive");
+    demo.command("quit");
+    assert!(demo.ended().success());
+}
+
+#[test]
 fn demo_store_accepts_writes_again_after_it_was_full() {
     let mut demo = Demo::start(&[]);
     demo.wait_for_line(|line| line == "all members are ready");

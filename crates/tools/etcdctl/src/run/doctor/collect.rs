@@ -38,6 +38,7 @@ struct HttpFacts {
     /// The values in effect, which Keelson's members report.
     flags: Option<BTreeMap<String, String>>,
     set_aside: Vec<SetAside>,
+    archive: Option<doctor::Archive>,
 }
 
 /// The part of a response from [`http::INSIGHT`] that is used here.
@@ -51,6 +52,7 @@ struct Insight {
 struct MemberInsight {
     flags: Option<BTreeMap<String, String>>,
     set_aside: Vec<SetAside>,
+    archive: Option<doctor::Archive>,
 }
 
 pub async fn collect(context: &Context) -> Result<Collected, Failure> {
@@ -75,7 +77,7 @@ pub async fn collect(context: &Context) -> Result<Collected, Failure> {
         let variables = local.as_ref().and_then(|local| local.variables.as_deref());
         let shown = || shown_flags(&http.command_line, variables, &member.measurements);
         member.flags = http.flags.or_else(shown);
-        member.set_aside = http.set_aside;
+        (member.set_aside, member.archive) = (http.set_aside, http.archive);
         collected.facts.is_on_member |= local.is_some();
         let directories = local.into_iter().flat_map(|local| local.directories);
         collected
@@ -206,13 +208,18 @@ async fn http_facts(context: &Context, responding: &Responding, authorization: O
         get(http::INSIGHT, authorization)
     );
     let insight = insight.and_then(|response| serde_json::from_str::<Insight>(&response.body).ok());
-    let MemberInsight { flags, set_aside } = insight.map(|insight| insight.member).unwrap_or_default();
+    let MemberInsight {
+        flags,
+        set_aside,
+        archive,
+    } = insight.map(|insight| insight.member).unwrap_or_default();
     HttpFacts {
         metrics: metrics.map(|response| response.body).unwrap_or_default(),
         clock,
         command_line,
         flags,
         set_aside,
+        archive,
     }
 }
 

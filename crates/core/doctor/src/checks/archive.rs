@@ -1,0 +1,101 @@
+//! Checks of the archive.
+
+use super::each_member;
+use crate::facts::Facts;
+use crate::finding::{Finding, Gravity, Problem};
+
+/// An upload of the largest object takes less on any usable link.
+const LAG_MAX_SECS: i64 = 30;
+
+pub(super) fn uploads(facts: &Facts) -> Vec<Finding> {
+    each_member(facts, |member| {
+        let archive = member.archive.as_ref()?;
+        let (error, lag_secs) = (archive.error.clone(), archive.lag_secs);
+        (error.is_some() || lag_secs > LAG_MAX_SECS)
+            .then_some((Gravity::Warning, Problem::ArchiveFails { error, lag_secs }))
+    })
+}
+
+/// All members have the same archive, so only the latest view counts.
+pub(super) fn contents(facts: &Facts) -> Vec<Finding> {
+    let views = facts.members.iter().filter_map(|member| member.archive.as_ref());
+    let problem = views
+        .max_by_key(|it| (it.checked_secs, it.last_revision))
+        .and_then(|archive| {
+            let gravity = if archive.is_check_failed {
+                Gravity::Warning
+            } else {
+                Gravity::Note
+            };
+            match (archive.damage.clone(), archive.gaps) {
+                (Some(damage), _) => Some((gravity, Problem::ArchiveDamaged { damage })),
+                (None, 0) => None,
+                (None, gaps) => Some((gravity, Problem::ArchiveGaps { gaps })),
+            }
+        });
+    problem
+        .map(|(gravity, problem)| Finding::new(gravity, Vec::new(), problem))
+        .into_iter()
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Archive, Facts, Member};
+
+    #[test]
+    fn doctor_reports_failing_uploads_per_member_and_the_archive_once() {
+        let member = |archive| Member {
+            name: "m".into(),
+            archive: Some(archive),
+            ..Member::default()
+        };
+        let ids = |archives: [Archive; 2]| {
+            let facts = Facts {
+                members: archives.map(member).into(),
+                ..Facts::default()
+            };
+            let found = crate::examine(&facts).into_iter().map(|finding| finding.id);
+            found.filter(|id| id.starts_with("archive")).collect::<Vec<_>>()
+        };
+        let fine = Archive::default;
+        assert!(
+            ids([
+                fine(),
+                Archive {
+                    lag_secs: 2,
+                    ..fine()
+                }
+            ])
+            .is_empty()
+        );
+        let failing = [
+            Archive {
+                lag_secs: 31,
+                ..fine()
+            },
+            Archive {
+                error: Some("denied".into()),
+                ..fine()
+            },
+        ];
+        assert_eq!(ids(failing), ["archive-fails"; 2]);
+        let damaged = Archive {
+            damage: Some("missing".into()),
+            is_check_failed: true,
+            ..fine()
+        };
+        assert_eq!(ids([damaged.clone(), damaged.clone()]), ["archive-damaged"]);
+        assert_eq!(
+            ids([
+                Archive {
+                    checked_secs: 1,
+                    gaps: 1,
+                    ..fine()
+                },
+                damaged
+            ]),
+            ["archive-gap"]
+        );
+    }
+}

@@ -1,0 +1,353 @@
+//! Runs crate [`archive`] on two threads: one uploads changes, and the other does the upkeep.
+//!
+//! No request waits for either. The only effect on the member is the store's hold on compacted changes, which
+//! [`limit_hold`] ends before it does harm.
+
+mod report;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use archive::{Archive, Archived, Bucket, Error, History, Member, Now, Summary, Upkeep, Uploader};
+use bucket::Location;
+use parking_lot::{Condvar, Mutex};
+use proto::etcdserverpb::AlarmType;
+use proto::keelson::v1::ArchiveCheck;
+use replica::pacer::Pacer;
+use settings::ArchiveConfig;
+use state_machine::history::Origin;
+use tokio::runtime::Handle;
+use types::MemberId;
+
+use crate::node::Node;
+
+pub use report::write_metrics;
+
+/// Compacted changes that a member keeps while they are not archived.
+const HELD_BYTES_MAX: u64 = 1 << 30;
+/// The time for which it keeps any while its store or its disk is nearly full.
+const HOLD_WHILE_FULL: Duration = Duration::from_secs(3);
+/// An upload begins this long after the start of a second, so that it has the mark for it.
+const MARK_DELAY: Duration = Duration::from_millis(20);
+/// The time for the last upload when the member stops.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// A failure that lasts is logged at this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+pub struct Archiver {
+    config: ArchiveConfig,
+    /// Set once the bucket could be opened.
+    opened: OnceLock<Opened>,
+    state: Mutex<State>,
+    /// Notified when the member stops, and when the last upload has ended.
+    stop_changed: Condvar,
+    is_stopping: AtomicBool,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+    /// Held while a client reads the archive, which takes some 100 MB.
+    pub reading: Arc<tokio::sync::Mutex<()>>,
+}
+
+struct Opened {
+    bucket: Arc<dyn Bucket>,
+    uploader: Mutex<Uploader>,
+    upkeep: Mutex<Upkeep>,
+}
+
+#[derive(Default)]
+struct State {
+    archived: Option<Archived>,
+    /// The start of the first upload since the last one that has succeeded.
+    behind_since: Option<Instant>,
+    upload_error: Option<Error>,
+    upkeep_error: Option<Error>,
+    logged_at: Option<Instant>,
+    /// As of the last round of upkeep.
+    summary: Summary,
+    is_flushed: bool,
+}
+
+/// Checks the key, the bucket and its permissions. It leaves nothing behind, unless the bucket forbids removals.
+pub fn check(config: &ArchiveConfig) -> Result<(), Error> {
+    if let Some(key_file) = &config.key_file {
+        archive::Keys::read(key_file)?;
+    }
+    if let Ok(Location::Directory(path)) = Location::parse(&config.url)
+        && let Some(existing) = path.ancestors().find(|it| it.exists()).filter(|it| *it != path)
+    {
+        let access = rustix::fs::access(existing.join("."), rustix::fs::Access::WRITE_OK);
+        return access.map_err(|error| Error::Bucket(format!("cannot create {}: {error}", path.display())));
+    }
+    let archive = Archive::new(bucket::open(&config.url)?, config.key_file.clone());
+    if let Some(error) = archive.probe(replica::request_ids::random_seed())? {
+        archive::warn_cannot_remove(&error);
+    }
+    Ok(())
+}
+
+/// Creates the directory of a `file://` archive, and returns it. An error shows when it is opened.
+pub fn create_directory(config: &ArchiveConfig) -> Option<std::path::PathBuf> {
+    let Ok(Location::Directory(path)) = Location::parse(&config.url) else {
+        return None;
+    };
+    disk::Disk::create_dir_all(&disk::RealDisk, &path)
+        .ok()
+        .map(|()| path)
+}
+
+impl Archiver {
+    pub fn new(config: ArchiveConfig) -> Self {
+        Archiver {
+            config,
+            opened: OnceLock::new(),
+            state: Mutex::default(),
+            stop_changed: Condvar::new(),
+            is_stopping: AtomicBool::new(false),
+            threads: Mutex::default(),
+            reading: Arc::default(),
+        }
+    }
+
+    /// Starts the threads. The member must have caught up.
+    pub fn start(&self, node: &Node, runtime: &Handle) {
+        type Work = fn(&Archiver, &Node, &Handle);
+        for (name, work) in [
+            ("archive-upload", Self::upload as Work),
+            ("archive-upkeep", Self::keep_up),
+        ] {
+            let (node, runtime) = (node.clone(), runtime.clone());
+            let run = move || {
+                node.archiver
+                    .iter()
+                    .for_each(|archiver| work(archiver, &node, &runtime))
+            };
+            match std::thread::Builder::new().name(name.to_owned()).spawn(run) {
+                Ok(thread) => self.threads.lock().push(thread),
+                Err(error) => self.state.lock().upload_error = Some(Error::Store(error.to_string())),
+            }
+        }
+    }
+
+    /// Uploads the last changes if that is quick, and ends the threads.
+    pub fn stop(&self) {
+        let threads = std::mem::take(&mut *self.threads.lock());
+        let mut state = self.state.lock();
+        self.is_stopping.store(true, Ordering::SeqCst);
+        self.stop_changed.notify_all();
+        self.stop_changed.wait_while_for(
+            &mut state,
+            |state| !state.is_flushed && !threads.is_empty(),
+            FLUSH_TIMEOUT,
+        );
+        drop(state);
+        if let Some(opened) = self.opened.get() {
+            opened.bucket.close();
+        }
+        threads.into_iter().for_each(|thread| drop(thread.join()));
+    }
+
+    /// The last revision that is known to be archived.
+    pub fn revision(&self) -> i64 {
+        self.state
+            .lock()
+            .archived
+            .as_ref()
+            .map_or(0, |archived| archived.revision)
+    }
+
+    /// This member's history, or why it has none.
+    pub fn history(&self) -> Result<History, Error> {
+        let state = self.state.lock();
+        let history = state.archived.as_ref().map(|archived| archived.history.clone());
+        history.ok_or_else(|| state.upload_error.clone().unwrap_or(Error::Lagging))
+    }
+
+    /// Compares the archive with the store now. Blocks until that is done.
+    pub fn check(&self, node: &Node, runtime: &Handle) -> Result<ArchiveCheck, Error> {
+        let (history, opened) = (self.history()?, self.open()?);
+        let mut upkeep = opened.upkeep.lock();
+        let check = self.as_member(node, runtime, true, |member, now| {
+            upkeep.check(member, &opened.uploader, now)
+        })?;
+        let summary = history.summary()?;
+        self.state.lock().summary = summary;
+        Ok(check)
+    }
+
+    fn open(&self) -> Result<&Opened, Error> {
+        if let Some(opened) = self.opened.get() {
+            return Ok(opened);
+        }
+        create_directory(&self.config);
+        let bucket = bucket::open(&self.config.url)?;
+        let settings = archive::Settings::new(self.config.interval, self.config.retention);
+        let archive = Archive::new(bucket.clone(), self.config.key_file.clone());
+        Ok(self.opened.get_or_init(|| Opened {
+            bucket,
+            uploader: Mutex::new(Uploader::new(archive, settings)),
+            upkeep: Mutex::new(Upkeep::new(settings)),
+        }))
+    }
+
+    fn upload(&self, node: &Node, runtime: &Handle) {
+        let mut is_last = false;
+        loop {
+            self.state.lock().behind_since.get_or_insert_with(Instant::now);
+            let step = |member: &Member<'_>, now| {
+                let mut uploader = self.open()?.uploader.lock();
+                uploader.step(member, now).map(|()| uploader.archived())
+            };
+            let result = self.as_member(node, runtime, false, step);
+            let mut state = self.state.lock();
+            let result = result.map(|archived| (state.archived, state.behind_since) = (archived, None));
+            if result.is_ok() && state.upload_error.is_some() {
+                tracing::info!("the archive works again");
+            }
+            state.upload_error = state.log_failure(result);
+            if is_last {
+                state.is_flushed = true;
+                self.stop_changed.notify_all();
+                return;
+            }
+            drop(state);
+            is_last = !self.wait(self.config.interval);
+        }
+    }
+
+    fn keep_up(&self, node: &Node, runtime: &Handle) {
+        // A first base is due soon, even if uploads are rare.
+        while self.wait(self.config.interval.min(Duration::from_secs(1))) {
+            let Some(opened) = self.opened.get() else {
+                continue;
+            };
+            let step = |member: &Member<'_>, now| opened.upkeep.lock().step(member, &opened.uploader, now);
+            if let Some(result) = self.as_member(node, runtime, true, step).transpose() {
+                let mut state = self.state.lock();
+                let result = result.map(|summary| state.summary = summary);
+                state.upkeep_error = state.log_failure(result);
+            }
+        }
+    }
+
+    /// Waits until the next multiple of `interval`. Returns false if the member stops.
+    fn wait(&self, interval: Duration) -> bool {
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .saturating_sub(MARK_DELAY);
+        let passed = Duration::from_nanos((now.as_nanos() % interval.as_nanos()) as u64);
+        let goes_on = || !self.is_stopping.load(Ordering::SeqCst);
+        self.stop_changed
+            .wait_while_for(&mut self.state.lock(), |_| goes_on(), interval - passed);
+        goes_on()
+    }
+
+    /// Long work gives way to writes, and ends when the member stops.
+    fn as_member<T>(
+        &self,
+        node: &Node,
+        runtime: &Handle,
+        is_long: bool,
+        work: impl FnOnce(&Member<'_>, Now) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let is_own_alarm = |it: &proto::etcdserverpb::AlarmMember| {
+            it.member_id == node.id.0 && it.alarm() == AlarmType::Corrupt
+        };
+        if node.alarms().iter().any(is_own_alarm) {
+            return Err(Error::Store(
+                "this member has alarm CORRUPT, so its data is not archived".to_owned(),
+            ));
+        }
+        let (history, pacer, calls) = (
+            node.histories.identity().history(),
+            Pacer::new(&node.status),
+            std::cell::Cell::new(0u8),
+        );
+        let is_stopping = || self.is_stopping.load(Ordering::SeqCst);
+        let proceed = || {
+            // It is called for each change, and a pause needs a look at the clock.
+            if is_long && calls.replace(calls.get().wrapping_add(1)) == u8::MAX {
+                pacer.pause();
+            }
+            !(is_long && is_stopping())
+        };
+        let member = Member {
+            id: node.id.0,
+            cluster_id: node.cluster_id.0,
+            history_id: history.map(|it| it.id),
+            founded_secs: history
+                .filter(|it| it.origin != Origin::Earlier)
+                .map_or(0, |it| it.founded_secs as i64),
+            store: &node.store,
+            timeline: &node.times.timeline,
+            catch_up: &|| {
+                !is_stopping() && node.leader().is_some() && runtime.block_on(node.read_barrier()).is_ok()
+            },
+            is_connected: &|id| node.peers.active_since(MemberId(id)).is_some(),
+            proceed: &proceed,
+        };
+        work(
+            &member,
+            Now {
+                secs: moment::secs(SystemTime::now()),
+                uptime: node.started.elapsed(),
+            },
+        )
+    }
+}
+
+impl State {
+    /// Returns the error, unless it says nothing about the archive.
+    fn log_failure(&mut self, result: Result<(), Error>) -> Option<Error> {
+        let error = result
+            .err()
+            .filter(|error| !matches!(error, Error::Lagging | Error::Interrupted))?;
+        let is_new = self.upload_error.is_none() && self.upkeep_error.is_none();
+        if is_new || self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            self.logged_at = Some(Instant::now());
+            tracing::error!(%error, "cannot write the archive; the cluster is not affected, and this is tried again");
+        }
+        Some(error)
+    }
+}
+
+/// Lets the store drop compacted changes that are not archived, if they take too much space. The archive then gets a gap,
+/// unless another member has them. The next upload that succeeds restores the hold.
+pub async fn limit_hold(node: Node) {
+    let mut full_since = None;
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let store = node.store.clone();
+        let measure = move || {
+            Some(store.held_bytes())
+                .filter(|bytes| *bytes > 0)
+                .map(|bytes| (bytes, store.is_disk_nearly_full()))
+        };
+        let Ok(Some((bytes, is_disk_full))) = tasks::run_blocking(measure).await else {
+            full_since = None;
+            continue;
+        };
+        let is_full = is_disk_full
+            || node
+                .config
+                .quota_bytes
+                .is_some_and(|quota| node.store.size() > quota / 4 * 3);
+        full_since = is_full.then(|| full_since.unwrap_or_else(Instant::now));
+        if bytes > HELD_BYTES_MAX
+            || full_since.is_some_and(|since: Instant| since.elapsed() >= HOLD_WHILE_FULL)
+        {
+            node.store.hold(i64::MAX, 0);
+            if node
+                .archiver
+                .as_ref()
+                .is_some_and(|archiver| archiver.lag_secs() > 0)
+            {
+                tracing::warn!(
+                    size = types::print::size(bytes),
+                    "this member needs the space of compacted changes that are not archived; the archive may get a gap"
+                );
+            }
+        }
+    }
+}

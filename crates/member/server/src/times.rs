@@ -1,0 +1,220 @@
+//! Notes the revision of this member at the start of each second, and keeps these marks across restarts.
+//!
+//! Marks are taken only while the member is known to be caught up. Their file is never synced: a crash loses the last
+//! ones, which leaves the times of some revisions unknown, but none wrong. `docs/formats/times.md` describes it.
+
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use bytes::{Buf, BufMut};
+use disk::{Disk, File, RealDisk};
+use parking_lot::Mutex;
+use settings::Config;
+use timeline::{Mark, Timeline};
+
+use crate::node::Node;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// A revision that is read later than this after the start of a second is no mark for it.
+const DELAY_MAX: Duration = Duration::from_millis(500);
+
+const FILE_NAME: &str = "TIMES";
+const RECORD_BYTES: usize = 28;
+/// The file is rewritten when it has this many more records than twice the timeline.
+const OUTDATED_RECORDS_MAX: usize = 4096;
+
+pub struct Times {
+    pub timeline: Mutex<Timeline>,
+    /// `None` if the file can't be used. Times then last until the next restart.
+    file: Mutex<Option<MarkFile>>,
+}
+
+struct MarkFile {
+    file: Arc<dyn File>,
+    records: usize,
+    last: Mark,
+}
+
+impl Times {
+    pub fn open(config: &Config) -> Times {
+        let path = replica::data_dir_of(config).store().join(FILE_NAME);
+        let read = || {
+            let file = match RealDisk.exists(&path)? {
+                true => RealDisk.open_writable(&path)?,
+                false => RealDisk.create(&path)?,
+            };
+            let marks = decode(&disk::read_file(&*file)?);
+            io::Result::Ok((file, marks))
+        };
+        let (file, marks) = read().ok().unzip();
+        let marks = marks.unwrap_or_default();
+        let last = marks.last().copied().unwrap_or_default();
+        Times {
+            file: Mutex::new(file.map(|file| MarkFile {
+                file,
+                records: marks.len(),
+                last,
+            })),
+            timeline: Mutex::new(marks.into_iter().collect()),
+        }
+    }
+
+    /// Writes the marks that the file lacks. After an error, the next call tries again.
+    fn save(&self) {
+        let mut file = self.file.lock();
+        let Some(MarkFile { file, records, last }) = &mut *file else {
+            return;
+        };
+        let timeline = self.timeline.lock();
+        let is_continued = timeline.marks_after(last.secs - 1).next() == Some(*last);
+        let (start, marks): (usize, Vec<Mark>) =
+            match is_continued && *records < 2 * timeline.marks().len() + OUTDATED_RECORDS_MAX {
+                true => (*records, timeline.marks_after(last.secs).collect()),
+                false => (0, timeline.marks().collect()),
+            };
+        drop(timeline);
+        let end = start + marks.len();
+        let written = file.write_at(&[IoSlice::new(&encode(&marks))], (start * RECORD_BYTES) as u64);
+        if written
+            .and_then(|()| file.set_len((end * RECORD_BYTES) as u64))
+            .is_ok()
+        {
+            (*records, *last) = (end, marks.last().copied().unwrap_or(*last));
+        }
+    }
+}
+
+/// Adds a mark with the current state. Returns whether that differs from the last one.
+fn add_mark(node: &Node, secs: i64) -> bool {
+    let mut timeline = node.times.timeline.lock();
+    let commit = node.store.appended();
+    let mark = Mark {
+        secs,
+        revision: commit.revision,
+        index: commit.applied_index,
+    };
+    let has_changed = timeline
+        .marks()
+        .next_back()
+        .is_none_or(|last| Mark { secs, ..last } != mark);
+    timeline.push(mark);
+    let archived = node
+        .archiver
+        .as_ref()
+        .map_or(i64::MAX, |archiver| archiver.revision());
+    timeline.forget_before(commit.compact_revision.min(archived));
+    has_changed
+}
+
+/// Marks the current second if no revision can have been created in it. The member must have caught up.
+pub fn mark_start(node: &Node) {
+    let last = node.times.timeline.lock().marks().next_back();
+    if node.mvcc.current() == last.map_or(types::Revision::FIRST, |last| last.revision) {
+        add_mark(node, moment::secs(SystemTime::now()));
+    }
+}
+
+/// Marks the next second, if the cluster stops with this member.
+pub fn mark_stop(node: &Node) {
+    if node.status.raft().lone_leader && node.times.timeline.lock().marks().len() > 0 {
+        add_mark(node, moment::secs(SystemTime::now()) + 1);
+        node.times.save();
+    }
+}
+
+/// Adds a mark each second, and never returns.
+pub async fn keep(node: Node) {
+    let since_1970 = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let delay = |time: Duration| Duration::from_nanos(time.subsec_nanos().into());
+    // The leadership under which this member has been caught up without an interruption, and its last tick.
+    let (mut current_under, mut ticked) = (None, Instant::now());
+    loop {
+        tokio::time::sleep(SECOND - delay(since_1970())).await;
+        let raft = node.status.raft();
+        let leadership = raft.leader.map(|leader| (leader, raft.leader_since_ms));
+        let was_paused = std::mem::replace(&mut ticked, Instant::now()).elapsed() > SECOND + DELAY_MAX;
+        let is_installing = node.metrics.server_snapshot_apply_in_progress_total.get() > 0;
+        if was_paused || is_installing || leadership != current_under {
+            current_under = None;
+            if leadership.is_some() && node.read_barrier().await.is_ok() {
+                (current_under, ticked) = (leadership, Instant::now());
+            }
+        }
+        let now = since_1970();
+        if current_under.is_some() && delay(now) <= DELAY_MAX && add_mark(&node, now.as_secs() as i64) {
+            let node = node.clone();
+            // It fails only while the server stops.
+            let _ = tasks::run_blocking(move || node.times.save()).await;
+        }
+    }
+}
+
+fn encode(marks: &[Mark]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(marks.len() * RECORD_BYTES);
+    for mark in marks {
+        let start = bytes.len();
+        bytes.put_i64_le(mark.secs);
+        bytes.put_i64_le(mark.revision);
+        bytes.put_u64_le(mark.index);
+        bytes.put_u32_le(crc32c::crc32c(&bytes[start..]));
+    }
+    bytes
+}
+
+/// Reads marks up to one that is damaged, or that an interrupted rewrite has left.
+fn decode(bytes: &[u8]) -> Vec<Mark> {
+    let mut last_secs = 0;
+    let mark = |mut record: &[u8]| {
+        let crc = crc32c::crc32c(&record[..RECORD_BYTES - 4]);
+        let mark = Mark {
+            secs: record.get_i64_le(),
+            revision: record.get_i64_le(),
+            index: record.get_u64_le(),
+        };
+        (record.get_u32_le() == crc && mark.secs > std::mem::replace(&mut last_secs, mark.secs))
+            .then_some(mark)
+    };
+    bytes.chunks_exact(RECORD_BYTES).map_while(mark).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark(secs: i64) -> Mark {
+        Mark {
+            secs,
+            revision: secs,
+            index: secs as u64,
+        }
+    }
+
+    #[test]
+    fn times_file_ends_at_a_damaged_or_outdated_record() {
+        let mut bytes = encode(&[5, 6, 7, 3, 8].map(mark));
+        assert_eq!(decode(&bytes), [5, 6, 7].map(mark));
+        bytes[RECORD_BYTES + 8] ^= 1;
+        assert_eq!(decode(&bytes), [mark(5)]);
+    }
+
+    #[test]
+    fn times_survive_a_restart_also_after_the_clock_was_set_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config {
+            data_dir: dir.path().into(),
+            ..Config::default()
+        };
+        std::fs::create_dir_all(config.member_dir().join("kv")).unwrap();
+        let times = Times::open(&config);
+        for (secs, revision) in [(10, 1), (11, 2), (900, 3), (12, 4), (13, 5)] {
+            times.timeline.lock().push(Mark {
+                secs,
+                revision,
+                index: 0,
+            });
+            times.save();
+            assert_eq!(*Times::open(&config).timeline.lock(), *times.timeline.lock());
+        }
+    }
+}

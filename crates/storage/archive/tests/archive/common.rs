@@ -1,0 +1,267 @@
+//! A member that applies writes directly, with a clock that only tests move.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::{
+    Archive, Error, History, Member, MemoryBucket, Now, Restore, Settings, Target, Upkeep, Uploader,
+};
+use bytes::Bytes;
+use disk::SimDisk;
+use mvcc::{Cursor, Head, KvFields, Table};
+use parking_lot::Mutex;
+use proto::keelson::v1::ArchiveCheck;
+use store::{Options, Rewriting, Snapshot, Store};
+use timeline::{Mark, Timeline};
+use types::{KeyRange, LeaseId};
+
+pub const START_SECS: i64 = 1000;
+
+pub const SETTINGS: Settings = Settings {
+    interval: Duration::from_secs(1),
+    retention: Duration::from_secs(1000),
+    section_bytes: 8000,
+    merged_objects: 5,
+};
+
+pub struct Node {
+    pub id: u64,
+    pub history_id: Option<u64>,
+    pub secs: i64,
+    pub store: Arc<Store>,
+    pub head: Head,
+    pub archive: Archive,
+    /// Whether the other members are connected.
+    pub has_peers: bool,
+    disk: SimDisk,
+    index: u64,
+    timeline: Mutex<Timeline>,
+    uploader: Mutex<Uploader>,
+    upkeep: Mutex<Upkeep>,
+}
+
+/// The current keys, and the keys of the rows of leases and users.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    pub revision: i64,
+    pub keys: BTreeMap<Vec<u8>, Bytes>,
+    pub rows: Vec<Bytes>,
+}
+
+pub fn new_archive() -> (Arc<MemoryBucket>, Archive) {
+    let bucket = Arc::new(MemoryBucket::default());
+    (bucket.clone(), Archive::new(bucket, None))
+}
+
+impl Node {
+    /// A member that has written its first base.
+    pub fn start(archive: &Archive) -> Node {
+        let mut node = Node::new(archive, 1);
+        node.tick().unwrap();
+        node
+    }
+
+    pub fn new(archive: &Archive, id: u64) -> Node {
+        Node::open(archive, id, SimDisk::new(), START_SECS)
+    }
+
+    fn open(archive: &Archive, id: u64, disk: SimDisk, secs: i64) -> Node {
+        let options = Options {
+            segment_bytes_min: 500,
+            segment_bytes_max: 500,
+            ..Options::default()
+        };
+        let (store, recovered) = Store::open(Arc::new(disk.clone()), "/kv", options).unwrap();
+        store.hold(0, 0);
+        Node {
+            id,
+            history_id: Some(7),
+            secs,
+            store,
+            head: Head::new(recovered.mvcc),
+            archive: archive.clone(),
+            has_peers: true,
+            disk,
+            index: recovered.commit.applied_index,
+            timeline: Mutex::default(),
+            uploader: Mutex::new(Uploader::new(archive.clone(), SETTINGS)),
+            upkeep: Mutex::new(Upkeep::new(SETTINGS)),
+        }
+    }
+
+    pub fn restart(self) -> Node {
+        let (archive, id, disk, secs) = (self.archive.clone(), self.id, self.disk.clone(), self.secs);
+        self.store.sync_step().unwrap();
+        drop(self);
+        Node::open(&archive, id, disk, secs)
+    }
+
+    pub fn put(&mut self, key: &str, value: &str) {
+        self.head
+            .begin()
+            .put(key.as_bytes(), value.as_bytes(), LeaseId(0));
+        self.commit();
+    }
+
+    pub fn delete_all(&mut self) {
+        self.head.begin().delete_range(&KeyRange::All);
+        self.commit();
+    }
+
+    pub fn set_row(&mut self, table: Table, key: &[u8], is_present: bool) {
+        match is_present {
+            true => self.head.table_put(table, key, b""),
+            false => self.head.table_delete(table, key),
+        }
+        self.commit();
+    }
+
+    pub fn commit(&mut self) {
+        self.index += 1;
+        let batch = self.head.seal(self.index, 1, None);
+        let (revision, compacted) = (batch.commit.revision, batch.commit.compact_revision);
+        self.store.append(batch);
+        self.head.mvcc().publish(revision, compacted);
+    }
+
+    /// Compacts all history, and frees as much space as the hold permits.
+    pub fn compact(&mut self) {
+        self.head.compact(self.head.revision()).unwrap();
+        self.commit();
+        self.store.mark_dead(
+            &self
+                .head
+                .mvcc()
+                .compact_step(&mut Cursor::default(), usize::MAX)
+                .dropped,
+        );
+        self.store.sync_step().unwrap();
+        while self.store.rewrite_step(u64::MAX, &|| {}).unwrap() != Rewriting::Idle {}
+    }
+
+    /// Begins the next second.
+    pub fn mark(&mut self) {
+        self.secs += 1;
+        self.timeline.lock().push(Mark {
+            secs: self.secs,
+            revision: self.head.revision(),
+            index: self.index,
+        });
+    }
+
+    /// Begins the next second, uploads, and does the upkeep that is due.
+    pub fn tick(&mut self) -> Result<(), Error> {
+        self.mark();
+        self.as_member(|member, now| {
+            self.uploader.lock().step(member, now)?;
+            self.upkeep.lock().step(member, &self.uploader, now).map(drop)
+        })
+    }
+
+    pub fn wait(&mut self, secs: usize) {
+        (0..secs).for_each(|_| self.tick().unwrap());
+    }
+
+    pub fn check(&self) -> ArchiveCheck {
+        self.as_member(|member, now| self.upkeep.lock().check(member, &self.uploader, now))
+            .unwrap()
+    }
+
+    fn as_member<T>(&self, work: impl FnOnce(&Member<'_>, Now) -> T) -> T {
+        let member = Member {
+            id: self.id,
+            cluster_id: 1,
+            history_id: self.history_id,
+            founded_secs: 0,
+            store: &self.store,
+            timeline: &self.timeline,
+            catch_up: &|| true,
+            is_connected: &|_| self.has_peers,
+            proceed: &|| true,
+        };
+        work(
+            &member,
+            Now {
+                secs: self.secs,
+                uptime: Duration::from_secs(self.secs as u64),
+            },
+        )
+    }
+
+    pub fn history(&self) -> History {
+        self.uploader.lock().archived().unwrap().history
+    }
+
+    pub fn state(&self) -> State {
+        State::of(&self.store.snapshot().unwrap())
+    }
+}
+
+impl State {
+    pub fn of(snapshot: &Snapshot) -> State {
+        let mut keys = BTreeMap::new();
+        for change in snapshot.changes().map(Result::unwrap) {
+            let key = KvFields::parse(&change.kv).unwrap().key.to_vec();
+            match change.tombstone {
+                true => keys.remove(&key),
+                false => keys.insert(key, change.kv),
+            };
+        }
+        let tables = [Table::Lease, Table::AuthUsers].map(|table| snapshot.tables().get(&table));
+        let rows = tables
+            .into_iter()
+            .flatten()
+            .flat_map(|rows| rows.keys().cloned())
+            .collect();
+        State {
+            revision: snapshot.commit().revision,
+            keys,
+            rows,
+        }
+    }
+}
+
+pub fn restore_snapshot(history: &History, target: Target) -> Result<Snapshot, Error> {
+    let restore = Restore {
+        target,
+        disk: Arc::new(SimDisk::new()),
+        dir: Path::new("/kv"),
+        compacts: false,
+    };
+    history
+        .restore(&restore, &mut |_, _| Ok(()))
+        .map(|restored| restored.snapshot)
+}
+
+pub fn restore(history: &History, target: Target) -> Result<State, Error> {
+    restore_snapshot(history, target).map(|snapshot| State::of(&snapshot))
+}
+
+/// The revisions that the error offers instead.
+pub fn nearest(result: Result<State, Error>) -> [Option<i64>; 2] {
+    match result {
+        Err(Error::Outside { nearest, .. }) => {
+            [nearest.before, nearest.after].map(|mark| Some(mark?.revision))
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+pub fn names(bucket: &MemoryBucket, part: &str) -> Vec<String> {
+    bucket
+        .objects
+        .lock()
+        .keys()
+        .filter(|name| name.contains(part))
+        .cloned()
+        .collect()
+}
+
+pub fn flip_bit(bucket: &MemoryBucket, name: &str) {
+    let mut objects = bucket.objects.lock();
+    let mut content = objects[name].to_vec();
+    *content.last_mut().unwrap() ^= 1;
+    objects.insert(name.to_owned(), content.into());
+}

@@ -1,0 +1,168 @@
+//! Which member, and which cluster, may write where.
+
+use archive::{Archive, Bucket, Error, Listed, Target};
+use bytes::Bytes;
+use mvcc::Table;
+
+use crate::common::{Node, names, new_archive, restore, restore_snapshot};
+
+#[test]
+fn standby_continues_where_the_uploader_has_stopped() {
+    for is_connected in [true, false] {
+        let (_, archive) = new_archive();
+        let (mut first, mut second) = (Node::start(&archive), Node::new(&archive, 2));
+        let uploader = |node: &Node| node.history().summary().unwrap().uploader;
+        for number in 0..100 {
+            for node in [&mut first, &mut second] {
+                node.put("key", &number.to_string());
+                node.wait(1);
+            }
+        }
+        assert_eq!(uploader(&second), 1);
+        second.put("key", "last");
+        second.has_peers = is_connected;
+        second.wait(if is_connected { 62 } else { 1 });
+        assert_eq!(uploader(&second), 2);
+        assert_eq!(restore(&second.history(), Target::Latest), Ok(second.state()));
+
+        // The first one returns, and finds the name of its next section taken.
+        first.put("key", "last");
+        first.wait(3);
+        assert_eq!((uploader(&first), first.check().failure), (2, String::new()));
+    }
+}
+
+#[test]
+fn cluster_that_was_founded_again_is_refused_even_after_it_has_caught_up() {
+    for history_id in [Some(8), None] {
+        let (bucket, archive) = new_archive();
+        let mut old = Node::start(&archive);
+        old.put("key", "precious");
+        old.wait(2);
+        let objects = bucket.objects.lock().clone();
+        let new = || {
+            let mut node = Node::new(&archive, 1);
+            node.history_id = history_id;
+            node
+        };
+        let (mut early, mut late) = (new(), new());
+        assert!(matches!(early.tick(), Err(Error::OtherHistory(_))));
+        for node in [&mut early, &mut late] {
+            (0..5).for_each(|_| node.put("key", "other"));
+            assert!(matches!(node.tick(), Err(Error::OtherHistory(_))));
+        }
+        assert_eq!(*bucket.objects.lock(), objects);
+    }
+}
+
+#[test]
+fn restored_cluster_adds_a_history_beside_its_origin() {
+    let (bucket, archive) = new_archive();
+    let mut origin = Node::start(&archive);
+    origin.put("key", "origin");
+    origin.wait(2);
+    let objects = names(&bucket, "001-");
+    let snapshot = restore_snapshot(&origin.history(), Target::Latest).unwrap();
+    let restored = |history_id| {
+        let mut node = Node::new(&archive, 1);
+        (node.history_id, node.secs) = (history_id, origin.secs);
+        snapshot.tables()[&Table::Meta]
+            .iter()
+            .for_each(|(key, value)| node.head.table_put(Table::Meta, key, value));
+        node.put("key", "restored");
+        node
+    };
+    let (mut copy, mut second_copy) = (restored(None), restored(Some(9)));
+    copy.wait(2);
+    assert_eq!(
+        (copy.history().name.generation, names(&bucket, "001-")),
+        (2, objects)
+    );
+    assert_eq!(archive.history(None).unwrap().name, copy.history().name);
+    copy.put("key", "later");
+    copy.wait(1);
+    assert!(matches!(second_copy.tick(), Err(Error::OtherHistory(_))));
+
+    // The origin is still running.
+    origin.wait(5);
+    origin.put("key", "alive");
+    origin.wait(1);
+    assert!(matches!(archive.history(None), Err(Error::Ambiguous { .. })));
+    assert_eq!(
+        restore(&archive.history(Some("1")).unwrap(), Target::Latest),
+        Ok(origin.state())
+    );
+}
+
+#[test]
+fn cluster_that_has_lost_its_last_entries_adds_a_history() {
+    let (_, archive) = new_archive();
+    let (mut lost, mut forced) = (Node::start(&archive), Node::new(&archive, 2));
+    lost.put("key", "lost");
+    lost.wait(1);
+    forced.put("key", "other");
+    forced.wait(1);
+    let states = archive
+        .histories()
+        .unwrap()
+        .into_iter()
+        .map(|history| restore(&history, Target::Latest));
+    assert_eq!(states.collect::<Vec<_>>(), [Ok(lost.state()), Ok(forced.state())]);
+}
+
+#[test]
+fn prefix_with_other_files_is_refused() {
+    let (bucket, archive) = new_archive();
+    bucket.create("photos/1.jpg", Bytes::new()).unwrap();
+    assert_eq!(
+        Node::new(&archive, 1).tick(),
+        Err(Error::OtherFiles("photos".into()))
+    );
+    assert_eq!(names(&bucket, ""), ["photos/1.jpg"]);
+}
+
+/// A bucket that lacks a feature.
+struct Limited {
+    inner: std::sync::Arc<dyn Bucket>,
+    overwrites: bool,
+}
+
+impl Bucket for Limited {
+    fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
+        Ok(self.inner.create(name, content)? || self.overwrites)
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
+        self.inner.get(name)
+    }
+
+    fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {
+        self.inner.list(dir, after)
+    }
+
+    fn top_level(&self) -> Result<Vec<String>, Error> {
+        self.inner.top_level()
+    }
+
+    fn remove(&self, _: &[String]) -> Result<(), Error> {
+        Err(Error::Bucket("removals are forbidden".into()))
+    }
+}
+
+#[test]
+fn bucket_must_refuse_to_overwrite_but_need_not_remove() {
+    let node = |overwrites| {
+        let bucket = Limited {
+            inner: new_archive().0,
+            overwrites,
+        };
+        Node::new(&Archive::new(std::sync::Arc::new(bucket), None), 1)
+    };
+    assert_eq!(node(true).tick(), Err(Error::Overwrites));
+    let mut node = node(false);
+    for number in 0..200 {
+        node.put("key", &number.to_string());
+        node.wait(1);
+    }
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+}

@@ -1,0 +1,4 @@
+mod common;
+mod histories;
+mod moments;
+mod upkeep;

@@ -1,0 +1,208 @@
+//! Checks, merging, retention and keys.
+
+// The key file is a real one.
+#![allow(clippy::disallowed_methods)]
+
+use archive::{Archive, Error, Fault, Target};
+use mvcc::Table;
+
+use crate::common::{Node, SETTINGS, flip_bit, names, nearest, new_archive, restore};
+
+#[test]
+fn retention_and_merging_keep_each_moment_whenever_they_are_interrupted() {
+    let (bucket, archive) = new_archive();
+    let (mut node, mut states) = (Node::start(&archive), Vec::new());
+    for number in 0..600usize {
+        node.put(&format!("key{}", number % 3), &number.to_string());
+        (0..4).for_each(|_| node.mark());
+        let faults = [
+            vec![Fault::None; number % 11],
+            vec![Fault::LostResponse; number % 2],
+        ];
+        *bucket.faults.lock() = faults.concat().into();
+        let result = node.tick();
+        bucket.faults.lock().clear();
+        assert!(
+            result.is_ok() || result == Err(Error::Bucket("LostResponse".into())),
+            "{result:?}"
+        );
+        states.push((node.secs, node.state()));
+        let cutoff = node.secs - SETTINGS.retention.as_secs() as i64;
+        if let Some((secs, state)) = states
+            .iter()
+            .find(|(secs, _)| *secs >= cutoff)
+            .filter(|_| number > 5)
+        {
+            assert_eq!(
+                restore(&node.history(), Target::Time(*secs)).as_ref(),
+                Ok(state),
+                "{number}"
+            );
+        }
+    }
+    node.wait(200);
+    let summary = node.history().summary().unwrap();
+    assert_eq!((summary.spans.len(), summary.problems), (1, vec![]));
+    assert!(summary.spans[0].first.revision > 200, "old revisions are removed");
+    assert!(
+        summary.objects < 100,
+        "{} objects are left of 600",
+        summary.objects
+    );
+    for (_, state) in states
+        .into_iter()
+        .skip(summary.spans[0].first.revision as usize)
+        .step_by(7)
+    {
+        assert_eq!(
+            restore(&node.history(), Target::Revision(state.revision)),
+            Ok(state)
+        );
+    }
+}
+
+#[test]
+fn retention_keeps_the_only_base_of_an_idle_cluster_and_one_before_a_damaged_base() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    node.wait(3000);
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+    node.put("key", "value");
+    node.mark();
+    node.tick().unwrap();
+    while names(&bucket, "-last").len() < 2 {
+        node.tick().unwrap();
+    }
+    let parts = names(&bucket, "bases/");
+    flip_bit(&bucket, &parts[parts.len() - 2]);
+    node.wait(3000);
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+}
+
+#[test]
+fn check_names_a_missing_or_damaged_object_and_a_base_follows() {
+    for (part, is_removed) in [
+        ("changes/0/000000000003", true),
+        ("changes/0/000000000003", false),
+        ("/000000", false),
+    ] {
+        let (bucket, archive) = new_archive();
+        let mut node = Node::start(&archive);
+        for number in 0..4 {
+            node.put("key", &number.to_string());
+            node.wait(1);
+        }
+        let name = names(&bucket, "")
+            .into_iter()
+            .find(|name| name.ends_with(part))
+            .unwrap();
+        match is_removed {
+            true => drop(bucket.objects.lock().remove(&name)),
+            false => flip_bit(&bucket, &name),
+        }
+        let history = node.history();
+        assert!(restore(&history, Target::Latest).is_err());
+        let problems = history.verify(&mut |_, _| Ok(())).unwrap();
+        assert!(
+            matches!(&problems[..], [only] if only.to_string().contains(&name)),
+            "{problems:?}"
+        );
+        assert!(node.check().failure.contains(&name));
+        assert_eq!(restore(&history, Target::Latest), Ok(node.state()));
+        assert_eq!(node.check().failure, "");
+    }
+}
+
+#[test]
+fn check_finds_that_the_archive_differs_from_the_store() {
+    for differs_in_key in [true, false] {
+        let (_, archive) = new_archive();
+        let (mut uploader, mut other) = (Node::start(&archive), Node::new(&archive, 2));
+        for (node, name) in [(&mut uploader, "a"), (&mut other, "b")] {
+            node.put(if differs_in_key { name } else { "key" }, "");
+            node.set_row(
+                Table::AuthUsers,
+                if differs_in_key { "user" } else { name }.as_bytes(),
+                true,
+            );
+            node.put("last", "");
+            node.wait(1);
+        }
+        assert_eq!(uploader.check().failure, "");
+        assert!(
+            other
+                .check()
+                .failure
+                .contains(if differs_in_key { "the keys" } else { "users" })
+        );
+    }
+}
+
+#[test]
+fn check_runs_once_a_day() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    for (hours, checks) in [(23, 1), (2, 2), (2, 2)] {
+        node.secs += hours * 3600;
+        node.wait(1);
+        assert_eq!(names(&bucket, "-passed").len(), checks);
+    }
+}
+
+#[test]
+fn archive_begins_again_after_its_objects_were_removed() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    bucket.objects.lock().clear();
+    for _ in 0..70 {
+        node.put("key", "value");
+        let _ = node.tick();
+    }
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+}
+
+#[test]
+fn archive_continues_with_a_gap_after_a_damaged_last_section() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    node.put("key", "damaged");
+    node.wait(1);
+    flip_bit(&bucket, &names(&bucket, "changes/").pop().unwrap());
+    assert_eq!(nearest(restore(&node.history(), Target::Latest)), [Some(1), None]);
+    let mut node = node.restart();
+    let errors = (0..10).filter_map(|_| node.tick().err());
+    assert_eq!(errors.filter(Error::is_damage).count(), 5);
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+}
+
+#[test]
+fn key_is_replaced_while_the_member_runs() {
+    let (bucket, dir) = (new_archive().0, tempfile::tempdir().unwrap());
+    let (path, old, new) = (
+        dir.path().join("key"),
+        archive::generate_key(),
+        archive::generate_key(),
+    );
+    std::fs::write(&path, &old).unwrap();
+    let mut node = Node::start(&Archive::new(bucket.clone(), Some(path.clone())));
+    node.put("key", "a secret of the old key");
+    node.wait(1);
+    let earlier = node.state();
+    std::fs::write(&path, format!("{new}{old}")).unwrap();
+    node.put("key", "a secret of the new key");
+    node.wait(61);
+    assert_eq!(restore(&node.history(), Target::Revision(2)), Ok(earlier));
+    std::fs::write(&path, &new).unwrap();
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+    assert!(matches!(
+        restore(&node.history(), Target::Revision(2)),
+        Err(Error::WrongKey { .. })
+    ));
+    assert!(
+        bucket
+            .objects
+            .lock()
+            .values()
+            .all(|object| object.starts_with(b"age-encryption.org/v1\n"))
+    );
+}
