@@ -4,7 +4,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::path::Path;
+use std::sync::Arc;
 
+use archive::MemoryBucket;
 use disk::{Disk, SimDisk};
 use prost::Message as _;
 use proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, RequestHeader};
@@ -75,6 +77,7 @@ pub struct Cluster {
     pub now: u64,
     pub hosts: BTreeMap<u64, Host>,
     pub network: Network,
+    pub bucket: Arc<MemoryBucket>,
     pub clients: Clients,
     /// Whether this is a phase with faults.
     pub has_faults: bool,
@@ -120,6 +123,7 @@ impl Cluster {
             now: 0,
             hosts: BTreeMap::new(),
             network: Network::default(),
+            bucket: Arc::default(),
             clients,
             has_faults: false,
             has_load: false,
@@ -225,7 +229,7 @@ impl Cluster {
 
     /// Starts a host's process, unless it runs.
     pub fn start(&mut self, id: u64) {
-        let seed = self.rng.number();
+        let (seed, archive) = (self.rng.number(), self.archive());
         // For this process, any disk is too full for optional work.
         let lacks_room = self.plan.faults.contains(&Fault::FullDisk) && self.rng.one_in(2);
         let host = self.hosts.get_mut(&id).expect("a host");
@@ -236,6 +240,7 @@ impl Cluster {
         let process_number = host.process_count;
         let start = Start {
             plan: &self.plan,
+            archive,
             id,
             first: if host.is_first { &self.first } else { &[] },
             number: process_number,

@@ -74,6 +74,7 @@ counts! {
     cleared: "alarms NOSPACE cleared by the leader",
     watch_events: "watch events",
     watched_across: "states installed under open watchers",
+    archive_restores: "revisions restored from an archive",
     rests: "times all members were compared",
     thin: "seeds with fewer than 20 acknowledged writes",
 }

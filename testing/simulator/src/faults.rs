@@ -61,6 +61,7 @@ impl Cluster {
         ids.into_iter().for_each(|id| self.lose_power(id));
         self.heal();
         self.become_quiet();
+        self.check_archive();
     }
 
     /// Waits until all leases have expired on all members, with their keys. No client renews them any more.

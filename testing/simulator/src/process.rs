@@ -27,6 +27,7 @@ use types::{ClusterId, MemberId};
 use wal::{Preparer, SnapDir, Wal};
 use watch::{Hub, Identity, Opener};
 
+use crate::archiving::Archiver;
 use crate::check::log::Mirror;
 use crate::check::storage::Backup;
 use crate::plan::Plan;
@@ -148,6 +149,7 @@ pub struct Process {
     pub installs_in_a_row: u64,
     /// A backup that is being read.
     pub backup: Option<Backup>,
+    pub archiver: Option<Archiver>,
     /// The queue of the apply loop.
     pub work: VecDeque<Work>,
     /// Whether the apply loop is running.
@@ -182,6 +184,7 @@ pub struct Process {
 /// The arguments of [`Process::open`].
 pub struct Start<'a> {
     pub plan: &'a Plan,
+    pub archive: archive::Archive,
     pub id: u64,
     /// The first members of the cluster, if this is one of them.
     pub first: &'a [state_machine::Member],
@@ -256,6 +259,9 @@ impl Process {
                 false => failed("opening the data directory")(error),
             },
         )?;
+        if start.plan.archive.is_some() {
+            store.hold(0, 0);
+        }
         let files = HistoryFiles::new(disk.clone(), &dir);
         if files.of_store().is_none() {
             files.save(&HISTORY).map_err(failed("saving the identity"))?;
@@ -327,6 +333,10 @@ impl Process {
             },
             installs_in_a_row: 0,
             backup: None,
+            archiver: start
+                .plan
+                .archive
+                .map(|settings| Archiver::new(start.archive.clone(), settings)),
         };
         Ok(Opened { process, found })
     }

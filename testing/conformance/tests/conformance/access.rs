@@ -12,8 +12,8 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::*;
-use proto::keelson::v1::ProgressRequest;
 use proto::keelson::v1::progress_request::Job;
+use proto::keelson::v1::{ArchiveReadRequest, ProgressRequest};
 use proto::v3electionpb::*;
 use proto::v3lockpb::*;
 use tonic::Code;
@@ -103,6 +103,10 @@ const LEASE_REVOKE: &str = "etcdserverpb.Lease/LeaseRevoke";
 const LEASE_TIME_TO_LIVE: &str = "etcdserverpb.Lease/LeaseTimeToLive";
 const ALARM: &str = "etcdserverpb.Maintenance/Alarm";
 const PROGRESS: &str = "keelson.v1.Progress/Watch";
+const TIMES: &str = "keelson.v1.Times/Get";
+const ARCHIVE_STATUS: &str = "keelson.v1.Archive/Status";
+const ARCHIVE_CHECK: &str = "keelson.v1.Archive/Check";
+const ARCHIVE_READ: &str = "keelson.v1.Archive/Read";
 const AUTH_DISABLE: &str = "etcdserverpb.Auth/AuthDisable";
 
 /// All rows.
@@ -113,6 +117,7 @@ fn table() -> Vec<Row> {
         watches(),
         leases(),
         maintenance(),
+        past(),
         locks_and_elections(),
         users(),
         health(),
@@ -120,6 +125,23 @@ fn table() -> Vec<Row> {
     .into_iter()
     .flatten()
     .collect()
+}
+
+fn past() -> Vec<Row> {
+    let read = |key: &'static str, range_end: &'static str| ArchiveReadRequest {
+        key: key.into(),
+        range_end: range_end.into(),
+        ..Default::default()
+    };
+    let rows = [
+        row(TIMES, "", (), USERS),
+        row(ARCHIVE_STATUS, "", (), ROOT),
+        row(ARCHIVE_CHECK, "", (), ROOT),
+        row(ARCHIVE_READ, "a key", read("k", ""), KEYED),
+        row(ARCHIVE_READ, "a key to write only", read("w", ""), ROOT),
+        row(ARCHIVE_READ, "all keys", read("\0", "\0"), ROOT),
+    ];
+    rows.map(|row| row.in_etcd(UNIMPLEMENTED, "ours")).into()
 }
 
 fn keys() -> Vec<Row> {
@@ -738,7 +760,11 @@ const ROUTES: [(&str, &str); 48] = [
 ];
 
 /// RPCs that the gateway does not have.
-const WITHOUT_ROUTE: [&str; 5] = [
+const WITHOUT_ROUTE: [&str; 9] = [
+    TIMES,
+    ARCHIVE_STATUS,
+    ARCHIVE_CHECK,
+    ARCHIVE_READ,
     RANGE_STREAM,
     "grpc.health.v1.Health/Check",
     "grpc.health.v1.Health/List",

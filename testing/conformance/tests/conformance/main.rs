@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod access;
+mod archive;
 mod callers;
 mod calls;
 mod cluster;
@@ -43,6 +44,7 @@ use conformance::{script, trial};
 fn main() -> ExitCode {
     let groups = [
         ("access", access::trials()),
+        ("archive", archive::trials()),
         ("calls", calls::trials()),
         ("cluster", cluster::trials()),
         ("config_file", config_file::trials()),

@@ -1,4 +1,4 @@
-//! The maintenance loop of a process, and beside it backups and repairs.
+//! The maintenance loop of a process, and beside it backups, repairs and the archive.
 
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ impl Cluster {
         let wait = self.rng.within(1_000, 10_000);
         self.task(wait, id, process.number, Task::Chore);
         unless_full(self.continue_backup(id, process))?;
+        self.continue_archive(id, process);
         if self.rng.one_in(8) {
             unless_full(self.repair_segments(id, process))?;
         }

@@ -1,0 +1,318 @@
+//! The archive, with real processes: `--archive-url`, `etcdctl archive` and `etcdutl archive`.
+
+mod load;
+mod s3;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use conformance::cluster::Cluster;
+use conformance::cluster::network::Network;
+use conformance::command::{etcdctl, run};
+use conformance::trial::{self, Trial};
+use serde_json::Value;
+use tempfile::TempDir;
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+
+pub fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new(
+            "directory_restores_random_revisions_after_kills_and_compactions",
+            |tools: &Tools| {
+                trial::runtime()?.block_on(load::check(
+                    &tools.with_our_tools(),
+                    &Place::directory(tools)?,
+                    None,
+                ))
+            },
+        ),
+        Trial::new(
+            "s3_restores_random_revisions_after_faults_of_the_bucket",
+            |tools: &Tools| {
+                s3::with_bucket(tools, async |place, gate| {
+                    load::check(&tools.with_our_tools(), place, Some(gate)).await
+                })
+            },
+        ),
+        Trial::new("s3_errors_name_their_cause_and_no_secret", |tools: &Tools| {
+            s3::with_bucket(tools, async |place, _| s3::check_errors(tools, place))
+        }),
+        Trial::new(
+            "learner_archives_a_cluster_of_etcd_which_restores_the_backups",
+            |tools: &Tools| trial::runtime()?.block_on(archive_as_learner(tools)),
+        )
+        .with_etcd(),
+        Trial::new(
+            "restore_brings_back_keys_users_and_leases_and_adds_a_history",
+            |tools: &Tools| trial::runtime()?.block_on(lose_everything(&tools.with_our_tools())),
+        ),
+        Trial::new(
+            "damaged_object_is_named_and_a_failed_restore_leaves_nothing",
+            |tools: &Tools| trial::runtime()?.block_on(damage_an_object(&tools.with_our_tools())),
+        ),
+    ]
+}
+
+/// An archive, and the key and the variables for it.
+pub struct Place {
+    dir: TempDir,
+    url: String,
+    variables: Vec<(&'static str, String)>,
+    etcdutl: PathBuf,
+}
+
+impl Place {
+    fn new(
+        tools: &Tools,
+        url: Option<&str>,
+        variables: Vec<(&'static str, String)>,
+    ) -> Result<Place, String> {
+        let dir = tempfile::tempdir().map_err(text)?;
+        let url = url.map_or(format!("file://{}/archive", dir.path().display()), str::to_owned);
+        let place = Place {
+            dir,
+            url,
+            variables,
+            etcdutl: tools.with_our_tools().etcdutl,
+        };
+        run(&place.etcdutl, &["archive", "keygen", &place.path("key")])?;
+        Ok(place)
+    }
+
+    fn directory(tools: &Tools) -> Result<Place, String> {
+        Place::new(tools, None, Vec::new())
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.dir.path().join(name).display().to_string()
+    }
+
+    fn flags(&self) -> [String; 3] {
+        [
+            format!("--archive-url={}", self.url),
+            format!("--archive-key-file={}", self.path("key")),
+            "--archive-interval=50ms".to_owned(),
+        ]
+    }
+
+    /// Makes a server use the archive from its next start on.
+    fn add_to(&self, server: &mut Server) {
+        self.flags().into_iter().for_each(|flag| server.add_flag(flag));
+        self.variables
+            .iter()
+            .for_each(|(name, value)| server.set_variable(name, value));
+    }
+
+    /// Runs a command of `etcdutl archive`.
+    async fn etcdutl(&self, command: &str, words: &[&str]) -> Result<String, String> {
+        let mut process = tokio::process::Command::new(&self.etcdutl);
+        process
+            .args([
+                "archive",
+                command,
+                &self.url,
+                "--archive-key-file",
+                &self.path("key"),
+            ])
+            .args(words);
+        let output = process
+            .envs(self.variables.iter().cloned())
+            .output()
+            .await
+            .map_err(text)?;
+        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() {
+            Ok(printed)
+        } else {
+            Err(printed)
+        }
+    }
+
+    /// Waits until the newest history can restore a revision, and returns its spans.
+    async fn wait_for(&self, revision: i64) -> Result<Vec<Value>, String> {
+        eventually("the archive has the revision", async || {
+            let listed = self.etcdutl("list", &["-w", "json"]).await?;
+            let histories: Vec<Value> = serde_json::from_str(&listed).map_err(text)?;
+            let spans = histories
+                .last()
+                .and_then(|it| it["spans"].as_array())
+                .cloned()
+                .unwrap_or_default();
+            let last = spans.last().and_then(|span| span["last"]["revision"].as_i64());
+            if last >= Some(revision) {
+                Ok(spans)
+            } else {
+                Err(listed)
+            }
+        })
+        .await
+    }
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+fn expect(holds: bool, otherwise: &str) -> Result<(), String> {
+    holds.then_some(()).ok_or_else(|| otherwise.to_owned())
+}
+
+fn expect_error(result: Result<String, String>, part: &str) -> Result<(), String> {
+    expect(
+        result.as_ref().is_err_and(|error| error.contains(part)),
+        &format!("expected {part:?}, got {result:?}"),
+    )
+}
+
+/// The flags with which a restore makes the data of this server.
+fn member_flags(server: &Server) -> [String; 4] {
+    [
+        format!("--data-dir={}", server.data_dir().display()),
+        format!("--name={}", server.name()),
+        format!("--initial-cluster={}={}", server.name(), server.peer_url()),
+        format!("--initial-advertise-peer-urls={}", server.peer_url()),
+    ]
+}
+
+fn new_server(binary: &Path) -> Result<Server, String> {
+    let ports = Ports::free();
+    Server::new(binary, &[], ports, MemberConfig::alone(ports))
+}
+
+async fn archive_as_learner(tools: &Tools) -> Result<(), String> {
+    let place = Place::directory(tools)?;
+    let mut cluster = Cluster::start(Network::relayed()?, &[tools.reference.as_path()], &[]).await?;
+    let learner = cluster.add(&tools.ours, true).await?;
+    cluster.stop(learner).await?;
+    place.add_to(cluster.server_mut(learner));
+    cluster.spawn(learner).await?;
+    place.wait_for(1).await?;
+    let mut writer = load::Writer::new(&cluster, 1);
+    writer.write(40).await?;
+    writer.sample_and_compact(2).await?;
+    writer.check_restores(tools, &place, &tools.reference).await?;
+    let status = etcdctl(&tools.with_our_tools(), cluster.address(0), &["archive", "check"]).await?;
+    expect(status.contains("passed"), &status)
+}
+
+async fn lose_everything(tools: &Tools) -> Result<(), String> {
+    let (place, mut server) = (Place::directory(tools)?, new_server(&tools.ours)?);
+    let (address, flags) = (server.address(), member_flags(&server));
+    let ctl = async |line: &str| etcdctl(tools, address, &line.split(' ').collect::<Vec<_>>()).await;
+    let restore = async |more: &str| {
+        place
+            .etcdutl(
+                "restore",
+                &[&flags.each_ref().map(String::as_str)[..], &[more]].concat(),
+            )
+            .await
+    };
+    fs::create_dir(place.path("archive")).map_err(text)?;
+    expect(
+        restore("--if-empty").await?.contains("the archive is empty"),
+        "an empty archive is restored",
+    )?;
+    place.add_to(&mut server);
+    server.launch().await?;
+    let granted = ctl("lease grant 1000").await?;
+    let lease = granted.split(' ').nth(1).unwrap_or_default();
+    for line in [
+        &format!("put key precious --lease={lease}"),
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        ctl(line).await?;
+    }
+    // The first base must not be later than the revision to restore.
+    place.wait_for(2).await?;
+    ctl("--user=root:secret del key").await?;
+    ctl("--user=root:secret compact 3").await?;
+    expect_error(ctl("archive status").await, "user name is empty")?;
+    server.stop().await?;
+    expect(
+        restore("--if-empty").await?.contains("Nothing was restored"),
+        "data is restored over data",
+    )?;
+    expect_error(restore("--revision=2").await, "not empty")?;
+
+    server.remove_data()?;
+    server.launch().await?;
+    eventually("the empty cluster is refused", async || {
+        let report = crate::replacement::doctor(tools, &[&server])?;
+        expect(
+            report.contains("archive-fails") && report.contains("another history"),
+            &report,
+        )
+    })
+    .await?;
+    server.kill();
+    server.remove_data()?;
+    expect_error(restore("--revision=4").await, "the latest is revision 3")?;
+    expect_error(restore("--at=2020-01-01 12:00").await, "the earliest is revision")?;
+    restore("--revision=2").await?;
+    server.launch().await?;
+    expect_error(ctl("get key").await, "user name is empty")?;
+    let left = ctl(&format!("--user=root:secret lease timetolive {lease} --keys")).await?;
+    expect(left.contains("TTL(1000s)") && left.contains("[key]"), &left)?;
+    expect_error(ctl("--user=root:secret get key --rev=2").await, "compacted")?;
+    place.wait_for(1_000_000_002).await?;
+    let status = ctl("--user=root:secret archive status").await?;
+    expect(status.contains("002-"), &status)?;
+    place.etcdutl("verify", &[]).await.map(drop)
+}
+
+async fn damage_an_object(tools: &Tools) -> Result<(), String> {
+    let (place, mut server) = (Place::directory(tools)?, new_server(&tools.ours)?);
+    place.add_to(&mut server);
+    server.launch().await?;
+    let ctl = async |words: &[&str]| etcdctl(tools, server.address(), words).await;
+    place.wait_for(1).await?;
+    ctl(&["archive", "check"]).await?;
+    ctl(&["put", "key", "value"]).await?;
+    place.wait_for(2).await?;
+    let list = |dir: &Path| {
+        Ok::<_, String>(
+            fs::read_dir(dir)
+                .map_err(text)?
+                .flatten()
+                .map(|entry| entry.path())
+                .collect::<Vec<_>>(),
+        )
+    };
+    let history = list(&place.dir.path().join("archive"))?
+        .pop()
+        .ok_or("no history")?;
+    for base in list(&history.join("bases"))? {
+        fs::write(base.join("000000"), "damaged").map_err(text)?;
+    }
+    expect_error(place.etcdutl("verify", &[]).await, "/000000 is damaged")?;
+    let before = list(place.dir.path())?;
+    for target in ["--data-dir", "--output"] {
+        expect_error(
+            place.etcdutl("restore", &[target, &place.path("restored")]).await,
+            "/000000 is damaged",
+        )?;
+        expect(
+            list(place.dir.path())? == before,
+            "a failed restore has left files",
+        )?;
+    }
+    expect(ctl(&["archive", "check"]).await.is_err(), "the check passes")?;
+    expect(server.has_logged("/000000 is damaged"), "the object is not named")?;
+    place
+        .etcdutl("restore", &["--output", &place.path("restored")])
+        .await?;
+    ctl(&["archive", "check"]).await?;
+    let metrics = http::request(server.ports.at(server.ports.metrics), "GET", "/metrics", "")
+        .await
+        .map_err(text)?;
+    let metrics = String::from_utf8_lossy(&metrics.body);
+    expect(
+        metrics.contains("\nkeelson_archive_last_revision 2\n"),
+        "the metrics lack the archive",
+    )
+}

@@ -1,0 +1,167 @@
+//! SeaweedFS as a real S3 server, behind a relay with faults. All runs in a network namespace that has only loopback.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::process::{Command, Stdio};
+
+use conformance::cluster::namespaces::Namespaces;
+use conformance::trial::{self, TrialError};
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+use tokio::io::{AsyncReadExt, copy, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+use super::{Place, expect, text};
+
+/// The default ports of SeaweedFS. The namespace is the trial's own.
+const S3: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 8333);
+const FILER: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 8888);
+
+const USERS: &str = r#"{"identities":[
+  {"name":"a","credentials":[{"accessKey":"writer","secretKey":"secret-of-the-test"}],"actions":["Read","Write","List"]},
+  {"name":"b","credentials":[{"accessKey":"reader","secretKey":"secret-of-the-test"}],"actions":["Read","List"]}]}"#;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    Open,
+    Refuses,
+    Hangs,
+    /// Requests take effect, and the connection is closed before their responses.
+    LosesResponses,
+}
+
+/// Sets the mode of the relay. Each change closes its connections.
+pub struct Gate(watch::Sender<Mode>);
+
+impl Gate {
+    pub fn set(&self, mode: Mode) {
+        self.0.send_replace(mode);
+    }
+}
+
+pub fn with_bucket(
+    tools: &Tools,
+    work: impl AsyncFnOnce(&Place, &Gate) -> Result<(), String> + Send,
+) -> Result<(), TrialError> {
+    let has_weed = Command::new("weed").arg("version").output().is_ok();
+    expect(has_weed, "SeaweedFS (weed) is not installed").map_err(TrialError::Unsupported)?;
+    Namespaces::check_support().map_err(TrialError::Unsupported)?;
+    Ok(Namespaces::run(|_| {
+        trial::runtime()?.block_on(serve(tools, work))
+    })?)
+}
+
+async fn serve(
+    tools: &Tools,
+    work: impl AsyncFnOnce(&Place, &Gate) -> Result<(), String>,
+) -> Result<(), String> {
+    let relay = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(text)?;
+    let variables = vec![
+        (
+            "AWS_ENDPOINT_URL",
+            format!("http://{}", relay.local_addr().map_err(text)?),
+        ),
+        ("AWS_ACCESS_KEY_ID", "writer".to_owned()),
+        ("AWS_SECRET_ACCESS_KEY", "secret-of-the-test".to_owned()),
+        ("NO_PROXY", "*".to_owned()),
+    ];
+    let place = Place::new(tools, Some("s3://bucket/a/prefix"), variables)?;
+    fs::write(place.path("users.json"), USERS).map_err(text)?;
+    let mut weed = tokio::process::Command::new("weed");
+    weed.args(
+        "server -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.volumeSizeLimitMB=64 -volume.max=100 -s3".split(' '),
+    );
+    weed.args(["-dir=.", "-s3.config=users.json"])
+        .current_dir(place.dir.path());
+    let _weed = weed
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(text)?;
+    let gate = Gate(watch::Sender::new(Mode::Open));
+    tokio::spawn(relay_connections(relay, gate.0.subscribe()));
+    eventually("the bucket exists", async || {
+        http::request(SocketAddr::from(FILER), "POST", "/buckets/bucket/", "")
+            .await
+            .map_err(text)?;
+        let listed = place.etcdutl("list", &[]).await.err().unwrap_or_default();
+        expect(listed.contains("there is no archive at this URL"), &listed)
+    })
+    .await?;
+    work(&place, &gate).await
+}
+
+async fn relay_connections(listener: TcpListener, modes: watch::Receiver<Mode>) {
+    while let Ok((client, _)) = listener.accept().await {
+        let mut modes = modes.clone();
+        let mode = *modes.borrow_and_update();
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = modes.changed() => {}
+                _ = relay(client, mode) => {}
+            }
+        });
+    }
+}
+
+async fn relay(mut client: TcpStream, mode: Mode) -> std::io::Result<()> {
+    let mut server = TcpStream::connect(S3).await?;
+    match mode {
+        Mode::Open => copy_bidirectional(&mut client, &mut server).await.map(drop),
+        Mode::Refuses => Ok(()),
+        Mode::Hangs => std::future::pending().await,
+        Mode::LosesResponses => {
+            let (mut responses, mut requests) = server.split();
+            tokio::select! {
+                sent = copy(&mut client, &mut requests) => sent.map(drop),
+                first = responses.read_u8() => first.map(drop),
+            }
+        }
+    }
+}
+
+pub fn check_errors(tools: &Tools, place: &Place) -> Result<(), String> {
+    let [url, key, _] = &place.flags();
+    for (flags, variable, expected) in [
+        (vec![url.as_str(), key], None, None),
+        (vec![url, "--archive-unencrypted"], None, None),
+        (vec![url], None, Some("would leave this machine unencrypted")),
+        (
+            vec!["--archive-url=s3://other/prefix", key],
+            None,
+            Some("the bucket does not exist"),
+        ),
+        (
+            vec![url, key],
+            Some(("AWS_SECRET_ACCESS_KEY", "secret-that-is-wrong")),
+            Some("the credentials are wrong"),
+        ),
+        (
+            vec![url, key],
+            Some(("AWS_ACCESS_KEY_ID", "reader")),
+            Some("the permission is missing"),
+        ),
+    ] {
+        let mut command = Command::new(&tools.ours);
+        command
+            .arg("check-config")
+            .args(&flags)
+            .envs(place.variables.iter().cloned());
+        // The relay needs this thread.
+        command
+            .env("AWS_ENDPOINT_URL", format!("http://{}", SocketAddr::from(S3)))
+            .envs(variable);
+        let output = command.current_dir(place.dir.path()).output().map_err(text)?;
+        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let is_right = expected.map_or(output.status.success(), |part| {
+            !output.status.success() && printed.contains(part)
+        });
+        expect(
+            is_right && !printed.contains("secret-"),
+            &format!("{flags:?}, {variable:?}: {printed}"),
+        )?;
+    }
+    Ok(())
+}
