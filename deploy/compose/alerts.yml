@@ -123,3 +123,29 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reaches its quota within four hours"
           description: Find out who writes, before it stands still.
+      - alert: etcdArchiveFails
+        expr: keelson_archive_failing{job=~".*etcd.*"} == 1 or keelson_archive_lag_seconds{job=~".*etcd.*"} > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write the archive"
+          description: etcdctl archive status tells why. The cluster is not affected, but new changes cannot be restored.
+      - alert: etcdArchiveDamaged
+        expr: max by (job) (keelson_archive_check_failed{job=~".*etcd.*"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: The check of the archive has failed
+          description: etcdctl archive status names the object. Find out what has changed or removed it.
+      - alert: etcdArchiveNotChecked
+        expr: time() - max by (job) (keelson_archive_check_time_seconds{job=~".*etcd.*"}) > 27 * 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The archive has not been checked for more than a day
+          description: Run etcdctl archive check.
+      - alert: etcdArchiveHasGap
+        expr: max by (job) (delta(keelson_archive_gaps{job=~".*etcd.*"}[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Some changes were never archived
+          description: etcdctl archive status shows which moments can be restored.

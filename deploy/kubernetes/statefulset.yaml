@@ -118,6 +118,13 @@ spec:
             - {name: ETCD_INITIAL_CLUSTER_TOKEN, value: keelson-kubernetes}
             - {name: ETCD_AUTO_COMPACTION_MODE, value: periodic}
             - {name: ETCD_AUTO_COMPACTION_RETENTION, value: 1h}
+            - {name: ETCD_ARCHIVE_KEY_FILE, value: /etc/etcd/archive/archive.key}
+          # With these two secrets, the cluster has an archive (docs/operating/archive.md):
+          #   kubectl create secret generic etcd-archive-key --from-file=archive.key
+          #   kubectl create secret generic etcd-archive --from-literal=ETCD_ARCHIVE_URL=s3://BUCKET/PREFIX \
+          #     --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=... --from-literal=AWS_REGION=...
+          envFrom:
+            - secretRef: {name: etcd-archive, optional: true}
           # A member that lost the others is alive: only what a restart cures is asked.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
@@ -139,6 +146,10 @@ spec:
             requests: {cpu: 100m, memory: 128Mi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/etcd}
+            - {name: archive-key, mountPath: /etc/etcd/archive, readOnly: true}
+      volumes:
+        - name: archive-key
+          secret: {secretName: etcd-archive-key, optional: true}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -68,6 +68,10 @@ spec:
         volumes:
           - id: data
             dir: /etcd-data
+        configs:
+          - path: /etc/keelson/archive.key
+            template: ${KEELSON_ARCHIVE_KEY}
+            envsubst: true
         instructions:
           - type: TEXT
             title: Endpoints within the project
@@ -114,6 +118,9 @@ spec:
             default: periodic
           ETCD_AUTO_COMPACTION_RETENTION:
             default: 1h
+          ETCD_ARCHIVE_KEY_FILE:
+            default: /etc/keelson/archive.key
+            readonly: true
           KEELSON_ROOT_PASSWORD:
             default: ${PASSWORD}
             expose: true

@@ -68,6 +68,10 @@ spec:
         volumes:
           - id: data
             dir: /etcd-data
+        configs:
+          - path: /etc/keelson/archive.key
+            template: ${KEELSON_ARCHIVE_KEY}
+            envsubst: true
         instructions:
           - type: TEXT
             title: Endpoints within the project
@@ -114,6 +118,9 @@ spec:
             default: periodic
           ETCD_AUTO_COMPACTION_RETENTION:
             default: 1h
+          ETCD_ARCHIVE_KEY_FILE:
+            default: /etc/keelson/archive.key
+            readonly: true
           KEELSON_ROOT_PASSWORD:
             default: ${PASSWORD}
             expose: true
@@ -149,6 +156,10 @@ spec:
         volumes:
           - id: data
             dir: /etcd-data
+        configs:
+          - path: /etc/keelson/archive.key
+            template: ${KEELSON_ARCHIVE_KEY}
+            envsubst: true
         env:
           ETCD_NAME:
             default: etcd2
@@ -181,6 +192,9 @@ spec:
             default: periodic
           ETCD_AUTO_COMPACTION_RETENTION:
             default: 1h
+          ETCD_ARCHIVE_KEY_FILE:
+            default: /etc/keelson/archive.key
+            readonly: true
           ETCD_ROOT_PASSWORD:
             default: ${KEELSON_ROOT_PASSWORD}
             readonly: true
@@ -208,6 +222,10 @@ spec:
         volumes:
           - id: data
             dir: /etcd-data
+        configs:
+          - path: /etc/keelson/archive.key
+            template: ${KEELSON_ARCHIVE_KEY}
+            envsubst: true
         env:
           ETCD_NAME:
             default: etcd3
@@ -240,6 +258,9 @@ spec:
             default: periodic
           ETCD_AUTO_COMPACTION_RETENTION:
             default: 1h
+          ETCD_ARCHIVE_KEY_FILE:
+            default: /etc/keelson/archive.key
+            readonly: true
           ETCD_ROOT_PASSWORD:
             default: ${KEELSON_ROOT_PASSWORD}
             readonly: true

@@ -195,3 +195,28 @@ tests:
         eval_time: 300m
         exp_samples:
           - {labels: '{alertname="etcdGrowsFast", severity="warning"}', value: 1}
+  # The storage is away, and then the archive has a gap.
+  - interval: 1m
+    input_series:
+      - {series: 'keelson_archive_failing{job="etcd", instance="etcd1"}', values: '1x10 0x10'}
+      - {series: 'keelson_archive_gaps{job="etcd", instance="etcd1"}', values: '0x11 1x9'}
+    promql_expr_test:
+      - expr: group by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="etcdArchiveFails", severity="warning"}', value: 1}
+      - expr: group by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="etcdArchiveHasGap", severity="warning"}', value: 1}
+  # A check has failed, and none has followed.
+  - interval: 1m
+    input_series:
+      - {series: 'keelson_archive_check_failed{job="etcd", instance="etcd1"}', values: '1x1700'}
+      - {series: 'keelson_archive_check_time_seconds{job="etcd", instance="etcd1"}', values: '1x1700'}
+    promql_expr_test:
+      - expr: group by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1690m
+        exp_samples:
+          - {labels: '{alertname="etcdArchiveDamaged", severity="critical"}', value: 1}
+          - {labels: '{alertname="etcdArchiveNotChecked", severity="warning"}', value: 1}
