@@ -6,6 +6,8 @@
 //!
 //! Invariant: seconds ascend strictly, and revisions and indexes never descend.
 
+pub mod file;
+
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 

@@ -7,10 +7,10 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use bytes::{Buf, BufMut};
 use disk::{Disk, File, RealDisk};
 use parking_lot::Mutex;
 use settings::Config;
+use timeline::file::{FILE_NAME, RECORD_BYTES, decode, encode};
 use timeline::{Mark, Timeline};
 
 use crate::node::Node;
@@ -19,8 +19,6 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A revision that is read later than this after the start of a second is no mark for it.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 
-const FILE_NAME: &str = "TIMES";
-const RECORD_BYTES: usize = 28;
 /// The file is rewritten when it has this many more records than twice the timeline.
 const OUTDATED_RECORDS_MAX: usize = 4096;
 
@@ -150,53 +148,9 @@ pub async fn keep(node: Node) {
     }
 }
 
-fn encode(marks: &[Mark]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(marks.len() * RECORD_BYTES);
-    for mark in marks {
-        let start = bytes.len();
-        bytes.put_i64_le(mark.secs);
-        bytes.put_i64_le(mark.revision);
-        bytes.put_u64_le(mark.index);
-        bytes.put_u32_le(crc32c::crc32c(&bytes[start..]));
-    }
-    bytes
-}
-
-/// Reads marks up to one that is damaged, or that an interrupted rewrite has left.
-fn decode(bytes: &[u8]) -> Vec<Mark> {
-    let mut last_secs = 0;
-    let mark = |mut record: &[u8]| {
-        let crc = crc32c::crc32c(&record[..RECORD_BYTES - 4]);
-        let mark = Mark {
-            secs: record.get_i64_le(),
-            revision: record.get_i64_le(),
-            index: record.get_u64_le(),
-        };
-        (record.get_u32_le() == crc && mark.secs > std::mem::replace(&mut last_secs, mark.secs))
-            .then_some(mark)
-    };
-    bytes.chunks_exact(RECORD_BYTES).map_while(mark).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn mark(secs: i64) -> Mark {
-        Mark {
-            secs,
-            revision: secs,
-            index: secs as u64,
-        }
-    }
-
-    #[test]
-    fn times_file_ends_at_a_damaged_or_outdated_record() {
-        let mut bytes = encode(&[5, 6, 7, 3, 8].map(mark));
-        assert_eq!(decode(&bytes), [5, 6, 7].map(mark));
-        bytes[RECORD_BYTES + 8] ^= 1;
-        assert_eq!(decode(&bytes), [mark(5)]);
-    }
 
     #[test]
     fn times_survive_a_restart_also_after_the_clock_was_set_back() {
