@@ -37,8 +37,14 @@ pub enum Error {
     Read(String),
     #[error("cannot use temporary files in {}: {}", std::env::temp_dir().display(), .0)]
     Temporary(#[from] io::Error),
-    #[error("no deletion of the namespace {0} was found")]
-    NoDeletion(String),
+    #[error(
+        "no deletion of the namespace {namespace} was found{}",
+        warning.as_ref().map(|warning| format!("; {warning}")).unwrap_or_default()
+    )]
+    NoDeletion {
+        namespace: String,
+        warning: Option<String>,
+    },
     #[error(
         "the namespace {0} is stored encrypted or in an unknown format, so the start of its deletion is not known"
     )]

@@ -5,6 +5,8 @@
 //! an unknown outcome is not repeated, because its keys may have been written and deleted since.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::time::Duration;
 
 use client::Client;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -18,10 +20,14 @@ use tonic::Code;
 use types::ErrorKind;
 
 use crate::error::is_kind;
+use crate::spool::Spool;
 use crate::{Action, Error, Plan, Reason, Step};
 
 /// The most that the encoding adds to a step in a transaction.
 const STEP_OVERHEAD_BYTES: usize = 80;
+
+/// Time for the garbage collector of Kubernetes to see the objects of a round. It usually takes milliseconds.
+const ROUND_PAUSE: Duration = Duration::from_secs(2);
 
 /// The size of a transaction. It is halved when the cluster refuses one.
 #[derive(Clone, Copy)]
@@ -57,9 +63,13 @@ pub struct Progress {
     pub revision: i64,
 }
 
+type Writes = Box<dyn Iterator<Item = io::Result<Step>> + Send + Sync>;
+
 pub struct Execution {
     client: Client,
-    steps: Box<dyn Iterator<Item = Result<Step, Error>> + Send + Sync>,
+    /// The rest of the current round, and the later rounds.
+    steps: Writes,
+    rounds: VecDeque<Vec<Spool>>,
     /// Writes that were taken from `steps` and are not done.
     pending: VecDeque<Step>,
     limits: Limits,
@@ -68,13 +78,11 @@ pub struct Execution {
 
 impl Execution {
     pub(crate) fn new(client: &Client, plan: &Plan) -> Self {
-        let is_left_out = |step: &Step| matches!(step.action, Action::LeaveOut(_));
+        let mut rounds = VecDeque::from(plan.rounds.clone());
         Execution {
             client: client.clone(),
-            steps: Box::new(
-                plan.steps()
-                    .filter(move |step| !step.as_ref().is_ok_and(is_left_out)),
-            ),
+            steps: writes(rounds.pop_front().unwrap_or_default()),
+            rounds,
             pending: VecDeque::new(),
             limits: Limits::DEFAULT,
             progress: Progress {
@@ -91,10 +99,14 @@ impl Execution {
     /// Sends one transaction. Returns the writes that turned out to be impossible, each with [`Action::LeaveOut`], or
     /// `None` at the end of the plan. After an error, or if the future is dropped, a new plan has what remains to be done.
     pub async fn next(&mut self) -> Result<Option<Vec<Step>>, Error> {
-        let (count, bytes) = self.fill()?;
-        if count == 0 {
-            return Ok(None);
-        }
+        let (count, bytes) = loop {
+            match self.fill()? {
+                (0, _) if self.rounds.is_empty() => return Ok(None),
+                (0, _) => tokio::time::sleep(ROUND_PAUSE).await,
+                batch => break batch,
+            }
+            self.steps = writes(self.rounds.pop_front().unwrap_or_default());
+        };
         let batch = &self.pending.make_contiguous()[..count];
         let reasons = match self.client.txn(transaction(batch)).await {
             Ok(response) if response.succeeded => {
@@ -172,6 +184,12 @@ impl Step {
             _ => 3 * self.key.len() + self.value.len() + STEP_OVERHEAD_BYTES,
         }
     }
+}
+
+fn writes(round: Vec<Spool>) -> Writes {
+    let is_left_out = |step: &Step| matches!(step.action, Action::LeaveOut(_));
+    let steps = round.into_iter().flat_map(Spool::into_steps);
+    Box::new(steps.filter(move |step| !step.as_ref().is_ok_and(is_left_out)))
 }
 
 fn transaction(steps: &[Step]) -> TxnRequest {

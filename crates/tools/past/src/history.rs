@@ -1,6 +1,6 @@
 //! The changes of a selection in a period, with their times.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -14,10 +14,14 @@ use types::Revision;
 
 use crate::archived::{self, Archived};
 use crate::state::{Located, locate};
-use crate::{Error, Moment, Selection, Source, State, cluster, local};
+use crate::{Error, Moment, Selection, Source, State, cluster, kubernetes, local};
 
 /// Interval of progress requests to a watch that is catching up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Together somewhat more than a second.
+const TIME_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const TIME_POLLS_MAX: u32 = 6;
 
 /// Bytes of changes that are read from a backup at a time.
 const PART_BYTES: usize = 1 << 20;
@@ -36,6 +40,8 @@ pub struct Change {
     pub is_deletion: bool,
     /// The seconds since 1970 in which the change was made, if they are known.
     pub time: Option<RangeInclusive<i64>>,
+    /// Kind and name, if the key has an object of Kubernetes.
+    pub object: Option<String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -71,7 +77,8 @@ pub async fn history(
             found.read_archive(Archived::at(location, request)).await?;
         }
         Source::Path(path) => {
-            if let Some(Moment::Time(_)) = period.since {
+            found.timelines.extend(local::times(path));
+            if found.timelines.is_empty() && matches!(period.since, Some(Moment::Time(_))) {
                 return Err(Error::PathWithoutTimes(path.clone()));
             }
             let copy = local::open_path(path, period.until).await?;
@@ -81,11 +88,20 @@ pub async fn history(
     Ok(found.into_history())
 }
 
+/// Like [`history`] for all changes, but without the archive, which takes long to read.
+pub(crate) async fn uncompacted_history(client: &Client, selection: &Selection) -> Result<History, Error> {
+    let mut found = Found::new(selection, None, 0);
+    found.uses_archive = false;
+    found.read_cluster(client, Moment::Latest).await?;
+    Ok(found.into_history())
+}
+
 /// Collects the newest changes, which may arrive in any order.
 struct Found<'a> {
     selection: &'a Selection,
     since: Option<Moment>,
     limit: usize,
+    uses_archive: bool,
     /// By revision and order of arrival.
     changes: BTreeMap<(i64, u64), Change>,
     arrived: u64,
@@ -104,6 +120,7 @@ impl<'a> Found<'a> {
             selection,
             since,
             limit: if limit == 0 { usize::MAX } else { limit },
+            uses_archive: true,
             changes: BTreeMap::new(),
             arrived: 0,
             cut: 0,
@@ -142,13 +159,14 @@ impl<'a> Found<'a> {
             value: kv.value.to_vec().into(),
             ..kv
         };
-        let time = None;
+        let (time, object) = (None, None);
         self.changes.insert(
             place,
             Change {
                 kv,
                 is_deletion,
                 time,
+                object,
             },
         );
         if self.changes.len() > self.limit
@@ -200,6 +218,30 @@ impl<'a> Found<'a> {
             self.read_compacted(client).await?;
         }
         self.header = header;
+        self.wait_for_times(client).await
+    }
+
+    /// A member knows the time of a change only after the end of its second.
+    async fn wait_for_times(&mut self, client: &Client) -> Result<(), Error> {
+        let newest = self
+            .changes
+            .keys()
+            .next_back()
+            .map_or(0, |(revision, _)| *revision);
+        for _ in 0..TIME_POLLS_MAX {
+            let Some(times) = self.timelines.first_mut() else {
+                break;
+            };
+            if times
+                .marks()
+                .next_back()
+                .is_none_or(|last| last.revision >= newest)
+            {
+                break;
+            }
+            tokio::time::sleep(TIME_POLL_INTERVAL).await;
+            *times = cluster::times(client).await?.unwrap_or_default();
+        }
         Ok(())
     }
 
@@ -245,7 +287,11 @@ impl<'a> Found<'a> {
     async fn read_compacted(&mut self, client: &Client) -> Result<(), Error> {
         let compacted = Moment::Revision(self.complete_after);
         let request = archived::request(self.selection, compacted, self.first_wanted());
-        match Archived::of_cluster(client, &request).await {
+        let archived = match self.uses_archive {
+            true => Archived::of_cluster(client, &request).await,
+            false => Ok(None),
+        };
+        match archived {
             Ok(Some(archived)) => return self.read_archive(archived).await,
             Ok(None) => {}
             Err(error) => self.warning = Some(format!("the archive was not used: {error}")),
@@ -296,18 +342,27 @@ impl<'a> Found<'a> {
 
     fn into_history(self) -> History {
         let (since, lacks_changes) = (self.first_wanted(), self.lacks_changes());
-        let with_time = |change: Change| {
+        // A deletion has no value, so it takes the name from the put before it.
+        let mut names = HashMap::new();
+        let with_details = |change: Change| {
+            let known = names.remove(&change.kv.key).filter(|_| change.is_deletion);
+            let object = known.or_else(|| kubernetes::object_name(&change.kv.key, &change.kv.value));
+            names.extend(object.clone().map(|name| (change.kv.key.clone(), name)));
             let times = self
                 .timelines
                 .iter()
                 .filter_map(|it| it.time_of(change.kv.mod_revision));
             let time = times.min_by_key(|time| time.end().abs_diff(*time.start()));
-            Change { time, ..change }
+            Change {
+                time,
+                object,
+                ..change
+            }
         };
         let changes = self.changes.into_values();
         let changes: Vec<_> = changes
             .filter(|it| it.kv.mod_revision > since)
-            .map(with_time)
+            .map(with_details)
             .collect();
         History {
             has_more: self.cut > since || (changes.len() == self.limit && self.complete_after > since),

@@ -10,16 +10,14 @@
 mod inventory;
 mod object;
 
-pub(crate) use inventory::Inventory;
+pub(crate) use inventory::{Inventory, Stage};
 use object::Object;
 
+use crate::history::uncompacted_history;
 use crate::{Change, Error, Moment, Period, Selection, Source, State, history};
 
 /// The default of the API server's `--etcd-prefix`.
 pub const DEFAULT_PREFIX: &str = "/registry";
-
-/// The newest changes of a namespace's key that are searched first. If they have the deletion, the archive is not read.
-const DELETION_CHANGES: [usize; 4] = [2, 4, 8, 0];
 
 /// Kinds that are recognized by their resource, for deletions and encrypted objects.
 const KINDS: &str = "ConfigMap ControllerRevision CronJob DaemonSet Deployment EndpointSlice Event \
@@ -60,33 +58,38 @@ impl Namespace {
         })
     }
 
-    /// The last moment before the latest deletion of the namespace began. In a backup or an archive that has the
-    /// namespace and no such deletion, it is their end.
+    /// The last moment before the latest deletion of the namespace began. It is the end of a backup that has the
+    /// namespace, or of an archive that has the namespace and no deletion.
     pub async fn before_deletion(&self, source: &Source) -> Result<Moment, Error> {
         let selection = Selection::range(self.key(), "");
-        let limits = match source {
-            Source::Cluster(_) => &DELETION_CHANGES[..],
-            _ => &[0],
-        };
-        for limit in limits {
-            let found = history(source, &selection, Period::default(), *limit).await?;
-            let changes = found.changes.iter().map(|change| self.is_alive_after(change));
-            let alive = changes.collect::<Result<Vec<_>, _>>()?;
-            let deletion = alive.windows(2).rposition(|pair| pair == [true, false]);
-            match (source, deletion, alive.last()) {
-                (Source::Path(_), _, Some(true)) | (Source::Archive(_), None, Some(true)) => {
-                    return Ok(Moment::Latest);
-                }
-                (_, Some(last_alive), _) => {
-                    return Ok(Moment::Revision(
-                        found.changes[last_alive + 1].kv.mod_revision - 1,
-                    ));
-                }
-                _ if found.has_more => {}
-                _ => break,
+        if let Source::Cluster(client) = source {
+            let recent = uncompacted_history(client, &selection).await?;
+            if let Some(moment) = self.last_deletion(&recent.changes)? {
+                return Ok(moment);
             }
         }
-        Err(Error::NoDeletion(self.name.clone()))
+        let all = history(source, &selection, Period::default(), 0).await?;
+        let is_alive = all
+            .changes
+            .last()
+            .map(|last| self.is_alive_after(last))
+            .transpose()?;
+        match (source, self.last_deletion(&all.changes)?, is_alive) {
+            (Source::Path(_), _, Some(true)) | (Source::Archive(_), None, Some(true)) => Ok(Moment::Latest),
+            (_, Some(moment), _) => Ok(moment),
+            _ => Err(Error::NoDeletion {
+                namespace: self.name.clone(),
+                warning: all.warning,
+            }),
+        }
+    }
+
+    /// The moment before the last of these changes that begins a deletion.
+    fn last_deletion(&self, changes: &[Change]) -> Result<Option<Moment>, Error> {
+        let alive = changes.iter().map(|change| self.is_alive_after(change));
+        let alive = alive.collect::<Result<Vec<_>, _>>()?;
+        let last_alive = alive.windows(2).rposition(|pair| pair == [true, false]);
+        Ok(last_alive.map(|at| Moment::Revision(changes[at + 1].kv.mod_revision - 1)))
     }
 
     fn is_alive_after(&self, change: &Change) -> Result<bool, Error> {

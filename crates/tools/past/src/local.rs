@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use data_dir::source::Source;
 use disk::RealDisk;
 use mvcc::{Batch, KvFields, Mvcc, RangeOptions, SortOrder, SortTarget, Wait};
 use prost::Message;
@@ -19,6 +20,7 @@ use proto::mvccpb::KeyValue;
 use proto::storepb::Commit;
 use store::Store;
 use tempfile::TempDir;
+use timeline::Timeline;
 use tokio::sync::mpsc;
 use types::{KeyRange, Revision};
 
@@ -34,17 +36,24 @@ pub struct Copy {
 }
 
 pub async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error> {
-    let wanted = match moment {
-        Moment::Latest => None,
-        Moment::Revision(revision) => Some(revision),
-        Moment::Time(_) => return Err(Error::PathWithoutTimes(path.to_owned())),
-    };
     match path.metadata() {
         Ok(found) if found.is_file() || found.is_dir() => {}
         Ok(_) => return Err(Error::Path(format!("{} is not a regular file", path.display()))),
         Err(_) if path.ends_with("snap/db") => {}
         Err(error) => return Err(Error::Path(format!("cannot open {}: {error}", path.display()))),
     }
+    let wanted = match moment {
+        Moment::Latest => None,
+        Moment::Revision(revision) => Some(revision),
+        Moment::Time(secs) => {
+            let times = times(path).ok_or_else(|| Error::PathWithoutTimes(path.to_owned()))?;
+            Some(
+                times
+                    .revision_at(secs)
+                    .map_err(|nearest| Error::UnknownTime { secs, nearest })?,
+            )
+        }
+    };
     let directory = private_directory()?;
     let (original, scratch) = (path.to_owned(), directory.path().join("member"));
     let copy = tasks::run_blocking(move || read_path(&original, &scratch)).await??;
@@ -60,8 +69,19 @@ pub async fn open_path(path: &Path, moment: Moment) -> Result<Copy, Error> {
     }
 }
 
+/// The times in a data directory. Backups have none.
+pub fn times(path: &Path) -> Option<Timeline> {
+    let store = match Source::at(path) {
+        Source::Member(member) => member.join("kv"),
+        Source::Store(store) => store,
+        Source::File(_) => return None,
+    };
+    let bytes = std::fs::read(store.join(timeline::file::FILE_NAME)).ok()?;
+    Some(timeline::file::decode(&bytes).into_iter().collect())
+}
+
 fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
-    let source = data_dir::source::Source::at(path);
+    let source = Source::at(path);
     let without_log = source.without_log();
     let missing = without_log.is_some().then(|| "there is no member/wal".to_owned());
     let backup = without_log.unwrap_or(source).read(scratch, SystemTime::now());

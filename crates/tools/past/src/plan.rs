@@ -9,6 +9,7 @@ use proto::etcdserverpb::LeaseTimeToLiveRequest;
 use proto::mvccpb::KeyValue;
 
 use crate::execution::Limits;
+use crate::kubernetes::Stage;
 use crate::spool::{Spool, Writer};
 use crate::{Diff, Difference, Error, Execution, Moment, Source, State, kubernetes};
 
@@ -98,8 +99,8 @@ pub struct Plan {
     pub is_atomic: bool,
     /// Whether the selection is a namespace of Kubernetes that is still being deleted.
     pub is_terminating: bool,
-    /// In the order of their execution.
-    stages: Vec<Spool>,
+    /// The steps in the order of their execution, with a pause between two rounds.
+    pub(crate) rounds: Vec<Vec<Spool>>,
 }
 
 impl Plan {
@@ -127,7 +128,10 @@ impl Plan {
                 Action::LeaveOut(_) => &mut summary.left_out,
             } += 1;
             bytes += step.request_bytes();
-            let stage = diff.inventory.as_ref().map_or(0, |it| it.stage(&step.key));
+            let stage = diff
+                .inventory
+                .as_ref()
+                .map_or(Stage::Depth(0), |it| it.stage(&step.key));
             match stages.entry(stage) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(Writer::new()?),
@@ -135,21 +139,25 @@ impl Plan {
             .push(step)?;
         }
         summary.recreated = diff.recreated();
+        let mut rounds: Vec<Vec<Spool>> = Vec::new();
+        for (stage, steps) in stages {
+            match rounds.last_mut().filter(|_| !stage.needs_pause()) {
+                Some(round) => round.push(steps.finish()?),
+                None => rounds.push(vec![steps.finish()?]),
+            }
+        }
         Ok(Plan {
             revision: now.revision,
             summary,
-            is_atomic: Limits::DEFAULT.admit(summary.writes() as usize, bytes),
+            is_atomic: rounds.len() <= 1 && Limits::DEFAULT.admit(summary.writes() as usize, bytes),
             is_terminating: kubernetes::is_terminating(&now).await?,
-            stages: stages
-                .into_values()
-                .map(Writer::finish)
-                .collect::<Result<_, _>>()?,
+            rounds,
         })
     }
 
     /// All steps in the order of their execution: by key, except in a namespace of Kubernetes.
     pub fn steps(&self) -> impl Iterator<Item = Result<Step, Error>> + Send + Sync + use<> {
-        let steps = self.stages.clone().into_iter().flat_map(Spool::into_steps);
+        let steps = self.rounds.concat().into_iter().flat_map(Spool::into_steps);
         steps.map(|step| Ok(step?))
     }
 

@@ -82,7 +82,7 @@ fn print_lines(changes: &[Change], with_keys: bool, in_hex: bool) -> Result<(), 
 /// Revision, event type, version, key and value. An object of Kubernetes has its name in place of both.
 fn line(change: &Change, with_key: bool, in_hex: bool) -> String {
     let kv = &change.kv;
-    let object = kubernetes::object_name(&kv.key, &kv.value).filter(|_| !in_hex);
+    let object = change.object.as_deref().filter(|_| !in_hex);
     let is_named = object.is_some() && (with_key || kv.value.starts_with(b"k8s"));
     let value = match (change.is_deletion, is_named, in_hex) {
         (false, true, _) if kubernetes::is_being_deleted(&kv.value) => "(being deleted)".to_owned(),
@@ -91,7 +91,7 @@ fn line(change: &Change, with_key: bool, in_hex: bool) -> String {
         (_, _, false) => quoted(&kv.value),
     };
     let key = match with_key || is_named {
-        true => label(&kv.key, object.as_deref(), in_hex) + " ",
+        true => label(&kv.key, object, in_hex) + " ",
         false => String::new(),
     };
     let version = match kv.version {
@@ -147,8 +147,7 @@ fn add_details(response: &mut Value, changes: &[Change]) {
                 ("latest", moment::format(last)),
             ],
         };
-        details
-            .extend(kubernetes::object_name(&change.kv.key, &change.kv.value).map(|name| ("object", name)));
+        details.extend(change.object.clone().map(|name| ("object", name)));
         fields.extend(
             details
                 .into_iter()
@@ -175,6 +174,7 @@ mod tests {
             },
             is_deletion: version == 0,
             time: None,
+            object: None,
         };
         assert_eq!(
             line(&change(12, 3, "a\nb"), false, false),

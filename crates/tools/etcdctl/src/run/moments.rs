@@ -182,7 +182,7 @@ impl From<Error> for Failure {
             ),
             Error::Path(_) => format!("{OTHER_SOURCES} For an archive in a directory, that is file:///PATH."),
             Error::Temporary(_) => "Set TMPDIR to a directory with room for the data.".into(),
-            Error::NoDeletion(_) => {
+            Error::NoDeletion { .. } => {
                 format!("Set the moment with --at or --rev. If it is compacted, {OTHER_SOURCES}")
             }
             Error::OpaqueNamespace(_) => "Set the moment with --at or --rev.".into(),

@@ -109,7 +109,26 @@ create  Widget shop/b
 create  Widget shop/a
 Back to revision 17 of the archive: 11 to create, 0 to update, 0 to delete.
 Left to the controllers: 4 objects, such as pods, endpoints and events.
+This takes several transactions, so it is not atomic. If it is interrupted, it can be repeated.
 ";
+
+#[test]
+fn kubernetes_namespace_comes_back_from_the_archive() {
+    let cluster = Cluster::with_archive();
+    delete_shop(&cluster);
+    cluster.compact_into_archive();
+    let undo = ["undo", "--kubernetes-namespace=shop", "--yes"];
+    let text = cluster.stdout(&undo);
+    assert!(text.starts_with(PLAN), "{text}");
+    // Each widget follows an owner that has an owner itself.
+    assert!(text.contains("Wrote 11 keys in 3 transactions"), "{text}");
+    assert_eq!(cluster.stdout(&["ls", "/registry/"]).lines().count(), 11);
+    assert!(
+        cluster
+            .stdout(&undo)
+            .starts_with("Nothing to write to go back to revision 17")
+    );
+}
 
 #[test]
 fn kubernetes_objects_are_named_in_history_and_compared_by_field() {
@@ -121,6 +140,7 @@ fn kubernetes_objects_are_named_in_history_and_compared_by_field() {
     for line in [
         "PUT    v2     Namespace shop (being deleted)",
         "DELETE        Deployment shop/web",
+        "DELETE        Widget shop/a",
     ] {
         assert!(history.contains(line) && !history.contains("other"), "{history}");
     }

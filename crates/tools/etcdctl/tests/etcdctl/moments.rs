@@ -320,3 +320,85 @@ fn history_selects_keys_and_reports_a_compaction() {
         assert!(text.contains("compacted") && text.contains("--from"), "{text}");
     }
 }
+
+#[test]
+fn at_selects_the_state_before_the_time_that_history_shows() {
+    let mut cluster = Cluster::start(&[]);
+    // A change has an exact time only if the member has seen both ends of its second, which a busy machine may prevent.
+    let (before, time) = (0..20)
+        .find_map(|round| {
+            cluster.put("k", format!("old {round}"));
+            let next_second = moment::format(moment::secs(std::time::SystemTime::now()) + 1);
+            cluster.wait_for(&["get", "k", "--at", &next_second]);
+            cluster.put("k", "new");
+            let event = cluster.json(&["history", "k", "--limit=1"])["Events"][0].clone();
+            Some((format!("old {round}\n"), event["time"].as_str()?.to_owned()))
+        })
+        .unwrap();
+    assert!(
+        cluster
+            .stdout(&["history", "k"])
+            .ends_with(&format!("  {time}\n"))
+    );
+    assert_eq!(
+        cluster.stdout(&["get", "k", "--print-value-only", "--at", &time]),
+        before
+    );
+    assert_eq!(
+        cluster
+            .stdout(&["history", "k", "--since", &time])
+            .lines()
+            .count(),
+        1
+    );
+    assert!(
+        cluster
+            .stdout(&["history", "k", "--limit=1", "--at", &time])
+            .contains(before.trim())
+    );
+    let from = format!("--from={}", cluster.server.data_dir().display());
+    let unknown = cluster.failure(1, &["ls", "--at=2001-01-01 00:00"]);
+    assert!(
+        unknown.contains("is not known; the first known time is"),
+        "{unknown}"
+    );
+    cluster.runtime.block_on(cluster.server.stop()).unwrap();
+    assert_eq!(
+        cluster.stdout(&["get", "k", "--print-value-only", "--at", &time, &from]),
+        before
+    );
+}
+
+#[test]
+fn compacted_moments_are_read_from_the_archive() {
+    let mut cluster = Cluster::with_archive();
+    cluster.write_example();
+    cluster.compact_into_archive();
+    cluster.put("a/2", "again");
+    cluster.delete("a/2");
+    assert_eq!(
+        cluster.stdout(&["diff", "a/", "--prefix", "--rev=5"]),
+        EXAMPLE_DIFF
+    );
+    assert_eq!(
+        columns(&cluster.stdout(&["history", "a/2"])),
+        [
+            "3 PUT v1 \"gone\"",
+            "7 DELETE",
+            "10 PUT v1 \"again\"",
+            "11 DELETE"
+        ]
+    );
+    assert!(
+        cluster
+            .failure(1, &["get", "a/2", "--rev=5"])
+            .contains("has been compacted")
+    );
+    cluster.stdout(&["undo", "--match=*/2", "--rev=5", "--yes"]);
+    assert_eq!(cluster.stdout(&["get", "a/2"]), "a/2\ngone\n");
+    cluster.runtime.block_on(cluster.server.stop()).unwrap();
+    assert_eq!(
+        cluster.stdout(&["ls", "a/", "--rev=5", &cluster.archive_flag()]),
+        "a/1\na/2\na/3\n"
+    );
+}

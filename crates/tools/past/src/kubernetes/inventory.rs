@@ -12,6 +12,24 @@ use crate::{Error, State};
 /// Owners are followed up to this depth, which also ends a cycle.
 const OWNER_DEPTH_MAX: u32 = 8;
 
+/// Keys are put back in the order of their stages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    Namespace,
+    /// The objects that controllers would add to an empty namespace.
+    Defaults,
+    /// Objects with this many owners above them. The garbage collector deletes a dependent that precedes its owner.
+    Depth(u32),
+}
+
+impl Stage {
+    /// Whether the garbage collector must have seen the earlier stages. It watches each kind separately. If it sees a
+    /// dependent first, it examines the owner, and deletes it if that has an owner itself which it remembers as deleted.
+    pub fn needs_pause(self) -> bool {
+        self >= Stage::Depth(2)
+    }
+}
+
 pub struct Inventory {
     namespace: Namespace,
     /// The number of owners above each key that has any.
@@ -63,13 +81,11 @@ impl Inventory {
         }
     }
 
-    /// Keys are put back in the order of their stages. The namespace is first. The objects that controllers would add to an
-    /// empty namespace follow at once. Owners precede their dependents, which the garbage collector would delete otherwise.
-    pub fn stage(&self, key: &[u8]) -> u32 {
+    pub fn stage(&self, key: &[u8]) -> Stage {
         match Path::parse(&self.namespace.prefix, key).map(|path| (path.resource, path.name)) {
-            Some(("namespaces", _)) => 0,
-            Some(("serviceaccounts", "default") | ("configmaps", "kube-root-ca.crt")) => 1,
-            _ => 2 + self.depths.get(key).unwrap_or(&0),
+            Some(("namespaces", _)) => Stage::Namespace,
+            Some(("serviceaccounts", "default") | ("configmaps", "kube-root-ca.crt")) => Stage::Defaults,
+            _ => Stage::Depth(*self.depths.get(key).unwrap_or(&0)),
         }
     }
 }
