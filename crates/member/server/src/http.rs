@@ -93,9 +93,10 @@ pub trait MemberStatus: Clone + Send + Sync + 'static {
     }
     /// The load by prefix.
     fn prefix_usages(&self) -> Vec<PrefixUsage>;
-    /// Checks the password or the token of a request.
+    /// Checks the password, the token or the certificate of a request.
     fn identify_caller(
         &self,
+        port: Port,
         route: Route,
         request: &Parts,
     ) -> impl Future<Output = Result<(Login, Identity), LoginError>> + Send;
@@ -172,8 +173,13 @@ impl MemberStatus for Node {
         self.prefix_counts.report(self.now_ms())
     }
 
-    async fn identify_caller(&self, route: Route, request: &Parts) -> Result<(Login, Identity), LoginError> {
-        login::identify(self, route, request).await
+    async fn identify_caller(
+        &self,
+        port: Port,
+        route: Route,
+        request: &Parts,
+    ) -> Result<(Login, Identity), LoginError> {
+        login::identify(self, port, route, request).await
     }
 
     async fn respond_as_keelson(&self, route: Route, request: &Parts, grant: Grant) -> HttpResponse {
@@ -314,7 +320,7 @@ impl<M: MemberStatus> Inner<M> {
         if let Decision::Refuse(Denial::NeedsLogin) | Decision::WithoutDetails(Denial::NeedsLogin) =
             decide(&self.config, route, caller)
         {
-            match self.member.identify_caller(route, request).await {
+            match self.member.identify_caller(self.port, route, request).await {
                 Ok(identified) => (caller.login, identity) = identified,
                 // Monitoring continues with an outdated password.
                 Err(_) if route == Route::Metrics => {}

@@ -1,7 +1,8 @@
 //! Logins over plain HTTP, and the responses to callers that are refused.
 //!
-//! The header `Authorization` has a token from `Authenticate`, or a name and a password (`Basic`). Client certificates
-//! don't count, as in the JSON gateway, because a browser or a proxy may send its own.
+//! The header `Authorization` has a token from `Authenticate`, or a name and a password (`Basic`). Without it, a
+//! client certificate identifies the user only for `/keelson/insight` on the client port, as it does for gRPC there.
+//! Elsewhere it does not, as in the JSON gateway, because a browser or a proxy may send its own.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use grpc::etcdserverpb::auth_server::Auth as _;
 use http::StatusCode;
-use http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderValue};
+use http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderValue, ORIGIN};
 use http::request::Parts;
 use json_gateway::Refusal;
 use proto::etcdserverpb::AuthenticateRequest;
@@ -18,11 +19,11 @@ use tokio::time::timeout;
 use tonic::{Request, Status};
 use types::ErrorKind;
 
-use super::{ConsoleRoute, Denial, HttpResponse, Login, Route, text, typed};
+use super::{ConsoleRoute, Denial, HttpResponse, Login, Port, Route, text, typed};
 use crate::access::login_limit::LoginAttempt;
 use crate::access::passwords::LoginError;
 use crate::insight::host::UNKNOWN_HOST;
-use crate::listen::ClientAddress;
+use crate::listen::{ClientAddress, TlsClient};
 use crate::node::Node;
 use crate::rpc::{Auth, status};
 
@@ -36,9 +37,20 @@ const PASSWORD_TIMEOUT: Duration = Duration::from_secs(4);
 ///
 /// Keys are read linearizably, and so are the users for them. All other routes diagnose, which must work without a
 /// quorum: they rely on the users as this member knows them, and a caller whose check takes too long is anonymous.
-pub async fn identify(node: &Node, route: Route, request: &Parts) -> Result<(Login, Identity), LoginError> {
+pub async fn identify(
+    node: &Node,
+    port: Port,
+    route: Route,
+    request: &Parts,
+) -> Result<(Login, Identity), LoginError> {
     let Some(header) = request.headers.get(AUTHORIZATION) else {
-        return Ok((Login::Anonymous, Identity::default()));
+        let name =
+            certificate_user(node, request).filter(|_| (port, route) == (Port::Client, Route::Insight));
+        return with_login(
+            node,
+            name.map(|name| node.status.auth().identity(name))
+                .unwrap_or_default(),
+        );
     };
     let header = header.to_str().unwrap_or_default();
     let check = check_header(node, header, request);
@@ -53,6 +65,18 @@ pub async fn identify(node: &Node, route: Route, request: &Parts) -> Result<(Log
         let checked = timeout(limit, check).await;
         checked.unwrap_or_else(|_| Ok(Identity::default()))?
     };
+    with_login(node, identity)
+}
+
+/// The user in the client certificate. Browsers send certificates by themselves, so that of a request from a web
+/// page names no user.
+fn certificate_user<'a>(node: &Node, request: &'a Parts) -> Option<&'a str> {
+    let name = request.extensions.get::<TlsClient>()?.common_name.as_deref()?;
+    let is_from_page = request.headers.contains_key(ORIGIN);
+    (node.config.client_tls.client_cert_auth && !is_from_page && !name.is_empty()).then_some(name)
+}
+
+fn with_login(node: &Node, identity: Identity) -> Result<(Login, Identity), LoginError> {
     let login = match node.status.auth().require_root(&identity) {
         Ok(()) => Login::Root,
         Err(ErrorKind::UserEmpty) => Login::Anonymous,

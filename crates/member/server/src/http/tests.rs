@@ -76,7 +76,7 @@ impl MemberStatus for FakeMember {
         Vec::new()
     }
 
-    async fn identify_caller(&self, _: Route, _: &Parts) -> Result<(Login, Identity), LoginError> {
+    async fn identify_caller(&self, _: Port, _: Route, _: &Parts) -> Result<(Login, Identity), LoginError> {
         Ok((Login::Anonymous, Identity::default()))
     }
 

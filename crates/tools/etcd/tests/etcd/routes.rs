@@ -105,7 +105,7 @@ const MONITOR: Caller = Caller {
 struct Member {
     server: Server,
     client: tls::Client,
-    _certificates: TempDir,
+    certificates: TempDir,
 }
 
 impl Member {
@@ -129,7 +129,7 @@ impl Member {
         let member = Member {
             server,
             client,
-            _certificates: directory,
+            certificates: directory,
         };
         member.call("kv/put", KEY).await;
         let is_counted = async || {
@@ -257,17 +257,25 @@ impl Member {
     }
 }
 
-/// Writes an authority and one certificate for all purposes, and returns a client that has it. The certificate has no
-/// common name, because the gateway refuses those that could be a user's.
+/// Writes an authority, certificates of users, and one for all purposes, and returns a client that has the last. It has
+/// no common name, because the gateway refuses those that could be a user's.
 fn write_certificates(directory: &Path) -> tls::Client {
     let authority = Authority::new("ours").unwrap();
     certificates::write(&directory.join("ca.pem"), authority.pem()).unwrap();
     let pair = authority.sign(&Template::new("", 2)).unwrap();
     pair.write(directory, "all").unwrap();
+    for (user, serial) in [("root", 3), ("ann", 4)] {
+        let pair = authority.sign(&Template::new(user, serial)).unwrap();
+        pair.write(directory, user).unwrap();
+    }
+    client_with_certificate(directory, "all")
+}
+
+fn client_with_certificate(directory: &Path, name: &str) -> tls::Client {
     let settings = Settings {
         identity: Some(Identity {
-            cert: directory.join("all.pem"),
-            key: directory.join("all.key"),
+            cert: directory.join(format!("{name}.pem")),
+            key: directory.join(format!("{name}.key")),
         }),
         trust: Trust::Anyone,
         ..Settings::default()
@@ -360,5 +368,47 @@ async fn routes_follow_the_flags_for_the_console_and_for_public_prefixes() {
         if target.starts_with("/console") {
             assert_eq!(response.status, "404 Not Found", "{target}");
         }
+    }
+}
+
+#[tokio::test]
+async fn routes_take_a_certificate_for_a_user_only_for_insight_on_the_client_port() {
+    for identifies_users in [true, false] {
+        let flag = format!("--client-cert-auth={identifies_users}");
+        let mut member = Member::start(&[&CERTIFICATES[..], &[&flag]].concat()).await;
+        member.enable_auth().await;
+        for (user, login, is_root) in [
+            ("root", "", true),
+            ("ann", "", false),
+            ("root", ANN_PASSWORD, false),
+        ] {
+            member.client = client_with_certificate(member.certificates.path(), user);
+            for port in [Port::Client, Port::Metrics] {
+                let caller = Caller {
+                    port,
+                    has_tls: true,
+                    login,
+                };
+                for target in ["/keelson/insight", "/metrics", "/console/state", "/console/keys"] {
+                    let response = member.send(caller, "GET", target, "").await;
+                    let expected = match (port, target) {
+                        (Port::Client, "/keelson/insight") => identifies_users && is_root,
+                        (Port::Metrics, "/console/keys") => !login.is_empty(),
+                        _ => false,
+                    };
+                    assert_eq!(
+                        member.has_secret(&response),
+                        expected,
+                        "{target} for {user}, {caller:?}"
+                    );
+                }
+            }
+        }
+        let at = member.server.address();
+        let socket = TcpStream::connect(at).await.unwrap();
+        let socket = member.client.connect("127.0.0.1", socket).await.unwrap();
+        let origin = "Origin: https://page.example\r\n";
+        let response = http::exchange(socket, at, "GET", "/keelson/insight", origin, "").await;
+        assert_eq!(response.unwrap().status, "401 Unauthorized");
     }
 }
