@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct CallerRate {
     pub user: String,
+    /// The common name of the client's certificate.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub certificate: String,
     pub address: String,
     pub per_sec: f64,
     pub bytes_per_sec: f64,
@@ -24,5 +27,8 @@ pub struct SlowRequest {
     pub key: String,
     pub took_secs: f64,
     pub user: String,
+    /// The common name of the client's certificate.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub certificate: String,
     pub address: String,
 }

@@ -45,5 +45,5 @@ pub mod snapshot_sender;
 pub mod snapshot_stream;
 mod start;
 
-pub use replica::Replica;
+pub use replica::{Replica, Witness};
 pub use start::{Running, StartError, StartOptions, data_dir_of, start};

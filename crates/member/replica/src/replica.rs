@@ -22,6 +22,8 @@ use state_machine::quota::StoreSize;
 use state_machine::state_hash::StateHashes;
 use types::{ClusterId, ErrorKind, Index, LeaseId, MemberId};
 
+pub use propose::Witness;
+
 use crate::compactions::Compactions;
 use crate::comparisons::Comparisons;
 use crate::histories::Histories;

@@ -24,11 +24,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use auth::{Access, Auth, Identity, Tokens};
+use bytes::Bytes;
+use http::HeaderMap;
 use parking_lot::Mutex;
 use state_machine::authorize::Caller;
 use tonic::Request;
 use types::{ErrorKind, Index, KeyRange};
 
+use crate::audit;
 use crate::listen::{ClientAddress, ClientLoad, TlsClient};
 use crate::node::Node;
 use settings::{AuthToken, Config};
@@ -39,7 +42,7 @@ use jwt::{Jwt, JwtError};
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 
 /// Only requests from a gRPC gateway have this metadata key.
-const GATEWAY_KEY: &str = "grpcgateway-accept";
+pub const GATEWAY_KEY: &str = "grpcgateway-accept";
 
 /// A call's metadata and extensions, without the message.
 pub type Head = Request<()>;
@@ -51,7 +54,12 @@ pub fn split<T>(request: Request<T>) -> (Head, T) {
 
 /// The token in a call's metadata. A value that is not text counts as an empty token, which is invalid.
 pub fn token(head: &Head) -> Option<&str> {
-    let value = TOKEN_KEYS.iter().find_map(|key| head.metadata().get(*key))?;
+    token_in(head.metadata().as_ref())
+}
+
+/// Like [`token`], for the headers of a request.
+pub fn token_in(headers: &HeaderMap) -> Option<&str> {
+    let value = TOKEN_KEYS.iter().find_map(|key| headers.get(*key))?;
     Some(value.to_str().unwrap_or_default())
 }
 
@@ -150,6 +158,9 @@ impl Node {
         {
             client.set_user(&identity.user);
         }
+        if let Some(record) = audit::record(head) {
+            record.set_user(&identity.user);
+        }
         Ok(identity)
     }
 
@@ -168,6 +179,16 @@ impl Node {
         };
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         self.resolve(token).await.ok_or(ErrorKind::InvalidAuthToken)
+    }
+
+    /// The user of a token that this member knows already.
+    pub fn known_user(&self, token: &str) -> Option<Bytes> {
+        let token = token.strip_prefix("Bearer ").unwrap_or(token);
+        match &self.tokens {
+            TokenProvider::Simple(tokens) => tokens.lock().resolve(token, self.now_ms()).cloned(),
+            TokenProvider::Jwt(jwt) => jwt.verify(token, unix_time()).map(|identity| identity.user),
+            TokenProvider::None => None,
+        }
     }
 
     /// Finds the user of a token. A simple token ends with the index of the log entry before the one that

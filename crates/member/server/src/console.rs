@@ -27,6 +27,7 @@ use http::header::{
 use http::request::Parts;
 use http::{Method, StatusCode};
 
+use crate::audit::{AUTHENTICATE, Record, Via};
 use crate::http::{
     ConsoleRoute, Grant, HttpResponse, KeysRoute, is_same_origin, method_not_allowed, not_found, refused,
     text, typed,
@@ -61,6 +62,29 @@ const FILES: [(&str, &str, &str); 8] = [
 /// Allows only what the console's own files need.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// Counts a request for keys as load of its caller, and begins the audit record of a change or a login.
+pub fn begin(node: &Node, route: ConsoleRoute, request: &mut Parts) -> Option<Record> {
+    if let ConsoleRoute::Keys(_) = route {
+        let load = node
+            .insight
+            .client_loads
+            .open(request.extensions.get().copied(), request.extensions.get());
+        load.count_request();
+        request.extensions.insert(load);
+    }
+    let record = match (route, &request.method) {
+        (ConsoleRoute::Login, &Method::POST) => {
+            Record::begin_http(node, AUTHENTICATE, Via::Console, request)?
+        }
+        (ConsoleRoute::Keys(KeysRoute::Value), &Method::PUT | &Method::DELETE) => {
+            write::audit(node, request)?
+        }
+        _ => return None,
+    };
+    request.extensions.insert(record.clone());
+    Some(record)
+}
 
 pub async fn respond(node: &Node, route: ConsoleRoute, request: &Parts, grant: Grant) -> HttpResponse {
     let mut response = match (route, &request.method) {

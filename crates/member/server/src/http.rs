@@ -35,11 +35,12 @@ use types::{ClusterId, ErrorKind, MemberId};
 
 use crate::access::passwords::LoginError;
 use crate::archiver::{self, Archiver};
+use crate::audit::{self, Record};
 use crate::listen::{ClientAddress, TlsClient};
 use crate::node::Node;
 use crate::waiting::CATCHING_UP;
 use crate::{console, insight};
-use metrics::{self, Metrics};
+use metrics::{self, Metrics, Text};
 use settings::{Config, VERSION};
 
 pub use debug::{RaftProgress, RaftStatus};
@@ -49,7 +50,7 @@ pub use policy::{Caller, Decision, Denial, Distance, Login, decide, warn_about_o
 use request_checks::RequestChecks;
 pub use routes::{ConsoleRoute, KeysRoute, ROUTES, Route};
 
-pub(crate) use login::{refused, refused_with};
+pub(crate) use login::{as_call, refused, refused_with};
 pub(crate) use request_checks::{host, is_same_origin};
 
 /// The kind of listener that received a request.
@@ -93,6 +94,12 @@ pub trait MemberStatus: Clone + Send + Sync + 'static {
     }
     /// The load by prefix.
     fn prefix_usages(&self) -> Vec<PrefixUsage>;
+    /// Adds the metrics that only some members have.
+    fn write_metrics(&self, _out: &mut Text) {}
+    /// Prepares a request to the console before it is checked. Returns its record, if the audit log has one for it.
+    fn begin_console_request(&self, _route: ConsoleRoute, _request: &mut Parts) -> Option<Record> {
+        None
+    }
     /// Checks the password, the token or the certificate of a request.
     fn identify_caller(
         &self,
@@ -173,6 +180,16 @@ impl MemberStatus for Node {
         self.prefix_counts.report(self.now_ms())
     }
 
+    fn write_metrics(&self, out: &mut Text) {
+        if let Some(log) = &self.audit_log {
+            audit::write_metrics(log, out);
+        }
+    }
+
+    fn begin_console_request(&self, route: ConsoleRoute, request: &mut Parts) -> Option<Record> {
+        console::begin(self, route, request)
+    }
+
     async fn identify_caller(
         &self,
         port: Port,
@@ -226,6 +243,16 @@ impl<M: MemberStatus> HttpEndpoints<M> {
             request_checks: RequestChecks::new(config),
             read_timeout: config.request_timeout(),
         }))
+    }
+
+    /// Prepares a request before anything can refuse it. Returns its record, if the audit log has one for it.
+    pub fn begin(&self, request: &mut Parts) -> Option<Record> {
+        match Route::of(request.uri.path())? {
+            Route::Console(route) if self.0.port == Port::Metrics && self.0.config.console => {
+                self.0.member.begin_console_request(route, request)
+            }
+            _ => None,
+        }
     }
 
     /// Whether the endpoint of this request reads its body, as a [`ReceivedValue`](crate::listen::ReceivedValue).
@@ -324,7 +351,13 @@ impl<M: MemberStatus> Inner<M> {
                 Ok(identified) => (caller.login, identity) = identified,
                 // Monitoring continues with an outdated password.
                 Err(_) if route == Route::Metrics => {}
-                Err(error) => return Err(refused(&error.status())),
+                Err(error) => {
+                    let status = error.status();
+                    if let Some(record) = request.extensions.get::<Record>() {
+                        record.end(&status);
+                    }
+                    return Err(refused(&status));
+                }
             }
         }
         let hidden = match decide(&self.config, route, caller) {
@@ -364,6 +397,7 @@ impl<M: MemberStatus> Inner<M> {
             if let Some(archive) = self.member.archive() {
                 archiver::write_metrics(&archive, text);
             }
+            self.member.write_metrics(text);
         });
         self.metrics.scrapes_in_flight.add(-1);
         self.metrics.scrapes.with(&["200"]).inc();

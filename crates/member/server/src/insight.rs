@@ -69,7 +69,7 @@ impl Insight {
         let mut callers = self.callers.lock();
         callers.begin(now_ms);
         self.client_loads
-            .visit(|load| callers.add(load.user(), load.address, load.take()))
+            .visit(|load| callers.add((load.user(), load.certificate.clone(), load.address), load.take()))
     }
 }
 
@@ -101,11 +101,12 @@ pub(crate) fn json(value: &impl serde::Serialize) -> HttpResponse {
     typed(StatusCode::OK, "application/json", body)
 }
 
-/// A name as text. Bytes that are not valid UTF-8 become `\xNN`.
-fn text(name: &[u8]) -> String {
+/// A name as text. Bytes that are not valid UTF-8 become `\xNN`. So does a backslash before an `x`, because different
+/// names must not have the same text.
+pub(crate) fn text(name: &[u8]) -> String {
     let mut text = String::new();
     for chunk in name.utf8_chunks() {
-        text.push_str(chunk.valid());
+        text.push_str(&chunk.valid().replace("\\x", "\\x5cx"));
         chunk
             .invalid()
             .iter()

@@ -8,8 +8,8 @@
 //! the line of the last one. The next request is read from the body when the service asks for it.
 //!
 //! Only a token identifies the user. The certificate of a TLS connection is not passed to the services,
-//! because it does not identify the user of a call through the gateway (CVE-2018-16886). The client's address
-//! is passed on.
+//! because it does not identify the user of a call through the gateway (CVE-2018-16886). The client's address,
+//! the counters of its connection and the record for the audit log are passed on.
 
 mod websocket;
 
@@ -17,6 +17,7 @@ use std::convert::Infallible;
 use std::future::{Future, pending};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -36,8 +37,9 @@ use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 
 use crate::admission::response_memory::{AsJson, Reservation, release_when_sent};
+use crate::audit::{Record, Via};
 use crate::listen::{
-    CallBody, ClientAddress, ConnectionGuard, DrainOnDrop, GrpcService, HalfClose, ResponseBody,
+    CallBody, ClientAddress, ClientLoad, ConnectionGuard, DrainOnDrop, GrpcService, HalfClose, ResponseBody,
 };
 use crate::rpc_metrics::{Metered, MeteredBody, MeteredFuture};
 use settings::Config;
@@ -90,6 +92,22 @@ impl<G: GrpcService> Gateway<G> {
             channel: ServiceChannel(self.channel.0.with_local_address(local_address)),
             ..self
         }
+    }
+
+    /// Begins the record of a request for the audit log, and adds it to the request.
+    pub fn audit(&self, request: &mut Parts) -> Option<Record> {
+        let node = self.channel.0.audited()?;
+        let method = Method::at(&route(request.uri.path()))?;
+        let (via, headers) = match websocket::is_requested(&request.headers) {
+            true => (Via::Websocket, websocket::authorization(&request.headers)),
+            false if request.method == http::Method::POST => {
+                (Via::Json, metadata(&request.headers).into_headers())
+            }
+            false => return None,
+        };
+        let record = Record::begin(node, &method.rpc, via, &headers, &request.extensions)?;
+        request.extensions.insert(record.clone());
+        Some(record)
     }
 
     /// Handles a request for one of the gateway's paths.
@@ -146,7 +164,7 @@ impl<G: GrpcService> Gateway<G> {
         let call = Call {
             method,
             metadata: metadata(&caller.headers),
-            address: caller.address,
+            extensions: caller.extensions(),
             limits,
             grpc: Grpc::new(self.channel).max_decoding_message_size(usize::MAX),
         };
@@ -171,6 +189,8 @@ struct Caller {
     address: Option<ClientAddress>,
     /// Signals that the client has closed its side of the connection. `None` if this can't be detected.
     half_close: Option<HalfClose>,
+    load: Option<Arc<ClientLoad>>,
+    record: Option<Record>,
 }
 
 impl Caller {
@@ -179,7 +199,25 @@ impl Caller {
             headers: request.headers.clone(),
             address: request.extensions.get().copied(),
             half_close: request.extensions.get().cloned(),
+            load: request.extensions.get().cloned(),
+            record: request.extensions.get().cloned(),
         }
+    }
+
+    /// The extensions of the gRPC call.
+    fn extensions(&self) -> tonic::Extensions {
+        let mut extensions = tonic::Extensions::default();
+        extensions.insert(AsJson);
+        if let Some(address) = self.address {
+            extensions.insert(address);
+        }
+        if let Some(load) = &self.load {
+            extensions.insert(load.clone());
+        }
+        if let Some(record) = &self.record {
+            extensions.insert(record.clone());
+        }
+        extensions
     }
 }
 
@@ -278,7 +316,7 @@ async fn convert<T: Send + 'static>(
 struct Call<G> {
     method: &'static Method,
     metadata: MetadataMap,
-    address: Option<ClientAddress>,
+    extensions: tonic::Extensions,
     limits: CallLimits,
     grpc: Grpc<ServiceChannel<G>>,
 }
@@ -334,11 +372,7 @@ impl<G: GrpcService> Call<G> {
 
     fn request<T>(&mut self, request: T) -> (tonic::Request<T>, http::uri::PathAndQuery) {
         let metadata = std::mem::take(&mut self.metadata);
-        let mut request = tonic::Request::from_parts(metadata, tonic::Extensions::default(), request);
-        request.extensions_mut().insert(AsJson);
-        if let Some(address) = self.address {
-            request.extensions_mut().insert(address);
-        }
+        let request = tonic::Request::from_parts(metadata, std::mem::take(&mut self.extensions), request);
         let path = http::uri::PathAndQuery::from_static(&self.method.rpc);
         (request, path)
     }

@@ -22,6 +22,7 @@
 //! | which requests wait under load, and for what | [`admission`] |
 //! | TLS, connection limits and timeouts | [`listen`] |
 //! | what operators see of the load | [`insight`] |
+//! | the audit log | `audit` |
 //! | the console in the browser | `console` |
 //! | the times of revisions, and the archive | [`times`], [`archiver`] |
 //! | the files that the process may open | `confine` |
@@ -34,6 +35,7 @@
 mod access;
 pub mod admission;
 pub mod archiver;
+mod audit;
 pub mod bootstrap;
 pub mod cluster;
 mod confine;

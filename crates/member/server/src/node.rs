@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use consensus::{Progress, Role};
+use logging::QueuedLog;
 use mvcc::RangeError;
 use replica::Replica;
 use tonic::Status;
@@ -36,6 +37,7 @@ pub struct Inner {
     pub times: Times,
     pub archiver: Option<Archiver>,
     pub waiting: Waiting,
+    pub audit_log: Option<Arc<QueuedLog>>,
 }
 
 impl Deref for Node {
@@ -56,7 +58,13 @@ impl Deref for Inner {
 
 /// Checks that come first in most handlers.
 impl Node {
-    pub fn new(replica: Replica, tokens: TokenProvider, large_reads: LargeReads, waiting: Waiting) -> Self {
+    pub fn new(
+        replica: Replica,
+        tokens: TokenProvider,
+        large_reads: LargeReads,
+        waiting: Waiting,
+        audit_log: Option<Arc<QueuedLog>>,
+    ) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let passwords = Passwords::new(replica.config.bcrypt_cost, cores);
         let writes = WriteLimit::new(replica.request_timeout());
@@ -71,6 +79,7 @@ impl Node {
             writes,
             insight: Insight::default(),
             waiting,
+            audit_log,
         }))
     }
 

@@ -1,4 +1,4 @@
-//! Metrics and traces of gRPC calls.
+//! Metrics, traces and audit records of gRPC calls.
 //!
 //! [`Metered`] wraps the gRPC services of a connection, so every call passes through it. It counts a call
 //! when it starts, the messages while the bodies are transferred, and the status code when the response ends.
@@ -14,7 +14,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use http_body::{Body, Frame, SizeHint};
 use hyper::service::Service;
 use proto::otlp::any_value::Value;
@@ -24,6 +24,8 @@ use metrics::grpc::Method;
 use metrics::{Counter, Metrics};
 
 use crate::admission::response_memory::{Reservation, UNCOUNTED_BYTES_MAX, release_when_sent};
+use crate::audit::{Record, Via};
+use crate::node::Node;
 use crate::rpc::direct::DirectService;
 use crate::traces::{ActiveSpan, Tracer};
 
@@ -32,6 +34,8 @@ use crate::traces::{ActiveSpan, Tracer};
 pub struct Telemetry {
     pub metrics: Arc<Metrics>,
     pub tracer: Option<Arc<Tracer>>,
+    /// The member, if it has an audit log.
+    pub audited: Option<Node>,
 }
 
 impl From<Arc<Metrics>> for Telemetry {
@@ -39,6 +43,7 @@ impl From<Arc<Metrics>> for Telemetry {
         Telemetry {
             metrics,
             tracer: None,
+            audited: None,
         }
     }
 }
@@ -90,6 +95,11 @@ impl<S> Metered<S> {
     /// The services without metrics.
     pub fn service(&self) -> &S {
         &self.inner
+    }
+
+    /// The member, if it has an audit log.
+    pub fn audited(&self) -> Option<&Node> {
+        self.telemetry.audited.as_ref()
     }
 
     /// Starts to record a call that does not pass through [`Service::call`].
@@ -172,6 +182,19 @@ where
         if let Some(tracer) = &self.telemetry.tracer {
             call.trace(tracer, &mut request, self.local_address);
         }
+        if let Some(node) = self.audited() {
+            // The gateway has begun the record of its call.
+            let record = request.extensions().get().cloned().or_else(|| {
+                Record::begin(
+                    node,
+                    request.uri().path(),
+                    Via::Grpc,
+                    request.headers(),
+                    request.extensions(),
+                )
+            });
+            call.audit(record, request.extensions_mut());
+        }
         let request = request.map(|body| MeteredBody {
             body,
             messages: MessageCounter::default(),
@@ -219,6 +242,7 @@ pub struct Call {
     method: &'static Method,
     started: Option<Instant>,
     span: Option<Box<ActiveSpan>>,
+    record: Option<Record>,
     ended: bool,
 }
 
@@ -262,6 +286,7 @@ impl Call {
             method,
             started,
             span: None,
+            record: None,
             ended: false,
         }
     }
@@ -295,6 +320,21 @@ impl Call {
         self.span = Some(Box::new(span));
     }
 
+    /// Passes a record of the audit log to the handler, and keeps it for the status.
+    pub fn audit(&mut self, record: Option<Record>, request: &mut Extensions) {
+        if let Some(record) = &record {
+            request.insert(record.clone());
+        }
+        self.record = record;
+    }
+
+    pub fn end_with_error(&mut self, error: &tonic::Status) {
+        if let Some(record) = self.record.take() {
+            record.end(error);
+        }
+        self.end(error.code() as usize);
+    }
+
     /// Ends the call with the status in these headers or trailers.
     fn end_with_status(&mut self, headers: &HeaderMap) {
         let code = status(headers).unwrap_or(Code::Unknown as usize);
@@ -303,6 +343,11 @@ impl Call {
         {
             let status = tonic::Status::from_header_map(headers);
             span.fail(status.as_ref().map_or("", tonic::Status::message));
+        }
+        if let Some(record) = &self.record
+            && let Some(status) = tonic::Status::from_header_map(headers)
+        {
+            record.end(&status);
         }
         self.end(code);
     }
@@ -344,6 +389,9 @@ impl Call {
             if let Some(seconds) = &self.method.seconds {
                 seconds.observe_duration(took);
             }
+        }
+        if let Some(record) = self.record.take() {
+            record.end(&tonic::Status::new(tonic::Code::from(code as i32), ""));
         }
         if let Some(mut span) = self.span.take() {
             let code = TRACED_CODES[code].to_owned();

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use logging::QueuedLog;
 use peer::Connector;
 use thiserror::Error;
 
@@ -55,6 +56,8 @@ pub enum RunError {
     Bootstrap(#[from] BootstrapError),
     #[error(transparent)]
     Start(#[from] StartError),
+    #[error("cannot write the file of --audit-log: {0}")]
+    AuditLog(String),
     #[error("cannot start the connection threads: {0}")]
     Threads(std::io::Error),
     /// Only a check of the configuration fails for this. A member starts without its archive.
@@ -68,7 +71,8 @@ pub enum RunError {
 /// Connection timeout for small requests to other members.
 const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Timeout for sending the last spans to the collector when the server stops.
+/// Timeout for sending the last spans to the collector, and for the last lines of the audit log, when the
+/// server stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The TLS client for connections to other members. `None` if no flag configures it.
@@ -115,8 +119,14 @@ fn run_boxed<'a>(
 ) -> Pin<Box<dyn Future<Output = Result<(), RunError>> + 'a>> {
     Box::pin(async move {
         let (mut ready, mut restart) = (Some(ready), None);
+        let audit_log = config.audit_log.as_ref().map(QueuedLog::open);
+        let audit_log = audit_log.transpose().map_err(RunError::AuditLog)?;
         loop {
-            match run_member(config.clone(), restart, &mut ready, &mut stop).await? {
+            let end = run_member(config.clone(), restart, audit_log.clone(), &mut ready, &mut stop).await;
+            if let Some(log) = &audit_log {
+                log.flush(FLUSH_TIMEOUT);
+            }
+            match end? {
                 End::Stopped => return Ok(()),
                 End::Restart(reason) => restart = Some(reason),
             }
@@ -147,6 +157,7 @@ enum Restart {
 async fn run_member(
     mut config: Config,
     restart: Option<Restart>,
+    audit_log: Option<Arc<QueuedLog>>,
     ready: &mut Option<Box<dyn FnOnce() + '_>>,
     mut stop: &mut Pin<Box<dyn Future<Output = ()> + '_>>,
 ) -> Result<End, RunError> {
@@ -167,6 +178,9 @@ async fn run_member(
     if restart.is_none() {
         // Restrictions stay in force when a member starts again in the same process.
         confine_if_enabled(&config);
+    }
+    if let Some(log) = &audit_log {
+        log.start().map_err(RunError::Threads)?;
     }
     let metrics = Arc::new(Metrics::new(&config));
     let cores = ConnectionRuntimes::per_core();
@@ -258,7 +272,7 @@ async fn run_member(
         Err(error) => return Err(error.into()),
     };
     let replica = &running.replica;
-    let node = &Node::new(replica.clone(), tokens, large_reads, waiting.clone());
+    let node = &Node::new(replica.clone(), tokens, large_reads, waiting.clone(), audit_log);
     waiting.set(CATCHING_UP);
     for number in 0..runtimes.count() {
         runtimes.spawn_on(number, node.pending.clone().deliver_results(number));
@@ -341,6 +355,7 @@ async fn run_member(
     let telemetry = Telemetry {
         metrics: metrics.clone(),
         tracer: tracer.clone(),
+        audited: node.audit_log.is_some().then(|| node.clone()),
     };
     let serve = async {
         let mut serve_clients = || {

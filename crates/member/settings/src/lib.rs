@@ -147,6 +147,8 @@ pub struct Config {
     pub console_writes: bool,
     /// Log files that are rotated, so the process needs access to their directories.
     pub rotated_log_files: Vec<PathBuf>,
+    /// The output of `--audit-log`.
+    pub audit_log: Option<logging::Destination>,
     /// Whether to wait until data is synced to disk. Without this, a crash can lose acknowledged writes.
     pub fsync: bool,
 
@@ -242,6 +244,7 @@ impl Default for Config {
             console: true,
             console_writes: false,
             rotated_log_files: vec![],
+            audit_log: None,
             fsync: true,
             max_txn_ops: 128,
             max_request_bytes: 1_572_864,

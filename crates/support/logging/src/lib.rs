@@ -12,6 +12,8 @@
 //!
 //! Events of libraries are written only from `warn` on. See [`fields`] for values that are not
 //! plain text, and for field names with a special meaning.
+//!
+//! The audit log has the same outputs and rotation, behind a [`QueuedLog`].
 
 // This crate writes files and reads the clock.
 #![allow(clippy::disallowed_methods)]
@@ -22,9 +24,12 @@ mod line;
 mod log;
 mod options;
 mod outputs;
+mod queued;
 mod rotation;
 mod severity;
 
 pub use line::{Line, source_location, timestamp};
 pub use log::{Log, Plan};
 pub use options::Options;
+pub use outputs::Destination;
+pub use queued::QueuedLog;

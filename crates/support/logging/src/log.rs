@@ -14,7 +14,7 @@ use tracing::{Event, Metadata, Subscriber, callsite};
 
 use crate::line::{Line, source_location};
 use crate::options::Options;
-use crate::outputs::{Destination, Output};
+use crate::outputs::{Destination, LOG_MODE, Output};
 use crate::rotation::Rotation;
 use crate::severity::Severity;
 
@@ -55,6 +55,7 @@ pub struct Plan {
     min_severity: Severity,
     format: Format,
     destinations: Vec<Destination>,
+    audit_log: Option<Destination>,
 }
 
 impl Plan {
@@ -89,34 +90,46 @@ impl Plan {
         Ok(Plan {
             min_severity,
             format,
+            audit_log: Destination::of_audit_log(options, &destinations)?,
             destinations,
         })
+    }
+
+    /// The output of the audit log, which the server opens.
+    pub fn audit_log(&self) -> Option<Destination> {
+        self.audit_log.clone()
     }
 
     /// Paths of the log files that are rotated.
     pub fn rotated_files(&self) -> Vec<PathBuf> {
         self.destinations
             .iter()
+            .chain(&self.audit_log)
             .filter_map(Destination::rotated_file)
             .collect()
     }
 
     /// Whether the outputs can probably be opened. Creates no files, because `check-config` must not.
     pub fn check(&self) -> Result<(), String> {
-        self.destinations.iter().try_for_each(Destination::check)
+        self.destinations.iter().try_for_each(Destination::check)?;
+        let audit_log = self.audit_log.iter().try_for_each(Destination::check);
+        audit_log.map_err(|problem| format!("cannot write the file of --audit-log: {problem}"))
     }
 
     /// Logs warnings about the settings of rotation. Call it once the log is started.
     pub fn advise(&self) {
-        let rotations = self.destinations.iter().filter_map(Destination::rotation);
-        rotations.for_each(Rotation::advise);
+        let mut destinations = self.destinations.iter().chain(&self.audit_log);
+        destinations
+            .find_map(Destination::rotation)
+            .into_iter()
+            .for_each(Rotation::advise);
     }
 
     pub fn open(&self) -> Result<Log, String> {
         let outputs = self
             .destinations
             .iter()
-            .map(Destination::open)
+            .map(|destination| destination.open(LOG_MODE))
             .collect::<Result<_, _>>()?;
         Ok(Log::to(self.min_severity, self.format, outputs))
     }
@@ -236,7 +249,8 @@ impl Subscriber for Log {
             Format::Console => line.console(severity.name(), now),
         };
         for output in &mut self.sink().outputs {
-            output.write_line(severity, &line);
+            // A failure can't be reported anywhere.
+            let _ = output.write_line(severity, &line);
         }
     }
 

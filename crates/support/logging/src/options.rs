@@ -9,6 +9,8 @@ pub struct Options {
     pub log_format: String,
     pub enable_log_rotation: bool,
     pub log_rotation_config_json: String,
+    /// Empty if there is no audit log.
+    pub audit_log: String,
 }
 
 impl Default for Options {
@@ -20,6 +22,7 @@ impl Default for Options {
             log_format: String::new(),
             enable_log_rotation: false,
             log_rotation_config_json: "{}".into(),
+            audit_log: String::new(),
         }
     }
 }

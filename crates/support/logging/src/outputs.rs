@@ -2,6 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
@@ -11,7 +12,10 @@ use crate::options::Options;
 use crate::rotation::{Rotated, Rotation};
 use crate::severity::Severity;
 
-/// An output, as `--log-outputs` names it.
+/// Permissions of a new log file, before the umask.
+pub const LOG_MODE: u32 = 0o666;
+
+/// An output, as `--log-outputs` or `--audit-log` names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Destination {
     Stderr,
@@ -33,10 +37,7 @@ impl Destination {
         if names.len() > 1 && names.iter().any(|name| name == "default") {
             return Err("multi logoutput for \"default\" is not supported yet".into());
         }
-        let rotation = match options.enable_log_rotation {
-            true => Some(Rotation::parse(&options.log_rotation_config_json)?),
-            false => None,
-        };
+        let rotation = rotation(options)?;
         let mut destinations = Vec::new();
         for name in names {
             let destination = Self::named(name, rotation.as_ref());
@@ -52,12 +53,40 @@ impl Destination {
             destinations.as_slice(),
             [Destination::Stderr | Destination::Stdout]
         );
-        if rotation.is_some() && (files > 1 || is_no_file) {
+        if rotation.is_some() && (files > 1 || is_no_file && options.audit_log.is_empty()) {
             return Err(
                 "--log-outputs requires a single file path when --log-rotate-config-json is defined".into(),
             );
         }
         Ok(destinations)
+    }
+
+    /// The output of the audit log, if there is one. `others` are those of the log.
+    pub(crate) fn of_audit_log(options: &Options, others: &[Self]) -> Result<Option<Self>, String> {
+        let name = match options.audit_log.as_str() {
+            "" => return Ok(None),
+            "/dev/stdout" => "stdout",
+            "/dev/stderr" => "stderr",
+            name => name,
+        };
+        // A rotation would rename a pipe or a device.
+        let is_special = Path::new(name).metadata().is_ok_and(|found| !found.is_file());
+        let rotation = rotation(options)?.filter(|_| !is_special);
+        let destination = Self::named(name, rotation.as_ref());
+        let path = destination.absolute_path();
+        if path.is_some() && others.iter().any(|other| other.absolute_path() == path) {
+            return Err(format!(
+                "--audit-log and --log-outputs both name {name}; use two files"
+            ));
+        }
+        Ok(Some(destination))
+    }
+
+    fn absolute_path(&self) -> Option<PathBuf> {
+        match self {
+            Destination::File(path) | Destination::Rotated(path, _) => std::path::absolute(path).ok(),
+            _ => None,
+        }
     }
 
     fn named(name: &str, rotation: Option<&Rotation>) -> Self {
@@ -93,14 +122,17 @@ impl Destination {
         let (path, creates_directories) = match self {
             Destination::File(path) => (path, false),
             Destination::Rotated(path, _) => (path, true),
-            Destination::Stderr | Destination::Stdout | Destination::Journal => return self.open().map(drop),
+            Destination::Stderr | Destination::Stdout | Destination::Journal => {
+                return self.open(LOG_MODE).map(drop);
+            }
         };
         may_write(path.as_ref(), creates_directories).map_err(|error| format!("open {path}: {error}"))
     }
 
-    pub fn open(&self) -> Result<Output, String> {
+    /// `mode` is that of a new file that is not rotated.
+    pub(crate) fn open(&self, mode: u32) -> Result<Output, String> {
         let open = |path: &String| {
-            let file = OpenOptions::new().create(true).append(true).open(path);
+            let file = OpenOptions::new().create(true).append(true).mode(mode).open(path);
             file.map_err(|error| format!("open {path}: {error}"))
         };
         Ok(match self {
@@ -116,6 +148,11 @@ impl Destination {
             ),
         })
     }
+}
+
+fn rotation(options: &Options) -> Result<Option<Rotation>, String> {
+    let parse = || Rotation::parse(&options.log_rotation_config_json);
+    options.enable_log_rotation.then(parse).transpose()
 }
 
 /// Whether a file can be appended to or created. With `creates_directories`, missing directories would be created,
@@ -153,18 +190,13 @@ pub enum Output {
 }
 
 impl Output {
-    /// Writes a line. A failure can't be reported anywhere, so it is ignored.
-    pub fn write_line(&mut self, severity: Severity, line: &str) {
+    pub fn write_line(&mut self, severity: Severity, line: &str) -> io::Result<()> {
         match self {
-            Output::Stream(stream) => {
-                let _ = stream.write_all(line.as_bytes());
-            }
+            Output::Stream(stream) => stream.write_all(line.as_bytes()),
             Output::Rotated(file) => file.write_line(line.as_bytes()),
-            Output::Journal(journal) => {
-                if journal.send(severity, line).is_err() {
-                    let _ = io::stderr().write_all(line.as_bytes());
-                }
-            }
+            Output::Journal(journal) => journal
+                .send(severity, line)
+                .or_else(|_| io::stderr().write_all(line.as_bytes())),
         }
     }
 }

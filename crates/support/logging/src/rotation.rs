@@ -160,7 +160,7 @@ impl Rotated {
     }
 
     /// Writes a line, to a new file if the current one would get too long.
-    pub fn write_line(&mut self, line: &[u8]) {
+    pub fn write_line(&mut self, line: &[u8]) -> io::Result<()> {
         if self.length > 0 && self.length + line.len() as u64 > self.max_bytes {
             // Also if the rotation fails, so that the next attempt follows only after another file's length.
             self.length = 0;
@@ -169,8 +169,7 @@ impl Rotated {
             }
         }
         self.length += line.len() as u64;
-        // A failure can't be reported anywhere.
-        let _ = self.file.write_all(line);
+        self.file.write_all(line)
     }
 
     fn rotate(&mut self, now: Timestamp) -> io::Result<()> {
@@ -331,7 +330,7 @@ mod tests {
         let path = dir.path().join("sub/etcd.log");
         let mut file = rotated(&path, 20);
         for line in ["0123456789\n", "abcdefgh\n", "ijk\n", &"x".repeat(50), "end\n"] {
-            file.write_line(line.as_bytes());
+            file.write_line(line.as_bytes()).unwrap();
         }
         let names = names(&dir.path().join("sub"));
         assert_eq!(names.len(), 4, "{names:?}");
@@ -350,7 +349,7 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600);
         drop(file);
         let mut again = rotated(&path, 20);
-        again.write_line("begin\n".as_bytes());
+        again.write_line("begin\n".as_bytes()).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "end\nbegin\n");
     }
 
@@ -372,9 +371,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("etcd.log");
         let mut file = rotated(&path, 4);
-        file.write_line(b"a\n");
+        file.write_line(b"a\n").unwrap();
         fs::rename(&path, dir.path().join("away")).unwrap();
-        file.write_line(b"bcd\n");
+        file.write_line(b"bcd\n").unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("away")).unwrap(), "a\nbcd\n");
     }
 

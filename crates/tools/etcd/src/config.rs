@@ -63,6 +63,7 @@ pub fn log_options(flags: &Flags) -> logging::Options {
         log_format: flags.log_format.clone(),
         enable_log_rotation: flags.enable_log_rotation,
         log_rotation_config_json: flags.log_rotation_config_json.clone(),
+        audit_log: flags.audit_log.clone(),
     }
 }
 
@@ -160,6 +161,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         public_prefix_metrics: flags.public_prefix_metrics,
         // The caller sets these: they are part of the log's settings.
         rotated_log_files: Vec::new(),
+        audit_log: None,
         fsync: !flags.unsafe_no_fsync,
         max_txn_ops: flags.max_txn_ops as usize,
         max_request_bytes: flags.max_request_bytes as usize,

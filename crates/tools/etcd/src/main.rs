@@ -216,6 +216,7 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
         }
     };
     config.rotated_log_files = plan.rotated_files();
+    config.audit_log = plan.audit_log();
     let first_user = match first_user(settings, &config) {
         Ok(first_user) => first_user,
         Err(problem) => return failed_to_verify(&problem),
@@ -251,7 +252,7 @@ fn report_start_failure(error: &RunError, settings: &Settings, discovery: Option
             );
             warn!("do not reuse discovery token; generate a new one to bootstrap a cluster");
         }
-        (RunError::Listen(_) | RunError::Tokens(_) | RunError::Bootstrap(_), _) => {
+        (RunError::Listen(_) | RunError::Tokens(_) | RunError::Bootstrap(_) | RunError::AuditLog(_), _) => {
             let error = config::explain_start_error(settings, error);
             error!(level = "fatal", error, "failed to start etcd");
         }

@@ -7,6 +7,7 @@
 
 mod access;
 mod archive;
+mod audit;
 mod callers;
 mod calls;
 mod cluster;
@@ -45,6 +46,7 @@ fn main() -> ExitCode {
     let groups = [
         ("access", access::trials()),
         ("archive", archive::trials()),
+        ("audit", audit::trials()),
         ("calls", calls::trials()),
         ("cluster", cluster::trials()),
         ("config_file", config_file::trials()),

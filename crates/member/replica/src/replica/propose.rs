@@ -38,13 +38,26 @@ thread_local! {
 /// Gets the first key of a request that was slow, and the time that it took.
 pub type OnSlow<'a> = &'a (dyn Fn(&[u8], Duration) + Sync);
 
+/// Receives the result of a proposal, even if the caller has stopped waiting for it.
+pub trait Witness: Sync {
+    fn completed(&self, result: &ProposalResult);
+
+    /// The caller has given up, but raft may have the proposal. The receiver gets its result, or a timeout.
+    fn abandoned(&self, result: oneshot::Receiver<ProposalResult>);
+}
+
 impl Replica {
     /// Proposes a request of this member itself, and waits until it is applied.
     pub fn propose<R: Proposable>(
         &self,
         request: R,
     ) -> impl Future<Output = ProposalResult> + Send + use<'_, R> {
-        self.propose_encoded(self.encode_own(Identity::default(), request), None, &|_, _| {})
+        self.propose_encoded(
+            self.encode_own(Identity::default(), request),
+            None,
+            &|_, _| {},
+            None,
+        )
     }
 
     /// Proposes a request of a user, and waits until this member has applied it.
@@ -53,17 +66,28 @@ impl Replica {
         identity: Identity,
         request: R,
     ) -> impl Future<Output = ProposalResult> + Send + use<'_, R> {
-        self.propose_reporting(identity, request, &|_, _| {})
+        self.propose_witnessed(identity, request, None)
     }
 
-    /// Like [`propose_as`](Self::propose_as), and calls `on_slow` if the request takes long.
+    /// Like [`propose_as`](Self::propose_as), and passes the result to a witness too.
+    pub fn propose_witnessed<'a, R: Proposable>(
+        &'a self,
+        identity: Identity,
+        request: R,
+        witness: Option<&'a dyn Witness>,
+    ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
+        self.propose_reporting(identity, request, &|_, _| {}, witness)
+    }
+
+    /// Like [`propose_witnessed`](Self::propose_witnessed), and calls `on_slow` if the request takes long.
     pub fn propose_reporting<'a, R: Proposable>(
         &'a self,
         identity: Identity,
         request: R,
         on_slow: OnSlow<'a>,
+        witness: Option<&'a dyn Witness>,
     ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
-        self.propose_encoded(self.encode(identity, request), None, on_slow)
+        self.propose_encoded(self.encode(identity, request), None, on_slow, witness)
     }
 
     /// Proposes a request that is valid only while this member is the leader of this term.
@@ -73,7 +97,7 @@ impl Replica {
         request: InternalRaftRequest,
     ) -> impl Future<Output = ProposalResult> + Send {
         let proposal = self.encode_own(self.root(), request);
-        self.propose_encoded(proposal, Some(term), &|_, _| {})
+        self.propose_encoded(proposal, Some(term), &|_, _| {}, None)
     }
 
     /// Proposes a membership change, and waits until this member has applied it.
@@ -168,6 +192,7 @@ impl Replica {
         proposal: Proposal,
         only_in: Option<Term>,
         on_slow: OnSlow<'_>,
+        witness: Option<&dyn Witness>,
     ) -> ProposalResult {
         let start = self.status.loop_times.start_request();
         let is_leaders_own = only_in.is_some();
@@ -193,7 +218,10 @@ impl Replica {
             }
         };
         let result = match submitted {
-            Ok(pending) => pending.await,
+            Ok(mut pending) => {
+                pending.witness = witness;
+                pending.await
+            }
             Err(error) => Err(error),
         };
         let took = start.elapsed();
@@ -231,6 +259,7 @@ impl Replica {
             id,
             result: self.pending.register(id, began_ms),
             is_completed: false,
+            witness: None,
         };
         self.submit(Command::Propose {
             id,
@@ -302,12 +331,13 @@ struct Proposal {
 }
 
 /// Waits for the result of a proposal. If the caller gives up and drops this, the proposal is no longer
-/// pending.
+/// pending, unless it has a witness.
 struct PendingProposal<'a> {
     pending: &'a PendingRequests,
     id: RequestId,
     result: oneshot::Receiver<ProposalResult>,
     is_completed: bool,
+    witness: Option<&'a dyn Witness>,
 }
 
 impl Future for PendingProposal<'_> {
@@ -316,14 +346,20 @@ impl Future for PendingProposal<'_> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<ProposalResult> {
         let result = ready!(Pin::new(&mut self.result).poll(context));
         self.is_completed = true;
-        Poll::Ready(result.unwrap_or(Err(ErrorKind::Stopped)))
+        let result = result.unwrap_or(Err(ErrorKind::Stopped));
+        if let Some(witness) = self.witness {
+            witness.completed(&result);
+        }
+        Poll::Ready(result)
     }
 }
 
 impl Drop for PendingProposal<'_> {
     fn drop(&mut self) {
-        if !self.is_completed {
-            self.pending.remove(self.id);
+        match self.witness {
+            _ if self.is_completed => {}
+            Some(witness) => witness.abandoned(std::mem::replace(&mut self.result, oneshot::channel().1)),
+            None => self.pending.remove(self.id),
         }
     }
 }

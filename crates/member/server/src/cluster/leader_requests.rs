@@ -352,6 +352,7 @@ mod tests {
             tokens,
             LargeReads::start(1).unwrap(),
             Waiting::default(),
+            None,
         );
         assert_eq!(renew_here(&node, LEASE).await, Ok(600));
         assert_eq!(left(), 0);

@@ -6,22 +6,20 @@
 //! The request becomes a transaction of the user, so roles, quota and alarms count as for any other client.
 
 use grpc::encoded::etcdserverpb::kv_server::Kv as _;
-use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{Method, StatusCode};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use serde_json::json;
-use tonic::Request;
-use tonic::metadata::MetadataMap;
 use types::ErrorKind;
 
 use super::keys::Query;
 use super::refuse_other_pages;
-use crate::http::{HttpResponse, refused, refused_with, text};
+use crate::audit::{Record, TXN, Via};
+use crate::http::{HttpResponse, as_call, refused, refused_with, text};
 use crate::insight::json;
-use crate::listen::{ClientAddress, ReceivedValue};
+use crate::listen::ReceivedValue;
 use crate::node::Node;
 use crate::rpc::Kv;
 
@@ -34,20 +32,42 @@ pub async fn respond(node: &Node, request: &Parts) -> HttpResponse {
     if let Some(refusal) = refuse_other_pages(request) {
         return refusal;
     }
-    let query = Query(request.uri.query().unwrap_or_default().to_owned());
-    let Ok(key) = query.bytes("key") else {
+    let Some(write) = requested_write(request) else {
         return refused_with(ErrorKind::EmptyKey);
     };
+    let written = Kv::new(node).txn(as_call(request, write)).await;
+    if let Some(record) = request.extensions.get::<Record>() {
+        record.end_with(&written);
+    }
+    match written {
+        Ok(response) => json(&json!({ "is_written": response.get_ref().succeeded })),
+        Err(status) => refused(&status),
+    }
+}
+
+/// Begins the record of a change for the audit log.
+pub fn audit(node: &Node, request: &Parts) -> Option<Record> {
+    let record = Record::begin_http(node, TXN, Via::Console, request)?;
+    if let Some(write) = requested_write(request) {
+        record.describe(&write);
+    }
+    Some(record)
+}
+
+/// `None` if the key is invalid.
+fn requested_write(request: &Parts) -> Option<TxnRequest> {
+    let query = Query(request.uri.query().unwrap_or_default().to_owned());
+    let key = query.bytes("key").ok()?;
     let value = request.extensions.get::<ReceivedValue>();
     let value = value
         .map(|ReceivedValue(value)| value.clone())
         .unwrap_or_default();
     let is_deletion = request.method == Method::DELETE;
-    let write = write(key, query.number("revision"), (!is_deletion).then_some(value));
-    match Kv::new(node).txn(as_user(request, write)).await {
-        Ok(response) => json(&json!({ "is_written": response.get_ref().succeeded })),
-        Err(status) => refused(&status),
-    }
+    Some(write(
+        key,
+        query.number("revision"),
+        (!is_deletion).then_some(value),
+    ))
 }
 
 /// A transaction that writes a value, or deletes the key if there is none.
@@ -80,18 +100,4 @@ fn write(key: Vec<u8>, seen_revision: i64, value: Option<bytes::Bytes>) -> TxnRe
         }],
         failure: Vec::new(),
     }
-}
-
-/// A call with the token and the address of an HTTP request.
-fn as_user(request: &Parts, message: TxnRequest) -> Request<TxnRequest> {
-    let mut headers = http::HeaderMap::new();
-    if let Some(token) = request.headers.get(AUTHORIZATION) {
-        headers.insert(AUTHORIZATION, token.clone());
-    }
-    let metadata = MetadataMap::from_headers(headers);
-    let mut call = Request::from_parts(metadata, tonic::Extensions::default(), message);
-    if let Some(address) = request.extensions.get::<ClientAddress>() {
-        call.extensions_mut().insert(*address);
-    }
-    call
 }

@@ -4,6 +4,7 @@
 //! client certificate identifies the user only for `/keelson/insight` on the client port, as it does for gRPC there.
 //! Elsewhere it does not, as in the JSON gateway, because a browser or a proxy may send its own.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Identity;
@@ -11,19 +12,21 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use grpc::etcdserverpb::auth_server::Auth as _;
 use http::StatusCode;
-use http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderValue, ORIGIN};
+use http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderMap, HeaderValue, ORIGIN};
 use http::request::Parts;
 use json_gateway::Refusal;
 use proto::etcdserverpb::AuthenticateRequest;
 use tokio::time::timeout;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 use types::ErrorKind;
 
 use super::{ConsoleRoute, Denial, HttpResponse, Login, Port, Route, text, typed};
 use crate::access::login_limit::LoginAttempt;
 use crate::access::passwords::LoginError;
+use crate::audit::{AUTHENTICATE, Record, Via};
 use crate::insight::host::UNKNOWN_HOST;
-use crate::listen::{ClientAddress, TlsClient};
+use crate::listen::{ClientAddress, ClientLoad, TlsClient};
 use crate::node::Node;
 use crate::rpc::{Auth, status};
 
@@ -65,6 +68,12 @@ pub async fn identify(
         let checked = timeout(limit, check).await;
         checked.unwrap_or_else(|_| Ok(Identity::default()))?
     };
+    if let Some(load) = request.extensions.get::<Arc<ClientLoad>>() {
+        load.set_user(&identity.user);
+    }
+    if let Some(record) = request.extensions.get::<Record>() {
+        record.set_user(&identity.user);
+    }
     with_login(node, identity)
 }
 
@@ -91,6 +100,27 @@ async fn check_header(node: &Node, header: &str, request: &Parts) -> Result<Iden
         return Ok(node.identify_token(Some(header)).await?);
     }
     let (name, password) = name_and_password(header).ok_or(ErrorKind::AuthFailed)?;
+    let login = AuthenticateRequest { name, password };
+    let record = Record::begin_http(node, AUTHENTICATE, Via::Http, request);
+    if let Some(record) = &record {
+        record.describe(&login);
+    }
+    let checked = check_password(node, login, request).await;
+    if let Some(record) = &record {
+        if let Ok(identity) = &checked {
+            record.set_user(&identity.user);
+        }
+        record.end_with(&checked.clone().map_err(LoginError::status));
+    }
+    checked
+}
+
+async fn check_password(
+    node: &Node,
+    login: AuthenticateRequest,
+    request: &Parts,
+) -> Result<Identity, LoginError> {
+    let AuthenticateRequest { name, password } = login;
     let address = request.extensions.get::<ClientAddress>().map(|address| address.0);
     let attempt = LoginAttempt::new(&name, address);
     node.passwords.admit(attempt, node.now_ms()).await?;
@@ -116,13 +146,24 @@ impl Node {
         let (name, password) = login
             .and_then(name_and_password)
             .ok_or_else(|| status(ErrorKind::AuthFailed))?;
-        let mut login = Request::new(AuthenticateRequest { name, password });
-        if let Some(address) = request.extensions.get::<ClientAddress>() {
-            login.extensions_mut().insert(*address);
+        let login = as_call(request, AuthenticateRequest { name, password });
+        let response = Auth(self.clone()).authenticate(login).await;
+        if let Some(record) = request.extensions.get::<Record>() {
+            record.end_with(&response);
         }
-        let response = Auth(self.clone()).authenticate(login).await?;
-        Ok(response.into_inner().token)
+        Ok(response?.into_inner().token)
     }
+}
+
+/// A gRPC call on behalf of an HTTP request. It has the token, but not the certificate, which names no user here.
+pub fn as_call<T>(request: &Parts, message: T) -> Request<T> {
+    let mut headers = HeaderMap::new();
+    if let Some(token) = request.headers.get(AUTHORIZATION) {
+        headers.insert(AUTHORIZATION, token.clone());
+    }
+    let mut extensions = request.extensions.clone();
+    extensions.remove::<TlsClient>();
+    Request::from_parts(MetadataMap::from_headers(headers), extensions, message)
 }
 
 /// Begins the header of a login with a password.

@@ -21,15 +21,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ALLOW, HeaderValue};
+use http::request::Parts;
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use prost::Message;
-use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, MemberPromoteRequest};
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use tokio::time::timeout;
 use types::{ErrorKind, LeaseId, MemberId};
 
 use super::{HttpResponse, not_found, text, typed, with_cluster_id};
+use crate::audit::{MEMBER_PROMOTE, Record, Via};
 use crate::cluster::comparison::{self, CONTENTS_PATH};
 use crate::cluster::corruption::{self, HASH_KV_PATH, STATE_HASH_PATH};
 use crate::cluster::donor::{self, RECORDS_PATH, STATE_PATH};
@@ -41,7 +43,7 @@ use crate::cluster::nospace;
 use crate::cluster::versions::{self, OLDEST_PATH};
 use crate::listen::NetworkBody;
 use crate::node::Node;
-use crate::rpc::promote_here;
+use crate::rpc::{promote_here, status};
 
 /// The response comes only after this member has heard from a quorum.
 pub const DOWNGRADE_ENABLED: &str = "/downgrade/enabled";
@@ -99,7 +101,7 @@ impl PeerEndpoints {
             ("/leases" | "/leases/internal", _) => method_not_allowed(None),
             (path, method) => match path.strip_prefix("/members/promote/") {
                 Some(_) if method != Method::POST => self.with_cluster(method_not_allowed(Some("POST"))),
-                Some(id) => self.with_cluster(self.promote(authorization(&request.headers), id).await),
+                Some(id) => self.with_cluster(self.promote(&request, id).await),
                 None => not_found(),
             },
         }
@@ -115,17 +117,24 @@ impl PeerEndpoints {
         typed(StatusCode::OK, "application/json", body)
     }
 
-    async fn promote(&self, token: Option<&str>, id: &str) -> HttpResponse {
+    async fn promote(&self, request: &Parts, id: &str) -> HttpResponse {
         let Ok(parsed) = id.parse() else {
             return text(
                 StatusCode::NOT_FOUND,
                 format!("member {id} not found in cluster\n"),
             );
         };
-        let promoted = match self.0.identify_token(token).await {
+        let record = Record::begin_http(&self.0, MEMBER_PROMOTE, Via::Peer, request);
+        if let Some(record) = &record {
+            record.describe(&MemberPromoteRequest { id: parsed });
+        }
+        let promoted = match self.0.identify_token(authorization(&request.headers)).await {
             Ok(who) => promote_here(&self.0, &who, MemberId(parsed)).await,
             Err(error) => Err(error),
         };
+        if let Some(record) = record {
+            record.end_with(&promoted.as_ref().map_err(|error| status(*error)));
+        }
         match promoted {
             Ok(_) => self.members(),
             Err(error) => {

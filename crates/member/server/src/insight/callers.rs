@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use doctor::insight::CallerRate;
@@ -21,8 +22,8 @@ struct Load {
     bytes: u64,
 }
 
-/// A user at an address.
-type Caller = (Bytes, Option<IpAddr>);
+/// The user, the name in the certificate, and the address.
+type Caller = (Bytes, Option<Arc<str>>, Option<IpAddr>);
 
 /// The load of each caller in the last intervals.
 #[derive(Default)]
@@ -45,8 +46,7 @@ impl Callers {
     }
 
     /// Adds the load of a connection to the interval.
-    pub fn add(&mut self, user: Bytes, address: Option<IpAddr>, (requests, bytes): (u64, u64)) {
-        let caller = (user, address);
+    pub fn add(&mut self, caller: Caller, (requests, bytes): (u64, u64)) {
         if requests + bytes == 0
             || self.by_caller.len() >= CALLERS_MAX && !self.by_caller.contains_key(&caller)
         {
@@ -64,8 +64,9 @@ impl Callers {
             let sum = |part: fn(&Load) -> u64| loads.iter().map(part).sum::<u64>() as f64 / secs;
             CallerRate {
                 user: text(&caller.0),
+                certificate: caller.1.as_deref().unwrap_or_default().to_owned(),
                 address: caller
-                    .1
+                    .2
                     .map_or(String::new(), |address| address.to_canonical().to_string()),
                 per_sec: sum(|load| load.requests),
                 bytes_per_sec: sum(|load| load.bytes),
@@ -93,11 +94,12 @@ mod tests {
         let address = Some(IpAddr::from([10, 0, 0, 7]));
         for second in 0..20 {
             callers.begin(second * 1000);
-            callers.add("alice".into(), address, (3, 300));
-            callers.add(Bytes::new(), None, (u64::from(second < 2), 0));
+            callers.add(("alice".into(), Some("laptop".into()), address), (3, 300));
+            callers.add((Bytes::new(), None, None), (u64::from(second < 2), 0));
         }
         let alice = CallerRate {
             user: "alice".into(),
+            certificate: "laptop".into(),
             address: "10.0.0.7".into(),
             per_sec: 3.0,
             bytes_per_sec: 300.0,
@@ -110,7 +112,7 @@ mod tests {
         let mut callers = Callers::default();
         callers.begin(1000);
         for user in 0..2 * CALLERS_MAX {
-            callers.add(user.to_string().into(), None, (1, 1));
+            callers.add((user.to_string().into(), None, None), (1, 1));
         }
         assert_eq!(callers.by_caller.len(), CALLERS_MAX);
         for _ in 0..RATE_INTERVALS {

@@ -46,6 +46,10 @@ impl SlowRequests {
             key: text(&key[..key.len().min(KEY_BYTES_MAX)]),
             took_secs,
             user: client.map_or(String::new(), |client| text(&client.user())),
+            certificate: client
+                .and_then(|client| client.certificate.as_deref())
+                .unwrap_or_default()
+                .to_owned(),
             address: address.map_or(String::new(), |address| address.to_canonical().to_string()),
         };
         self.0.insert(at, (time, request));

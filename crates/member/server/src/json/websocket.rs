@@ -93,7 +93,13 @@ pub fn open<G: GrpcService>(
                 .max_frame_size(Some(gateway.json_bytes_max));
             let connection = TokioIo::new(connection);
             let socket = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
-            let call = |chunks| gateway.call(method, &caller, chunks);
+            let call = |chunks| async move {
+                let response = gateway.call(method, &caller, chunks).await;
+                if let Some(record) = &caller.record {
+                    record.end_if_refused(response.status());
+                }
+                response
+            };
             relay(call, socket).await;
         };
         tokio::select! {
@@ -117,7 +123,7 @@ fn protocols(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Converts the token in a subprotocol or cookie to the header `Authorization`. The cookie has precedence.
-fn authorization(headers: &HeaderMap) -> HeaderMap {
+pub fn authorization(headers: &HeaderMap) -> HeaderMap {
     let cookies = headers
         .get_all(COOKIE)
         .iter()

@@ -13,13 +13,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::ClientAddress;
+use super::{ClientAddress, TlsClient};
 
 /// The load of one connection. It is also an extension of its requests.
 #[derive(Debug, Default)]
 pub struct ClientLoad {
     /// `None` for Unix sockets.
     pub address: Option<IpAddr>,
+    /// The common name of the client's certificate.
+    pub certificate: Option<Arc<str>>,
     /// The user of the last request that had one. Most clients have a single user.
     user: Mutex<Bytes>,
     requests: AtomicU64,
@@ -59,9 +61,10 @@ pub struct ClientLoads(Arc<Mutex<Vec<Arc<ClientLoad>>>>);
 
 impl ClientLoads {
     /// Adds a connection.
-    pub fn open(&self, address: Option<ClientAddress>) -> Arc<ClientLoad> {
+    pub fn open(&self, address: Option<ClientAddress>, tls: Option<&TlsClient>) -> Arc<ClientLoad> {
         let load = Arc::new(ClientLoad {
             address: address.map(|address| address.0),
+            certificate: tls.and_then(|tls| tls.common_name.clone()),
             ..ClientLoad::default()
         });
         self.0.lock().push(load.clone());

@@ -310,18 +310,21 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
             };
             let address = from.map(|from| ClientAddress(from.ip()));
             let local_address = socket.local_address();
-            let client = || Client {
+            let client = |tls: Option<TlsClient>| Client {
                 address,
-                load: client_loads.as_ref().map(|loads| loads.open(address)),
+                load: client_loads
+                    .as_ref()
+                    .map(|loads| loads.open(address, tls.as_ref())),
                 local_address,
+                tls,
                 ..Client::default()
             };
             let Some(tls) = security.tls else {
-                return serve_connection(Box::new(socket), client(), router, &limits, guard).await;
+                return serve_connection(Box::new(socket), client(None), router, &limits, guard).await;
             };
             match negotiate(&tls, security.plain, socket, &limits).await {
                 Ok(Ok(HttpSocket::Plain(socket))) => {
-                    serve_connection(Box::new(socket), client(), router, &limits, guard).await;
+                    serve_connection(Box::new(socket), client(None), router, &limits, guard).await;
                 }
                 Ok(Ok(HttpSocket::Tls(socket, certificate))) => {
                     // This has a timeout of its own, which names the DNS as the cause.
@@ -331,13 +334,13 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
                         return log_rejection(port, from, &io::Error::other(error));
                     }
                     guard.revocations = Some(tls.server.revocation_watch(&socket));
+                    let tls = TlsClient {
+                        common_name: certificate.common_name().map(Arc::from),
+                        selected_http2: socket.get_ref().1.alpn_protocol() == Some(b"h2"),
+                    };
                     let client = Client {
-                        tls: Some(TlsClient {
-                            common_name: certificate.common_name().map(Arc::from),
-                            selected_http2: socket.get_ref().1.alpn_protocol() == Some(b"h2"),
-                        }),
                         has_certificate: certificate.certificate.is_some(),
-                        ..client()
+                        ..client(Some(tls))
                     };
                     serve_connection(socket, client, router, &limits, guard).await;
                 }

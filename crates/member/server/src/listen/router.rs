@@ -20,6 +20,7 @@ use super::clean_path;
 use super::drain_on_drop::DrainOnDrop;
 use super::network_body::NetworkBody;
 use super::request_body::{RequestBody, Uploads};
+use crate::audit::Record;
 use crate::http::{
     EarlyEndpoints, HttpEndpoints, HttpResponse, MemberStatus, PeerEndpoints, Route, not_found, text,
 };
@@ -262,25 +263,36 @@ impl<G: GrpcService, M: MemberStatus> Router<G, M> {
         let Some(gateway) = self.gateway.clone().filter(|_| is_for_gateway) else {
             return ResponseFuture::Http(Box::pin(async move {
                 let mut head = head;
+                let record = endpoints.begin(&mut head);
                 if endpoints.takes_body(&head) {
                     match read_value(body).await {
                         Ok(value) => drop(head.extensions.insert(value)),
-                        Err(refusal) => return refusal.map(ResponseBody::http),
+                        Err(refusal) => return audited(record, refusal.map(ResponseBody::http)),
                     }
                 }
-                endpoints.respond(&head).await.map(ResponseBody::http)
+                audited(record, endpoints.respond(&head).await.map(ResponseBody::http))
             }));
         };
         ResponseFuture::Http(Box::pin(async move {
+            let mut head = head;
+            let record = gateway.audit(&mut head);
             if let Some(refusal) = endpoints.refuse_gateway_request(&head) {
-                return refusal.map(ResponseBody::http);
+                return audited(record, refusal.map(ResponseBody::http));
             }
             let origin = head.headers.get(ORIGIN).cloned();
             let mut response = gateway.respond(Request::from_parts(head, body)).await;
             endpoints.allow_origin(origin.as_ref(), response.headers_mut());
-            response
+            audited(record, response)
         }))
     }
+}
+
+/// Passes a refusal to the audit log, which has no status yet if no handler has run.
+fn audited(record: Option<Record>, response: Response<ResponseBody>) -> Response<ResponseBody> {
+    if let Some(record) = record {
+        record.end_if_refused(response.status());
+    }
+    response
 }
 
 /// Whether the call at a path has a stream of requests. Its client may be silent, and may leave responses unread, for

@@ -15,7 +15,9 @@ use super::{status, unexpected_outcome};
 use crate::access::login_limit::LoginAttempt;
 use crate::access::passwords::LoginError;
 use crate::access::{self, Head};
+use crate::audit;
 use crate::node::Node;
+use replica::Witness;
 use replica::pending::Done;
 
 pub struct Auth(pub Node);
@@ -30,16 +32,18 @@ impl Auth {
         let node = &self.0;
         node.admit(head)?;
         let identity = node.identify(head).await.map_err(status)?;
-        self.propose_as(identity, request).await
+        self.propose_as(identity, request, audit::witness(head)).await
     }
 
     async fn propose_as(
         &self,
         identity: Identity,
         request: InternalRaftRequest,
+        witness: Option<&dyn Witness>,
     ) -> Result<(Option<ResponseHeader>, auth::Response), Status> {
         let node = &self.0;
-        match node.propose_as(identity, request).await.map_err(status)? {
+        let done = node.propose_witnessed(identity, request, witness).await;
+        match done.map_err(status)? {
             Done {
                 outcome: Outcome::Auth(response),
                 revision,
@@ -140,7 +144,9 @@ impl Auth {
                 auth_role_revoke_permission: Some(revocation),
                 ..Default::default()
             };
-            match self.change(head, revocation).await {
+            // Its result is not that of the call, so the audit log does not get it.
+            let identity = node.identify(head).await.map_err(status)?;
+            match self.propose_as(identity, revocation, None).await {
                 // Another client has just revoked it.
                 Err(error) if error.message() == ErrorKind::PermissionNotGranted.text() => {}
                 revoked => drop(revoked?),
@@ -182,7 +188,7 @@ impl Auth {
                 authenticate: Some(request),
                 ..Default::default()
             };
-            match self.propose_as(Identity::default(), request).await? {
+            match self.propose_as(Identity::default(), request, None).await? {
                 (
                     header,
                     auth::Response::Authenticated {
@@ -209,7 +215,7 @@ fn unexpected_response(response: &auth::Response) -> Status {
 /// Implements a method that proposes its request in the given field and returns only a header.
 macro_rules! change {
     ($self:ident, $request:ident, $field:ident) => {{
-        let (head, request) = access::split($request);
+        let (head, request) = audit::split($request);
         change!($self, head, request, $field)
     }};
     ($self:ident, $head:ident, $request:ident, $field:ident) => {{
@@ -282,7 +288,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
-        let (head, request) = access::split(request);
+        let (head, request) = audit::split(request);
         self.0.admit(&head)?;
         let AuthenticateRequest { name, password } = request;
         let attempt = LoginAttempt::new(&name, access::address(&head));
@@ -291,6 +297,9 @@ impl auth_server::Auth for Auth {
         allowed.await.map_err(LoginError::status)?;
         self.0.read_barrier().await.map_err(status)?;
         let (header, token) = self.authenticate_now(attempt, &name, &password).await?;
+        if let Some(record) = audit::record(&head) {
+            record.set_user(name.as_bytes());
+        }
         Ok(Response::new(AuthenticateResponse { header, token }))
     }
 
@@ -298,7 +307,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<AuthUserAddRequest>,
     ) -> Result<Response<AuthUserAddResponse>, Status> {
-        let (head, mut user) = access::split(request);
+        let (head, mut user) = audit::split(request);
         self.admit_root(&head).await?;
         check::name(&user.name).map_err(status)?;
         let password = std::mem::take(&mut user.password);
@@ -346,7 +355,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<AuthUserChangePasswordRequest>,
     ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
-        let (head, mut user) = access::split(request);
+        let (head, mut user) = audit::split(request);
         self.admit_root(&head).await?;
         let password = std::mem::take(&mut user.password);
         user.hashed_password = match password.is_empty() && self.0.config.password_chars_min == 0 {
@@ -374,7 +383,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<AuthRoleAddRequest>,
     ) -> Result<Response<AuthRoleAddResponse>, Status> {
-        let (head, role) = access::split(request);
+        let (head, role) = audit::split(request);
         check::name(&role.name).map_err(status)?;
         change!(self, head, role, auth_role_add)
     }
@@ -420,7 +429,7 @@ impl auth_server::Auth for Auth {
         &self,
         request: Request<AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
-        let (head, request) = access::split(request);
+        let (head, request) = audit::split(request);
         let header = self.grant(&head, request).await?;
         Ok(Response::new(header.into_response()))
     }

@@ -23,6 +23,7 @@ use types::{ErrorKind, MemberId};
 
 use super::{status, unexpected_outcome};
 use crate::access;
+use crate::audit;
 use crate::cluster::leader_requests;
 use crate::node::Node;
 use settings::Url;
@@ -56,7 +57,7 @@ impl cluster_server::Cluster for Cluster {
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
         let node = &self.0;
-        let (head, request) = access::split(request);
+        let (head, request) = audit::split(request);
         node.admit(&head)?;
         let MemberAddRequest {
             peer_ur_ls,
@@ -75,6 +76,7 @@ impl cluster_server::Cluster for Cluster {
             ..Member::default()
         };
         let added = etcdserverpb::Member::from(&member);
+        audit::describe(&head, &added);
         let members = change(node, MemberChange::Add(member)).await?;
         Ok(Response::new(MemberAddResponse {
             header: Some(node.header_without_revision()),
@@ -87,7 +89,7 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        let (head, request) = access::split(request);
+        let (head, request) = audit::split(request);
         let node = &self.0;
         node.admit(&head)?;
         node.require_root(&head).await.map_err(status)?;
@@ -105,7 +107,7 @@ impl cluster_server::Cluster for Cluster {
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let node = &self.0;
-        let (head, request) = access::split(request);
+        let (head, request) = audit::split(request);
         node.admit(&head)?;
         let MemberUpdateRequest { id, peer_ur_ls } = request;
         let update = MemberChange::Update {
@@ -124,7 +126,7 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        let (head, request) = access::split(request);
+        let (head, request) = audit::split(request);
         let node = &self.0;
         node.admit(&head)?;
         let id = MemberId(request.id);

@@ -26,7 +26,7 @@ impl election_server::Election for Election {
         &self,
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        let (client, CampaignRequest { name, lease, value }) = InternalClient::admit(&self.0, request)?;
+        let (client, CampaignRequest { name, lease, value }) = InternalClient::admit_write(&self.0, request)?;
         let options = AcquireOptions {
             name: name.clone(),
             lease,
@@ -49,7 +49,7 @@ impl election_server::Election for Election {
         &self,
         request: Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
-        let (client, request) = InternalClient::admit(&self.0, request)?;
+        let (client, request) = InternalClient::admit_write(&self.0, request)?;
         let leader = leader_of(request.leader)?;
         let lease = client.lease_or_new(leader.lease).await?;
         let proclaim = lock_queue::proclaim(leader.key, leader.rev, lease, request.value);
@@ -90,7 +90,7 @@ impl election_server::Election for Election {
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
-        let (client, request) = InternalClient::admit(&self.0, request)?;
+        let (client, request) = InternalClient::admit_write(&self.0, request)?;
         let leader = leader_of(request.leader)?;
         client.lease_or_new(leader.lease).await?;
         let done = client.txn(lock_queue::resign(leader.key, leader.rev)).await?;

@@ -32,6 +32,7 @@ use crate::admission::response_memory::{
     LIST_BYTES_INITIAL, Reservation, Reserved, UNCOUNTED_BYTES_MAX, counted_bytes,
 };
 use crate::admission::write_coalescing;
+use crate::audit;
 use crate::listen::ClientLoad;
 use crate::node::Node;
 use crate::traces;
@@ -191,6 +192,7 @@ impl Kv {
         request: PutRequest,
     ) -> Result<Reserved<raw::PutResponse>, Status> {
         let node = &self.node;
+        audit::describe(head, &request);
         node.admit(head)?;
         node.check_quota(check::put_cost(&request)).await?;
         check::put(&request).map_err(status)?;
@@ -207,7 +209,7 @@ impl Kv {
         let _write = node.writes.begin(false, requester).await.map_err(status)?;
         let on_slow = |key: &[u8], took| self.record_if_slow(head, "Put", key, took);
         let done = span
-            .record_proposal(node.propose_reporting(identity, request, &on_slow))
+            .record_proposal(node.propose_reporting(identity, request, &on_slow, audit::witness(head)))
             .await;
         match done {
             Ok(Done {
@@ -231,6 +233,7 @@ impl Kv {
         request: DeleteRangeRequest,
     ) -> Result<Reserved<raw::DeleteRangeResponse>, Status> {
         let node = &self.node;
+        audit::describe(head, &request);
         node.admit(head)?;
         check::delete_range(&request).map_err(status)?;
         let mut span = traces::begin_span(head, "delete_range", || {
@@ -253,7 +256,7 @@ impl Kv {
             ..Default::default()
         };
         let done = span
-            .record_proposal(node.propose_reporting(identity, deletion, &on_slow))
+            .record_proposal(node.propose_reporting(identity, deletion, &on_slow, audit::witness(head)))
             .await;
         match done {
             Ok(Done {
@@ -277,6 +280,7 @@ impl Kv {
         request: TxnRequest,
     ) -> Result<Reserved<raw::TxnResponse>, Status> {
         let node = &self.node;
+        audit::describe(head, &request);
         node.admit(head)?;
         node.check_quota(check::txn_cost(&request)).await?;
         check::txn(&request, node.config.max_txn_ops).map_err(status)?;
@@ -302,12 +306,15 @@ impl Kv {
             let _write = node.writes.begin(frees_space, requester).await.map_err(status)?;
             let is_wrapped = wrapped::is_needed(&request, &identity);
             let txn = match is_wrapped {
-                true => wrapped::wrap(request),
+                true => {
+                    audit::set_wrapped(head);
+                    wrapped::wrap(request)
+                }
                 false => request,
             };
             let on_slow = |key: &[u8], took| self.record_if_slow(head, "Txn", key, took);
             let done = span
-                .record_proposal(node.propose_reporting(identity, txn, &on_slow))
+                .record_proposal(node.propose_reporting(identity, txn, &on_slow, audit::witness(head)))
                 .await;
             match done {
                 Ok(Done {
@@ -397,7 +404,7 @@ impl kv_server::Kv for Kv {
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
         let node = &self.node;
-        let (head, request) = access::split(request);
+        let (head, request) = audit::split(request);
         node.admit(&head)?;
         let identity = node.require_root(&head).await.map_err(status)?;
         let CompactionRequest {
@@ -414,7 +421,8 @@ impl kv_server::Kv for Kv {
             compaction: Some(request),
             ..Default::default()
         };
-        match span.record_proposal(node.propose_as(identity, compaction)).await {
+        let proposal = node.propose_witnessed(identity, compaction, audit::witness(&head));
+        match span.record_proposal(proposal).await {
             Ok(Done { revision, .. }) => {
                 if physical {
                     node.compactions.wait(compact_revision).await;

@@ -22,6 +22,7 @@ use super::{count_failure, status, unexpected_outcome};
 use crate::access::{self, Head};
 use crate::admission::fair_pool::{Kind, Requester};
 use crate::admission::write_coalescing;
+use crate::audit;
 use crate::cluster::leader_requests;
 use crate::node::Node;
 use crate::traces;
@@ -36,7 +37,7 @@ impl lease_server::Lease for Leases {
         request: Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
         let node = &self.0;
-        let (head, mut grant) = access::split(request);
+        let (head, mut grant) = audit::split(request);
         node.admit(&head)?;
         node.check_quota(check::LEASE_COST_BYTES).await?;
         let identity = node.require_user(&head).await.map_err(status)?;
@@ -72,19 +73,20 @@ impl lease_server::Lease for Leases {
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let (head, request) = access::split(request);
+        let (head, request) = audit::split(request);
         let node = &self.0;
         node.admit(&head)?;
         let identity = node.require_user(&head).await.map_err(status)?;
         let requester = || Requester::new(Kind::LeaseRevoke, &identity, &head, None);
         let _write = node.writes.begin(true, requester).await.map_err(status)?;
         let mut span = traces::begin_span(&head, "lease_revoke", || [("id", Value::IntValue(request.id))]);
+        audit::describe_keys_of(&head, LeaseId(request.id));
         let revoke = InternalRaftRequest {
             lease_revoke: Some(request),
             ..Default::default()
         };
         let done = span
-            .record_proposal(node.propose_as(identity, revoke))
+            .record_proposal(node.propose_witnessed(identity, revoke, audit::witness(&head)))
             .await
             .map_err(status)?;
         Ok(Response::new(LeaseRevokeResponse {
@@ -174,7 +176,8 @@ async fn propose_grant(
         lease_grant: Some(grant),
         ..Default::default()
     };
-    span.record_proposal(node.propose_as(identity, grant)).await
+    span.record_proposal(node.propose_witnessed(identity, grant, audit::witness(head)))
+        .await
 }
 
 /// Checks that the caller may write all keys of a lease, which is the condition for renewing it. Runs a read

@@ -12,7 +12,7 @@ pub struct Lock(pub Node);
 #[tonic::async_trait]
 impl lock_server::Lock for Lock {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let (client, LockRequest { name, lease }) = InternalClient::admit(&self.0, request)?;
+        let (client, LockRequest { name, lease }) = InternalClient::admit_write(&self.0, request)?;
         let options = AcquireOptions {
             name,
             lease,
@@ -27,7 +27,7 @@ impl lock_server::Lock for Lock {
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
-        let (client, request) = InternalClient::admit(&self.0, request)?;
+        let (client, request) = InternalClient::admit_write(&self.0, request)?;
         let deleted = client.delete(request.key).await?;
         Ok(Response::new(UnlockResponse {
             header: deleted.header,

@@ -28,6 +28,7 @@ use watch::{Create, Frames};
 use super::watch::may_watch;
 use super::{Kv, Leases, status};
 use crate::access::{self, Head};
+use crate::audit::{self, Subject};
 use crate::node::Node;
 use replica::loops::watch::{OpenStream, Request as WatchRequest, StreamGuard};
 
@@ -54,6 +55,12 @@ impl InternalClient {
             head,
         };
         Ok((client, request))
+    }
+
+    /// Like [`admit`](Self::admit), for a call that writes.
+    pub fn admit_write<T: Subject>(node: &Node, request: Request<T>) -> Result<(Self, T), Status> {
+        let (head, request) = audit::split(request);
+        Self::admit(node, head.map(|()| request))
     }
 
     fn request<T>(&self, request: T) -> Request<T> {

@@ -19,6 +19,7 @@ use types::{ErrorKind, MemberId};
 
 use super::{blocking, status, unexpected_outcome};
 use crate::access;
+use crate::audit;
 use crate::cluster::{corruption, versions};
 use crate::node::Node;
 use replica::pending::Done;
@@ -36,7 +37,7 @@ pub struct Maintenance(pub Node);
 impl maintenance_server::Maintenance for Maintenance {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         let node = &self.0;
-        let (head, mut alarm) = access::split(request);
+        let (head, mut alarm) = audit::split(request);
         node.admit(&head)?;
         let identity = match alarm.action == AlarmAction::Get as i32 {
             true => node.require_user(&head).await,
@@ -55,12 +56,13 @@ impl maintenance_server::Maintenance for Maintenance {
             alarm.member_id = 0;
         }
         match node
-            .propose_as(
+            .propose_witnessed(
                 identity,
                 InternalRaftRequest {
                     alarm: Some(alarm),
                     ..Default::default()
                 },
+                audit::witness(&head),
             )
             .await
         {
@@ -224,7 +226,7 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        let (head, request) = access::split(request);
+        let (head, request) = audit::split(request);
         let node = &self.0;
         node.admit(&head)?;
         node.require_root(&head).await.map_err(status)?;
@@ -237,7 +239,7 @@ impl maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
-        let (head, request) = access::split(request);
+        let (head, request) = audit::split(request);
         let node = &self.0;
         node.admit(&head)?;
         node.require_root(&head).await.map_err(status)?;

@@ -275,7 +275,8 @@ flags! {
     log_outputs: Vec<String> = "default", Served, "Where log lines go: default (stderr), stderr, stdout, systemd/journal, or paths of files.";
     log_level: String = "info", Served, "Least level to log: debug, info, warn, error, panic or fatal.";
     log_format: String = "json", Served, "'json' or 'console'.";
-    enable_log_rotation: bool = "false", Served, "Exchange the file of --log-outputs for a new one when it is long.";
+    audit_log: String = "", Served, "File that gets a line of JSON for each write and each administrative call; or stdout.";
+    enable_log_rotation: bool = "false", Served, "Exchange the files of --log-outputs and --audit-log for new ones when they are long.";
     log_rotation_config_json: String = "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Served, "When to exchange it, and what becomes of old ones: megabytes, days, how many, gzip.";
 }
 "Distributed tracing" {

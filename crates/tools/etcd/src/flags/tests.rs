@@ -47,6 +47,7 @@ fn flag_table_has_etcds_flags_and_ours() {
     ours.sort();
     let mut theirs: Vec<_> = include_str!("../../tests/data/flags.txt").lines().collect();
     theirs.extend([
+        "audit-log",
         "auth-min-password-length",
         "archive-interval",
         "archive-key-file",

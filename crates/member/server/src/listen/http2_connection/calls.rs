@@ -28,6 +28,7 @@ use super::request::{DirectHead, PREFIX_BYTES, find_message, to_direct_head, to_
 use super::wakers::{CallWaker, WokenCalls};
 use crate::access::Head;
 use crate::admission::response_memory::{release_when_parts_are_sent, release_when_sent};
+use crate::audit::{Record, Via};
 use crate::http::MemberStatus;
 use crate::listen::connection::Client;
 use crate::listen::drain_on_drop::DRAIN_BYTES_MAX;
@@ -210,7 +211,15 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         let version = fields.find(|field| field.name == "client-api-version");
         let call = self.allocate(stream);
         let services = self.router.grpc_services().expect("`begin` has checked this");
-        let metrics = services.begin_call(method.path(), version.map(|field| &field.value[..]));
+        let mut metrics = services.begin_call(method.path(), version.map(|field| &field.value[..]));
+        if let Some(node) = services.audited() {
+            if let Some(address) = self.client.address {
+                head.extensions_mut().insert(address);
+            }
+            let headers = head.metadata().as_ref();
+            let record = Record::begin(node, method.path(), Via::Grpc, headers, head.extensions());
+            metrics.audit(record, head.extensions_mut());
+        }
         let slot = &mut self.slots[call];
         if method.is_stream() {
             let (sender, body) = BodySender::new(slot.waker.clone());
@@ -478,7 +487,7 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
     fn end_with_error(&mut self, call: usize, error: &Status) {
         let slot = &mut self.slots[call];
         if let Some(metrics) = &mut slot.metrics {
-            metrics.end(error.code() as usize);
+            metrics.end_with_error(error);
         }
         let trailers = to_trailers(error);
         match slot.state {

@@ -45,6 +45,7 @@ fn report() -> Report {
             .collect(),
         callers: vec![CallerRate {
             user: "alice".into(),
+            certificate: "laptop".into(),
             address: "10.0.0.7".into(),
             per_sec: 1.5,
             bytes_per_sec: 100.0,

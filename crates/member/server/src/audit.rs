@@ -1,0 +1,307 @@
+//! The audit log (`--audit-log`): one line for each write and each administrative call that this member receives.
+//!
+//! A [`Record`] begins where a request arrives, before anything can refuse it, so a call has a line even if no handler
+//! runs. [`methods`] says which calls get one. The record is an extension of the request, and collects:
+//!
+//! * from the connection: address, certificate and token;
+//! * from the handler: the user, and what the request is about ([`Subject`]);
+//! * from the proposal: what was changed, and at which revision;
+//! * from the response: the status.
+//!
+//! The line is written when the last clone of the record is dropped. If the client leaves while raft has its proposal, a
+//! task keeps the record until the result is known. The steps of a lock or an election add to the record of their call.
+//!
+//! Invariant: values, passwords and tokens never reach a line. [`Subject`] lists the fields that do.
+//!
+//! Without the flag there are no records, and handlers only find that the extension is missing.
+
+mod line;
+mod methods;
+mod subject;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use http::request::Parts;
+use http::{Extensions, HeaderMap, StatusCode};
+use logging::QueuedLog;
+use metrics::Text;
+use parking_lot::Mutex;
+use replica::Witness;
+use replica::pending::ProposalResult;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tonic::{Code, Request, Status};
+
+use crate::access::{self, Head};
+use crate::listen::{ClientAddress, TlsClient};
+use crate::node::Node;
+use crate::rpc::status;
+use line::Line;
+use methods::Kind;
+use subject::Details;
+
+pub use methods::{AUTHENTICATE, MEMBER_PROMOTE, TXN};
+pub use subject::Subject;
+
+/// The way by which a call has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Via {
+    Grpc,
+    Json,
+    Websocket,
+    Console,
+    /// A password in a request for metrics or for the state of the member.
+    Http,
+    /// Another member has forwarded the call.
+    Peer,
+}
+
+/// The record of one call. Clones refer to the same one.
+#[derive(Clone)]
+pub struct Record(Arc<Shared>);
+
+struct Shared {
+    node: Node,
+    began: SystemTime,
+    method: &'static str,
+    kind: Kind,
+    via: Via,
+    address: Option<IpAddr>,
+    certificate: Option<Arc<str>>,
+    /// Names the user of a call that is refused before its handler has identified one.
+    credential: Option<Credential>,
+    state: Mutex<State>,
+}
+
+enum Credential {
+    Token(String),
+    Certificate(Arc<str>),
+}
+
+#[derive(Default)]
+struct State {
+    user: Option<Bytes>,
+    details: Details,
+    /// The status of the response. `None` if there was none.
+    response: Option<Status>,
+    /// The result of the last proposal.
+    proposal: Option<Status>,
+}
+
+impl Record {
+    /// Begins the record of a call with this gRPC path. `None` if the method only reads, or without an audit log.
+    pub fn begin(
+        node: &Node,
+        path: &str,
+        via: Via,
+        headers: &HeaderMap,
+        extensions: &Extensions,
+    ) -> Option<Self> {
+        node.audit_log.as_ref()?;
+        let (method, kind) = methods::audited(path)?;
+        let tls = extensions.get::<TlsClient>();
+        let certificate = tls.and_then(|tls| tls.common_name.clone());
+        let may_name_user = via == Via::Grpc
+            && node.config.client_tls.client_cert_auth
+            && !headers.contains_key(access::GATEWAY_KEY);
+        let credential = match access::token_in(headers) {
+            // The user of a login is the one whose password was right.
+            _ if method == "Authenticate" => None,
+            Some(token) => Some(Credential::Token(token.to_owned())),
+            None => certificate
+                .clone()
+                .filter(|_| may_name_user)
+                .map(Credential::Certificate),
+        };
+        Some(Record(Arc::new(Shared {
+            node: node.clone(),
+            began: SystemTime::now(),
+            method,
+            kind,
+            via,
+            address: extensions.get::<ClientAddress>().map(|address| address.0),
+            certificate,
+            credential,
+            state: Mutex::default(),
+        })))
+    }
+
+    /// Like [`begin`](Self::begin), for a request that is not a gRPC call but has the effect of one.
+    pub fn begin_http(node: &Node, path: &str, via: Via, request: &Parts) -> Option<Self> {
+        Record::begin(node, path, via, &request.headers, &request.extensions)
+    }
+
+    pub fn describe(&self, request: &impl Subject) {
+        request.describe(&mut self.0.state.lock().details);
+    }
+
+    pub fn set_user(&self, user: &[u8]) {
+        self.0.state.lock().user = Some(Bytes::copy_from_slice(user));
+    }
+
+    /// Sets the status of the response. The first one counts, because it is nearest to the cause.
+    pub fn end(&self, status: &Status) {
+        let copy = || Status::new(status.code(), status.message());
+        self.0.state.lock().response.get_or_insert_with(copy);
+    }
+
+    pub fn end_with<T>(&self, result: &Result<T, Status>) {
+        self.end(result.as_ref().err().unwrap_or(&Status::ok("")));
+    }
+
+    /// Ends the call if an HTTP response is an error. Its body is not used, because it may quote the request.
+    pub fn end_if_refused(&self, http: StatusCode) {
+        let code = match http.as_u16() {
+            ..=399 => return,
+            401 => Code::Unauthenticated,
+            403 | 421 => Code::PermissionDenied,
+            404 => Code::NotFound,
+            408 | 504 => Code::DeadlineExceeded,
+            413 | 429 => Code::ResourceExhausted,
+            499 => Code::Cancelled,
+            503 => Code::Unavailable,
+            500.. => Code::Unknown,
+            _ => Code::InvalidArgument,
+        };
+        self.end(&Status::new(code, format!("HTTP {http}")));
+    }
+}
+
+impl Witness for Record {
+    fn completed(&self, result: &ProposalResult) {
+        let mut state = self.0.state.lock();
+        state.proposal = Some(match result {
+            Ok(done) => {
+                state.details.applied(done, self.0.kind);
+                Status::ok("")
+            }
+            Err(error) => status(*error),
+        });
+    }
+
+    fn abandoned(&self, result: oneshot::Receiver<ProposalResult>) {
+        self.0.state.lock().proposal = None;
+        // There is no runtime while the member stops.
+        if let Ok(runtime) = Handle::try_current() {
+            let record = self.clone();
+            tasks::spawn_on(&runtime, async move {
+                if let Ok(result) = result.await {
+                    record.completed(&result);
+                }
+            });
+        }
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        let state = std::mem::take(self.state.get_mut());
+        let is_read = state.details.is_read && self.kind == Kind::Single;
+        if let Some(log) = self.node.audit_log.as_ref().filter(|_| !is_read) {
+            log.add(self.line(state));
+        }
+    }
+}
+
+impl Shared {
+    fn line(&self, state: State) -> String {
+        let mut line = Line::default();
+        let since_epoch = self.began.duration_since(UNIX_EPOCH).unwrap_or_default();
+        line.add("time", logging::timestamp(since_epoch));
+        line.add_name(
+            "user",
+            &state.user.or_else(|| self.claimed_user()).unwrap_or_default(),
+        );
+        line.add_name(
+            "certificate",
+            self.certificate.as_deref().unwrap_or_default().as_bytes(),
+        );
+        let address = self.address.map(|address| address.to_canonical().to_string());
+        line.add("address", address.unwrap_or_default());
+        line.add("via", format!("{:?}", self.via).to_lowercase());
+        line.add("method", self.method);
+        state.details.write(&mut line);
+        let response = state.response.unwrap_or_else(|| Status::cancelled(""));
+        let is_abandoned = matches!(response.code(), Code::Cancelled | Code::DeadlineExceeded);
+        let proposal = state
+            .proposal
+            .filter(|_| is_abandoned && self.kind == Kind::Single);
+        let result = proposal.unwrap_or(response);
+        line.add("result", types::CODE_NAMES[result.code() as usize]);
+        // The text of an internal error may have parts of a message.
+        if !result.message().is_empty() && result.code() != Code::Internal {
+            line.add_name("error", result.message().as_bytes());
+        }
+        if is_abandoned {
+            line.add("abandoned", true);
+        }
+        line.finish()
+    }
+
+    fn claimed_user(&self) -> Option<Bytes> {
+        match self
+            .credential
+            .as_ref()
+            .filter(|_| self.node.status.auth_enabled())?
+        {
+            Credential::Token(token) => self.node.known_user(token),
+            Credential::Certificate(name) => Some(Bytes::copy_from_slice(name.as_bytes())),
+        }
+    }
+}
+
+/// The record of a call, if it has one.
+pub fn record(head: &Head) -> Option<&Record> {
+    head.extensions().get()
+}
+
+/// The record of a call, for its proposal.
+pub fn witness(head: &Head) -> Option<&dyn Witness> {
+    record(head).map(|record| record as &dyn Witness)
+}
+
+/// Adds what a request is about to the record of its call.
+pub fn describe(head: &Head, request: &impl Subject) {
+    if let Some(record) = record(head) {
+        record.describe(request);
+    }
+}
+
+/// Like [`access::split`], and describes the request.
+pub fn split<T: Subject>(request: Request<T>) -> (Head, T) {
+    let (head, message) = access::split(request);
+    describe(&head, &message);
+    (head, message)
+}
+
+/// Notes that the transaction of a call is proposed inside another: see [`state_machine::wrapped`].
+pub fn set_wrapped(head: &Head) {
+    if let Some(record) = record(head) {
+        record.0.state.lock().details.is_wrapped = true;
+    }
+}
+
+/// Adds the keys that the revocation of a lease is about to delete.
+pub fn describe_keys_of(head: &Head, lease: types::LeaseId) {
+    if let Some(record) = record(head) {
+        let lessor = record.0.node.lessor.lock();
+        let keys = lessor.keys(lease).map(|key| &key[..]);
+        record.0.state.lock().details.add_leased(keys);
+    }
+}
+
+/// Adds the metrics of the audit log to a response.
+pub fn write_metrics(log: &QueuedLog, out: &mut Text) {
+    out.family(
+        "keelson_audit_lines_total",
+        "counter",
+        "Calls that were written to the audit log.",
+    );
+    out.sample(log.written() as f64);
+    let help = "Calls that are missing in the audit log, because its output was too slow or has failed.";
+    out.family("keelson_audit_dropped_total", "counter", help);
+    out.sample(log.dropped() as f64);
+}

@@ -1,0 +1,101 @@
+//! A line of the audit log. Whatever a client sends, it is one line of JSON of less than 64 KiB.
+
+use std::fmt::Write;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use crate::insight::text;
+
+/// Names and error texts are cut at this length. A byte takes up to six in JSON.
+const NAME_BYTES_MAX: usize = 512;
+/// Keys are cut at this length.
+const KEY_BYTES_MAX: usize = 1024;
+/// Size of the keys of one line, as JSON. Further ones are only counted.
+const KEYS_BYTES_MAX: usize = 32 << 10;
+
+/// Follows a text that is cut.
+const CUT: &str = "…";
+
+/// A key or a range, and what the call does with it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Key {
+    pub op: &'static str,
+    pub key: Bytes,
+    pub range_end: Bytes,
+}
+
+#[derive(Default)]
+pub struct Line {
+    json: String,
+    keys_bytes: usize,
+}
+
+impl Line {
+    /// Adds a value whose size is bounded.
+    pub fn add(&mut self, field: &str, value: impl Serialize) {
+        self.add_json(field, &json(&value));
+    }
+
+    /// Adds a text of a client.
+    pub fn add_name(&mut self, field: &str, name: &[u8]) {
+        self.add(field, shortened(name, NAME_BYTES_MAX));
+    }
+
+    /// Adds as many keys as fit, and returns the number of the others.
+    pub fn add_keys(&mut self, field: &str, keys: &[Key]) -> usize {
+        #[derive(Serialize)]
+        struct Shown {
+            op: &'static str,
+            key: String,
+            #[serde(skip_serializing_if = "String::is_empty")]
+            range_end: String,
+        }
+        let mut shown = Vec::new();
+        for key in keys {
+            let key = json(&Shown {
+                op: key.op,
+                key: shortened(&key.key, KEY_BYTES_MAX),
+                range_end: shortened(&key.range_end, KEY_BYTES_MAX),
+            });
+            if self.keys_bytes + key.len() >= KEYS_BYTES_MAX {
+                break;
+            }
+            self.keys_bytes += key.len() + 1;
+            shown.push(key);
+        }
+        self.add_json(field, &format!("[{}]", shown.join(",")));
+        keys.len() - shown.len()
+    }
+
+    pub fn finish(self) -> String {
+        self.json + "}\n"
+    }
+
+    fn add_json(&mut self, field: &str, value: &str) {
+        let separator = if self.json.is_empty() { '{' } else { ',' };
+        let _ = write!(self.json, "{separator}\"{field}\":{value}");
+    }
+}
+
+fn shortened(bytes: &[u8], max: usize) -> String {
+    match bytes.len() > max {
+        true => text(&bytes[..max]) + CUT,
+        false => text(bytes),
+    }
+}
+
+/// Also escapes what JSON allows in a string, but what terminals obey or some readers take for the end of a line.
+fn json(value: &impl Serialize) -> String {
+    let json = serde_json::to_string(value).expect("texts and numbers are JSON");
+    let is_special =
+        |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    if !json.contains(is_special) {
+        return json;
+    }
+    let escape = |c: char| match is_special(c) {
+        true => format!("\\u{:04x}", u32::from(c)),
+        false => c.to_string(),
+    };
+    json.chars().map(escape).collect()
+}

@@ -1,0 +1,534 @@
+//! The audit log (`--audit-log`): which calls have a line, and what it says.
+
+mod file;
+mod http_calls;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use bytes::Bytes;
+use conformance::command::etcdctl;
+use conformance::grpc_client::channel;
+use conformance::trial::{self, Trial};
+use grpc::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use serde_json::{Value, json};
+use testkit::certificates::{self, Authority, Template};
+use testkit::ports::Ports;
+use testkit::raw_grpc::{self, framed, uncompressed};
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+
+/// Every value and password in these trials. No line may have it, as text or in Base64.
+const SECRET: &str = "s3cr3t";
+const SECRET_BASE64: &str = "czNjcjN0";
+
+const PUT: &str = "/etcdserverpb.KV/Put";
+
+pub fn trials() -> Vec<Trial> {
+    fn new(name: &str, work: impl AsyncFn(&Tools) -> Result<(), String> + Send + 'static) -> Trial {
+        Trial::new(name, move |tools| trial::runtime()?.block_on(work(tools)))
+    }
+    vec![
+        new("has_writes_and_administrative_calls_but_no_reads", commands),
+        new("has_the_executed_branches_of_nested_transactions", nested),
+        new("has_refused_calls_with_their_user", refused),
+        new("has_the_result_of_a_call_whose_client_has_left", abandoned),
+        new("has_certificate_names", certificate_names),
+        new("keeps_keys_as_text_in_bounded_lines", unusual_keys),
+        new("has_calls_of_the_gateway_and_its_websockets", http_calls::gateway),
+        new("has_locks_and_elections", http_calls::locks),
+        new("has_writes_and_logins_of_the_console", http_calls::console),
+        new("is_rotated_under_confinement", file::rotated),
+        new("drops_lines_while_its_reader_stalls", file::stalled),
+        new("path_is_checked_before_the_start", file::checked),
+    ]
+}
+
+/// The audit log of a server.
+struct AuditLog(PathBuf);
+
+impl AuditLog {
+    /// Gives a server an audit log from its next start on.
+    fn of(server: &mut Server) -> Self {
+        let path = server.directory().join("audit.log");
+        server.add_flag(format!("--audit-log={}", path.display()));
+        server.add_flag("--bcrypt-cost=4".into());
+        AuditLog(path)
+    }
+
+    fn lines(&self) -> Result<Vec<Value>, String> {
+        lines_of(&self.0)
+    }
+
+    /// Waits for a line with these fields. `null` stands for a field that is missing.
+    async fn has(&self, fields: Value) -> Result<Value, String> {
+        let matches = |line: &Value| {
+            let mut fields = fields.as_object().into_iter().flatten();
+            fields.all(|(name, value)| line[name] == *value)
+        };
+        eventually(&format!("a line with {fields}"), async || {
+            let lines = self.lines()?;
+            let found = lines.iter().find(|line| matches(line)).cloned();
+            found.ok_or_else(|| format!("{:.20000}", Value::from(lines).to_string()))
+        })
+        .await
+    }
+}
+
+fn lines_of(path: &Path) -> Result<Vec<Value>, String> {
+    let content = std::fs::read_to_string(path).map_err(text)?;
+    check(
+        !content.contains(SECRET) && !content.contains(SECRET_BASE64),
+        "no secrets",
+        &content,
+    )?;
+    let complete = content.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+    complete
+        .map(|line| serde_json::from_str(line).map_err(text))
+        .collect()
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+fn check(holds: bool, expected: &str, found: impl std::fmt::Debug) -> Result<(), String> {
+    holds
+        .then_some(())
+        .ok_or_else(|| format!("expected {expected}: {found:?}"))
+}
+
+/// A server that is not started yet.
+fn server(tools: &Tools, flags: &[&str]) -> Result<Server, String> {
+    let (ports, flags) = (Ports::free(), flags.iter().map(text).collect::<Vec<_>>());
+    Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))
+}
+
+async fn start(tools: &Tools, flags: &[&str]) -> Result<(Server, AuditLog), String> {
+    let mut server = server(tools, flags)?;
+    let log = AuditLog::of(&mut server);
+    server.launch().await?;
+    Ok((server, log))
+}
+
+/// Runs our etcdctl with words that are separated by spaces.
+async fn run(tools: &Tools, server: &Server, command: &str) -> Result<String, String> {
+    let words: Vec<_> = command.split(' ').collect();
+    etcdctl(&tools.with_our_tools(), server.address(), &words).await
+}
+
+/// Creates root, and ann who may write `/app/`. Returns a token of ann.
+async fn enable_auth(tools: &Tools, server: &Server) -> Result<String, String> {
+    for command in [
+        "user add root:s3cr3t",
+        "user grant-role root root",
+        "user add ann:s3cr3t",
+        "role add app",
+        "role grant-permission app readwrite /app/ --prefix",
+        "user grant-role ann app",
+        "auth enable",
+    ] {
+        run(tools, server, command).await?;
+    }
+    let login = json!({"name": "ann", "password": SECRET}).to_string();
+    let response = http::request(server.address(), "POST", "/v3/auth/authenticate", &login).await;
+    let response: Value = serde_json::from_slice(&response.map_err(text)?.body).map_err(text)?;
+    response["token"]
+        .as_str()
+        .map(text)
+        .ok_or_else(|| response.to_string())
+}
+
+fn put(key: impl Into<Bytes>) -> PutRequest {
+    PutRequest {
+        key: key.into(),
+        value: SECRET.into(),
+        ..Default::default()
+    }
+}
+
+/// The field `keys` of a line about puts.
+fn puts(keys: &[&str]) -> Value {
+    keys.iter().map(|key| json!({"op": "put", "key": key})).collect()
+}
+
+async fn commands(tools: &Tools) -> Result<(), String> {
+    let (mut server, log) = start(tools, &[]).await?;
+    let granted = run(tools, &server, "lease grant 600").await?;
+    let lease = granted.split(' ').nth(1).unwrap_or_default();
+    log.has(json!({"method": "LeaseGrant", "lease": lease, "ttl": 600}))
+        .await?;
+    let backup = server.directory().join("backup");
+    let range = json!([{"op": "delete", "key": "/a/", "range_end": "/a0"}]);
+    let permission = |op| json!([{"op": op, "key": "/k"}]);
+    let calls = [
+        (
+            "put /a/1 s3cr3t",
+            json!({"method": "Put", "keys": puts(&["/a/1"]), "revision": 2, "via": "grpc", "address": "127.0.0.1"}),
+        ),
+        (
+            "del /a/ --prefix",
+            json!({"method": "DeleteRange", "keys": range, "deleted": 1, "revision": 3}),
+        ),
+        (
+            "del /a/ --prefix",
+            json!({"method": "DeleteRange", "deleted": 0, "revision": null}),
+        ),
+        (
+            &*format!("put /b s3cr3t --lease={lease}"),
+            json!({"method": "Put", "lease": lease}),
+        ),
+        (
+            &*format!("lease revoke {lease}"),
+            json!({"method": "LeaseRevoke", "keys": [{"op": "delete", "key": "/b"}], "revision": 5}),
+        ),
+        (
+            "compaction 3",
+            json!({"method": "Compact", "compact_revision": 3}),
+        ),
+        ("defrag", json!({"method": "Defragment"})),
+        ("endpoint hashkv", json!({"method": "HashKV"})),
+        (
+            &*format!("snapshot save {}", backup.display()),
+            json!({"method": "Snapshot"}),
+        ),
+        ("user add bob:s3cr3t", json!({"method": "UserAdd", "name": "bob"})),
+        ("role add r", json!({"method": "RoleAdd", "role": "r"})),
+        (
+            "role grant-permission r read /k",
+            json!({"method": "RoleGrantPermission", "role": "r", "permission": "READ", "keys": permission("grant")}),
+        ),
+        (
+            "role revoke-permission r /k",
+            json!({"method": "RoleRevokePermission", "keys": permission("revoke")}),
+        ),
+        (
+            "user grant-role bob r",
+            json!({"method": "UserGrantRole", "name": "bob", "role": "r"}),
+        ),
+        (
+            "user revoke-role bob r",
+            json!({"method": "UserRevokeRole", "name": "bob", "role": "r"}),
+        ),
+        ("role delete r", json!({"method": "RoleDelete", "role": "r"})),
+        ("user delete bob", json!({"method": "UserDelete", "name": "bob"})),
+        (
+            "member add two --learner --peer-urls=http://127.0.0.1:1",
+            json!({"method": "MemberAdd", "role": "learner", "peer_urls": "http://127.0.0.1:1"}),
+        ),
+    ];
+    for (command, fields) in &calls {
+        run(tools, &server, command).await?;
+        let line = log.has(fields.clone()).await?;
+        check(
+            line["result"] == "OK" && line["time"].is_string(),
+            "success",
+            &line,
+        )?;
+    }
+    let added = log.has(json!({"method": "MemberAdd"})).await?;
+    let member = added["member"].as_str().unwrap_or_default();
+    run(tools, &server, &format!("member remove {member}")).await?;
+    for read in [
+        "get /a",
+        "alarm list",
+        "member list",
+        "user list",
+        "lease list",
+        "endpoint status",
+    ] {
+        run(tools, &server, read).await?;
+    }
+    server.stop().await?;
+    log.has(json!({"method": "MemberRemove", "member": member}))
+        .await?;
+    let lines = log.lines()?;
+    check(lines.len() == calls.len() + 2, "one line for each call", &lines)
+}
+
+/// A transaction whose comparison holds or fails.
+fn txn(holds: bool, success: Vec<Operation>, failure: Vec<Operation>) -> TxnRequest {
+    let ops = |ops: Vec<Operation>| {
+        ops.into_iter()
+            .map(|op| RequestOp { request: Some(op) })
+            .collect()
+    };
+    let compare = Compare {
+        key: "/missing".into(),
+        target: CompareTarget::Version.into(),
+        target_union: Some(TargetUnion::Version((!holds).into())),
+        ..Default::default()
+    };
+    TxnRequest {
+        compare: vec![compare],
+        success: ops(success),
+        failure: ops(failure),
+    }
+}
+
+async fn nested(tools: &Tools) -> Result<(), String> {
+    let (mut server, log) = start(tools, &[]).await?;
+    let mut kv = KvClient::new(channel(server.address()));
+    let write = |key: &'static str| Operation::RequestPut(put(key));
+    let read = Operation::RequestRange(RangeRequest {
+        key: "/a".into(),
+        ..Default::default()
+    });
+    let delete = Operation::RequestDeleteRange(DeleteRangeRequest {
+        key: "/a".into(),
+        ..Default::default()
+    });
+    let nest = |holds, success, failure| Operation::RequestTxn(txn(holds, vec![success], vec![failure]));
+    let cases = [
+        (
+            txn(
+                true,
+                vec![write("/a"), nest(false, write("/b"), write("/c"))],
+                vec![write("/d")],
+            ),
+            json!({"keys": puts(&["/a", "/c"]), "skipped_keys": puts(&["/b", "/d"]), "succeeded": true, "revision": 2}),
+        ),
+        (
+            txn(false, vec![write("/e")], vec![read.clone()]),
+            json!({"keys": [], "skipped_keys": puts(&["/e"]), "succeeded": false, "revision": null}),
+        ),
+        // The member proposes this one inside another, because it has only a nested put.
+        (
+            txn(false, vec![], vec![nest(true, delete, write("/f"))]),
+            json!({"keys": [{"op": "delete", "key": "/a"}], "succeeded": false, "deleted": 1, "revision": 3}),
+        ),
+    ];
+    for (request, fields) in cases {
+        kv.txn(request).await.map_err(text)?;
+        log.has(fields).await?;
+    }
+    let reads = txn(true, vec![nest(true, read.clone(), read)], vec![]);
+    kv.txn(reads).await.map_err(text)?;
+    drop(kv);
+    server.stop().await?;
+    check(log.lines()?.len() == 3, "no line for reads", log.lines())
+}
+
+async fn refused(tools: &Tools) -> Result<(), String> {
+    let flags = ["--max-request-bytes=200000", "--quota-backend-bytes=400000"];
+    let (server, log) = start(tools, &flags).await?;
+    let token = enable_auth(tools, &server).await?;
+    log.has(json!({"method": "AuthEnable", "result": "OK"})).await?;
+    log.has(json!({"method": "Authenticate", "user": "ann", "name": "ann", "result": "OK"}))
+        .await?;
+    let sized = |key: &'static str, bytes: usize| {
+        uncompressed(&PutRequest {
+            value: SECRET.repeat(bytes / SECRET.len()).into(),
+            ..put(key)
+        })
+    };
+    // The header for compression takes a call through tonic, which direct calls skip.
+    for (encoding, key) in [("identity", "/direct"), ("gzip", "/tonic")] {
+        let cases = [
+            (
+                &*token,
+                sized(key, 6),
+                json!({"user": "ann", "result": "PermissionDenied", "keys": puts(&[key])}),
+            ),
+            (
+                "forged.1",
+                sized(key, 6),
+                json!({"user": "", "result": "Unauthenticated", "keys": puts(&[key])}),
+            ),
+            (
+                &*token,
+                sized(key, 210_000),
+                json!({"error": "etcdserver: request is too large", "keys": puts(&[key])}),
+            ),
+            (
+                &*token,
+                sized(key, 800_000),
+                json!({"user": "ann", "result": "ResourceExhausted", "keys": []}),
+            ),
+            (
+                &*token,
+                framed(0, b"\xff"),
+                json!({"user": "ann", "result": "Internal"}),
+            ),
+        ];
+        for (token, message, fields) in cases {
+            std::fs::write(&log.0, "").map_err(text)?;
+            let headers = [("token", token), ("grpc-encoding", encoding)];
+            // The server may reset the stream of a request that it does not read.
+            let _ = raw_grpc::call(server.address(), PUT, &headers, &[message], false, 1).await;
+            log.has(fields).await?;
+        }
+    }
+    let headers = [("token", &*token)];
+    raw_grpc::call(
+        server.address(),
+        PUT,
+        &headers,
+        &[sized("/app/full", 450_000)],
+        false,
+        1,
+    )
+    .await?;
+    let error = "etcdserver: mvcc: database space exceeded";
+    log.has(json!({"user": "ann", "error": error, "keys": puts(&["/app/full"]), "revision": null}))
+        .await?;
+    for command in [
+        "--user=ann:s3cr3t-not get /app/",
+        "--user=ann:s3cr3t user delete root",
+    ] {
+        check(run(tools, &server, command).await.is_err(), "a refusal", command)?;
+    }
+    log.has(json!({"method": "Authenticate", "user": "", "name": "ann", "result": "InvalidArgument"}))
+        .await?;
+    log.has(json!({"method": "UserDelete", "user": "ann", "name": "root", "result": "PermissionDenied"}))
+        .await?;
+    run(tools, &server, "--user=root:s3cr3t alarm disarm").await?;
+    log.has(json!({"method": "Alarm", "user": "root", "action": "DEACTIVATE", "alarm": "NOSPACE"}))
+        .await?;
+    Ok(())
+}
+
+async fn metric(server: &Server, name: &'static str) -> Result<f64, String> {
+    let scrape = testkit::metrics::Scrape::of(server).await?;
+    let value = scrape.select((name, &[])).next().map(|sample| sample.value);
+    value.ok_or_else(|| format!("no {name}"))
+}
+
+/// The leader of two members has no quorum while the other is frozen, so its client gives up first.
+async fn abandoned(tools: &Tools) -> Result<(), String> {
+    let mut logs = Vec::new();
+    let mut pair =
+        Server::start_pair(&tools.ours, |pair| logs.extend(pair.iter_mut().map(AuditLog::of))).await?;
+    // On a very busy machine, the leader may resign before the other member continues.
+    for attempt in 0..10 {
+        let leader = eventually("a leader", async || {
+            let is_first = metric(&pair[0], "etcd_server_is_leader").await? == 1.0;
+            let leader = usize::from(!is_first);
+            run(tools, &pair[leader], "put /ready 1").await.map(|_| leader)
+        })
+        .await?;
+        let (key, log) = (format!("/late/{attempt}"), &logs[leader]);
+        pair[1 - leader].freeze()?;
+        let (message, headers) = (uncompressed(&put(key.clone())), [("grpc-timeout", "200m")]);
+        raw_grpc::call(pair[leader].address(), PUT, &headers, &[message], false, 1).await?;
+        pair[1 - leader].thaw()?;
+        let line = log.has(json!({"keys": puts(&[&key])})).await?;
+        if line["result"] != "OK" {
+            continue;
+        }
+        let stored = run(tools, &pair[leader], &format!("get {key} -w json")).await?;
+        let stored: Value = serde_json::from_str(&stored).map_err(text)?;
+        let is_exact = line["revision"].is_number() && line["revision"] == stored["kvs"][0]["mod_revision"];
+        check(
+            is_exact && line["abandoned"] == true,
+            "the revision of the write",
+            (&line, &stored),
+        )?;
+
+        pair[1 - leader].kill();
+        eventually("no leader", async || {
+            let has_leader = metric(&pair[leader], "etcd_server_has_leader").await?;
+            check(has_leader == 0.0, "0", has_leader)
+        })
+        .await?;
+        let (message, headers) = (uncompressed(&put("/alone")), [("hasleader", "true")]);
+        raw_grpc::call(pair[leader].address(), PUT, &headers, &[message], false, 1).await?;
+        let fields = json!({"keys": puts(&["/alone"]), "error": "etcdserver: no leader", "abandoned": null});
+        return log.has(fields).await.map(drop);
+    }
+    Err(format!(
+        "no write is logged as applied: {:?}",
+        logs.iter().map(AuditLog::lines).collect::<Vec<_>>()
+    ))
+}
+
+async fn certificate_names(tools: &Tools) -> Result<(), String> {
+    let mut server = server(tools, &["--client-cert-auth"])?;
+    let (log, directory) = (AuditLog::of(&mut server), server.directory().to_owned());
+    let authority = Authority::new("ca")?;
+    certificates::write(&directory.join("ca.pem"), authority.pem())?;
+    authority
+        .sign(&Template::new("root", 2))?
+        .write(&directory, "root")?;
+    let (url, path) = (format!("https://{}", server.endpoint()), directory.display());
+    for flag in [
+        format!("--listen-client-urls=http://{},{url}", server.endpoint()),
+        format!("--advertise-client-urls={url}"),
+        format!("--cert-file={path}/root.pem"),
+        format!("--key-file={path}/root.key"),
+        format!("--trusted-ca-file={path}/ca.pem"),
+    ] {
+        server.add_flag(flag);
+    }
+    server.launch().await?;
+    let with_certificate = |words: &[&str]| {
+        let mut command = Command::new(tools.with_our_tools().etcdctl);
+        command.arg(format!("--endpoints={url}")).current_dir(&directory);
+        command.args(["--cacert=ca.pem", "--cert=root.pem", "--key=root.key"]);
+        let output = command.args(words).output().map_err(text)?;
+        check(output.status.success(), "success", &output)?;
+        String::from_utf8(output.stdout).map_err(text)
+    };
+    with_certificate(&["put", "/before", SECRET])?;
+    log.has(json!({"keys": puts(&["/before"]), "certificate": "root", "user": ""}))
+        .await?;
+    enable_auth(tools, &server).await?;
+    with_certificate(&["put", "/after", SECRET])?;
+    log.has(json!({"keys": puts(&["/after"]), "certificate": "root", "user": "root"}))
+        .await?;
+    eventually("top shows callers by name to root's certificate", async || {
+        with_certificate(&["--user=ann:s3cr3t", "put", "/app/1", SECRET])?;
+        let top = with_certificate(&["top", "--once"])?;
+        check(top.contains("ann (root) 127.0.0.1"), "user and certificate", top)
+    })
+    .await?;
+    log.has(json!({"keys": puts(&["/app/1"]), "certificate": "root", "user": "ann"}))
+        .await?;
+    Ok(())
+}
+
+async fn unusual_keys(tools: &Tools) -> Result<(), String> {
+    let (server, log) = start(tools, &[]).await?;
+    let mut kv = KvClient::new(channel(server.address()));
+    for (key, shown) in [
+        (
+            &b"\"}\n{\"user\":\"root\"\x1b[2J\x7f"[..],
+            "\"}\n{\"user\":\"root\"\x1b[2J\x7f",
+        ),
+        ("鍵\u{9b}\u{2028}".as_bytes(), "鍵\u{9b}\u{2028}"),
+        (b"\xff", r"\xff"),
+        (br"\xff", r"\x5cxff"),
+    ] {
+        kv.put(put(key)).await.map_err(text)?;
+        log.has(json!({"keys": puts(&[shown]), "user": ""})).await?;
+    }
+    let long = |number: u8| Operation::RequestPut(put([vec![number], vec![1; 5000]].concat()));
+    kv.txn(txn(
+        true,
+        (0..100).map(long).collect(),
+        (0..100).map(long).collect(),
+    ))
+    .await
+    .map_err(text)?;
+    let line = log.has(json!({"method": "Txn", "result": "OK"})).await?;
+    let listed = line["keys"].as_array().map_or(0, Vec::len);
+    check(
+        listed > 0 && line["keys_left_out"] == 200 - listed,
+        "all keys listed or counted",
+        &line,
+    )?;
+    let content = std::fs::read_to_string(&log.0).map_err(text)?;
+    let is_plain = |line: &str| !line.contains(|c: char| c.is_control() || c == '\u{2028}');
+    let is_bounded = content
+        .lines()
+        .all(|line| line.len() < 64 << 10 && is_plain(line));
+    check(
+        is_bounded && content.lines().count() == 5,
+        "five short lines",
+        content,
+    )
+}
