@@ -6,6 +6,9 @@
 //! * the first two levels, such as `/registry/` and `/registry/pods/`;
 //! * deeper ones while more than half of the store is in the directory above them.
 //!
+//! A prefix of the first two levels is also listed from its first write on, and for as long as it is written to. So
+//! neither the writes before the next census nor those of short-lived keys are booked to the prefix above it.
+//!
 //! Each key belongs to the longest selected prefix that it begins with, so the figures of all prefixes add up to those
 //! of the store. [`Usage`] keeps the figures of the last hour, and computes rates and growth.
 //!
@@ -21,4 +24,4 @@ mod usage;
 
 pub use census::{Census, Size, directory};
 pub use prefixes::{PREFIXES_MAX, Prefixes};
-pub use usage::{Activity, PrefixUsage, Usage};
+pub use usage::{Activity, Growth, PrefixUsage, Usage};

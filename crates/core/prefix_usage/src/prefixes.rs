@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::census::{Census, Size, parent};
+use crate::census::{Census, Size, directory, parent};
 
 /// Number of prefixes that are reported. Keys of other prefixes belong to the ones above them.
 pub const PREFIXES_MAX: usize = 64;
 
 /// This many levels of directories are always reported.
-const LEVELS: usize = 2;
+pub(crate) const LEVELS: usize = 2;
 
 /// Prefixes in the order of their names. The first one is empty, so every key has a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +81,32 @@ impl Prefixes {
         Prefixes::new(selected.into_iter().map(<[u8]>::to_vec).collect())
     }
 
+    /// The prefix of the first levels that a key has, if it is not listed and there is room for it. `number` is the
+    /// result of [`find`](Self::find).
+    pub fn unlisted<'k>(&self, key: &'k [u8], number: usize) -> Option<&'k [u8]> {
+        let listed = &self.names[number];
+        if self.len() >= PREFIXES_MAX || level(listed) >= LEVELS {
+            return None;
+        }
+        let path = directory(key);
+        let ends = (1..path.len()).filter(|at| path[*at] == b'/');
+        let end = ends.take(LEVELS).last()?;
+        (end >= listed.len()).then(|| &path[..=end])
+    }
+
+    /// These prefixes and further ones, as far as there is room.
+    pub(crate) fn with<'a>(&self, more: impl IntoIterator<Item = &'a [u8]>) -> Self {
+        let mut names = self.names.clone();
+        for name in more {
+            if let Err(at) = names.binary_search_by(|known| known[..].cmp(name))
+                && names.len() < PREFIXES_MAX
+            {
+                names.insert(at, name.to_vec());
+            }
+        }
+        Prefixes::new(names)
+    }
+
     /// The number of the longest prefix that the key begins with.
     pub fn find(&self, key: &[u8]) -> usize {
         let Some(last) = self.names.last().filter(|_| self.names.len() > 1) else {
@@ -137,7 +163,7 @@ fn head(bytes: &[u8]) -> u64 {
 }
 
 /// Number of directories in a path. A leading `/` is none.
-fn level(path: &[u8]) -> usize {
+pub(crate) fn level(path: &[u8]) -> usize {
     let path = path.strip_prefix(b"/").unwrap_or(path);
     path.iter().filter(|byte| **byte == b'/').count()
 }
@@ -147,7 +173,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::census::directory;
 
     fn census(keys: &[(&str, u64)]) -> Census {
         let mut census = Census::default();
@@ -205,6 +230,26 @@ mod tests {
             "/prod/us/",
         ];
         assert_eq!(selected(&keys), expected);
+    }
+
+    #[test]
+    fn unlisted_prefix_of_a_key_has_at_most_two_levels() {
+        let prefixes = Prefixes::select(&census(&[("/a/b/1", 1)]));
+        for (key, expected) in [
+            ("/a/b/c/1", None),
+            ("/a/1", None),
+            ("/1", None),
+            ("plain", None),
+            ("/a/c/d/1", Some("/a/c/")),
+            ("/x/1", Some("/x/")),
+            ("x/y/z/1", Some("x/y/")),
+        ] {
+            let unlisted = prefixes.unlisted(key.as_bytes(), prefixes.find(key.as_bytes()));
+            assert_eq!(unlisted, expected.map(str::as_bytes), "{key}");
+        }
+        let many: Vec<_> = (0..100).map(|number| format!("/{number}/")).collect();
+        let full = prefixes.with(many.iter().map(|name| name.as_bytes()));
+        assert_eq!((full.len(), full.unlisted(b"/x/1", 0)), (PREFIXES_MAX, None));
     }
 
     #[test]

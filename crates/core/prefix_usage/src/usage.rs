@@ -1,11 +1,11 @@
 //! The figures of the last hour by prefix.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::AddAssign;
 use std::sync::Arc;
 
 use crate::census::{Census, Size};
-use crate::prefixes::Prefixes;
+use crate::prefixes::{LEVELS, Prefixes, level};
 
 /// Growth is that of the last hour.
 const HOUR_MS: u64 = 3_600_000;
@@ -59,13 +59,6 @@ pub struct Growth {
     pub period_ms: u64,
 }
 
-impl Growth {
-    /// The growth in an hour, if it continues.
-    pub fn bytes_per_hour(&self) -> i64 {
-        (i128::from(self.bytes) * i128::from(HOUR_MS) / i128::from(self.period_ms.max(1))) as i64
-    }
-}
-
 /// The activity by prefix at one time.
 struct Totals {
     at_ms: u64,
@@ -103,10 +96,7 @@ impl Usage {
 
     /// Adds a new census, which may change the prefixes.
     pub fn add_census(&mut self, now_ms: u64, mut census: Census) {
-        let prefixes = Prefixes::select(&census);
-        if prefixes != *self.prefixes {
-            self.select(prefixes);
-        }
+        self.select(Prefixes::select(&census).with(self.recently_written()));
         self.sizes = self.prefixes.sizes(&census);
         let newest = self.censuses.back().map(|(at_ms, _)| *at_ms);
         if newest.is_none_or(|at_ms| at_ms + KEPT_EVERY_MS <= now_ms) {
@@ -123,13 +113,43 @@ impl Usage {
         }
     }
 
+    /// The prefixes of the first levels that have writes in the period of the rates.
+    fn recently_written(&self) -> impl Iterator<Item = &[u8]> {
+        let writes =
+            |totals: Option<&Totals>, number: usize| totals.map(|totals| totals.by_prefix[number].writes);
+        let is_written =
+            move |number| writes(self.totals.front(), number) != writes(self.totals.back(), number);
+        let names = self.prefixes.names().enumerate();
+        names
+            .filter(move |(number, name)| level(name) <= LEVELS && is_written(*number))
+            .map(|(_, name)| name)
+    }
+
     /// Changes the prefixes, and assigns what was counted by the old ones.
     fn select(&mut self, prefixes: Prefixes) {
+        if prefixes == *self.prefixes {
+            return;
+        }
         let old = std::mem::replace(&mut self.prefixes, Arc::new(prefixes));
         for totals in &mut self.totals {
             totals.by_prefix = self.prefixes.reassign(&old, &totals.by_prefix);
         }
-        self.watchers = Vec::new();
+        self.sizes = self.prefixes.reassign(&old, &self.sizes);
+        self.watchers = self.prefixes.reassign(&old, &self.watchers);
+    }
+
+    /// Lists prefixes that were [unlisted](Prefixes::unlisted) when they were written to, and adds these writes.
+    pub fn add_unlisted(&mut self, now_ms: u64, writes: &BTreeMap<Vec<u8>, Activity>) {
+        if writes.is_empty() {
+            return;
+        }
+        self.select(self.prefixes.with(writes.keys().map(Vec::as_slice)));
+        let prefixes = self.prefixes.clone();
+        let mut activity = vec![Activity::default(); prefixes.len()];
+        for (name, written) in writes {
+            activity[prefixes.find(name)] += *written;
+        }
+        self.add_activity(now_ms, &prefixes, &activity);
     }
 
     /// Adds what was counted by `prefixes` since the last call, which may be outdated ones.
@@ -157,9 +177,9 @@ impl Usage {
         }
     }
 
-    /// Sets the number of watchers by prefix.
-    pub fn set_watchers(&mut self, watchers: Vec<u64>) {
-        self.watchers = watchers;
+    /// Sets the number of watchers by `prefixes`, which may be outdated ones.
+    pub fn set_watchers(&mut self, prefixes: &Prefixes, watchers: &[u64]) {
+        self.watchers = self.prefixes.reassign(prefixes, watchers);
     }
 
     /// The figures of all prefixes that have any, the largest ones first.
@@ -222,10 +242,10 @@ impl PrefixUsage {
 
 impl Prefixes {
     /// Assigns what was counted by other prefixes. What belonged to a prefix that was split stays with the rest of it.
-    fn reassign(&self, old: &Prefixes, activity: &[Activity]) -> Vec<Activity> {
-        let mut by_prefix = vec![Activity::default(); self.len()];
-        for (name, activity) in old.names().zip(activity) {
-            by_prefix[self.find(name)] += *activity;
+    fn reassign<T: AddAssign + Copy + Default>(&self, old: &Prefixes, counts: &[T]) -> Vec<T> {
+        let mut by_prefix = vec![T::default(); self.len()];
+        for (name, count) in old.names().zip(counts) {
+            by_prefix[self.find(name)] += *count;
         }
         by_prefix
     }
@@ -270,6 +290,38 @@ mod tests {
         );
         let grown = usage.grew_most(600_000).unwrap();
         assert_eq!(grown.prefix, b"/a/b/");
-        assert_eq!(grown.growth.unwrap().bytes_per_hour(), 18_000);
+        assert_eq!(grown.growth.unwrap().bytes, 3000);
+    }
+
+    #[test]
+    fn usage_lists_a_prefix_from_its_first_write_until_it_is_idle_and_empty() {
+        let mut usage = Usage::default();
+        let stored = || census(&[("/a/b/", 1, 1000)]);
+        let idle = |usage: &mut Usage, now_ms| usage.add_activity(now_ms, &Prefixes::default(), &[]);
+        let writes = |usage: &Usage| {
+            let report = usage.report(0).into_iter();
+            let row = |usage: PrefixUsage| {
+                (
+                    String::from_utf8(usage.prefix).unwrap(),
+                    usage.total.writes,
+                    usage.size.keys,
+                )
+            };
+            report.map(row).collect::<Vec<_>>()
+        };
+        usage.add_census(0, stored());
+        idle(&mut usage, 0);
+        let written = Activity {
+            writes: 7,
+            ..Activity::default()
+        };
+        usage.add_unlisted(2000, &[(b"/locks/".to_vec(), written)].into());
+        let expected = [("/a/b/".to_owned(), 0, 1), ("/locks/".to_owned(), 7, 0)];
+        assert_eq!(writes(&usage), expected);
+        usage.add_census(5000, stored());
+        assert_eq!(writes(&usage), expected);
+        idle(&mut usage, 40_000);
+        usage.add_census(40_000, stored());
+        assert!(usage.prefixes().names().all(|name| name != b"/locks/"));
     }
 }

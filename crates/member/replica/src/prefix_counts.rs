@@ -3,13 +3,14 @@
 //! Each thread counts in a place of its own, which [`PrefixCounts::collect`] empties. The census runs in the background
 //! and costs a fixed part of one core, however many keys there are.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metrics::Sharded;
 use mvcc::{Cursor, Mvcc, ReadError};
 use parking_lot::{Mutex, MutexGuard};
-use prefix_usage::{Activity, Census, PrefixUsage, Prefixes, Size, Usage, directory};
+use prefix_usage::{Activity, Census, PREFIXES_MAX, PrefixUsage, Prefixes, Size, Usage, directory};
 
 use crate::pacer::Pacer;
 use crate::replica::Replica;
@@ -33,6 +34,8 @@ pub struct ThreadCounts {
     prefixes: Arc<Prefixes>,
     /// Empty if nothing was counted.
     activity: Vec<Activity>,
+    /// Writes to prefixes that are not listed yet.
+    unlisted: BTreeMap<Vec<u8>, Activity>,
 }
 
 impl ThreadCounts {
@@ -45,7 +48,13 @@ impl ThreadCounts {
 
     /// Counts a change of a key, whose record has this many bytes.
     pub fn add_write(&mut self, key: &[u8], bytes: u32) {
-        let activity = self.of_prefix(self.prefixes.find(key));
+        let number = self.prefixes.find(key);
+        let activity = match self.prefixes.unlisted(key, number) {
+            Some(name) if self.unlisted.len() < PREFIXES_MAX => {
+                self.unlisted.entry(name.to_vec()).or_default()
+            }
+            _ => self.of_prefix(number),
+        };
         activity.writes += 1;
         activity.written_bytes += u64::from(bytes);
     }
@@ -81,10 +90,11 @@ impl PrefixCounts {
                 &mut *thread.lock(),
                 ThreadCounts {
                     prefixes: usage.prefixes().clone(),
-                    activity: Vec::new(),
+                    ..ThreadCounts::default()
                 },
             );
             usage.add_activity(now_ms, &counted.prefixes, &counted.activity);
+            usage.add_unlisted(now_ms, &counted.unlisted);
         }
     }
 
@@ -144,8 +154,12 @@ pub async fn count_prefixes(replica: Replica) {
             pause = pause.max(counted_at.elapsed() * CENSUS_PAUSE_FACTOR);
         }
         let prefixes = replica.prefix_counts.usage.lock().prefixes().clone();
-        if let Some(watchers) = replica.watches.count_by_prefix(prefixes).await {
-            replica.prefix_counts.usage.lock().set_watchers(watchers);
+        if let Some(watchers) = replica.watches.count_by_prefix(prefixes.clone()).await {
+            replica
+                .prefix_counts
+                .usage
+                .lock()
+                .set_watchers(&prefixes, &watchers);
         }
         tokio::time::sleep(pause).await;
     }

@@ -43,7 +43,7 @@ pub struct PrefixReport {
     pub reads_per_sec: f64,
     pub written_bytes_per_sec: f64,
     pub watchers: u64,
-    /// Missing in the first minute.
+    /// The change within the last hour, or since the start. It is not extrapolated. Missing in the first minute.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub growth_bytes_per_hour: Option<i64>,
 }
@@ -138,7 +138,7 @@ impl From<PrefixUsage> for PrefixReport {
             reads_per_sec: usage.reads_per_sec,
             written_bytes_per_sec: usage.written_bytes_per_sec,
             watchers: usage.watchers,
-            growth_bytes_per_hour: usage.growth.map(|growth| growth.bytes_per_hour()),
+            growth_bytes_per_hour: usage.growth.map(|growth| growth.bytes),
         }
     }
 }
@@ -201,5 +201,24 @@ impl MemberReport {
             archive: node.archiver.as_ref().map(|archiver| archiver.facts()),
             damage: crate::cluster::damage::notice(node),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prefix_usage::Growth;
+
+    use super::*;
+
+    #[test]
+    fn growth_of_a_prefix_is_not_extrapolated() {
+        let usage = PrefixUsage {
+            growth: Some(Growth {
+                bytes: 3 << 20,
+                period_ms: 125_000,
+            }),
+            ..PrefixUsage::default()
+        };
+        assert_eq!(PrefixReport::from(usage).growth_bytes_per_hour, Some(3 << 20));
     }
 }

@@ -412,3 +412,23 @@ async fn routes_take_a_certificate_for_a_user_only_for_insight_on_the_client_por
         assert_eq!(response.unwrap().status, "401 Unauthorized");
     }
 }
+
+#[tokio::test]
+async fn metrics_have_the_first_write_of_each_prefix_in_a_series_of_its_own() {
+    let member = Member::start(&["--auto-tls", "--peer-auto-tls"]).await;
+    // The first prefix has the byte 0xff, and the second the text for that byte.
+    for key in ["L/8vMQ==", "L1x4ZmYvMQ=="] {
+        member.call("kv/put", &format!(r#"{{"key":"{key}"}}"#)).await;
+    }
+    let are_counted = async || {
+        let metrics = text(&member.send(LOCAL, "GET", "/metrics", "").await);
+        let series = metrics
+            .lines()
+            .filter_map(|line| line.strip_prefix("keelson_prefix_writes_total"));
+        let mut series: Vec<_> = series.filter(|series| series.contains("xff")).collect();
+        series.sort_unstable();
+        let expected = [r#"{prefix="/\\x5cxff/"} 1"#, r#"{prefix="/\\xff/"} 1"#];
+        (series == expected).then_some(()).ok_or(format!("{series:?}"))
+    };
+    eventually("both writes are counted", are_counted).await.unwrap();
+}
