@@ -332,7 +332,8 @@ fn learners(facts: &Facts) -> Vec<Finding> {
             id: member.id,
             is_ready,
         };
-        (member.is_learner && member.status.is_some()).then_some((gravity, problem))
+        // A promotion needs a quorum.
+        (member.is_learner && member.status.is_some() && has_quorum(facts)).then_some((gravity, problem))
     })
 }
 

@@ -265,7 +265,14 @@ impl<M: MemberStatus> HttpEndpoints<M> {
         if endpoints.port != Port::Client {
             return endpoints.route(request).await;
         }
-        if let Some(refusal) = endpoints.request_checks.refuse_host(request) {
+        // A name that is added to `--host-whitelist` for the console must not lock out probes and `etcdctl top`.
+        let is_monitoring = matches!(
+            Route::of(request.uri.path()),
+            Some(Route::Health | Route::Checks | Route::Metrics | Route::Insight)
+        );
+        if !(is_monitoring && insight::host::is_known(request, &endpoints.config))
+            && let Some(refusal) = endpoints.request_checks.refuse_host(request)
+        {
             return refusal;
         }
         let mut response = match request.method {

@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use conformance::command::{etcdctl, run};
 use conformance::trial::{self, Trial};
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
@@ -20,6 +21,9 @@ pub fn trials() -> Vec<Trial> {
     let mut trials = vec![Trial::new("doctor_finds_the_leaders_of_two_clusters", |tools| {
         trial::runtime()?.block_on(examine_two_clusters(tools))
     })];
+    trials.push(Trial::new("doctor_advice_for_lost_members_works", |tools| {
+        trial::runtime()?.block_on(follow_advice(tools))
+    }));
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
         let name = |name: &str| format!("{name}_beside_{beside}");
         let each = [
@@ -193,4 +197,67 @@ async fn examine_two_clusters(tools: &Tools) -> Result<(), String> {
         &doctor(tools, &[&one, &other])?,
         &["two-leaders", "member-lists-differ"],
     )
+}
+
+/// Waits until doctor advises a command of this tool for a member that does not respond. Returns its arguments.
+async fn advised(tools: &Tools, server: &Server, tool: &str) -> Result<String, String> {
+    eventually("doctor gives advice", async || {
+        let text = doctor(tools, &[server])?;
+        let report: serde_json::Value = serde_json::from_str(&text).map_err(|_| text.clone())?;
+        let mut findings = report["findings"].as_array().into_iter().flatten();
+        let finding = findings.find(|finding| finding["id"] == "no-response");
+        let command = finding.and_then(|finding| finding["cure"].as_str()?.split_once(&format!(": {tool} ")));
+        command.map(|(_, arguments)| arguments.to_owned()).ok_or(text)
+    })
+    .await
+}
+
+/// Runs the commands that doctor prints: first with one member lost, then with two.
+async fn follow_advice(tools: &Tools) -> Result<(), String> {
+    let ours = tools.with_our_tools();
+    let mut members = Members::start(binaries(tools, 3)).await?;
+    members.etcdctl(&ours, 0, &["put", "before", "kept"]).await?;
+    wipe(&mut members.0[LAST])?;
+    let advice = advised(tools, &members.0[0], "etcdctl").await?;
+    let words: Vec<_> = advice.split(' ').collect();
+    // The lost member may have been the leader.
+    eventually("a write", async || {
+        members.etcdctl(&ours, 0, &["put", "elected", "1"]).await
+    })
+    .await?;
+    // The command waits for the start of the new member.
+    let address = members.0[0].address();
+    let start = async {
+        let is_added = async || {
+            contains(
+                &members.etcdctl(&ours, 0, &["member", "list"]).await?,
+                &["unstarted"],
+            )
+        };
+        eventually("the member is added again", is_added).await?;
+        members.0[LAST].launch().await
+    };
+    tokio::try_join!(etcdctl(&ours, address, &words), start)?;
+    contains(
+        &members.etcdctl(&ours, LAST, &["get", "before"]).await?,
+        &["kept"],
+    )?;
+
+    wipe(&mut members.0[1])?;
+    wipe(&mut members.0[LAST])?;
+    let advice = advised(tools, &members.0[0], "etcdutl").await?;
+    members.0[0].stop().await?;
+    let mut recovered = {
+        let ports = Ports::free();
+        Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?
+    };
+    let advice = advice
+        .replace("NAME", recovered.name())
+        .replace("PEER_URL", &recovered.peer_url())
+        .replace("NEW", &recovered.data_dir().to_string_lossy())
+        .replace("DIRECTORY...", &members.0[0].data_dir().to_string_lossy());
+    run(&ours.etcdutl, &advice.split(' ').collect::<Vec<_>>())?;
+    recovered.launch().await?;
+    let read = etcdctl(&ours, recovered.address(), &["get", "before"]).await?;
+    contains(&read, &["kept"])
 }

@@ -267,6 +267,22 @@ fn advice_without_a_quorum_needs_none() {
 }
 
 #[test]
+fn advice_promotes_no_learner_without_a_quorum() {
+    let mut facts = healthy();
+    (facts.members[1].status, facts.members[1].failure) = (None, Some("connection refused".into()));
+    facts.members[2].is_learner = true;
+    for status in facts
+        .members
+        .iter_mut()
+        .filter_map(|member| member.status.as_mut())
+    {
+        status.leader = 0;
+    }
+    let ids: Vec<_> = examine(&facts).iter().map(|finding| finding.id).collect();
+    assert_eq!(ids, ["no-response", "no-leader"]);
+}
+
+#[test]
 fn member_count_must_be_odd_without_learners() {
     assert_eq!(
         found(|facts, _| drop(facts.members.pop())),

@@ -82,7 +82,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             match (is_silent, has_quorum) {
                 (true, true) => MAY_BE_WAITING.to_owned(),
                 (true, false) => format!("{MAY_BE_WAITING}{WITHOUT_QUORUM}"),
-                (false, true) => "檢查它的程序與日誌。若機器已遺失，請移除該成員並加入新成員。".to_owned(),
+                (false, true) => format!("檢查它的程序與日誌。若它的資料已遺失，請執行：etcdctl member replace {member}"),
                 (false, false) => format!("檢查它的程序與日誌。{WITHOUT_QUORUM}"),
             },
         ),
@@ -262,9 +262,9 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
     [what, cause, cure]
 }
 
-const WITHOUT_QUORUM: &str = "啟動停止的成員。若多數成員已永久遺失，請停止其餘成員，並以它們的資料建立新叢集：etcdutl recover DIRECTORY... --data-dir=NEW";
+const WITHOUT_QUORUM: &str = "啟動停止的成員。若多數成員已永久遺失，請停止其餘成員，並以它們的資料建立新叢集：etcdutl recover DIRECTORY... --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
 const MAY_BE_WAITING: &str = "它可能正在等待其他成員或管理員：原因見其監控連接埠的 /health 與日誌。";
-const CHOOSE_HISTORY: &str = "選擇一份歷史。停止另一方的成員，移走它們的資料目錄後再啟動。若選定的一方未達多數，請停止所有成員並執行：etcdutl recover DIRECTORY --data-dir=NEW";
+const CHOOSE_HISTORY: &str = "選擇一份歷史。停止另一方的成員，移走它們的資料目錄後再啟動。若選定的一方未達多數，請停止所有成員並執行：etcdutl recover DIRECTORY --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
 
 const UNITS: [&str; 4] = ["秒", "分鐘", "小時", "天"];
 

@@ -97,9 +97,9 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             match (is_silent, has_quorum) {
                 (true, true) => MAY_BE_WAITING.to_owned(),
                 (true, false) => format!("{MAY_BE_WAITING} {WITHOUT_QUORUM}"),
-                (false, true) => "Look at its process and log. If the machine is lost, remove the member and add a \
-                                  new one."
-                    .to_owned(),
+                (false, true) => format!(
+                    "Look at its process and log. If its data is lost, run: etcdctl member replace {member}"
+                ),
                 (false, false) => format!("Look at its process and log. {WITHOUT_QUORUM}"),
             },
         ),
@@ -316,12 +316,13 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
 }
 
 const WITHOUT_QUORUM: &str = "Start the members that are down. If a majority is lost for good, stop the rest and \
-    make a new cluster from their data: etcdutl recover DIRECTORY... --data-dir=NEW";
+    make a new cluster from their data: etcdutl recover DIRECTORY... --data-dir=NEW --name=NAME \
+    --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
 const MAY_BE_WAITING: &str = "It may be waiting, for other members or for an operator: /health on its metrics port \
     and its log say why.";
 const CHOOSE_HISTORY: &str = "Choose one history. Stop the members of the other, move their data directories away \
     and start them again. If the chosen one has no quorum, stop all members and run: etcdutl recover DIRECTORY \
-    --data-dir=NEW";
+    --data-dir=NEW --name=NAME --initial-cluster=NAME=PEER_URL --initial-advertise-peer-urls=PEER_URL";
 
 const UNITS: [&str; 4] = ["seconds", "minutes", "hours", "days"];
 

@@ -5,7 +5,8 @@
 //!
 //! * If the host name of the page resolves to this server (DNS rebinding, CVE-2018-5702), the page could even
 //!   read the responses. With TLS, the certificate does not match the name. On plain ports,
-//!   `--host-whitelist` lists the names that requests may be for.
+//!   `--host-whitelist` lists the names that requests may be for. Health checks, metrics and `/keelson/insight` are also
+//!   served for hosts that [can't be another site's](crate::insight::host).
 //! * A page of another origin can't read responses, unless CORS headers allow it, but it could send requests
 //!   that change data (CVE-2018-1098). Browsers name the origin in all such requests, and the gateway rejects
 //!   origins that `--cors` does not allow. Other clients send no origin and are not restricted, whatever the
@@ -54,7 +55,7 @@ impl RequestChecks {
             "\netcd does not serve requests for this host name on a plain HTTP port, because a web page\n\
              could have made your browser send them (DNS rebinding, CVE-2018-5702).\n\n\
              To allow them, do one of these:\n\
-             - start etcd with --host-whitelist {host:?} (a comma-separated list)\n\
+             - add {host:?} to --host-whitelist (a comma-separated list of all names and addresses)\n\
              - use TLS\n\n"
         );
         Some(text(StatusCode::MISDIRECTED_REQUEST, body))

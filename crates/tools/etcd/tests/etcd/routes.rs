@@ -432,3 +432,31 @@ async fn metrics_have_the_first_write_of_each_prefix_in_a_series_of_its_own() {
     };
     eventually("both writes are counted", are_counted).await.unwrap();
 }
+
+#[tokio::test]
+async fn host_whitelist_for_the_console_keeps_health_at_the_own_url() {
+    let (binary, flag) = (
+        binaries::built().unwrap().join("etcd"),
+        "--host-whitelist=console.example",
+    );
+    let server = Server::start(&binary, &[flag.to_owned()]).await.unwrap();
+    let (client, metrics) = (server.ports.client, server.ports.metrics);
+    for (port, host, target, status) in [
+        (metrics, "console.example", "/console/keys", 400),
+        (metrics, "other.example", "/console/keys", 421),
+        (client, "127.0.0.1", "/health", 200),
+        (client, "localhost", "/readyz", 200),
+        (client, "127.0.0.1", "/metrics", 200),
+        (client, "127.0.0.1", "/keelson/insight", 200),
+        (client, "other.example", "/health", 421),
+        (client, "other.example", "/keelson/insight", 421),
+        (client, "127.0.0.1", "/v3/kv/range", 421),
+    ] {
+        let at = server.ports.at(port);
+        let (socket, header) = (TcpStream::connect(at).await.unwrap(), format!("Host: {host}\r\n"));
+        let response = http::exchange(socket, at, "GET", target, &header, "")
+            .await
+            .unwrap();
+        assert_eq!(response.status[..3], status.to_string(), "{host}{target}");
+    }
+}
