@@ -75,3 +75,20 @@ fn span(secs: i64, units: [&str; 4]) -> String {
     let index = fits.unwrap_or_default();
     format!("{} {}", secs / lengths[index], units[index])
 }
+
+#[cfg(test)]
+mod tests {
+    /// The console and the manual use the same terms.
+    #[test]
+    fn chinese_texts_have_one_term_for_leader_learner_and_member() {
+        for line in include_str!("texts/chinese.rs").lines() {
+            let mut texts = line.split('"').skip(1).step_by(2);
+            let has_other_term = |text: &str| {
+                ["leader", "learner", "節點"]
+                    .iter()
+                    .any(|term| text.contains(term))
+            };
+            assert!(!texts.any(has_other_term), "{line}");
+        }
+    }
+}

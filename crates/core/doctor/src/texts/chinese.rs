@@ -10,8 +10,8 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
     let member = members.join("、");
     let (what, cause, cure) = match problem {
         Problem::NoLeader { are_enough_up } => (
-            format!("{member} 沒有 leader"),
-            "運作中且能透過 2380 連接埠互通的成員未達多數。沒有 leader 就無法寫入，也無法線性一致讀取。"
+            format!("{member} 沒有領導者"),
+            "運作中且能透過 2380 連接埠互通的成員未達多數。沒有領導者就無法寫入，也無法線性一致讀取。"
                 .to_owned(),
             match are_enough_up {
                 true => "在所有成員之間開放 2380 連接埠，並查看它們的日誌。".to_owned(),
@@ -21,15 +21,15 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
         Problem::NoLogin { silent } => (
             "只檢查了指定端點上的成員".to_owned(),
             format!(
-                "列出成員需要登入，而登入需要 leader。{}",
+                "列出成員需要登入，而登入需要領導者。{}",
                 sentences(silent, |endpoint, why| format!("{endpoint} 沒有回應：{why}。"))
             ),
             "請在 --endpoints 列出所有成員。".to_owned(),
         ),
         Problem::TwoLeaders { term } => (
             match term {
-                Some(term) => format!("{member} 在任期 {term} 都是 leader"),
-                None => format!("{member} 是兩個不同叢集的 leader"),
+                Some(term) => format!("{member} 在任期 {term} 都是領導者"),
+                None => format!("{member} 是兩個不同叢集的領導者"),
             },
             "叢集被重新建立、備份只還原到部分成員，或 --endpoints 含有兩個叢集的伺服器。兩方各有自己的資料。".to_owned(),
             format!("檢查 --endpoints，並以 etcdctl endpoint status 比較兩方。{CHOOSE_HISTORY}"),
@@ -89,7 +89,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
         Problem::NeverStarted { id, is_learner, has_quorum } => (
             format!("成員 {id:x} 已加入，但從未啟動"),
             match is_learner {
-                true => "它是 learner，不投票，但無法再加入其他 learner。".to_owned(),
+                true => "它是學習者，不投票，但無法再加入其他學習者。".to_owned(),
                 false => "它仍計入多數，因此叢集能容忍的故障變少。".to_owned(),
             },
             match has_quorum {
@@ -159,7 +159,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
                 "{member} 的磁碟很慢：百分之一的同步需要 {:.0} 毫秒以上",
                 sync_p99_secs * 1000.0
             ),
-            "每次寫入都要等待同步。超過 10 毫秒寫入會變慢，超過 100 毫秒會更換 leader。".to_owned(),
+            "每次寫入都要等待同步。超過 10 毫秒寫入會變慢，超過 100 毫秒會更換領導者。".to_owned(),
             "使用沒有其他程式寫入的 SSD；--wal-dir 可讓日誌使用獨立的磁碟。".to_owned(),
         ),
         Problem::FewOpenFiles { max, open } => (
@@ -206,12 +206,12 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             "為所有成員設定 --auto-compaction-retention=1h，或定期執行 etcdctl compaction。".to_owned(),
         ),
         Problem::LearnerLeft { id, is_ready: true } => (
-            format!("{member} 仍是 learner"),
+            format!("{member} 仍是學習者"),
             "它已有全部資料但不投票，其他成員故障時沒有幫助。".to_owned(),
             format!("讓它投票：etcdctl member promote {id:x}"),
         ),
         Problem::LearnerLeft { id, is_ready: false } => (
-            format!("{member} 是 learner"),
+            format!("{member} 是學習者"),
             "它正在接收資料，尚未投票。".to_owned(),
             format!("資料跟上後執行：etcdctl member promote {id:x}"),
         ),
