@@ -16,6 +16,8 @@ pub const CTRL_Z: char = '\x1a';
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
     Char(char),
+    Enter,
+    Backspace,
     Up,
     Down,
     PageUp,
@@ -47,6 +49,8 @@ impl Key {
             KeyCode::Char(character) => Key::Char(character),
             KeyCode::Esc => Key::Char(ESC),
             KeyCode::Tab => Key::Char('\t'),
+            KeyCode::Enter => Key::Enter,
+            KeyCode::Backspace => Key::Backspace,
             KeyCode::Up => Key::Up,
             KeyCode::Down => Key::Down,
             KeyCode::PageUp => Key::PageUp,

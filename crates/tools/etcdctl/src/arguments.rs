@@ -593,6 +593,9 @@ pub struct Top {
     /// Sort tables by rate, size, latency, or name.
     #[arg(long, default_value = "rate")]
     pub sort: String,
+    /// Show only prefixes, callers and slow requests that contain this text.
+    #[arg(long, default_value = "")]
+    pub filter: String,
     /// Time between two reports.
     #[arg(long, default_value = "2s", value_parser = go::parse_duration)]
     pub interval: std::time::Duration,

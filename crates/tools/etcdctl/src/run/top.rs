@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::thread;
 
 use rustix::process::{Signal, getpid, kill_process};
-use terminal::{CTRL_C, CTRL_D, CTRL_Z, FullScreen, Key, Line, read_key};
+use terminal::{CTRL_C, CTRL_D, CTRL_Z, ESC, FullScreen, Key, Line, read_key};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{Receiver, channel};
 
@@ -44,18 +44,23 @@ pub async fn run(context: &Context, arguments: &Top) -> Result<(), Failure> {
         .ok_or_else(|| unknown_value("sort", format!("unknown sort key {}", arguments.sort)))?;
     let sampler = Sampler::new(context, arguments.interval).await?;
     match !arguments.once && context.is_simple() && terminal::is_interactive() {
-        true => draw(sampler, sort).await,
-        false => print(context, sampler, sort, arguments.once).await,
+        true => draw(sampler, sort, &arguments.filter).await,
+        false => print(context, sampler, sort, arguments).await,
     }
 }
 
 /// Prints reports, one after each interval or only one.
-async fn print(context: &Context, mut sampler: Sampler<'_>, sort: Sort, once: bool) -> Result<(), Failure> {
+async fn print(
+    context: &Context,
+    mut sampler: Sampler<'_>,
+    sort: Sort,
+    arguments: &Top,
+) -> Result<(), Failure> {
     loop {
         let mut report = sampler.next().await?;
         report.sort(sort);
-        context::print(printed(context, &report)?.as_bytes())?;
-        if once {
+        context::print(printed(context, &report.filtered(&arguments.filter))?.as_bytes())?;
+        if arguments.once {
             return Ok(());
         }
         if context.is_simple() {
@@ -83,12 +88,13 @@ fn printed(context: &Context, report: &Report) -> Result<String, Failure> {
 }
 
 /// Draws reports on the terminal until the user quits.
-async fn draw(sampler: Sampler<'_>, sort: Sort) -> Result<(), Failure> {
+async fn draw(sampler: Sampler<'_>, sort: Sort, filter: &str) -> Result<(), Failure> {
     // Every signal that would end the process only ends this function, which restores the terminal.
     let mut ends = pin!(end_signal()?);
     let mut resized = signal(SignalKind::window_change())?;
     let mut view = View {
         sort,
+        filter: filter.to_owned(),
         ..Default::default()
     };
     let (mut report, mut failure) = (Report::default(), Some("waiting for the first report".to_owned()));
@@ -98,7 +104,7 @@ async fn draw(sampler: Sampler<'_>, sort: Sort) -> Result<(), Failure> {
     loop {
         let (width, height) = terminal::size();
         report.sort(view.sort);
-        let mut lines = view::screen(&report, view, width, height);
+        let mut lines = view::screen(&report.filtered(&view.filter), &view, width, height);
         if let Some(failure) = &failure {
             lines[0] = Line::styled(failure, terminal::Style::Yellow);
         }
@@ -115,6 +121,7 @@ async fn draw(sampler: Sampler<'_>, sort: Sort) -> Result<(), Failure> {
                 next.set(sample(sampler));
             }
             key = keys.recv() => match key {
+                Some(Key::Char('q')) if view.is_typing => view.filter.push('q'),
                 None | Some(Key::Char('q' | CTRL_C | CTRL_D)) => return Ok(()),
                 Some(Key::Char(CTRL_Z)) => {
                     drop(screen);
@@ -136,17 +143,24 @@ async fn sample(mut sampler: Sampler<'_>) -> (Sampler<'_>, Result<Report, Failur
 fn press(view: &mut View, key: Key, height: usize) {
     let page = height / 2;
     match key {
+        Key::Enter => view.is_typing = false,
+        Key::Backspace if view.is_typing => _ = view.filter.pop(),
+        Key::Char(ESC) if view.is_typing || !view.filter.is_empty() => {
+            (view.is_typing, view.filter) = (false, String::new());
+        }
+        Key::Char(character) if view.is_typing && !character.is_control() => view.filter.push(character),
+        Key::Char('/') => (view.is_typing, view.offset) = (true, 0),
         Key::Char('s') => view.sort = view.sort.next(),
         Key::Char('p') => view.is_paused = !view.is_paused,
         Key::Char('\t') => (view.panel, view.offset) = (Panel::next(view.panel), 0),
-        Key::Char(terminal::ESC) => (view.panel, view.offset) = (None, 0),
+        Key::Char(ESC) => (view.panel, view.offset) = (None, 0),
         Key::Up => view.offset = view.offset.saturating_sub(1),
         Key::PageUp => view.offset = view.offset.saturating_sub(page),
         Key::Home => view.offset = 0,
         Key::Down => view.offset = view.offset.saturating_add(1),
         Key::PageDown => view.offset = view.offset.saturating_add(page),
         Key::End => view.offset = usize::MAX,
-        Key::Char(_) => {}
+        Key::Char(_) | Key::Backspace => {}
     }
 }
 

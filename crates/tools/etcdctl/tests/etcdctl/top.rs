@@ -119,3 +119,29 @@ fn top_follows_the_size_of_the_window() {
     controller.write_all(b"q").unwrap();
     assert!(child.wait().unwrap().success());
 }
+
+#[test]
+fn top_takes_a_filter_from_the_keyboard() {
+    let (_runtime, _server, endpoint) = crate::servers::server();
+    for key in ["/queue/1", "/web/1"] {
+        assert!(
+            crate::servers::output(&endpoint, &["put", key, "1"])
+                .status
+                .success()
+        );
+    }
+    let (mut controller, tty) = terminal();
+    resize(&controller, (100, 24));
+    let mut child = terminal::etcdctl(&tty, &[&endpoint, "top", "--interval=250ms"]);
+    read_until(&mut controller, "/web/");
+    controller.write_all(b"/qux\x7fe\r").unwrap();
+    read_until(&mut controller, "filter: que");
+    controller.write_all(b"q").unwrap();
+    assert!(child.wait().unwrap().success());
+    let printed = crate::servers::output(&endpoint, &["top", "--once", "--filter=que"]).stdout;
+    let printed = String::from_utf8(printed).unwrap();
+    assert!(
+        printed.contains("/queue/") && !printed.contains("/web/"),
+        "{printed}"
+    );
+}

@@ -28,6 +28,8 @@ pub struct MemberInsight {
     pub id: String,
     pub name: String,
     pub version: String,
+    /// Both servers report the same `version`.
+    pub server: Option<Server>,
     /// Unknown for members of etcd, and of Keelson before 0.3.0.
     pub keelson_version: Option<String>,
     /// The ID of the leader that this member follows.
@@ -48,6 +50,14 @@ pub struct MemberInsight {
     pub leases: Option<u64>,
 }
 
+/// The program that a member runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Server {
+    Go,
+    Keelson,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Prefix {
@@ -57,7 +67,7 @@ pub struct Prefix {
     pub writes_per_sec: f64,
     pub reads_per_sec: f64,
     pub watchers: u64,
-    /// Unknown in the first minute of a member.
+    /// The change within the last hour. Unknown in the first minute of a member.
     pub growth_bytes_per_hour: Option<f64>,
 }
 
@@ -85,8 +95,15 @@ impl Insight {
         let header = status.header.unwrap_or_default();
         let started = metrics.value("process_start_time_seconds");
         let syncs = "etcd_disk_wal_fsync_duration_seconds";
+        let label = |name, label| metrics.all(name).next().map(|sample| sample.label(label));
+        let runtime = label("etcd_server_go_version", "server_go_version");
         Self {
             member: MemberInsight {
+                server: runtime.map(|runtime| match runtime.contains("Keelson") {
+                    true => Server::Keelson,
+                    false => Server::Go,
+                }),
+                keelson_version: label("keelson_build_info", "version").map(str::to_owned),
                 id: format!("{:x}", header.member_id),
                 version: status.version.clone(),
                 leader: format!("{:x}", status.leader),
@@ -227,5 +244,19 @@ mod tests {
         let insight: Insight = serde_json::from_str(text).unwrap();
         assert_eq!((insight.member.name.as_str(), insight.requests.len()), ("a", 1));
         assert_eq!(insight.member.memory_bytes, None);
+    }
+
+    #[test]
+    fn top_tells_go_from_keelson_by_their_metrics() {
+        for (runtime, expected) in [
+            ("go1.25.1", Server::Go),
+            ("none (Keelson 0.1.0, Rust)", Server::Keelson),
+        ] {
+            let metrics = Metrics::parse(&format!(
+                "etcd_server_go_version{{server_go_version=\"{runtime}\"}} 1\n"
+            ));
+            let insight = Insight::from_metrics(&StatusResponse::default(), 0.0, &metrics, None);
+            assert_eq!(insight.member.server, Some(expected));
+        }
     }
 }

@@ -136,7 +136,10 @@ impl Report {
             }
         }
         for new in &insight.callers {
-            let is_same = |known: &&mut CallerRate| known.user == new.user && known.address == new.address;
+            let is_same = |known: &&mut CallerRate| {
+                (&known.user, &known.certificate, &known.address)
+                    == (&new.user, &new.certificate, &new.address)
+            };
             match self.callers.iter_mut().find(is_same) {
                 Some(known) => {
                     known.per_sec += new.per_sec;
@@ -178,6 +181,26 @@ impl Report {
             }
             Sort::Name => {}
         }
+    }
+
+    /// The report with only those prefixes, callers and slow requests in which a name contains this text.
+    pub fn filtered(&self, text: &str) -> Self {
+        let matches = |names: &[&String]| names.iter().any(|name| name.contains(text));
+        let mut report = self.clone();
+        report.prefixes.retain(|prefix| matches(&[&prefix.prefix]));
+        report
+            .callers
+            .retain(|caller| matches(&[&caller.user, &caller.certificate, &caller.address]));
+        report.slow.retain(|slow| {
+            matches(&[
+                &slow.method,
+                &slow.key,
+                &slow.user,
+                &slow.certificate,
+                &slow.address,
+            ])
+        });
+        report
     }
 
     /// Requests a second of the whole cluster.

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use hyper::StatusCode;
 use tokio::time::{Instant, sleep_until};
 
-use super::insight::{Insight, MemberInsight};
+use super::insight::{Insight, MemberInsight, Server};
 use super::report::Report;
 use crate::failure::Failure;
 use crate::run::context::Context;
@@ -151,7 +151,8 @@ impl<'a> Sampler<'a> {
         if !has_accounts && !is_partial && responding.status.leader != 0 {
             self.survey.refresh_token(endpoint).await;
         }
-        if let Some(insight) = insight {
+        if let Some(mut insight) = insight {
+            insight.member.server = Some(Server::Keelson);
             return Ok(Sampled {
                 insight,
                 has_accounts,

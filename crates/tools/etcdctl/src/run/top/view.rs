@@ -4,6 +4,7 @@ use doctor::insight::{CallerRate, SlowRequest};
 use terminal::{Line, Style, pad, pad_left};
 use types::print::size;
 
+use super::insight::Server;
 use super::report::{MemberReport, Report, Sort};
 
 /// A table of the report, which can fill the screen.
@@ -16,7 +17,7 @@ pub enum Panel {
 }
 
 /// The user's choice of tables and their order.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct View {
     pub sort: Sort,
     /// The table that fills the screen, or `None` for all.
@@ -24,6 +25,10 @@ pub struct View {
     /// The number of rows of this table above the visible ones.
     pub offset: usize,
     pub is_paused: bool,
+    /// See [`Report::filtered`].
+    pub filter: String,
+    /// Whether keys go to the filter.
+    pub is_typing: bool,
 }
 
 /// A column of a table: its title and its width. The first column takes what the others leave.
@@ -76,7 +81,7 @@ pub fn text(report: &Report, width: usize) -> Vec<Line> {
 }
 
 /// The screen for a terminal of this size. The last line shows the keys.
-pub fn screen(report: &Report, view: View, width: usize, height: usize) -> Vec<Line> {
+pub fn screen(report: &Report, view: &View, width: usize, height: usize) -> Vec<Line> {
     let mut lines = vec![summary(report)];
     lines.extend(members(report, width));
     // A large cluster must leave room for the rest.
@@ -130,9 +135,20 @@ fn summary(report: &Report) -> Line {
         true => line.with(&format!("{all} members, "), Style::Plain),
         false => line.with(&format!("{responding} of {all} members respond, "), Style::Red),
     };
-    match report.leader() {
+    let line = match report.leader() {
         Some(leader) => line.with(&format!("leader {}", leader.member.name), Style::Plain),
         None => line.with("no leader", Style::Red),
+    };
+    let running = |server| {
+        report
+            .members
+            .iter()
+            .filter(|member| member.member.server == Some(server))
+            .count()
+    };
+    match (running(Server::Keelson), running(Server::Go)) {
+        (0, _) | (_, 0) => line,
+        (_, go) => line.with(&format!(", {go} on Go"), Style::Yellow),
     }
 }
 
@@ -142,6 +158,7 @@ fn members(report: &Report, width: usize) -> Vec<Line> {
     let mut columns = vec![
         ("MEMBER", 0),
         ("STATE", 8),
+        ("SERVER", 7),
         ("VERSION", 7),
         ("LAG", 6),
         ("SYNC", 7),
@@ -149,7 +166,7 @@ fn members(report: &Report, width: usize) -> Vec<Line> {
         ("DATABASE", 8),
         ("QUOTA", 5),
     ];
-    if width >= 100 {
+    if width >= 105 {
         columns.extend([("CLIENTS", 7), ("WATCHES", 7), ("LEASES", 6), ("KEELSON", 7)]);
     }
     let first = first_width(&columns, width);
@@ -181,6 +198,9 @@ fn member_cells(report: &MemberReport) -> Vec<String> {
     };
     let count = |count: Option<u64>| count.map_or("-".to_owned(), |count| count.to_string());
     vec![
+        member
+            .server
+            .map_or("-".to_owned(), |server| format!("{server:?}")),
         member.version.clone(),
         report.lag.to_string(),
         duration(member.sync_p99_secs),
@@ -252,7 +272,7 @@ fn prefixes(report: &Report) -> Table {
             ("WRITES/S", 8),
             ("READS/S", 8),
             ("WATCHES", 7),
-            ("GROWTH/H", 8),
+            ("LAST HOUR", 9),
         ],
         rows: report.prefixes.iter().map(row).collect(),
         empty: "no keys",
@@ -262,7 +282,7 @@ fn prefixes(report: &Report) -> Table {
 fn callers(report: &Report) -> Table {
     let row = |caller: &CallerRate| {
         vec![
-            who(&caller.user, &caller.address),
+            who(&caller.user, &caller.certificate, &caller.address),
             rate(caller.per_sec),
             size(caller.bytes_per_sec.max(0.0) as u64),
         ]
@@ -281,7 +301,7 @@ fn slow(report: &Report) -> Table {
         vec![
             format!("{} {}", slow.method, slow.key),
             duration(Some(slow.took_secs)),
-            who(&slow.user, &slow.address),
+            who(&slow.user, &slow.certificate, &slow.address),
             time.to_owned(),
         ]
     };
@@ -292,11 +312,17 @@ fn slow(report: &Report) -> Table {
     }
 }
 
-fn who(user: &str, address: &str) -> String {
-    match user {
-        "" => address.to_owned(),
-        user => format!("{user} {address}"),
-    }
+/// The name of a certificate is in parentheses, unless it is the user's.
+fn who(user: &str, certificate: &str, address: &str) -> String {
+    let certificate = match certificate.is_empty() || certificate == user {
+        true => String::new(),
+        false => format!("({certificate})"),
+    };
+    let parts = [user, &certificate, address].into_iter();
+    parts
+        .filter(|part| !part.is_empty())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 impl Table {
@@ -350,10 +376,17 @@ fn pad_short(text: &str, width: usize) -> String {
     }
 }
 
-fn footer(report: &Report, view: View) -> Line {
+fn footer(report: &Report, view: &View) -> Line {
+    if view.is_typing {
+        return Line::plain(&format!("/{}_", view.filter)).with("  enter keep  esc clear", Style::Dim);
+    }
     let keys = format!(
-        "q quit  s sort: {}  tab {}  arrows scroll  p {}",
+        "q quit  s sort: {}  / {}  tab {}  arrows scroll  p {}",
         view.sort.name(),
+        match view.filter.as_str() {
+            "" => "filter".to_owned(),
+            filter => format!("filter: {filter}"),
+        },
         if view.panel.is_some() {
             "next table"
         } else {
@@ -362,8 +395,9 @@ fn footer(report: &Report, view: View) -> Line {
         if view.is_paused { "go on" } else { "pause" },
     );
     match &report.hint {
+        // The hint comes first, because a narrow terminal has no room for both.
         Some(hint) if view.panel.is_none() => {
-            Line::styled(&format!("{keys}  "), Style::Dim).with(hint, Style::Yellow)
+            Line::styled(hint, Style::Yellow).with(&format!("  {keys}"), Style::Dim)
         }
         _ => Line::styled(&keys, Style::Dim),
     }

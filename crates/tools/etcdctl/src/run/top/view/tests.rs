@@ -10,6 +10,7 @@ fn report() -> Report {
             id: number.to_string(),
             name: format!("etcd{number}"),
             version: "3.7.1".into(),
+            server: Some(Server::Keelson),
             leader: "1".into(),
             db_size: 500_000_000,
             quota: 2_000_000_000,
@@ -71,7 +72,7 @@ fn shown(lines: &[Line], width: usize) -> Vec<String> {
 
 #[test]
 fn top_fits_on_a_small_terminal() {
-    let screen = shown(&screen(&report(), View::default(), 80, 24), 200);
+    let screen = shown(&screen(&report(), &View::default(), 80, 24), 200);
     assert_eq!(screen.len(), 24);
     assert!(
         screen.iter().all(|line| terminal::display_width(line) <= 80),
@@ -81,10 +82,10 @@ fn top_fits_on_a_small_terminal() {
         screen[..5],
         [
             "etcdctl top  1200 requests/s, revision 0, 2 of 3 members respond, leader etcd1",
-            "MEMBER                    STATE    VERSION    LAG    SYNC  MEMORY DATABASE QUOTA",
-            "etcd1                     leader     3.7.1      0  1.8 ms   45 MB   500 MB   25%",
-            "etcd2                     follower   3.7.1      0  1.8 ms   45 MB   500 MB   25%",
-            "etcd3                     down      connection refused",
+            "MEMBER            STATE     SERVER VERSION    LAG    SYNC  MEMORY DATABASE QUOTA",
+            "etcd1             leader   Keelson   3.7.1      0  1.8 ms   45 MB   500 MB   25%",
+            "etcd2             follower Keelson   3.7.1      0  1.8 ms   45 MB   500 MB   25%",
+            "etcd3             down      connection refused",
         ]
     );
     for title in ["REQUESTS", "PREFIXES", "USERS AND ADDRESSES", "SLOWEST REQUESTS"] {
@@ -107,7 +108,7 @@ fn top_draws_something_on_every_size() {
                 offset: 1000,
                 ..Default::default()
             };
-            let lines = screen(&report(), view, width, height);
+            let lines = screen(&report(), &view, width, height);
             assert!(lines.len() <= height.max(4), "{width}x{height}: {}", lines.len());
         }
     }
@@ -120,7 +121,7 @@ fn top_scrolls_one_table_up_to_its_last_row() {
         offset: 1000,
         ..Default::default()
     };
-    let screen = shown(&screen(&report(), view, 80, 24), 80);
+    let screen = shown(&screen(&report(), &view, 80, 24), 80);
     assert!(screen[22].starts_with("/registry/39/"), "{screen:#?}");
     let panels: Vec<_> = std::iter::successors(Some(None), |panel| Some(Panel::next(*panel)))
         .take(6)
@@ -146,5 +147,30 @@ fn figures_are_short() {
     assert_eq!(
         [0.0, 1.25, 120.4, 150_000.0].map(rate),
         ["0", "1.2", "120", "150k"]
+    );
+}
+
+#[test]
+fn top_shows_how_far_a_migration_is() {
+    let mut report = report();
+    report.members.pop();
+    report.members[1].member.server = Some(Server::Go);
+    let screen = shown(&screen(&report, &View::default(), 80, 24), 80);
+    assert!(screen[0].ends_with("leader etcd1, 1 on Go"), "{screen:#?}");
+    assert!(
+        screen[2].contains(" Keelson ") && screen[3].contains(" Go "),
+        "{screen:#?}"
+    );
+}
+
+#[test]
+fn top_filter_selects_prefixes_callers_and_slow_requests() {
+    let rows = |filter| {
+        let report = report().filtered(filter);
+        (report.prefixes.len(), report.callers.len(), report.slow.len())
+    };
+    assert_eq!(
+        ["", "/registry/3", "laptop", "Range"].map(rows),
+        [(40, 1, 1), (11, 0, 0), (0, 1, 0), (0, 0, 1)]
     );
 }
