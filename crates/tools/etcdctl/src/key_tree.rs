@@ -56,6 +56,14 @@ impl KeyTree {
         self.root.add(&parts(below, separator, self.depth), bytes);
     }
 
+    /// Like [`add`](Self::add), but a separator right after the prefix is no level of its own. Otherwise the first
+    /// level of keys such as `/a/b` would be only `/`.
+    pub fn add_from_first_name(&mut self, key: &[u8], separator: &[u8], bytes: u64) {
+        let below = &key[self.prefix.len()..];
+        let depth = self.depth + usize::from(self.depth > 0 && below.starts_with(separator));
+        self.root.add(&parts(below, separator, depth), bytes);
+    }
+
     /// The usage of each leaf of the tree, the largest first, and then the total.
     pub fn usages(self) -> Vec<Usage> {
         let mut usages = Vec::new();

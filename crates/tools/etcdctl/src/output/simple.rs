@@ -220,7 +220,8 @@ impl Out {
 
     fn usage(&mut self, usage: &Usage) {
         let (size, name) = (lines::size(usage.bytes), usage.name(self.style.hex));
-        line!(self, "{size:>8} {:>10} keys  {name}", usage.keys);
+        let unit = if usage.keys == 1 { "key " } else { "keys" };
+        line!(self, "{size:>8} {:>10} {unit}  {name}", usage.keys);
     }
 
     /// Prints only healthy endpoints; the others are reported on standard error.

@@ -1,6 +1,5 @@
 //! The commands `ls`, `tree` and `du`, which etcd's etcdctl lacks.
 
-use client::Client;
 use past::Selection;
 use proto::etcdserverpb::RangeResponse;
 use proto::mvccpb::KeyValue;
@@ -62,25 +61,6 @@ fn prefix(words: &[std::ffi::OsString]) -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// Reads all keys with a prefix into a tree.
-async fn read_tree(
-    client: &Client,
-    prefix: &[u8],
-    separator: &str,
-    depth: usize,
-    keys_only: bool,
-) -> Result<KeyTree, Failure> {
-    let mut root = KeyTree::new(prefix, depth);
-    let mut pages = Pages::new(client, ranges::under(prefix), 0, keys_only);
-    while let Some(page) = pages.next().await? {
-        for pair in page.kvs {
-            let bytes = (pair.key.len() + pair.value.len()) as u64;
-            root.add(&pair.key, separator.as_bytes(), bytes);
-        }
-    }
-    Ok(root)
-}
-
 pub async fn tree(context: &Context, tree: &Tree) -> Result<(), Failure> {
     let prefix = prefix(&tree.words)?;
     let state = moments::state(context, &Selection::prefix(&prefix), &tree.past, tree.rev).await?;
@@ -97,6 +77,13 @@ pub async fn tree(context: &Context, tree: &Tree) -> Result<(), Failure> {
 pub async fn du(context: &Context, du: &Du) -> Result<(), Failure> {
     let prefix = prefix(&du.words)?;
     let client = context.connect().await?;
-    let root = read_tree(&client, &prefix, &du.separator, du.depth.max(1) as usize, false).await?;
+    let mut root = KeyTree::new(&prefix, du.depth.max(1) as usize);
+    let mut pages = Pages::new(&client, ranges::under(&prefix), 0, false);
+    while let Some(page) = pages.next().await? {
+        for pair in page.kvs {
+            let bytes = (pair.key.len() + pair.value.len()) as u64;
+            root.add_from_first_name(&pair.key, du.separator.as_bytes(), bytes);
+        }
+    }
     context.show(&Output::Usage(root.usages()))
 }

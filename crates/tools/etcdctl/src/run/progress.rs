@@ -87,6 +87,7 @@ impl Progress {
     fn line(&self, after: Duration) -> String {
         let amount = |amount| match self.unit {
             Unit::Bytes => print::size(amount),
+            Unit::Keys if amount == 1 => "1 key".to_owned(),
             Unit::Keys => format!("{amount} keys"),
             Unit::Seconds => format!("{amount}s"),
         };
