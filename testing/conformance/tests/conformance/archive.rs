@@ -101,6 +101,7 @@ impl Place {
     /// Makes a server use the archive from its next start on.
     fn add_to(&self, server: &mut Server) {
         self.flags().into_iter().for_each(|flag| server.add_flag(flag));
+        server.add_flag("--bcrypt-cost=4".to_owned());
         self.variables
             .iter()
             .for_each(|(name, value)| server.set_variable(name, value));

@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 
 use conformance::cluster::namespaces::Namespaces;
 use conformance::trial::{self, TrialError};
@@ -47,6 +48,9 @@ pub fn with_bucket(
     let has_weed = Command::new("weed").arg("version").output().is_ok();
     expect(has_weed, "SeaweedFS (weed) is not installed").map_err(TrialError::Unsupported)?;
     Namespaces::check_support().map_err(TrialError::Unsupported)?;
+    // SeaweedFS also listens on files in /tmp, which are named after its ports.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
     Ok(Namespaces::run(|_| {
         trial::runtime()?.block_on(serve(tools, work))
     })?)
@@ -72,7 +76,7 @@ async fn serve(
     weed.args(
         "server -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.volumeSizeLimitMB=64 -volume.max=100 -s3".split(' '),
     );
-    weed.args(["-dir=.", "-s3.config=users.json"])
+    weed.args(["-master.peers=none", "-dir=.", "-s3.config=users.json"])
         .current_dir(place.dir.path());
     let _weed = weed
         .stdout(Stdio::null())
