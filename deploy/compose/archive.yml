@@ -16,7 +16,6 @@ x-archive: &archive
     AWS_SECRET_ACCESS_KEY:
     AWS_REGION:
     AWS_ENDPOINT_URL:
-    AWS_ALLOW_HTTP:
 
 services:
   etcd1: *archive

@@ -54,7 +54,7 @@ impl Cluster {
         let Some(archiver) = process.archiver.as_mut().filter(|it| it.marked_secs < now.secs) else {
             return;
         };
-        archiver.marked_secs = now.secs;
+        (archiver.marked_secs, *self.bucket.secs.lock()) = (now.secs, now.secs);
         let (store, commit) = (&process.data.store, process.data.store.appended());
         let is_current = commit.applied_index >= self.log.committed().len() as u64;
         if is_current {
@@ -84,13 +84,14 @@ impl Cluster {
             catch_up: &|| is_current,
             is_connected: &|other| self.hosts.get(&other).is_some_and(|host| host.process.is_some()),
             proceed: &|| true,
+            clock: &|| now,
         };
-        let mut result = archiver.uploader.lock().step(&member, now);
+        let mut result = archiver.uploader.lock().step(&member);
         if checks {
-            let check = archiver.upkeep.check(&member, &archiver.uploader, now);
+            let check = archiver.upkeep.check(&member, &archiver.uploader);
             result = result.and(check.map(|check| assert_eq!(check.failure, "", "the check by {id}")));
         } else if keeps_up {
-            result = result.and(archiver.upkeep.step(&member, &archiver.uploader, now).map(drop));
+            result = result.and(archiver.upkeep.step(&member, &archiver.uploader).map(drop));
         }
         // The disk's faults end the process in its other loops.
         let is_expected = matches!(

@@ -167,8 +167,8 @@ impl Archiver {
     pub fn check(&self, node: &Node, runtime: &Handle) -> Result<ArchiveCheck, Error> {
         let (history, opened) = (self.history()?, self.open()?);
         let mut upkeep = opened.upkeep.lock();
-        let check = self.as_member(node, runtime, true, |member, now| {
-            upkeep.check(member, &opened.uploader, now)
+        let check = self.as_member(node, runtime, true, |member| {
+            upkeep.check(member, &opened.uploader)
         })?;
         let summary = history.summary()?;
         self.state.lock().summary = summary;
@@ -194,9 +194,9 @@ impl Archiver {
         let mut is_last = false;
         loop {
             self.state.lock().behind_since.get_or_insert_with(Instant::now);
-            let step = |member: &Member<'_>, now| {
+            let step = |member: &Member<'_>| {
                 let mut uploader = self.open()?.uploader.lock();
-                uploader.step(member, now).map(|()| uploader.archived())
+                uploader.step(member).map(|()| uploader.archived())
             };
             let result = self.as_member(node, runtime, false, step);
             let mut state = self.state.lock();
@@ -221,7 +221,7 @@ impl Archiver {
             let Some(opened) = self.opened.get() else {
                 continue;
             };
-            let step = |member: &Member<'_>, now| opened.upkeep.lock().step(member, &opened.uploader, now);
+            let step = |member: &Member<'_>| opened.upkeep.lock().step(member, &opened.uploader);
             if let Some(result) = self.as_member(node, runtime, true, step).transpose() {
                 let mut state = self.state.lock();
                 let result = result.map(|summary| state.summary = summary);
@@ -249,7 +249,7 @@ impl Archiver {
         node: &Node,
         runtime: &Handle,
         is_long: bool,
-        work: impl FnOnce(&Member<'_>, Now) -> Result<T, Error>,
+        work: impl FnOnce(&Member<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let is_own_alarm = |it: &proto::etcdserverpb::AlarmMember| {
             it.member_id == node.id.0 && it.alarm() == AlarmType::Corrupt
@@ -286,14 +286,12 @@ impl Archiver {
             },
             is_connected: &|id| node.peers.active_since(MemberId(id)).is_some(),
             proceed: &proceed,
-        };
-        work(
-            &member,
-            Now {
+            clock: &|| Now {
                 secs: moment::secs(SystemTime::now()),
                 uptime: node.started.elapsed(),
             },
-        )
+        };
+        work(&member)
     }
 }
 

@@ -107,6 +107,7 @@ impl Bucket for Objects {
             let listed = objects.map_ok(|object| Listed {
                 name: object.location.into(),
                 bytes: object.size,
+                secs: object.last_modified.timestamp(),
             });
             listed.try_collect().await
         })
@@ -163,13 +164,8 @@ mod tests {
             assert_eq!(bucket.create(name, is_new.to_string().into()), Ok(is_new));
         }
         assert_eq!(bucket.get("a/b/2"), Ok(Some("true".into())));
-        assert_eq!(
-            bucket.list("a", "a/b/1"),
-            Ok(vec![Listed {
-                name: "a/b/2".into(),
-                bytes: 4
-            }])
-        );
+        let listed = bucket.list("a", "a/b/1").unwrap();
+        assert!(matches!(&listed[..], [Listed { name, bytes: 4, secs: 1.. }] if name == "a/b/2"));
         assert_eq!(bucket.remove(&["c".into(), "d".into()]), Ok(()));
         assert_eq!(
             (bucket.get("c"), bucket.top_level()),

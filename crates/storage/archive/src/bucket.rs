@@ -26,6 +26,8 @@ pub trait Bucket: Send + Sync {
 pub struct Listed {
     pub name: String,
     pub bytes: u64,
+    /// When it was written, by the clock of the storage.
+    pub secs: i64,
 }
 
 /// The fate of a request to a [`MemoryBucket`].
@@ -40,6 +42,9 @@ pub enum Fault {
 #[derive(Default)]
 pub struct MemoryBucket {
     pub objects: Mutex<BTreeMap<String, Bytes>>,
+    /// The clock of the storage.
+    pub secs: Mutex<i64>,
+    written_secs: Mutex<BTreeMap<String, i64>>,
     /// For the next requests. Later ones succeed. So do reads, whose order depends on threads.
     pub faults: Mutex<VecDeque<Fault>>,
 }
@@ -57,7 +62,14 @@ impl MemoryBucket {
 impl Bucket for MemoryBucket {
     fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
         self.request(|objects, _| {
-            !objects.contains_key(name) && objects.insert(name.to_owned(), content).is_none()
+            let is_new = !objects.contains_key(name);
+            if is_new {
+                objects.insert(name.to_owned(), content);
+                self.written_secs
+                    .lock()
+                    .insert(name.to_owned(), *self.secs.lock());
+            }
+            is_new
         })
     }
 
@@ -75,6 +87,7 @@ impl Bucket for MemoryBucket {
                 .map(|(name, content)| Listed {
                     name: name.clone(),
                     bytes: content.len() as u64,
+                    secs: self.written_secs.lock().get(name).copied().unwrap_or(0),
                 })
                 .collect()
         })

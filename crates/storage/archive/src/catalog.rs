@@ -36,6 +36,8 @@ pub(crate) struct Base {
     pub parts: BTreeMap<u32, u64>,
     /// `None` while it is being written or removed.
     pub last_part: Option<u32>,
+    /// When its newest part was written, by the clock of the storage.
+    pub written_secs: i64,
 }
 
 /// The result of a check.
@@ -54,6 +56,8 @@ pub(crate) struct Catalog {
     pub checks: Vec<CheckName>,
     pub bytes: u64,
     pub objects: u64,
+    /// When the newest object was written, by the clock of the storage.
+    pub written_secs: i64,
 }
 
 impl Changes {
@@ -157,7 +161,8 @@ impl Catalog {
     /// The names begin with the history's directory.
     pub fn of(listed: &[Listed]) -> Catalog {
         let (mut catalog, mut bases) = (Catalog::default(), BTreeMap::new());
-        for Listed { name, bytes } in listed {
+        for Listed { name, bytes, secs } in listed {
+            catalog.written_secs = catalog.written_secs.max(*secs);
             (catalog.bytes, catalog.objects) = (catalog.bytes + bytes, catalog.objects + 1);
             match name.split('/').collect::<Vec<_>>()[1..] {
                 ["changes", level, name] => catalog.changes.extend(Changes::parse(level, name, *bytes)),
@@ -172,7 +177,9 @@ impl Catalog {
                         name,
                         parts: BTreeMap::new(),
                         last_part: None,
+                        written_secs: 0,
                     });
+                    base.written_secs = base.written_secs.max(*secs);
                     base.parts.insert(number, *bytes);
                     base.last_part = part.ends_with(LAST).then_some(number).or(base.last_part);
                 }
@@ -258,6 +265,7 @@ mod tests {
         let catalog = Catalog::of(&names.map(|name| Listed {
             name: format!("h/{name}"),
             bytes: 1,
+            secs: 0,
         }));
         let following: Vec<_> = catalog.following(1).map(|it| it.to_string()).collect();
         assert_eq!(following, names[3..5]);

@@ -41,6 +41,11 @@ pub enum Error {
     OtherHistory(String),
     #[error("the archive cannot restore {wanted}; {}", describe(nearest))]
     Outside { wanted: String, nearest: Nearest },
+    #[error(
+        "a member's clock was set back from {} to {}, so the times between are not known; give a revision instead",
+        moment::format(*last), moment::format(*first)
+    )]
+    RepeatedTime { first: i64, last: i64 },
     /// The store of the member, or a temporary one.
     #[error("{0}")]
     Store(String),

@@ -56,6 +56,20 @@ pub(crate) struct Position {
     /// The member that has written the section.
     #[prost(fixed64, tag = "8")]
     pub uploader: u64,
+    #[prost(message, optional, tag = "9")]
+    pub repeated: Option<RepeatedTimes>,
+}
+
+/// The seconds that the marks may have twice, because a clock was set back.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct RepeatedTimes {
+    /// The last section in which that has happened.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    #[prost(int64, tag = "2")]
+    pub first: i64,
+    #[prost(int64, tag = "3")]
+    pub last: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

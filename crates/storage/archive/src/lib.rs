@@ -15,7 +15,7 @@
 //! * an object is removed only after those that take its place were read back;
 //! * other histories than a member's own are never changed.
 //!
-//! All calls block. Time is an argument, and the network is behind [`Bucket`].
+//! All calls block. The clock is behind [`Member`], and the network behind [`Bucket`].
 
 mod bucket;
 mod catalog;
@@ -94,11 +94,11 @@ impl Archive {
             });
         }
         let newest = histories.pop().ok_or(Error::Empty)?;
-        let Some(older) = histories.pop() else {
+        // An older one may be unreadable because its key was replaced.
+        let end_of = |older: &History| older.head().ok().flatten().map_or(0, |head| head.secs);
+        let Some(end) = histories.iter().map(end_of).max() else {
             return Ok(newest);
         };
-        // The older one may be unreadable because its key was replaced.
-        let end = older.head().ok().flatten().map_or(0, |head| head.secs);
         match newest
             .catalog()?
             .bases

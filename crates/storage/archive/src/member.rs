@@ -25,6 +25,7 @@ pub struct Member<'a> {
     pub is_connected: &'a dyn Fn(u64) -> bool,
     /// Called between the steps of long work. It may pause, and returns false to end the work.
     pub proceed: &'a dyn Fn() -> bool,
+    pub clock: &'a dyn Fn() -> Now,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +72,10 @@ impl Settings {
 impl Member<'_> {
     pub(crate) fn snapshot(&self) -> Result<Snapshot, Error> {
         self.store.snapshot().map_err(Error::of_store)
+    }
+
+    pub(crate) fn now(&self) -> Now {
+        (self.clock)()
     }
 
     pub(crate) fn step(&self) -> Result<(), Error> {

@@ -48,6 +48,20 @@ impl History {
             let wrong_key = problems.iter().find(|it| !it.is_damage());
             wrong_key.cloned().unwrap_or_else(|| target.outside(&spans))
         };
+        if let Target::Time(secs) = target
+            && let Some(repeated) = self
+                .head_of(&catalog)
+                .ok()
+                .flatten()
+                .and_then(|head| head.repeated)
+            && (repeated.first..=repeated.last).contains(&secs)
+            && spans[0].bases[0].name.sequence <= repeated.sequence
+        {
+            return Err(Error::RepeatedTime {
+                first: repeated.first,
+                last: repeated.last,
+            });
+        }
         let target = match target {
             // Restoring less than the archive has must be the caller's decision.
             Target::Latest if newest.last_sequence < catalog.last_sequence() => return Err(outside(target)),

@@ -5,11 +5,11 @@ use proto::keelson::v1::Mark;
 use store::{Changes, Snapshot};
 use types::{Index, Revision};
 
-use crate::format::{Event, Kind, LastChange, Position, Section, all_rows, rows_of};
-use crate::{Error, Member, Now};
+use crate::format::{Event, Kind, LastChange, Position, RepeatedTimes, Section, all_rows, rows_of};
+use crate::{Error, Member};
 
 /// A last mark that is further in the future shows that a clock was wrong.
-const CLOCK_SKEW_MAX_SECS: i64 = 60;
+pub(crate) const CLOCK_SKEW_MAX_SECS: i64 = 60;
 
 /// An event that is not a change. It follows the changes of `revision`.
 struct Placed {
@@ -19,7 +19,7 @@ struct Placed {
 }
 
 /// Whether the member has something that the archive lacks. Reads no files.
-pub(crate) fn has_news(member: &Member<'_>, head: &Position, now: Now) -> bool {
+pub(crate) fn has_news(member: &Member<'_>, head: &Position) -> bool {
     let commit = member.store.appended();
     let has_rows = || {
         member
@@ -30,7 +30,7 @@ pub(crate) fn has_news(member: &Member<'_>, head: &Position, now: Now) -> bool {
     head.gap == 0
         || commit.revision > head.revision
         || commit.applied_index > head.index && has_rows()
-        || !head.is_timed && !marks(member, head, now).is_empty()
+        || !head.is_timed && !marks(member, head).is_empty()
 }
 
 /// The section after `head`, which the snapshot must include. It is a gap if the store no longer has the next changes.
@@ -39,7 +39,6 @@ pub(crate) fn next_section(
     snapshot: &Snapshot,
     head: &Position,
     bytes_max: usize,
-    now: Now,
 ) -> Result<Section, Error> {
     let to = Position {
         sequence: head.sequence + 1,
@@ -52,14 +51,14 @@ pub(crate) fn next_section(
         ..Section::default()
     };
     match snapshot.all_changes_from(head.next()).filter(|_| head.gap > 0) {
-        Some(changes) => section.fill(member, snapshot, changes, bytes_max, now)?,
-        None => section.skip_to(snapshot, now)?,
+        Some(changes) => section.fill(member, snapshot, changes, bytes_max)?,
+        None => section.skip_to(snapshot, member.now().secs)?,
     }
     Ok(section)
 }
 
 impl Section {
-    fn skip_to(&mut self, snapshot: &Snapshot, now: Now) -> Result<(), Error> {
+    fn skip_to(&mut self, snapshot: &Snapshot, secs: i64) -> Result<(), Error> {
         let commit = snapshot.commit();
         let last = snapshot.changes_from(Revision::new(commit.revision, 0)).last();
         self.to = Position {
@@ -71,11 +70,23 @@ impl Section {
                 .map_err(Error::of_store)?
                 .as_ref()
                 .map(LastChange::from),
-            secs: now.secs,
             is_timed: false,
             ..self.to
         };
+        self.set_time(secs);
         Ok(())
+    }
+
+    fn set_time(&mut self, secs: i64) {
+        let before = std::mem::replace(&mut self.to.secs, secs);
+        if before > secs + CLOCK_SKEW_MAX_SECS {
+            let earlier = self.to.repeated;
+            self.to.repeated = Some(RepeatedTimes {
+                sequence: self.to.sequence,
+                first: earlier.map_or(secs, |it| it.first.min(secs)),
+                last: earlier.map_or(before, |it| it.last.max(before)),
+            });
+        }
     }
 
     fn fill(
@@ -84,10 +95,9 @@ impl Section {
         snapshot: &Snapshot,
         changes: Changes<'_>,
         bytes_max: usize,
-        now: Now,
     ) -> Result<(), Error> {
         let commit = snapshot.commit();
-        let (placed, has_each_row) = rows_and_marks(member, snapshot, &self.from, now);
+        let (placed, has_each_row) = rows_and_marks(member, snapshot, &self.from);
         let mut placed = placed.into_iter().peekable();
         let mut bytes = 0;
         for change in changes {
@@ -115,7 +125,7 @@ impl Section {
     fn push(&mut self, kind: Kind) {
         self.to.is_timed = matches!(kind, Kind::Mark(_));
         if let Kind::Mark(mark) = &kind {
-            self.to.secs = mark.secs;
+            self.set_time(mark.secs);
         }
         self.events.push(kind.into());
     }
@@ -123,12 +133,7 @@ impl Section {
 
 /// The table changes and marks between `head` and the snapshot, in order, and whether each table change is among them.
 /// If not, the tables are replaced at the end. Their leases also come first, because the changes may need them.
-fn rows_and_marks(
-    member: &Member<'_>,
-    snapshot: &Snapshot,
-    head: &Position,
-    now: Now,
-) -> (Vec<Placed>, bool) {
+fn rows_and_marks(member: &Member<'_>, snapshot: &Snapshot, head: &Position) -> (Vec<Placed>, bool) {
     let (commit, tables) = (snapshot.commit(), snapshot.tables());
     let place = |revision, index| {
         move |kind| Placed {
@@ -151,15 +156,15 @@ fn rows_and_marks(
                 .collect()
         }
     };
-    placed.extend(marks(member, head, now));
+    placed.extend(marks(member, head));
     placed.retain(|it| it.index <= commit.applied_index);
     // The sort is stable, so a mark follows the rows of its batch.
     placed.sort_by_key(|it| (it.index, it.revision));
     (placed, has_each_row)
 }
 
-fn marks(member: &Member<'_>, head: &Position, now: Now) -> Vec<Placed> {
-    let after = if head.secs > now.secs + CLOCK_SKEW_MAX_SECS {
+fn marks(member: &Member<'_>, head: &Position) -> Vec<Placed> {
+    let after = if head.secs > member.now().secs + CLOCK_SKEW_MAX_SECS {
         0
     } else {
         head.secs

@@ -11,13 +11,13 @@ use proto::keelson::v1::ArchiveCheck;
 
 use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
 use crate::format::Section;
-use crate::uploader::End;
-use crate::{Error, History, Member, Now, Settings, Summary, Uploader};
+use crate::uploader::{Aligned, End};
+use crate::{Error, History, Member, Settings, Summary, Uploader};
 
 const HOUR: Duration = Duration::from_secs(3600);
-const CHECK_PERIOD_SECS: i64 = 24 * 3600;
+const CHECK_PERIOD_SECS: u64 = 24 * 3600;
 /// The uploader of an idle cluster may be gone unnoticed. Any member does a check that is overdue by this time.
-const CHECK_GRACE_SECS: i64 = 3600;
+const CHECK_GRACE_SECS: u64 = 3600;
 /// A member that stands by lists the archive only for its metrics, once in this many periods.
 const STANDBY_PERIODS: u32 = 10;
 /// The number of intervals after which a failed round is repeated.
@@ -62,16 +62,15 @@ impl Upkeep {
         &mut self,
         member: &Member<'_>,
         uploader: &Mutex<Uploader>,
-        now: Now,
     ) -> Result<Option<Summary>, Error> {
         let end = uploader.lock().end();
-        let Some(end) = end.filter(|end| end.position.gap > 0 && self.is_due(member, end, now)) else {
+        let Some(end) = end.filter(|end| end.position.gap > 0 && self.is_due(member, end)) else {
             return Ok(None);
         };
-        let result = self.round(member, uploader, &end, now);
+        let result = self.round(member, uploader, &end);
         let has_failed_check = |it: &Summary| it.last_check.as_ref().is_some_and(|it| !it.failure.is_empty());
         self.last_round = Some(Round {
-            at: now.uptime,
+            at: member.now().uptime,
             sequence: end.position.sequence,
             gap: end.position.gap,
             is_uploader: end.position.uploader == member.id,
@@ -81,7 +80,7 @@ impl Upkeep {
         result.map(Some)
     }
 
-    fn is_due(&self, member: &Member<'_>, end: &End, now: Now) -> bool {
+    fn is_due(&self, member: &Member<'_>, end: &End) -> bool {
         let Some(last) = self.last_round else {
             return true;
         };
@@ -95,7 +94,7 @@ impl Upkeep {
         } else {
             period.saturating_mul(if is_uploader { 1 } else { STANDBY_PERIODS })
         };
-        now.uptime - last.at >= pause
+        member.now().uptime - last.at >= pause
     }
 
     fn round(
@@ -103,7 +102,6 @@ impl Upkeep {
         member: &Member<'_>,
         uploader: &Mutex<Uploader>,
         end: &End,
-        now: Now,
     ) -> Result<Summary, Error> {
         let history = &end.history;
         let mut catalog = history.catalog()?;
@@ -113,30 +111,36 @@ impl Upkeep {
                 history.path(&Changes::single(end.position.sequence).to_string()),
             ));
         }
-        let since_check = catalog
+        // A check may be in the future, if a clock was wrong.
+        let ages = catalog
             .checks
-            .last()
-            .map(|check| now.secs.saturating_sub(check.secs));
+            .iter()
+            .map(|check| member.now().secs.abs_diff(check.secs));
+        let since_check = ages.min();
         let is_overdue = since_check.is_some_and(|secs| secs >= CHECK_PERIOD_SECS + CHECK_GRACE_SECS);
         if end.position.uploader != member.id && !is_overdue {
             self.covered.clear();
             return history.summary_of(&catalog);
         }
-        // The result of the last check may be in the future, if a clock was wrong.
-        let is_check_due = since_check.is_none_or(|secs| secs.saturating_abs() >= CHECK_PERIOD_SECS);
-        let may_recheck = self.rechecked_at.is_none_or(|at| now.uptime - at >= HOUR);
+        // This comes first, because a full bucket takes no base.
+        if self.remove(member, history, &catalog)? {
+            catalog = history.catalog()?;
+        }
+        let is_check_due = since_check.is_none_or(|secs| secs >= CHECK_PERIOD_SECS);
+        let may_recheck = self
+            .rechecked_at
+            .is_none_or(|at| member.now().uptime - at >= HOUR);
         let rechecks = may_recheck && catalog.checks.last().is_some_and(|check| check.has_failed);
-        if base::is_due(history, &catalog, &end.position, &self.settings, now)? {
-            base::write(member, uploader, &catalog, &self.settings, now)?;
+        if base::is_due(member, history, &catalog, &end.position, &self.settings)? {
+            base::write(member, uploader, &catalog, &self.settings)?;
             catalog = history.catalog()?;
         }
         if is_check_due || rechecks {
-            self.rechecked_at = rechecks.then_some(now.uptime).or(self.rechecked_at);
-            self.check(member, uploader, now)?;
+            self.rechecked_at = rechecks.then_some(member.now().uptime).or(self.rechecked_at);
+            self.check(member, uploader)?;
             catalog = history.catalog()?;
         }
-        let has_removed = self.remove(member, history, &catalog, now)?;
-        if merge::merge(member, history, &catalog, &self.settings)? || has_removed {
+        if merge::merge(member, history, &catalog, &self.settings)? {
             catalog = history.catalog()?;
         }
         self.covered = merge::covered(&catalog);
@@ -145,14 +149,9 @@ impl Upkeep {
 
     /// Reads the archive as a restore would, compares the result with the store, and records the outcome. If the
     /// comparison fails, a new base follows.
-    pub fn check(
-        &mut self,
-        member: &Member<'_>,
-        uploader: &Mutex<Uploader>,
-        now: Now,
-    ) -> Result<ArchiveCheck, Error> {
-        match self.check_newest_base(member, uploader, now) {
-            Err(Error::NoBase) => self.check_newest_base(member, uploader, now),
+    pub fn check(&mut self, member: &Member<'_>, uploader: &Mutex<Uploader>) -> Result<ArchiveCheck, Error> {
+        match self.check_newest_base(member, uploader) {
+            Err(Error::NoBase) => self.check_newest_base(member, uploader),
             result => result,
         }
     }
@@ -162,20 +161,15 @@ impl Upkeep {
         &mut self,
         member: &Member<'_>,
         uploader: &Mutex<Uploader>,
-        now: Now,
     ) -> Result<ArchiveCheck, Error> {
-        let (
-            snapshot,
-            End {
-                history, position, ..
-            },
-        ) = uploader.lock().align(member, now)?;
+        let Aligned { snapshot, secs, end } = uploader.lock().align(member)?;
+        let (history, position) = (end.history, end.position);
         let catalog = history.catalog()?;
         let is_written = |base: &&Base| {
             base.last_part.is_some() && (position.gap..=position.sequence).contains(&base.name.sequence)
         };
         let Some(base) = catalog.bases.iter().rev().find(is_written) else {
-            base::write(member, uploader, &catalog, &self.settings, now)?;
+            base::write(member, uploader, &catalog, &self.settings)?;
             return Err(Error::NoBase);
         };
         let compare = || {
@@ -197,7 +191,7 @@ impl Upkeep {
         };
         drop(snapshot);
         let name = CheckName {
-            secs: now.secs,
+            secs,
             base: base.name,
             has_failed: !failure.is_empty(),
         };
@@ -214,7 +208,7 @@ impl Upkeep {
                 error = failure,
                 "the check of the archive has failed; a new base follows"
             );
-            base::write(member, uploader, &catalog, &self.settings, now)?;
+            base::write(member, uploader, &catalog, &self.settings)?;
         } else {
             tracing::info!(
                 revision = position.revision,
@@ -226,34 +220,28 @@ impl Upkeep {
             ..last
         });
         Ok(ArchiveCheck {
-            secs: now.secs,
+            secs,
             revision: position.revision,
             failure,
         })
     }
 
     /// Removes covered and outdated objects. Returns whether there were any.
-    fn remove(
-        &mut self,
-        member: &Member<'_>,
-        history: &History,
-        catalog: &Catalog,
-        now: Now,
-    ) -> Result<bool, Error> {
+    fn remove(&mut self, member: &Member<'_>, history: &History, catalog: &Catalog) -> Result<bool, Error> {
         if self
             .removal_failed_at
-            .is_some_and(|at| now.uptime - at < HOUR.min(self.settings.retention))
+            .is_some_and(|at| member.now().uptime - at < HOUR.min(self.settings.retention))
         {
             return Ok(false);
         }
-        let cutoff = now
-            .secs
-            .saturating_sub_unsigned(self.settings.retention.as_secs());
-        let mut groups = retention::outdated(member, history, catalog, cutoff, now, &mut self.damaged_bases)?;
+        // One wrong clock must not end the retention.
+        let now = member.now().secs.min(catalog.written_secs);
+        let cutoff = now.saturating_sub_unsigned(self.settings.retention.as_secs());
+        let mut groups = retention::outdated(member, history, catalog, cutoff, &mut self.damaged_bases)?;
         groups.push(merge::removable(history, catalog, &self.covered)?);
         let has_any = groups.iter().any(|group| !group.is_empty());
         if let Err(error) = groups.into_iter().try_for_each(|group| history.remove(group)) {
-            self.removal_failed_at = Some(now.uptime);
+            self.removal_failed_at = Some(member.now().uptime);
             warn_cannot_remove(&error);
         }
         Ok(has_any)

@@ -1,9 +1,10 @@
 //! `keelson.v1.Times` and `keelson.v1.Archive`. etcd has neither.
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use archive::Error;
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream};
 use grpc::keelson::v1::{archive_server, times_server};
 use proto::keelson::v1::{
     ArchiveCheck, ArchiveCheckRequest, ArchiveReadRequest, ArchiveReadResponse, ArchiveStatusRequest,
@@ -23,6 +24,8 @@ use crate::node::Node;
 
 /// Messages that may wait for a client that reads slowly.
 const READ_QUEUE: usize = 4;
+/// A client that takes no message for this time loses its turn.
+const READ_STALL_MAX: Duration = Duration::from_secs(30);
 
 pub struct Past(pub Node);
 
@@ -87,20 +90,22 @@ impl archive_server::Archive for Past {
             .map_err(|error| refusal(&error, is_root))?;
         let turn = archiver(&node)?.reading.clone().lock_owned().await;
         let (sender, receiver) = mpsc::channel(READ_QUEUE);
-        drop(tasks::run_blocking(move || {
+        let runtime = Handle::current();
+        let reader = tasks::run_blocking(move || {
             let _turn = turn;
-            if let Err(error) =
-                history.send_changes(&request, &mut |message| sender.blocking_send(Ok(message)).is_ok())
-            {
-                let _ = sender.blocking_send(Err(refusal(&error, is_root)));
-            }
-        }));
+            let send = |message| runtime.block_on(sender.send_timeout(Ok(message), READ_STALL_MAX));
+            history.send_changes(&request, &mut |message| send(message).is_ok())
+        });
+        let failure = stream::once(reader).flat_map(move |result| {
+            let error = result.unwrap_or(Err(Error::Interrupted)).err();
+            stream::iter(error.map(|error| Err(refusal(&error, is_root))))
+        });
         let still_permitted = move |message| {
             let current = node.status.auth().identity(&identity.user);
             node.may_read(&current, &range).map_err(status).and(message)
         };
         Ok(Response::new(Box::pin(
-            ReceiverStream::new(receiver).map(still_permitted),
+            ReceiverStream::new(receiver).chain(failure).map(still_permitted),
         )))
     }
 }
@@ -114,7 +119,9 @@ fn archiver(node: &Node) -> Result<&Archiver, Status> {
 /// Addresses and paths are only for root.
 fn refusal(error: &Error, is_root: bool) -> Status {
     match error {
-        Error::Outside { .. } | Error::NoBase => Status::out_of_range(error.to_string()),
+        Error::Outside { .. } | Error::RepeatedTime { .. } | Error::NoBase => {
+            Status::out_of_range(error.to_string())
+        }
         _ if is_root => Status::aborted(error.to_string()),
         _ => Status::aborted("this member cannot read its archive; `etcdctl archive status` shows root why"),
     }

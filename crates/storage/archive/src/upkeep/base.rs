@@ -4,7 +4,8 @@ use parking_lot::Mutex;
 
 use crate::catalog::{BaseName, Catalog};
 use crate::format::{Event, Kind, Position, Section, all_rows};
-use crate::{Error, History, Member, Now, Settings, Uploader};
+use crate::uploader::Aligned;
+use crate::{Error, History, Member, Settings, Uploader};
 
 /// With changes of this many sections' size, a restore takes some seconds even if the base is small.
 const SECTIONS_MIN: u64 = 32;
@@ -12,11 +13,11 @@ const AGE_MAX_SECS: u64 = 24 * 3600;
 
 /// Whether the newest base does not lead to the head, is slow to restore from, or keeps old objects from being removed.
 pub(super) fn is_due(
+    member: &Member<'_>,
     history: &History,
     catalog: &Catalog,
     head: &Position,
     settings: &Settings,
-    now: Now,
 ) -> Result<bool, Error> {
     let Some(base) = catalog.complete_bases().next_back() else {
         return Ok(true);
@@ -32,7 +33,7 @@ pub(super) fn is_due(
         .sum();
     // One section may follow only for the time of the base.
     let has_changes = head.revision > name.revision || head.sequence > name.sequence + 1;
-    let is_old = now.secs.abs_diff(name.secs) > AGE_MAX_SECS.min(settings.retention.as_secs() / 2);
+    let is_old = member.now().secs.abs_diff(name.secs) > AGE_MAX_SECS.min(settings.retention.as_secs() / 2);
     if has_failed
         || name.sequence < head.gap
         || catalog.reach(name.sequence) < head.sequence
@@ -56,16 +57,18 @@ pub(super) fn write(
     uploader: &Mutex<Uploader>,
     catalog: &Catalog,
     settings: &Settings,
-    now: Now,
 ) -> Result<(), Error> {
-    let (snapshot, end) = uploader.lock().align(member, now)?;
+    let Aligned { snapshot, secs, end } = uploader.lock().align(member)?;
     let same_section = catalog
         .bases
         .iter()
         .filter(|base| base.name.sequence == end.position.sequence);
     let name = BaseName {
         sequence: end.position.sequence,
-        secs: same_section.map(|base| base.name.secs).fold(now.secs, i64::max) + 1,
+        secs: same_section
+            .map(|base| base.name.secs)
+            .fold(secs.max(end.position.secs), i64::max)
+            + 1,
         revision: end.position.revision,
         member: member.id,
     };

@@ -2,9 +2,10 @@
 
 use crate::catalog::{Base, BaseName, Catalog};
 use crate::history::note_unreadable;
-use crate::{Error, History, Member, Now};
+use crate::section::CLOCK_SKEW_MAX_SECS;
+use crate::{Error, History, Member};
 
-/// An unfinished base that is older than this is not being written any more.
+/// Another member's unfinished base that is older than this is not being written any more.
 const ABANDONED_SECS: i64 = 24 * 3600;
 /// Results of checks that are kept.
 const CHECKS_MAX: usize = 8;
@@ -16,16 +17,12 @@ pub(super) fn outdated(
     history: &History,
     catalog: &Catalog,
     cutoff: i64,
-    now: Now,
     damaged: &mut Vec<BaseName>,
 ) -> Result<Vec<Vec<String>>, Error> {
     let oldest = oldest_needed(member, history, catalog, cutoff, damaged)?;
     let is_outdated = |base: &&Base| match base.last_part {
         Some(_) => oldest.is_some_and(|oldest| base.name < oldest),
-        None => {
-            base.name.secs < now.secs - ABANDONED_SECS
-                && catalog.complete_bases().any(|it| it.name > base.name)
-        }
+        None => base.name.member == member.id || base.written_secs < catalog.written_secs - ABANDONED_SECS,
     };
     let bases = catalog.bases.iter().filter(is_outdated);
     let last_parts = bases.clone().filter_map(|base| Some(base.part(base.last_part?)));
@@ -34,7 +31,18 @@ pub(super) fn outdated(
         .changes
         .iter()
         .filter(|it| oldest.is_some_and(|oldest| it.last < oldest.sequence));
-    let checks = catalog.checks.iter().rev().skip(CHECKS_MAX);
+    // A check with a wrong time would hide the later ones.
+    let now = member.now().secs;
+    let (checks, future) = catalog.checks.split_at(
+        catalog
+            .checks
+            .partition_point(|it| it.secs <= now + CLOCK_SKEW_MAX_SECS),
+    );
+    let checks = checks
+        .iter()
+        .rev()
+        .skip(CHECKS_MAX)
+        .chain(future.iter().filter(|_| !checks.is_empty()));
     let rest = parts
         .chain(changes.map(ToString::to_string))
         .chain(checks.map(ToString::to_string));
@@ -49,10 +57,10 @@ fn oldest_needed(
     cutoff: i64,
     damaged: &mut Vec<BaseName>,
 ) -> Result<Option<BaseName>, Error> {
-    // A base with a wrong time must not make later ones outdated.
+    // The times in the names are those of the members' clocks, which may be wrong.
     let early: Vec<&Base> = catalog
         .complete_bases()
-        .take_while(|base| base.name.secs <= cutoff)
+        .take_while(|base| base.written_secs < cutoff)
         .collect();
     for base in early.into_iter().rev() {
         let has_older_base = catalog

@@ -1,7 +1,7 @@
 //! A member that applies writes directly, with a clock that only tests move.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,9 +30,11 @@ pub struct Node {
     pub id: u64,
     pub history_id: Option<u64>,
     pub secs: i64,
+    /// The seconds by which its clock is ahead of `secs`, and of the bucket's.
+    pub clock_error: i64,
     pub store: Arc<Store>,
     pub head: Head,
-    pub archive: Archive,
+    pub archive: TestArchive,
     /// Whether the other members are connected.
     pub has_peers: bool,
     disk: SimDisk,
@@ -50,24 +52,46 @@ pub struct State {
     pub rows: Vec<Bytes>,
 }
 
-pub fn new_archive() -> (Arc<MemoryBucket>, Archive) {
+/// An archive with its bucket, whose clock the members move.
+#[derive(Clone)]
+pub struct TestArchive {
+    bucket: Arc<MemoryBucket>,
+    pub archive: Archive,
+}
+
+impl TestArchive {
+    pub fn new(bucket: Arc<MemoryBucket>, key_file: Option<PathBuf>) -> Self {
+        let archive = Archive::new(bucket.clone(), key_file);
+        TestArchive { bucket, archive }
+    }
+}
+
+impl std::ops::Deref for TestArchive {
+    type Target = Archive;
+
+    fn deref(&self) -> &Archive {
+        &self.archive
+    }
+}
+
+pub fn new_archive() -> (Arc<MemoryBucket>, TestArchive) {
     let bucket = Arc::new(MemoryBucket::default());
-    (bucket.clone(), Archive::new(bucket, None))
+    (bucket.clone(), TestArchive::new(bucket, None))
 }
 
 impl Node {
     /// A member that has written its first base.
-    pub fn start(archive: &Archive) -> Node {
+    pub fn start(archive: &TestArchive) -> Node {
         let mut node = Node::new(archive, 1);
         node.tick().unwrap();
         node
     }
 
-    pub fn new(archive: &Archive, id: u64) -> Node {
+    pub fn new(archive: &TestArchive, id: u64) -> Node {
         Node::open(archive, id, SimDisk::new(), START_SECS)
     }
 
-    fn open(archive: &Archive, id: u64, disk: SimDisk, secs: i64) -> Node {
+    fn open(archive: &TestArchive, id: u64, disk: SimDisk, secs: i64) -> Node {
         let options = Options {
             segment_bytes_min: 500,
             segment_bytes_max: 500,
@@ -79,6 +103,7 @@ impl Node {
             id,
             history_id: Some(7),
             secs,
+            clock_error: 0,
             store,
             head: Head::new(recovered.mvcc),
             archive: archive.clone(),
@@ -86,7 +111,7 @@ impl Node {
             disk,
             index: recovered.commit.applied_index,
             timeline: Mutex::default(),
-            uploader: Mutex::new(Uploader::new(archive.clone(), SETTINGS)),
+            uploader: Mutex::new(Uploader::new(Archive::clone(archive), SETTINGS)),
             upkeep: Mutex::new(Upkeep::new(SETTINGS)),
         }
     }
@@ -144,8 +169,9 @@ impl Node {
     /// Begins the next second.
     pub fn mark(&mut self) {
         self.secs += 1;
+        *self.archive.bucket.secs.lock() = self.secs;
         self.timeline.lock().push(Mark {
-            secs: self.secs,
+            secs: self.secs + self.clock_error,
             revision: self.head.revision(),
             index: self.index,
         });
@@ -154,9 +180,9 @@ impl Node {
     /// Begins the next second, uploads, and does the upkeep that is due.
     pub fn tick(&mut self) -> Result<(), Error> {
         self.mark();
-        self.as_member(|member, now| {
-            self.uploader.lock().step(member, now)?;
-            self.upkeep.lock().step(member, &self.uploader, now).map(drop)
+        self.as_member(|member| {
+            self.uploader.lock().step(member)?;
+            self.upkeep.lock().step(member, &self.uploader).map(drop)
         })
     }
 
@@ -165,11 +191,11 @@ impl Node {
     }
 
     pub fn check(&self) -> ArchiveCheck {
-        self.as_member(|member, now| self.upkeep.lock().check(member, &self.uploader, now))
+        self.as_member(|member| self.upkeep.lock().check(member, &self.uploader))
             .unwrap()
     }
 
-    fn as_member<T>(&self, work: impl FnOnce(&Member<'_>, Now) -> T) -> T {
+    fn as_member<T>(&self, work: impl FnOnce(&Member<'_>) -> T) -> T {
         let member = Member {
             id: self.id,
             cluster_id: 1,
@@ -178,16 +204,14 @@ impl Node {
             store: &self.store,
             timeline: &self.timeline,
             catch_up: &|| true,
-            is_connected: &|_| self.has_peers,
+            is_connected: &|id| id != 0 && self.has_peers,
             proceed: &|| true,
-        };
-        work(
-            &member,
-            Now {
-                secs: self.secs,
+            clock: &|| Now {
+                secs: self.secs + self.clock_error,
                 uptime: Duration::from_secs(self.secs as u64),
             },
-        )
+        };
+        work(&member)
     }
 
     pub fn history(&self) -> History {

@@ -1,10 +1,16 @@
 //! Which member, and which cluster, may write where.
 
-use archive::{Archive, Bucket, Error, Listed, Target};
+use archive::{Archive, Bucket, Error, Fault, Listed, MemoryBucket, Target};
 use bytes::Bytes;
 use mvcc::Table;
 
 use crate::common::{Node, names, new_archive, restore, restore_snapshot};
+
+fn first_history(bucket: &MemoryBucket) -> Vec<String> {
+    let mut names = names(bucket, "");
+    names.retain(|name| name.starts_with("001-"));
+    names
+}
 
 #[test]
 fn standby_continues_where_the_uploader_has_stopped() {
@@ -61,7 +67,7 @@ fn restored_cluster_adds_a_history_beside_its_origin() {
     let mut origin = Node::start(&archive);
     origin.put("key", "origin");
     origin.wait(2);
-    let objects = names(&bucket, "001-");
+    let objects = first_history(&bucket);
     let snapshot = restore_snapshot(&origin.history(), Target::Latest).unwrap();
     let restored = |history_id| {
         let mut node = Node::new(&archive, 1);
@@ -75,7 +81,7 @@ fn restored_cluster_adds_a_history_beside_its_origin() {
     let (mut copy, mut second_copy) = (restored(None), restored(Some(9)));
     copy.wait(2);
     assert_eq!(
-        (copy.history().name.generation, names(&bucket, "001-")),
+        (copy.history().name.generation, first_history(&bucket)),
         (2, objects)
     );
     assert_eq!(archive.history(None).unwrap().name, copy.history().name);
@@ -152,11 +158,9 @@ impl Bucket for Limited {
 #[test]
 fn bucket_must_refuse_to_overwrite_but_need_not_remove() {
     let node = |overwrites| {
-        let bucket = Limited {
-            inner: new_archive().0,
-            overwrites,
-        };
-        Node::new(&Archive::new(std::sync::Arc::new(bucket), None), 1)
+        let (inner, mut archive) = new_archive();
+        archive.archive = Archive::new(std::sync::Arc::new(Limited { inner, overwrites }), None);
+        Node::new(&archive, 1)
     };
     assert_eq!(node(true).tick(), Err(Error::Overwrites));
     let mut node = node(false);
@@ -165,4 +169,55 @@ fn bucket_must_refuse_to_overwrite_but_need_not_remove() {
         node.wait(1);
     }
     assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+}
+
+#[test]
+fn history_without_an_identity_is_continued_only_if_the_store_has_its_last_change() {
+    let (bucket, archive) = new_archive();
+    let new = || {
+        let mut node = Node::new(&archive, 1);
+        node.history_id = None;
+        node
+    };
+    let (mut old, mut other) = (new(), new());
+    old.put("key", "precious");
+    old.wait(2);
+    old.compact();
+    old = old.restart();
+    old.history_id = None;
+    old.wait(2);
+    assert_eq!(old.history().name.generation, 1);
+    let objects = first_history(&bucket);
+
+    other.store.hold(i64::MAX, 0);
+    (0..50).for_each(|_| other.put("key", "other"));
+    other.compact();
+    other.wait(2);
+    assert_eq!(
+        (other.history().name.generation, first_history(&bucket)),
+        (2, objects)
+    );
+}
+
+#[test]
+fn standby_that_lacks_changes_leaves_them_to_the_uploader_after_an_outage() {
+    let (bucket, archive) = new_archive();
+    let (mut uploader, mut standby) = (Node::start(&archive), Node::new(&archive, 2));
+    standby.wait(1);
+    standby.store.hold(i64::MAX, 0);
+    for node in [&mut uploader, &mut standby] {
+        (0..50).for_each(|_| node.put("key", "value"));
+        node.compact();
+    }
+    *bucket.faults.lock() = vec![Fault::LostRequest; 100].into();
+    (0..40).for_each(|_| drop(standby.tick()));
+    bucket.faults.lock().clear();
+    standby.wait(5);
+    uploader.wait(1);
+    assert_eq!(
+        restore(&uploader.history(), Target::Revision(20))
+            .unwrap()
+            .revision,
+        20
+    );
 }

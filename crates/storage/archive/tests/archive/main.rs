@@ -1,3 +1,4 @@
+mod clocks;
 mod common;
 mod histories;
 mod moments;

@@ -158,7 +158,9 @@ fn archive_never_restores_half_of_a_large_transaction() {
     let mut node = Node::start(&archive);
     let before = node.state();
     let mut txn = node.head.begin();
-    (0..100).for_each(|key| drop(txn.put(&[key], &[key; 200], LeaseId(0))));
+    for key in 0..100 {
+        txn.put(&[key], &[key; 200], LeaseId(0));
+    }
     txn.finish();
     node.commit();
     bucket.faults.lock().extend([Fault::None, Fault::LostResponse]);

@@ -3,10 +3,10 @@
 // The key file is a real one.
 #![allow(clippy::disallowed_methods)]
 
-use archive::{Archive, Error, Fault, Target};
+use archive::{Error, Fault, Target};
 use mvcc::Table;
 
-use crate::common::{Node, SETTINGS, flip_bit, names, nearest, new_archive, restore};
+use crate::common::{Node, SETTINGS, TestArchive, flip_bit, names, nearest, new_archive, restore};
 
 #[test]
 fn retention_and_merging_keep_each_moment_whenever_they_are_interrupted() {
@@ -184,7 +184,7 @@ fn key_is_replaced_while_the_member_runs() {
         archive::generate_key(),
     );
     std::fs::write(&path, &old).unwrap();
-    let mut node = Node::start(&Archive::new(bucket.clone(), Some(path.clone())));
+    let mut node = Node::start(&TestArchive::new(bucket.clone(), Some(path.clone())));
     node.put("key", "a secret of the old key");
     node.wait(1);
     let earlier = node.state();
@@ -205,4 +205,17 @@ fn key_is_replaced_while_the_member_runs() {
             .values()
             .all(|object| object.starts_with(b"age-encryption.org/v1\n"))
     );
+}
+
+#[test]
+fn parts_of_a_failed_base_are_removed_before_the_next_attempt() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    let name = names(&bucket, "-last").remove(0);
+    bucket.objects.lock().remove(&name);
+    let left = names(&bucket, "bases/");
+    node.put("key", "value");
+    node.wait(61);
+    assert!(names(&bucket, "bases/").iter().all(|name| !left.contains(name)));
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
 }
