@@ -72,6 +72,7 @@ const KV: &str = "etcdserverpb.KV";
 const WATCH: &str = "etcdserverpb.Watch";
 const LEASE: &str = "etcdserverpb.Lease";
 const CLUSTER: &str = "etcdserverpb.Cluster";
+const ARCHIVE: &str = "keelson.v1.Archive";
 
 /// The limit for a message, as in etcd's proxy.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
@@ -210,6 +211,7 @@ struct Proxy {
     builder: Builder<TokioExecutor>,
     frame_limits: FrameLimits,
     logs_calls: bool,
+    has_namespace: bool,
     pages: Pages,
     kv: KvServer<KvService>,
     watch: WatchServer<WatchService>,
@@ -247,6 +249,7 @@ impl Proxy {
             builder: builder(config),
             frame_limits: FrameLimits::usual(config.ping_interval_min),
             logs_calls: config.logs_calls,
+            has_namespace: !config.cluster.namespace.is_empty(),
             kv: KvServer::new(KvService {
                 client: client.clone(),
                 leasing: leasing.map(|prefix| Leasing::new(&client, prefix)),
@@ -383,6 +386,11 @@ impl Proxy {
                     WATCH => self.watch.clone().call(request).await,
                     LEASE => self.lease.clone().call(request).await,
                     CLUSTER => self.cluster.clone().call(request).await,
+                    // Its keys would be those outside the namespace, and an undo would write their values.
+                    ARCHIVE if self.has_namespace => {
+                        let refusal = tonic::Status::unimplemented("a proxy with --namespace has no archive");
+                        Ok(refusal.into_http())
+                    }
                     _ => Ok(self.forward(path, request.map(Body::new)).await),
                 }
             })

@@ -581,6 +581,11 @@ async fn grpc_proxy_has_namespace_registration_and_health(program: &Path) {
     let direct = Client::connect(Config::new([server.endpoint()])).await.unwrap();
     client.put(put("a", "1")).await.unwrap();
     assert_eq!(direct.range(get("app/a")).await.unwrap().kvs.len(), 1);
+    let archived = client.archive_read(Default::default()).next().await.unwrap();
+    assert_eq!(
+        archived.unwrap_err().to_string(),
+        "a proxy with --namespace has no archive"
+    );
     let members = client
         .member_list(MemberListRequest::default())
         .await
