@@ -193,11 +193,12 @@ impl<'a> Found<'a> {
     }
 
     async fn read_cluster(&mut self, client: &Client, until: Moment) -> Result<(), Error> {
-        // This comes first, so that the member knows the times of all changes up to it.
         let located = locate(client, self.selection, until, self.first_wanted()).await?;
-        self.timelines.extend(cluster::times(client).await?);
-        if self.timelines.is_empty() && matches!(self.since, Some(Moment::Time(_))) {
-            return Err(Error::ClusterWithoutTimes);
+        let times = cluster::times(client).await;
+        match self.since {
+            Some(Moment::Time(_)) => self.timelines.push(times?.ok_or(Error::ClusterWithoutTimes)?),
+            // The changes are useful without their times too.
+            _ => self.timelines.extend(times.ok().flatten()),
         }
         let until = match located {
             Located::Cluster(revision) => revision,

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use data_dir::source::Source;
+use data_dir::source::{Source, SourceError};
 use disk::RealDisk;
 use mvcc::{Batch, KvFields, Mvcc, RangeOptions, SortOrder, SortTarget, Wait};
 use prost::Message;
@@ -18,6 +18,7 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, range_req
 use proto::keelson::v1::ArchiveReadResponse;
 use proto::mvccpb::KeyValue;
 use proto::storepb::Commit;
+use snapshot_db::ImportError;
 use store::Store;
 use tempfile::TempDir;
 use timeline::Timeline;
@@ -85,9 +86,12 @@ fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
     let without_log = source.without_log();
     let missing = without_log.is_some().then(|| "there is no member/wal".to_owned());
     let backup = without_log.unwrap_or(source).read(scratch, SystemTime::now());
-    let backup = backup.map_err(|error| Error::Path(error.to_string()))?;
+    let backup = backup.map_err(|error| match error {
+        SourceError::Import(error) => unreadable(path, error),
+        other => Error::Path(other.to_string()),
+    })?;
     let mvcc = snapshot_db::open_keys(&RealDisk, &backup.file, &mut |_, _| {});
-    let mvcc = mvcc.map_err(|error| Error::Path(error.to_string()))?;
+    let mvcc = mvcc.map_err(|error| unreadable(path, error))?;
     let warning = |why| {
         let path = path.display();
         format!("{path} was read without its raft log, so the last writes may be missing: {why}")
@@ -96,6 +100,16 @@ fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
         revision: mvcc.current(),
         mvcc,
         warning: missing.or(backup.log_error).map(warning),
+    })
+}
+
+/// The texts of [`ImportError`] have advice for a member that starts.
+fn unreadable(path: &Path, error: ImportError) -> Error {
+    let path = path.display();
+    Error::Path(match error {
+        ImportError::Read { error, .. } => format!("{path} is damaged, or is not a backup: {error}"),
+        ImportError::Damaged { bucket, what, .. } => format!("{path} is damaged: bucket {bucket}: {what}"),
+        other => other.to_string(),
     })
 }
 

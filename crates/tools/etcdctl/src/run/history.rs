@@ -40,7 +40,7 @@ pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> 
             return Err(Failure::new(Status::Error, text).advice(OTHER_SOURCES));
         }
         (Some(revision), false) => eprintln!(
-            "Changes up to revision {revision} are compacted, except for the values at that revision. {OTHER_SOURCES}"
+            "Changes up to revision {revision} are compacted, except for the values at that revision."
         ),
         (None, _) => {}
     }

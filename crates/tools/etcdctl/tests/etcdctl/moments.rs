@@ -45,6 +45,10 @@ impl Cluster {
     fn with(archive: TempDir, flags: Vec<String>) -> Cluster {
         let runtime = Runtime::new().unwrap();
         let server = runtime.block_on(Server::start(tools::ours(), &flags)).unwrap();
+        Cluster::of(runtime, server, archive)
+    }
+
+    fn of(runtime: Runtime, server: Server, archive: TempDir) -> Cluster {
         Cluster {
             client: runtime
                 .block_on(Client::connect(Config::new([server.endpoint()])))
@@ -282,6 +286,9 @@ fn from_reads_a_backup_and_a_data_directory_without_a_server() {
     }
     assert_eq!(temporary.read_dir().unwrap().count(), 0);
     let mut bytes = std::fs::read(&backup).unwrap();
+    std::fs::write(&backup, &bytes[..9000]).unwrap();
+    let cut = cluster.failure(1, &["ls", "--from", backup.to_str().unwrap()]);
+    assert!(cut.contains("is damaged, or is not a backup"), "{cut}");
     bytes[20_000] ^= 1;
     std::fs::write(&backup, bytes).unwrap();
     assert!(
@@ -400,5 +407,24 @@ fn compacted_moments_are_read_from_the_archive() {
     assert_eq!(
         cluster.stdout(&["ls", "a/", "--rev=5", &cluster.archive_flag()]),
         "a/1\na/2\na/3\n"
+    );
+}
+
+#[test]
+fn archive_is_found_at_another_member() {
+    let (runtime, archive) = (Runtime::new().unwrap(), TempDir::new().unwrap());
+    let prepare = |servers: &mut [Server; 2]| {
+        servers[1].add_flag(format!("--archive-url=file://{}", archive.path().display()));
+    };
+    let [server, _archiver] = runtime
+        .block_on(Server::start_pair(tools::ours(), prepare))
+        .unwrap();
+    let cluster = Cluster::of(runtime, server, archive);
+    cluster.wait_for(&["get", "k", &cluster.archive_flag()]);
+    cluster.write_example();
+    cluster.compact_into_archive();
+    assert_eq!(
+        cluster.stdout(&["diff", "a/", "--prefix", "--rev=5"]),
+        EXAMPLE_DIFF
     );
 }
