@@ -403,28 +403,32 @@ async fn abandoned(tools: &Tools) -> Result<(), String> {
     let mut logs = Vec::new();
     let mut pair =
         Server::start_pair(&tools.ours, |pair| logs.extend(pair.iter_mut().map(AuditLog::of))).await?;
-    // On a very busy machine, the leader may resign before the other member continues.
-    for attempt in 0..10 {
+    // On a busy machine, the other member may stop too late, the deadline may pass before the proposal, or the leader
+    // may resign.
+    for attempt in 0..20 {
         let leader = eventually("a leader", async || {
             let is_first = metric(&pair[0], "etcd_server_is_leader").await? == 1.0;
             let leader = usize::from(!is_first);
-            run(tools, &pair[leader], "put /ready 1").await.map(|_| leader)
+            run(tools, &pair[leader], "del /ready").await.map(|_| leader)
         })
         .await?;
         let (key, log) = (format!("/late/{attempt}"), &logs[leader]);
+        std::fs::write(&log.0, "").map_err(text)?;
         pair[1 - leader].freeze()?;
         let (message, headers) = (uncompressed(&put(key.clone())), [("grpc-timeout", "200m")]);
-        raw_grpc::call(pair[leader].address(), PUT, &headers, &[message], false, 1).await?;
+        // The server may reset the stream at the deadline.
+        let _ = raw_grpc::call(pair[leader].address(), PUT, &headers, &[message], false, 1).await;
         pair[1 - leader].thaw()?;
-        let line = log.has(json!({"keys": puts(&[&key])})).await?;
-        if line["result"] != "OK" {
+        let line = log.has(json!({"method": "Put"})).await?;
+        if line["result"] != "OK" || line["abandoned"] != true {
             continue;
         }
-        let stored = run(tools, &pair[leader], &format!("get {key} -w json")).await?;
+        let get = format!("get {key} -w json");
+        let stored = eventually("a read", async || run(tools, &pair[leader], &get).await).await?;
         let stored: Value = serde_json::from_str(&stored).map_err(text)?;
         let is_exact = line["revision"].is_number() && line["revision"] == stored["kvs"][0]["mod_revision"];
         check(
-            is_exact && line["abandoned"] == true,
+            is_exact && line["keys"] == puts(&[&key]),
             "the revision of the write",
             (&line, &stored),
         )?;
