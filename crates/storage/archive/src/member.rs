@@ -78,6 +78,10 @@ impl Member<'_> {
         (self.clock)()
     }
 
+    pub(crate) fn since(&self, uptime: Duration) -> Duration {
+        self.now().uptime.saturating_sub(uptime)
+    }
+
     pub(crate) fn step(&self) -> Result<(), Error> {
         (self.proceed)().then_some(()).ok_or(Error::Interrupted)
     }

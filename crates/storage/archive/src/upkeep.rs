@@ -94,7 +94,7 @@ impl Upkeep {
         } else {
             period.saturating_mul(if is_uploader { 1 } else { STANDBY_PERIODS })
         };
-        member.now().uptime - last.at >= pause
+        member.since(last.at) >= pause
     }
 
     fn round(
@@ -127,9 +127,7 @@ impl Upkeep {
             catalog = history.catalog()?;
         }
         let is_check_due = since_check.is_none_or(|secs| secs >= CHECK_PERIOD_SECS);
-        let may_recheck = self
-            .rechecked_at
-            .is_none_or(|at| member.now().uptime - at >= HOUR);
+        let may_recheck = self.rechecked_at.is_none_or(|at| member.since(at) >= HOUR);
         let rechecks = may_recheck && catalog.checks.last().is_some_and(|check| check.has_failed);
         if base::is_due(member, history, &catalog, &end.position, &self.settings)? {
             base::write(member, uploader, &catalog, &self.settings)?;
@@ -230,7 +228,7 @@ impl Upkeep {
     fn remove(&mut self, member: &Member<'_>, history: &History, catalog: &Catalog) -> Result<bool, Error> {
         if self
             .removal_failed_at
-            .is_some_and(|at| member.now().uptime - at < HOUR.min(self.settings.retention))
+            .is_some_and(|at| member.since(at) < HOUR.min(self.settings.retention))
         {
             return Ok(false);
         }

@@ -108,12 +108,12 @@ impl Uploader {
         let uploads_elsewhere =
             |it: &Position| it.uploader != member.id && (member.is_connected)(it.uploader);
         if uploads_elsewhere(&end.position)
-            && member.now().uptime - *self.waiting_since.get_or_insert(member.now().uptime) < validity
+            && member.since(*self.waiting_since.get_or_insert(member.now().uptime)) < validity
         {
             return Ok(());
         }
         let (mut head, gap_after) = (end.position, self.gap_after.take());
-        if head.uploader != member.id || member.now().uptime - end.seen_at >= validity {
+        if head.uploader != member.id || member.since(end.seen_at) >= validity {
             head = self.refresh(member, end.clone())?.position;
         }
         self.waiting_since = None;
@@ -301,9 +301,7 @@ impl Uploader {
         let may_skip = matches!(error, Error::Damaged { .. }) || has_other_key && !self.has_skipped_other_key;
         self.unreadable.take_if(|(known, _)| *known != sequence);
         let (_, since) = *self.unreadable.get_or_insert((sequence, member.now().uptime));
-        if !may_skip
-            || member.now().uptime - since < self.settings.interval.saturating_mul(UNREADABLE_INTERVALS)
-        {
+        if !may_skip || member.since(since) < self.settings.interval.saturating_mul(UNREADABLE_INTERVALS) {
             return Err(error);
         }
         self.has_skipped_other_key |= has_other_key;

@@ -374,6 +374,19 @@ mod tests {
     }
 
     #[test]
+    fn member_may_join_a_cluster_whose_version_is_not_decided() {
+        let may_join = |etcdserver: &str, etcdcluster: &str| {
+            let versions = MemberVersions {
+                etcdserver: etcdserver.to_owned(),
+                etcdcluster: etcdcluster.to_owned(),
+            };
+            are_supported(&cluster_versions(&[&versions]), false)
+        };
+        assert!(may_join("3.7.1", "not_decided") && may_join("3.9.0", "3.7.0"));
+        assert!(!may_join("3.9.0", "not_decided") && !are_supported(&cluster_versions(&[]), false));
+    }
+
+    #[test]
     fn cluster_version_rejects_members_older_than_3_5() {
         for (etcdserver, too_old) in [("3.4.45", true), ("3.5.0", false), ("3.7.1", false), ("?", false)] {
             let versions = MemberVersions {

@@ -1,5 +1,6 @@
 //! A member that applies writes directly, with a clock that only tests move.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,6 +38,8 @@ pub struct Node {
     pub archive: TestArchive,
     /// Whether the other members are connected.
     pub has_peers: bool,
+    /// Two reads of a clock never have the same result.
+    clock_reads: Cell<u32>,
     disk: SimDisk,
     index: u64,
     timeline: Mutex<Timeline>,
@@ -104,6 +107,7 @@ impl Node {
             history_id: Some(7),
             secs,
             clock_error: 0,
+            clock_reads: Cell::new(0),
             store,
             head: Head::new(recovered.mvcc),
             archive: archive.clone(),
@@ -208,7 +212,10 @@ impl Node {
             proceed: &|| true,
             clock: &|| Now {
                 secs: self.secs + self.clock_error,
-                uptime: Duration::from_secs(self.secs as u64),
+                uptime: Duration::new(
+                    self.secs as u64,
+                    self.clock_reads.replace(self.clock_reads.get() + 1),
+                ),
             },
         };
         work(&member)
