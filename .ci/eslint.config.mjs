@@ -3,6 +3,6 @@ import globals from "globals";
 
 export default [
   js.configs.recommended,
-  { files: ["crates/member/server/web/**"], languageOptions: { globals: globals.browser } },
-  { ignores: ["crates/member/server/web/**"], languageOptions: { globals: globals.node } },
+  { files: ["crates/support/console_page/web/**"], languageOptions: { globals: globals.browser } },
+  { ignores: ["crates/support/console_page/web/**"], languageOptions: { globals: globals.node } },
 ];

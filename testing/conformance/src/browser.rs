@@ -17,6 +17,8 @@ use crate::trial::TrialError;
 /// Keys as the WebDriver protocol names them.
 pub const ENTER: char = '\u{e007}';
 pub const TAB: char = '\u{e004}';
+pub const LEFT: char = '\u{e012}';
+pub const DOWN: char = '\u{e015}';
 
 /// A browser with one page. It ends when this is dropped.
 #[derive(Debug)]

@@ -205,6 +205,7 @@ impl MemberStatus for Node {
             Route::Console(route) => console::respond(self, route, request, grant).await,
             _ if request.method != Method::GET => method_not_allowed(),
             Route::Insight => insight::json(&insight::Report::of(self, shows_details)),
+            Route::Overview => console::state::respond(self, request, grant.hidden).await,
             Route::Report => insight::json(&insight::MemberReport::of(self).with_details(shows_details)),
             _ => not_found(),
         }
@@ -329,7 +330,7 @@ impl<M: MemberStatus> Inner<M> {
             },
             Route::Metrics => self.scrape(&grant),
             Route::Debug => self.debug(request).await,
-            Route::Insight | Route::Report | Route::Console(_) => {
+            Route::Insight | Route::Overview | Route::Report | Route::Console(_) => {
                 self.member.respond_as_keelson(route, request, grant).await
             }
             // The router has their handlers, unless they are turned off.

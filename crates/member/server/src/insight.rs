@@ -11,6 +11,7 @@
 mod addresses;
 mod callers;
 mod disks;
+mod events;
 mod findings;
 mod history;
 pub mod host;
@@ -30,11 +31,13 @@ use crate::listen::{ClientLoad, ClientLoads};
 use crate::node::Node;
 use addresses::Addresses;
 use callers::Callers;
+use events::Events;
 use history::History;
 use members::MemberReports;
 use samples::{SAMPLE_INTERVAL_MS, Sample, Samples};
 use slow::SlowRequests;
 
+pub use events::{Event, current_events};
 pub use findings::{FindingReport, find};
 pub use history::Point;
 pub use members::{REPORT_PATH, member_reports};
@@ -47,6 +50,7 @@ pub struct Insight {
     callers: Mutex<Callers>,
     slow: Mutex<SlowRequests>,
     history: Mutex<History>,
+    events: Mutex<Events>,
     member_reports: MemberReports,
     addresses: Addresses,
     /// The connections of clients.
@@ -81,6 +85,7 @@ pub async fn collect(node: Node) {
         interval.tick().await;
         let now_ms = node.now_ms();
         node.prefix_counts.collect(now_ms);
+        events::observe(&node);
         let sample = Sample {
             at_ms: now_ms,
             connections: node.insight.collect_callers(now_ms),

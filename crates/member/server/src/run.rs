@@ -345,6 +345,7 @@ async fn run_member(
     if node.archiver.is_some() {
         runtimes.spawn(archiver::limit_hold(node.clone()));
     }
+    crate::console::address::log(&config);
     runtimes.spawn(count_prefixes(replica.clone()));
     runtimes.spawn(background::expire_leases(replica.clone()));
     runtimes.spawn(background::checkpoint_leases(replica.clone()));

@@ -216,7 +216,8 @@ fn head(plan: &Plan, is_terminal: bool) -> String {
     for line in plan.exports() {
         text += &format!("  {line}\n");
     }
-    text += "  etcdctl put mykey \"myvalue\"\n\n";
+    text += "  etcdctl put mykey \"myvalue\"\n";
+    text += "  etcdctl console    # shows the cluster in a browser\n\n";
     if !is_terminal {
         text += "Commands: kill N, stop N, restart N, partition N and delay N (once more to undo it), wipe N, fill, erase, quit\n\n";
     }

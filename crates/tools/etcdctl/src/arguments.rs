@@ -127,6 +127,8 @@ pub enum Command {
     Top(Top),
     /// Finds problems of a cluster, with causes and solutions
     Doctor(Doctor),
+    /// Serves a web page about the cluster and its keys on this machine
+    Console(Console),
     /// Transfers the leadership to another member
     MoveLeader(Arguments),
     /// Lists and clears alarms, which make a cluster read-only
@@ -581,6 +583,20 @@ pub enum Endpoint {
         #[arg(long, default_value = "0", value_parser = integer)]
         rev: i64,
     },
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "\
+The page reaches the cluster with the credentials of this command. Its URL contains a secret, and is the only output.")]
+pub struct Console {
+    #[arg(hide = true)]
+    pub words: Vec<OsString>,
+    /// Port on 127.0.0.1; 0 means a free one.
+    #[arg(long, default_value = "0")]
+    pub port: u16,
+    /// Refuse all changes of keys.
+    #[arg(long)]
+    pub read_only: bool,
 }
 
 #[derive(Args, Debug)]

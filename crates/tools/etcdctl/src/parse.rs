@@ -20,8 +20,9 @@ const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL
 pub const HELP: &str = "etcdctl --help lists commands, and etcdctl <command> --help their options.";
 
 /// Commands that etcd's etcdctl lacks.
-const ADDED: [&str; 12] = [
-    "archive", "ls", "tree", "du", "history", "diff", "undo", "top", "doctor", "man", "status", "restore",
+const ADDED: [&str; 13] = [
+    "archive", "ls", "tree", "du", "history", "diff", "undo", "top", "doctor", "console", "man", "status",
+    "restore",
 ];
 
 /// The action for a command line.

@@ -5,6 +5,7 @@ mod browse;
 mod check;
 mod cluster;
 mod connection;
+mod console;
 pub mod context;
 mod diff;
 mod doctor;
@@ -61,6 +62,7 @@ pub async fn run(line: CommandLine, given: GivenFlags) -> Result<(), Failure> {
         Command::Endpoint(endpoint) => cluster::endpoint(&context, endpoint).await,
         Command::Doctor(doctor) => doctor::run(&context, &doctor).await,
         Command::Top(top) => top::run(&context, &top).await,
+        Command::Console(console) => console::run(&context, &console).await,
         Command::MoveLeader(arguments) => cluster::move_leader(&context, &arguments).await,
         Command::Alarm(alarm) => cluster::alarm(&context, alarm.command).await,
         Command::Defrag(defrag) => cluster::defrag(&context, &defrag).await,

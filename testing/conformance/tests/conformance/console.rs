@@ -2,9 +2,12 @@
 //!
 //! `KEELSON_PICTURES=docs/pictures cargo test -p conformance -- console::pictures` makes the pictures of the handbook.
 
+mod browsing;
 mod findings;
+mod local;
 mod new_key;
 mod no_quorum;
+mod overview;
 mod stored_values;
 
 use std::net::SocketAddr;
@@ -49,6 +52,18 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("logout_clears_the_page", stored_values::logout),
         Trial::new("details_and_metrics_need_no_quorum", no_quorum::details),
         Trial::new("login_needs_no_quorum", no_quorum::login),
+        Trial::new("shows_events_with_times", overview::events),
+        Trial::new("shows_a_lone_peak_and_the_archive", overview::peak_and_archive),
+        Trial::new("is_found_by_the_log_and_the_root_path", overview::found),
+        Trial::new("etcdctl_shows_keys_with_a_certificate", local::certificate),
+        Trial::new("etcdctl_has_only_the_permissions_of_its_user", local::permissions),
+        Trial::new("etcdctl_refuses_other_callers", local::other_callers),
+        Trial::new("etcdctl_shows_members_in_go", local::members_in_go).with_etcd(),
+        Trial::new(
+            "etcdctl_finds_and_links_keys_by_keyboard",
+            browsing::through_etcdctl,
+        ),
+        Trial::new("finds_and_links_keys_by_keyboard", browsing::on_a_member),
         Trial::new("pictures", pictures),
     ]
 }

@@ -1,85 +1,23 @@
 //! Keys and values, for users who have logged in. Each sees what the roles permit.
-//!
-//! | path | response |
-//! |---|---|
-//! | `/console/keys?prefix=&after=` | directories and keys with a prefix, by pages |
-//! | `/console/key?key=&revision=` | a key with its value, now or at a revision |
-//! | `/console/history?key=` | the revisions of a key since it was created or the last compaction |
-//! | `/console/changes?prefix=&since=` | what has changed after a revision |
-//!
-//! Keys and values may have any bytes, so they are in Base64, also in the query.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use auth::Identity;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use console_page::{Changes, Listing, Query, VERSIONS_MAX, Value, Version};
 use http::request::Parts;
 use mvcc::{Cursor, KvRef, Mvcc, RangeError, View, Wait};
-use serde::Serialize;
+use prost::Message;
+use proto::mvccpb::KeyValue;
 use types::{ErrorKind, KeyRange, Revision};
 
 use crate::http::{HttpResponse, KeysRoute, refused_with};
 use crate::insight::json;
 use crate::node::Node;
 
-/// Entries of a page.
-const ENTRIES_MAX: usize = 200;
-/// Revisions in the history of a key.
-const VERSIONS_MAX: usize = 50;
-/// Changes in a response. Of more, it has the newest ones.
-const CHANGES_MAX: usize = 200;
+/// Keys that a search reads at a time.
+const SEARCH_BATCH_KEYS: usize = 1000;
 /// Bytes of the store's history that one request for changes reads.
 const HISTORY_BYTES_MAX: usize = 4 << 20;
-
-/// A key, or all keys of a directory.
-#[derive(Debug, PartialEq, Serialize)]
-pub struct Entry {
-    /// In Base64.
-    name: String,
-    is_directory: bool,
-}
-
-#[derive(Debug, PartialEq, Serialize)]
-pub struct Page {
-    entries: Vec<Entry>,
-    /// The first key of the next page, in Base64. `None` if this is the last one.
-    next: Option<String>,
-    revision: i64,
-}
-
-#[derive(Serialize)]
-struct Value {
-    key: String,
-    value: String,
-    create_revision: i64,
-    mod_revision: i64,
-    version: i64,
-    lease: String,
-}
-
-#[derive(Serialize)]
-struct Version {
-    revision: i64,
-    version: i64,
-}
-
-#[derive(Serialize)]
-struct Changes {
-    changes: VecDeque<Change>,
-    /// The next request continues after this revision.
-    revision: i64,
-    /// Whether changes up to that revision may be missing.
-    is_partial: bool,
-}
-
-#[derive(Serialize)]
-struct Change {
-    key: String,
-    revision: i64,
-    is_deletion: bool,
-}
 
 pub async fn respond(node: &Node, route: KeysRoute, request: &Parts, identity: Identity) -> HttpResponse {
     let respond = match route {
@@ -88,11 +26,11 @@ pub async fn respond(node: &Node, route: KeysRoute, request: &Parts, identity: I
         KeysRoute::History => history,
         KeysRoute::Changes => changes,
     };
-    let query = request.uri.query().unwrap_or_default().to_owned();
+    let query = Query::of(&request.uri);
     let asked = node.clone();
     // Values and history may have to be read from the disk.
     let response = tasks::run_blocking(move || {
-        let response = respond(&asked, &identity, &Query(query))?;
+        let response = respond(&asked, &identity, &query)?;
         // The roles may have changed while the keys were read.
         asked.check_auth_revision(&identity)?;
         Ok(response)
@@ -101,101 +39,25 @@ pub async fn respond(node: &Node, route: KeysRoute, request: &Parts, identity: I
     response.unwrap_or_else(refused_with)
 }
 
-pub struct Query(pub String);
-
-impl Query {
-    fn get(&self, name: &str) -> Option<String> {
-        let mut pairs = form_urlencoded::parse(self.0.as_bytes());
-        pairs.find_map(|(found, value)| (found == name).then(|| value.into_owned()))
-    }
-
-    pub fn bytes(&self, name: &str) -> Result<Vec<u8>, ErrorKind> {
-        let text = self.get(name).unwrap_or_default();
-        STANDARD.decode(text).map_err(|_| ErrorKind::KeyNotFound)
-    }
-
-    pub fn number(&self, name: &str) -> i64 {
-        self.get(name).and_then(|text| text.parse().ok()).unwrap_or(0)
-    }
-}
-
-fn base64(bytes: &[u8]) -> String {
-    STANDARD.encode(bytes)
-}
-
 fn list(node: &Node, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
-    let ranges = node.status.auth().readable(identity);
-    let (prefix, after) = (query.bytes("prefix")?, query.bytes("after")?);
-    let page = page(&node.mvcc.view(), &ranges, &prefix, after).map_err(kind)?;
-    Ok(json(&page))
+    let view = node.mvcc.view();
+    let mut listing = Listing::new(query, &node.status.auth().readable(identity))?;
+    let counts = listing.ranges().iter().map(|range| view.count(range, Wait::Yes));
+    let count = counts.sum::<Result<i64, _>>().map_err(kind)?;
+    let limit = if listing.is_search() { SEARCH_BATCH_KEYS } else { 1 };
+    while let Some(range) = listing.wanted() {
+        let found = view.chunk(&range, true, &mut Cursor::default(), limit, Wait::Yes);
+        let found = found.map_err(kind)?;
+        let keys = found.iter().map(|kv| KvRef::parse(kv).map(|kv| kv.key_bytes()));
+        let keys: Vec<_> = keys.collect::<Result<_, _>>().map_err(|_| ErrorKind::Corrupt)?;
+        listing.add(keys.iter().map(|key| &key[..]));
+    }
+    Ok(json(&listing.into_page(count, view.revision())))
 }
 
 /// The error to return for a failed read.
 fn kind(error: RangeError) -> ErrorKind {
     error.kind().unwrap_or(ErrorKind::Corrupt)
-}
-
-/// Lists what is directly below a prefix, in the order of the names. A directory takes one step, however many keys it
-/// has.
-fn page(view: &View, ranges: &[KeyRange], prefix: &[u8], after: Vec<u8>) -> Result<Page, RangeError> {
-    let mut page = Page {
-        entries: Vec::new(),
-        next: None,
-        revision: view.revision(),
-    };
-    let mut from = after.max(prefix.to_vec());
-    while let Some(key) = first_key(view, ranges, &from)?
-        && let Some(rest) = key.strip_prefix(prefix)
-    {
-        if page.entries.len() == ENTRIES_MAX {
-            page.next = Some(base64(&from));
-            break;
-        }
-        // A slash at the beginning of a key belongs to the name of the first directory.
-        let begin = usize::from(prefix.is_empty() && rest.first() == Some(&b'/'));
-        let slash = rest[begin..].iter().position(|byte| *byte == b'/');
-        let name = match slash {
-            Some(at) => &key[..prefix.len() + begin + at + 1],
-            None => &key,
-        };
-        page.entries.push(Entry {
-            name: base64(name),
-            is_directory: slash.is_some(),
-        });
-        from = name.to_vec();
-        match (slash, from.last_mut()) {
-            // The first key after those that begin with `a/` is `a0`.
-            (Some(_), Some(last)) => *last = b'/' + 1,
-            _ => from.push(0),
-        }
-    }
-    Ok(page)
-}
-
-/// The first key at or after `from` that is in one of the ranges.
-fn first_key(view: &View, ranges: &[KeyRange], from: &[u8]) -> Result<Option<Vec<u8>>, RangeError> {
-    let mut first: Option<Vec<u8>> = None;
-    for range in ranges {
-        let start = from.max(range.start());
-        if first.as_deref().is_some_and(|first| first <= start) || range.is_past_end(start) {
-            continue;
-        }
-        let start = start.to_vec().into();
-        let rest = match range {
-            KeyRange::One(_) => KeyRange::One(start),
-            KeyRange::Span(_, end) => KeyRange::Span(start, end.clone()),
-            KeyRange::From(_) | KeyRange::All => KeyRange::From(start),
-        };
-        let found = view.chunk(&rest, true, &mut Cursor::default(), 1, Wait::Yes)?;
-        let key = found
-            .first()
-            .and_then(|kv| KvRef::parse(kv).ok().map(|kv| kv.key().to_vec()));
-        first = match (first, key) {
-            (Some(first), Some(key)) => Some(first.min(key)),
-            (first, key) => first.or(key),
-        };
-    }
-    Ok(first)
 }
 
 /// A view of the revision in the query, or of the current one.
@@ -219,15 +81,8 @@ fn value(node: &Node, identity: &Identity, query: &Query) -> Result<HttpResponse
         .value(&key, Wait::Yes)
         .map_err(kind)?
         .ok_or(ErrorKind::KeyNotFound)?;
-    let kv = KvRef::parse(&kv).map_err(|_| ErrorKind::Corrupt)?;
-    Ok(json(&Value {
-        key: base64(kv.key()),
-        value: base64(kv.value()),
-        create_revision: kv.create_rev,
-        mod_revision: kv.mod_rev(),
-        version: kv.version,
-        lease: format!("{:x}", kv.lease),
-    }))
+    let pair = KeyValue::decode(kv).map_err(|_| ErrorKind::Corrupt)?;
+    Ok(json(&Value::from(pair)))
 }
 
 fn history(node: &Node, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
@@ -249,11 +104,7 @@ fn history(node: &Node, identity: &Identity, query: &Query) -> Result<HttpRespon
 
 fn changes(node: &Node, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
     let (prefix, since) = (query.bytes("prefix")?, query.number("since"));
-    let mut response = Changes {
-        changes: VecDeque::new(),
-        revision: node.mvcc.current(),
-        is_partial: false,
-    };
+    let mut response = Changes::up_to(node.mvcc.current());
     if since <= 0 || since >= response.revision {
         return Ok(json(&response));
     }
@@ -270,25 +121,17 @@ fn changes(node: &Node, identity: &Identity, query: &Query) -> Result<HttpRespon
         response.is_partial = next.main == from.main;
         response.revision = (next.main - 1).max(from.main);
     }
+    let last = response.revision;
     for change in history
         .changes
         .into_iter()
-        .filter(|change| change.rev.main <= response.revision)
+        .filter(|change| change.rev.main <= last)
     {
         let kv = KvRef::parse(&change.kv).map_err(|_| ErrorKind::Corrupt)?;
         let is_visible = || node.may_read(identity, &KeyRange::One(kv.key_bytes())).is_ok();
-        if !kv.key().starts_with(&prefix) || !is_visible() {
-            continue;
+        if kv.key().starts_with(&prefix) && is_visible() {
+            response.add(kv.key(), change.rev.main, change.tombstone);
         }
-        if response.changes.len() == CHANGES_MAX {
-            response.changes.pop_front();
-            response.is_partial = true;
-        }
-        response.changes.push_back(Change {
-            key: base64(kv.key()),
-            revision: change.rev.main,
-            is_deletion: change.tombstone,
-        });
     }
     Ok(json(&response))
 }

@@ -2,12 +2,14 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use console_page::Query;
 use http::request::Parts;
 use serde::Serialize;
 use types::MemberId;
+use types::print::without_user;
 
 use crate::http::{Denial, HttpResponse};
-use crate::insight::{self, FindingReport, MemberReport, Point, Report, json};
+use crate::insight::{self, Event, FindingReport, MemberReport, Point, Report, json};
 use crate::node::Node;
 
 /// A read that takes longer counts as failed.
@@ -29,6 +31,8 @@ struct State {
     #[serde(flatten)]
     report: Report,
     history: Vec<Point>,
+    /// The oldest first.
+    events: Vec<Event>,
 }
 
 /// That the details are there, or why they are missing.
@@ -49,15 +53,25 @@ struct Member {
     /// `None` if the member can't be reached, or is a member in Go.
     report: Option<MemberReport>,
     is_reachable: bool,
+    /// When this member lost its connection to that one, in seconds since 1970. `None` if it has one, or never had.
+    down_since: Option<u64>,
+    /// The version of a member in Go.
+    etcd_version: Option<String>,
+    /// The URLs are details.
+    client_urls: Vec<String>,
+    peer_urls: Vec<String>,
 }
 
 pub async fn respond(node: &Node, request: &Parts, hidden: Option<Denial>) -> HttpResponse {
-    let query = request.uri.query().unwrap_or_default();
-    let mut query = form_urlencoded::parse(query.as_bytes());
-    let since = query.find_map(|(name, value)| (name == "since").then(|| value.parse().ok())?);
+    let since = Query::of(&request.uri).number("since");
     let (can_read, members) = tokio::join!(can_read(node), insight::member_reports(node));
     let replicated = node.status.replicated();
     let shows_details = hidden.is_none();
+    let events = insight::current_events(node);
+    let urls = |urls: &[String]| {
+        let shown = urls.iter().filter(|_| shows_details);
+        shown.map(|url| without_user(url)).collect()
+    };
     let member = |member: &proto::etcdserverpb::Member| {
         let known = members.iter().find(|(id, _)| *id == member.id);
         let status = known.map(|(_, status)| status);
@@ -69,6 +83,10 @@ pub async fn respond(node: &Node, request: &Parts, hidden: Option<Denial>) -> Ht
                 .and_then(|status| status.report.clone())
                 .map(|report| report.with_details(shows_details)),
             is_reachable: status.is_some_and(|status| status.failure.is_none()),
+            down_since: events.down_since(MemberId(member.id)),
+            etcd_version: status.and_then(|status| status.etcd_version.clone()),
+            client_urls: urls(&member.client_ur_ls),
+            peer_urls: urls(&member.peer_ur_ls),
         }
     };
     json(&State {
@@ -84,7 +102,8 @@ pub async fn respond(node: &Node, request: &Parts, hidden: Option<Denial>) -> Ht
         can_write: node.config.console_writes,
         details: hidden.map_or(Details::Shown, Details::Hidden),
         report: Report::of(node, shows_details),
-        history: node.insight.history_since(since.unwrap_or(0)),
+        history: node.insight.history_since(since.try_into().unwrap_or(0)),
+        events: events.list(),
     })
 }
 

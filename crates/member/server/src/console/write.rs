@@ -1,20 +1,14 @@
 //! Changes of keys in the console, which only `--console-writes` allows.
 //!
-//! `PUT /console/key?key=&revision=` writes the body as the new value, and `DELETE` deletes the key. Both have an effect
-//! only if the key is still at the revision that the user has seen; 0 stands for a key that does not exist.
-//!
 //! The request becomes a transaction of the user, so roles, quota and alarms count as for any other client.
 
+use console_page::{Query, Written, guarded_write};
 use grpc::encoded::etcdserverpb::kv_server::Kv as _;
 use http::request::Parts;
 use http::{Method, StatusCode};
-use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use proto::etcdserverpb::request_op::Request as Operation;
-use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use serde_json::json;
+use proto::etcdserverpb::TxnRequest;
 use types::ErrorKind;
 
-use super::keys::Query;
 use super::refuse_other_pages;
 use crate::audit::{Record, TXN, Via};
 use crate::http::{HttpResponse, as_call, refused, refused_with, text};
@@ -40,7 +34,9 @@ pub async fn respond(node: &Node, request: &Parts) -> HttpResponse {
         record.end_with(&written);
     }
     match written {
-        Ok(response) => json(&json!({ "is_written": response.get_ref().succeeded })),
+        Ok(response) => json(&Written {
+            is_written: response.get_ref().succeeded,
+        }),
         Err(status) => refused(&status),
     }
 }
@@ -56,48 +52,16 @@ pub fn audit(node: &Node, request: &Parts) -> Option<Record> {
 
 /// `None` if the key is invalid.
 fn requested_write(request: &Parts) -> Option<TxnRequest> {
-    let query = Query(request.uri.query().unwrap_or_default().to_owned());
+    let query = Query::of(&request.uri);
     let key = query.bytes("key").ok()?;
     let value = request.extensions.get::<ReceivedValue>();
     let value = value
         .map(|ReceivedValue(value)| value.clone())
         .unwrap_or_default();
     let is_deletion = request.method == Method::DELETE;
-    Some(write(
+    Some(guarded_write(
         key,
         query.number("revision"),
         (!is_deletion).then_some(value),
     ))
-}
-
-/// A transaction that writes a value, or deletes the key if there is none.
-fn write(key: Vec<u8>, seen_revision: i64, value: Option<bytes::Bytes>) -> TxnRequest {
-    let key = bytes::Bytes::from(key);
-    let unchanged = Compare {
-        result: CompareResult::Equal.into(),
-        target: CompareTarget::Mod.into(),
-        key: key.clone(),
-        target_union: Some(TargetUnion::ModRevision(seen_revision)),
-        ..Compare::default()
-    };
-    let operation = match value {
-        Some(value) => Operation::RequestPut(PutRequest {
-            key,
-            value,
-            // A new key has no lease to keep.
-            ignore_lease: seen_revision != 0,
-            ..PutRequest::default()
-        }),
-        None => Operation::RequestDeleteRange(DeleteRangeRequest {
-            key,
-            ..DeleteRangeRequest::default()
-        }),
-    };
-    TxnRequest {
-        compare: vec![unchanged],
-        success: vec![RequestOp {
-            request: Some(operation),
-        }],
-        failure: Vec::new(),
-    }
 }

@@ -1,8 +1,8 @@
 //! Logins over plain HTTP, and the responses to callers that are refused.
 //!
 //! The header `Authorization` has a token from `Authenticate`, or a name and a password (`Basic`). Without it, a
-//! client certificate identifies the user only for `/keelson/insight` on the client port, as it does for gRPC there.
-//! Elsewhere it does not, as in the JSON gateway, because a browser or a proxy may send its own.
+//! client certificate identifies the user only for `/keelson/insight` and `/keelson/overview` on the client port, as it
+//! does for gRPC there. Elsewhere it does not, as in the JSON gateway, because a browser or a proxy may send its own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,8 +47,8 @@ pub async fn identify(
     request: &Parts,
 ) -> Result<(Login, Identity), LoginError> {
     let Some(header) = request.headers.get(AUTHORIZATION) else {
-        let name =
-            certificate_user(node, request).filter(|_| (port, route) == (Port::Client, Route::Insight));
+        let is_for_tools = port == Port::Client && matches!(route, Route::Insight | Route::Overview);
+        let name = certificate_user(node, request).filter(|_| is_for_tools);
         return with_login(
             node,
             name.map(|name| node.status.auth().identity(name))

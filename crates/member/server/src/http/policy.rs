@@ -92,7 +92,7 @@ pub fn decide(config: &Config, route: Route, caller: Caller) -> Decision {
         | (Route::Members, Port::Peer) => Decision::Serve,
         (Route::Metrics, Port::Client | Port::Metrics) if config.public_prefix_metrics => Decision::Serve,
         (Route::Metrics, Port::Client | Port::Metrics) | (Route::Insight, Port::Metrics) => figures,
-        (Route::Insight, Port::Client) => all_or_nothing(details),
+        (Route::Insight | Route::Overview, Port::Client) => all_or_nothing(details),
         // These need no login in etcd either.
         (Route::Debug, Port::Client) => all_or_nothing(client),
         (Route::Console(route), Port::Metrics) if config.console => match route {

@@ -25,6 +25,8 @@ pub enum Route {
     Debug,
     /// The state of this member, for `etcdctl top` and for scripts.
     Insight,
+    /// The state that the console shows, for `etcdctl console`.
+    Overview,
     /// The client API as JSON. Like gRPC calls, its requests are authorized by their handlers.
     Gateway,
     Console(ConsoleRoute),
@@ -63,8 +65,10 @@ pub const ROUTES: &[(&str, Route)] = &[
     ("/debug/vars", Route::Debug),
     ("/debug/pprof/*", Route::Debug),
     ("/keelson/insight", Route::Insight),
+    ("/keelson/overview", Route::Overview),
     ("/v3/*", Route::Gateway),
     ("/v3beta/*", Route::Gateway),
+    ("/", Route::Console(ConsoleRoute::Page)),
     ("/console", Route::Console(ConsoleRoute::Page)),
     ("/console/state", Route::Console(ConsoleRoute::State)),
     ("/console/login", Route::Console(ConsoleRoute::Login)),

@@ -21,6 +21,8 @@ const AGE_MAX: Duration = Duration::from_secs(2);
 pub struct MemberStatus {
     /// `None` if the member can't be reached, or is a member in Go.
     pub report: Option<MemberReport>,
+    /// The version of a member that responds, but has no report.
+    pub etcd_version: Option<String>,
     /// Why the member did not respond, if it did not.
     pub failure: Option<String>,
     /// When the request was sent and when the response arrived, in seconds since 1970.
@@ -66,14 +68,23 @@ async fn request_report(client: &MemberClient, urls: &[String]) -> MemberStatus 
         Ok((StatusCode::OK, body)) => MemberStatus {
             report: serde_json::from_slice(&body).ok(),
             exchange: Some((sent_secs, unix_secs())),
-            failure: None,
+            ..MemberStatus::default()
         },
-        Ok(_) => MemberStatus::default(),
+        Ok(_) => MemberStatus {
+            etcd_version: request_version(client, urls).await,
+            ..MemberStatus::default()
+        },
         Err(failure) => MemberStatus {
             failure: Some(failure),
             ..MemberStatus::default()
         },
     }
+}
+
+async fn request_version(client: &MemberClient, urls: &[String]) -> Option<String> {
+    let (_, body) = client.get(urls, "/version", Bytes::new()).await.ok()?;
+    let versions: serde_json::Value = serde_json::from_slice(&body).ok()?;
+    versions["etcdserver"].as_str().map(str::to_owned)
 }
 
 fn unix_secs() -> f64 {

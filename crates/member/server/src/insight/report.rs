@@ -89,6 +89,9 @@ pub struct MemberReport {
     pub set_aside: Vec<SetAside>,
     /// The flags that should be the same for all members: see [`settings::Config::shared_flags`].
     pub flags: Option<BTreeMap<String, String>>,
+    /// The URL of the member's console, which is a detail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub console_url: Option<String>,
     /// Open connections of clients.
     pub connections: usize,
     pub watchers: u64,
@@ -156,6 +159,7 @@ impl MemberReport {
         if !shows_details {
             self.flags = None;
             self.archive = self.archive.map(doctor::Archive::without_details);
+            self.console_url = None;
             disks::without_paths(&mut self.directories);
             disks::with_names_only(&mut self.set_aside);
         }
@@ -194,6 +198,7 @@ impl MemberReport {
             set_aside: disks::set_aside(&node.config),
             directories: disks::directories(&node.config),
             flags: Some(node.config.shared_flags()),
+            console_url: crate::console::address::for_other_members(&node.config),
             connections: samples.connections(),
             watchers: node.watches.counts().watchers as u64,
             leases: node.lessor.lock().len() as u64,

@@ -105,6 +105,7 @@ fn demo_elects_a_new_leader_after_kill_and_partition() {
     let mut demo = Demo::start(&["--members", "3"]);
     assert!(demo.directory.is_dir());
     demo.wait_for_line(|line| line.trim().starts_with("export ETCDCTL_ENDPOINTS=http://"));
+    demo.wait_for_line(|line| line.trim().starts_with("etcdctl console"));
     let first = demo.leader();
     demo.wait_for_line(|line| line == "all members are ready");
 

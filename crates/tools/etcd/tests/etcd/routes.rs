@@ -46,11 +46,12 @@ fn expected(path: &'static str) -> (&'static str, &'static str, &'static [Port],
         "/livez/*" => ("GET", "/livez/serializable_read", MONITORING, Nobody),
         "/readyz/*" => ("GET", "/readyz/non_learner", MONITORING, Nobody),
         "/metrics" | "/keelson/insight" => ("GET", path, MONITORING, Administrators),
+        "/keelson/overview" => ("GET", path, CLIENT, Administrators),
         "/debug/vars" => ("GET", path, CLIENT, Clients),
         "/debug/pprof/*" => ("GET", "/debug/pprof/cmdline", CLIENT, Clients),
         "/v3/*" => ("POST", "/v3/kv/range", CLIENT, Tokens),
         "/v3beta/*" => ("POST", "/v3beta/kv/range", CLIENT, Tokens),
-        "/console" => ("GET", path, METRICS, Nobody),
+        "/" | "/console" => ("GET", path, METRICS, Nobody),
         "/console/*" => ("GET", "/console/", METRICS, Nobody),
         "/console/state" => ("GET", path, METRICS, Administrators),
         "/console/login" => ("POST", path, METRICS, Passwords),
@@ -365,7 +366,7 @@ async fn routes_follow_the_flags_for_the_console_and_for_public_prefixes() {
         let (method, target, ..) = expected(path);
         let response = member.send(MONITOR, method, target, "").await;
         assert_eq!(member.has_secret(&response), target == "/metrics", "{target}");
-        if target.starts_with("/console") {
+        if target == "/" || target.starts_with("/console") {
             assert_eq!(response.status, "404 Not Found", "{target}");
         }
     }

@@ -2,7 +2,7 @@
 //! finds.
 
 mod bundle;
-mod collect;
+pub mod collect;
 mod machine;
 
 use doctor::{Gravity, Member};

@@ -56,20 +56,25 @@ struct MemberInsight {
 }
 
 pub async fn collect(context: &Context) -> Result<Collected, Failure> {
-    let mut survey = Survey::new(context);
+    collect_with(context, &mut Survey::new(context)).await
+}
+
+/// Like [`collect`], with the connection and the login of an earlier call.
+pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<Collected, Failure> {
     let found = survey.members().await?;
+    let survey = &*survey;
     let authorization = survey.authorization(&found);
     let mut collected = Collected {
         facts: Facts {
             is_partial: found.is_partial,
             alarms: alarms(&found.found),
-            unlisted: join_all(found.unlisted.into_iter().map(|server| unlisted(&survey, server))).await,
+            unlisted: join_all(found.unlisted.into_iter().map(|server| unlisted(survey, server))).await,
             ..Default::default()
         },
         metrics: Vec::new(),
     };
     let examine = async |found| {
-        let (member, http) = member(context, &survey, found, authorization.as_deref()).await;
+        let (member, http) = member(context, survey, found, authorization.as_deref()).await;
         let local = machine::examine(http.command_line.clone(), context.global.command_timeout).await;
         (member, http, local)
     };

@@ -110,7 +110,7 @@ export function describe(bytes) {
     json = JSON.parse(text);
   } catch { /* Most values are no JSON. */ }
   if (json === null || typeof json !== "object") {
-    return { isText: true, kind: kubernetesKind(bytes), formats, best: /[\0-\x08]/.test(text) ? "hex" : "text" };
+    return { isText: true, kind: kubernetesKind(bytes), formats, best: bytes.some((byte) => byte < 9) ? "hex" : "text" };
   }
   const { kind, apiVersion, metadata } = json;
   return {

@@ -1,0 +1,52 @@
+//! The URLs at which a browser finds the console of this member.
+
+use std::net::IpAddr;
+
+use settings::{Config, Url};
+
+/// Logs where the console is, or how to get one.
+pub fn log(config: &Config) {
+    let urls = Vec::from_iter(urls(config).map(|(_, url)| url));
+    match urls.is_empty() {
+        false => tracing::info!(url = urls.join(","), "serving the console"),
+        true => tracing::info!("to see this cluster in a browser, run: etcdctl console"),
+    }
+}
+
+/// The URL for links from the consoles of other members. A loopback address counts only if they use one too.
+pub fn for_other_members(config: &Config) -> Option<String> {
+    let is_cluster_local = config.advertise_peer.iter().all(|url| is_loopback(url.host()));
+    let mut urls = urls(config);
+    let usable = urls.find(|(host, _)| is_cluster_local || !is_loopback(host));
+    usable.map(|(_, url)| url)
+}
+
+/// Each URL with its host. The host that is announced to clients stands for "all addresses".
+fn urls(config: &Config) -> impl Iterator<Item = (&str, String)> {
+    let with_port = |url: &&Url| url.port().is_some();
+    let announced = config.advertise_client.iter().find(with_port);
+    let served = config.listen_metrics.iter().filter(|_| config.console);
+    served.filter_map(move |url| {
+        let host = match url.host() {
+            host if ip_address(host).is_some_and(|address| address.is_unspecified()) || host.is_empty() => {
+                announced.map_or("localhost", Url::host)
+            }
+            host => host,
+        };
+        let scheme = if url.scheme().is_tls() { "https" } else { "http" };
+        let (port, path) = (url.port()?, super::PATH);
+        let link = match ip_address(host) {
+            Some(IpAddr::V6(address)) => format!("{scheme}://[{address}]:{port}{path}"),
+            _ => format!("{scheme}://{host}:{port}{path}"),
+        };
+        Some((host, link))
+    })
+}
+
+fn ip_address(host: &str) -> Option<IpAddr> {
+    host.parse().ok()
+}
+
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || ip_address(host).is_some_and(|address| address.is_loopback())
+}

@@ -1,0 +1,50 @@
+//! The files of the page, and the headers of all responses.
+
+use http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderMap, HeaderName, HeaderValue, REFERRER_POLICY,
+    X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
+};
+
+pub const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+
+/// Allows only what the console's own files need.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// The content type and the content of a file. The name of the page itself is empty.
+pub fn file(name: &str) -> Option<(&'static str, &'static str)> {
+    Some(match name {
+        "" => ("text/html; charset=utf-8", include_str!("../web/index.html")),
+        "console.css" => ("text/css; charset=utf-8", include_str!("../web/console.css")),
+        "icon.svg" => ("image/svg+xml", include_str!("../web/icon.svg")),
+        "address.js" => (JAVASCRIPT, include_str!("../web/address.js")),
+        "charts.js" => (JAVASCRIPT, include_str!("../web/charts.js")),
+        "console.js" => (JAVASCRIPT, include_str!("../web/console.js")),
+        "elements.js" => (JAVASCRIPT, include_str!("../web/elements.js")),
+        "format.js" => (JAVASCRIPT, include_str!("../web/format.js")),
+        "key-list.js" => (JAVASCRIPT, include_str!("../web/key-list.js")),
+        "keys.js" => (JAVASCRIPT, include_str!("../web/keys.js")),
+        "overview.js" => (JAVASCRIPT, include_str!("../web/overview.js")),
+        "session.js" => (JAVASCRIPT, include_str!("../web/session.js")),
+        "texts.js" => (JAVASCRIPT, include_str!("../web/texts.js")),
+        "values.js" => (JAVASCRIPT, include_str!("../web/values.js")),
+        _ => return None,
+    })
+}
+
+/// Keeps other web sites from embedding or reading a response, and from learning its URL.
+pub fn add_security_headers(headers: &mut HeaderMap) {
+    let same_origin = |name| (HeaderName::from_static(name), "same-origin");
+    for (name, value) in [
+        (CONTENT_SECURITY_POLICY, POLICY),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (X_FRAME_OPTIONS, "DENY"),
+        (REFERRER_POLICY, "no-referrer"),
+        same_origin("cross-origin-resource-policy"),
+        same_origin("cross-origin-opener-policy"),
+        // The files belong to the version of the binary, and the state is never the same.
+        (CACHE_CONTROL, "no-store"),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+}

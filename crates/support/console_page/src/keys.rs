@@ -1,0 +1,126 @@
+//! Responses about single keys, and the transaction that changes one.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use proto::mvccpb::KeyValue;
+use serde::Serialize;
+
+use crate::base64;
+
+/// Revisions in the history of a key.
+pub const VERSIONS_MAX: usize = 50;
+/// Changes in a response. Of more, it has the newest ones.
+const CHANGES_MAX: usize = 200;
+
+#[derive(Serialize)]
+pub struct Value {
+    key: String,
+    value: String,
+    create_revision: i64,
+    mod_revision: i64,
+    version: i64,
+    lease: String,
+}
+
+impl From<KeyValue> for Value {
+    fn from(pair: KeyValue) -> Self {
+        Value {
+            key: base64(&pair.key),
+            value: base64(&pair.value),
+            create_revision: pair.create_revision,
+            mod_revision: pair.mod_revision,
+            version: pair.version,
+            lease: format!("{:x}", pair.lease),
+        }
+    }
+}
+
+#[derive(Serialize)]
+pub struct Version {
+    pub revision: i64,
+    pub version: i64,
+}
+
+#[derive(Serialize)]
+pub struct Changes {
+    /// In revision order.
+    changes: VecDeque<Change>,
+    /// The next request continues after this revision.
+    pub revision: i64,
+    /// Whether changes up to that revision may be missing.
+    pub is_partial: bool,
+}
+
+#[derive(Serialize)]
+struct Change {
+    key: String,
+    revision: i64,
+    is_deletion: bool,
+}
+
+impl Changes {
+    pub fn up_to(revision: i64) -> Self {
+        Changes {
+            changes: VecDeque::new(),
+            revision,
+            is_partial: false,
+        }
+    }
+
+    pub fn add(&mut self, key: &[u8], revision: i64, is_deletion: bool) {
+        let change = Change {
+            key: base64(key),
+            revision,
+            is_deletion,
+        };
+        let at = self.changes.partition_point(|known| known.revision <= revision);
+        self.changes.insert(at, change);
+        if self.changes.len() > CHANGES_MAX {
+            self.changes.pop_front();
+            self.is_partial = true;
+        }
+    }
+}
+
+/// The response to a [`guarded_write`].
+#[derive(Serialize)]
+pub struct Written {
+    pub is_written: bool,
+}
+
+/// A transaction that writes a value, or deletes the key if there is none. It has an effect only if the key is still at
+/// the revision that the user has seen; 0 stands for a key that does not exist.
+pub fn guarded_write(key: Vec<u8>, seen_revision: i64, value: Option<Bytes>) -> TxnRequest {
+    let key = Bytes::from(key);
+    let unchanged = Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        key: key.clone(),
+        target_union: Some(TargetUnion::ModRevision(seen_revision)),
+        ..Compare::default()
+    };
+    let operation = match value {
+        Some(value) => Operation::RequestPut(PutRequest {
+            key,
+            value,
+            // A new key has no lease to keep.
+            ignore_lease: seen_revision != 0,
+            ..PutRequest::default()
+        }),
+        None => Operation::RequestDeleteRange(DeleteRangeRequest {
+            key,
+            ..DeleteRangeRequest::default()
+        }),
+    };
+    TxnRequest {
+        compare: vec![unchanged],
+        success: vec![RequestOp {
+            request: Some(operation),
+        }],
+        failure: Vec::new(),
+    }
+}

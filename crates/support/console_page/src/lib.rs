@@ -1,0 +1,26 @@
+//! The console's web page, and the requests that it sends. A member serves it on its metrics port, and
+//! `etcdctl console` on a loopback address.
+//!
+//! The page, in the folder `web`, is plain HTML, CSS and JavaScript, without anything from other servers. It writes all
+//! names and values as text, and the content security policy forbids scripts that are not its files. All its paths are
+//! relative.
+//!
+//! | path | response |
+//! |---|---|
+//! | `state?since=` | the overview, with the points of the charts after that time |
+//! | `keys?prefix=&search=&after=` | a [`Page`] of directories and keys |
+//! | `key?key=&revision=` | a [`Value`], now or at a revision. PUT and DELETE change it: see [`guarded_write`] |
+//! | `history?key=` | the [`Version`]s of a key since it was created or the last compaction |
+//! | `changes?prefix=&since=` | the [`Changes`] after a revision |
+//!
+//! Keys and values may have any bytes, so they are in Base64, also in the query.
+
+mod files;
+mod keys;
+mod listing;
+mod query;
+
+pub use files::{JAVASCRIPT, add_security_headers, file};
+pub use keys::{Changes, VERSIONS_MAX, Value, Version, Written, guarded_write};
+pub use listing::{Listing, Page, ranges_under};
+pub use query::{Query, base64};

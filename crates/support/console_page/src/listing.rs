@@ -1,0 +1,264 @@
+//! Lists what is directly below a prefix, or searches all keys below it. The caller reads the keys.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use serde::Serialize;
+use types::{ErrorKind, KeyRange};
+
+use crate::{Query, base64};
+
+/// Entries of a page.
+const ENTRIES_MAX: usize = 200;
+/// Keys that a search examines for one page. The next page continues after them.
+const SEARCHED_KEYS_MAX: usize = 100_000;
+
+/// A key, or all keys of a directory.
+#[derive(Debug, PartialEq, Serialize)]
+struct Entry {
+    /// In Base64.
+    name: String,
+    is_directory: bool,
+}
+
+#[derive(Debug, PartialEq, Serialize)]
+pub struct Page {
+    entries: Vec<Entry>,
+    /// Where the next page begins, in Base64. `None` if this is the last one.
+    next: Option<String>,
+    /// The keys with the prefix that the user may read.
+    count: i64,
+    revision: i64,
+}
+
+/// A page under construction. Read the first keys of [`wanted`](Self::wanted) and [`add`](Self::add) them, until
+/// nothing is wanted.
+pub struct Listing {
+    prefix: Vec<u8>,
+    /// A part of the name, whose case does not matter. Empty for the list of a directory.
+    search: Vec<u8>,
+    ranges: Vec<KeyRange>,
+    /// All keys before this one are handled.
+    from: Vec<u8>,
+    searched_keys: usize,
+    entries: Vec<Entry>,
+    is_full: bool,
+}
+
+impl Listing {
+    /// `readable` are the ranges that the user may read, in any order.
+    pub fn new(query: &Query, readable: &[KeyRange]) -> Result<Self, ErrorKind> {
+        let prefix = query.bytes("prefix")?;
+        Ok(Listing {
+            search: query.bytes("search")?,
+            ranges: ranges_under(&prefix, readable),
+            from: query.bytes("after")?,
+            prefix,
+            searched_keys: 0,
+            entries: Vec::new(),
+            is_full: false,
+        })
+    }
+
+    /// The ranges whose keys make up the count of the page. Call this before the first [`add`](Self::add).
+    pub fn ranges(&self) -> &[KeyRange] {
+        &self.ranges
+    }
+
+    /// A search needs every key. A list skips a directory after its first key, so it gains less from large reads.
+    pub fn is_search(&self) -> bool {
+        !self.search.is_empty()
+    }
+
+    pub fn wanted(&self) -> Option<KeyRange> {
+        let range = self.ranges.iter().find(|range| !range.is_past_end(&self.from))?;
+        let start = range.start().max(&self.from[..]).to_vec();
+        (!self.is_full).then(|| span(start, end_of(range)))
+    }
+
+    /// Takes the first keys of the wanted range, in order. No keys mean that the range is empty.
+    pub fn add<'a>(&mut self, keys: impl IntoIterator<Item = &'a [u8]>) {
+        let mut keys = keys.into_iter().peekable();
+        if keys.peek().is_none() {
+            match self.wanted().as_ref().and_then(end_of) {
+                Some(end) => self.from = end,
+                None => self.ranges.clear(),
+            }
+        }
+        for key in keys {
+            if key < &self.from[..] {
+                continue;
+            }
+            self.is_full = self.entries.len() == ENTRIES_MAX || self.searched_keys == SEARCHED_KEYS_MAX;
+            match self.is_full {
+                true => return,
+                false if self.is_search() => self.add_if_found(key),
+                false => self.add_entry(key),
+            }
+        }
+    }
+
+    fn add_if_found(&mut self, key: &[u8]) {
+        let mut parts = key.windows(self.search.len());
+        if parts.any(|part| part.eq_ignore_ascii_case(&self.search)) {
+            self.entries.push(Entry {
+                name: base64(key),
+                is_directory: false,
+            });
+        }
+        self.searched_keys += 1;
+        self.from = [key, &[0]].concat();
+    }
+
+    fn add_entry(&mut self, key: &[u8]) {
+        // A slash at the beginning of a key belongs to the name of the first directory.
+        let begin = self.prefix.len().max(usize::from(key.starts_with(b"/")));
+        let slash = (begin..key.len()).find(|at| key[*at] == b'/');
+        self.entries.push(Entry {
+            name: base64(slash.map_or(key, |at| &key[..=at])),
+            is_directory: slash.is_some(),
+        });
+        self.from = match slash {
+            // The first key after those that begin with `a/` is `a0`.
+            Some(at) => [&key[..at], b"0"].concat(),
+            None => [key, &[0]].concat(),
+        };
+    }
+
+    pub fn into_page(self, count: i64, revision: i64) -> Page {
+        Page {
+            next: self.is_full.then(|| base64(&self.from)),
+            entries: self.entries,
+            count,
+            revision,
+        }
+    }
+}
+
+/// The parts of the ranges whose keys begin with the prefix, in order and without overlaps.
+pub fn ranges_under(prefix: &[u8], ranges: &[KeyRange]) -> Vec<KeyRange> {
+    let prefix_end = prefix.iter().rposition(|byte| *byte != 0xff);
+    let prefix_end = prefix_end.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat());
+    let part = |range: &KeyRange| {
+        // No key is empty.
+        let start = range.start().max(prefix).max(&[0][..]).to_vec();
+        let end = end_of(range).into_iter().chain(prefix_end.clone()).min();
+        end.as_ref()
+            .is_none_or(|end| start < *end)
+            .then_some((start, end))
+    };
+    let mut parts: Vec<_> = ranges.iter().filter_map(part).collect();
+    parts.sort();
+    parts.dedup_by(|(start, end), (_, earlier_end)| {
+        let overlaps = earlier_end
+            .as_ref()
+            .is_none_or(|earlier_end| *start <= *earlier_end);
+        if overlaps {
+            let ends = earlier_end.take().zip(end.take());
+            *earlier_end = ends.map(|(first, second)| first.max(second));
+        }
+        overlaps
+    });
+    parts.into_iter().map(|(start, end)| span(start, end)).collect()
+}
+
+/// The first key after a range, if there is one.
+fn end_of(range: &KeyRange) -> Option<Vec<u8>> {
+    match range.end() {
+        Bound::Included(key) => Some([key, &[0]].concat()),
+        Bound::Excluded(end) => Some(end.to_vec()),
+        Bound::Unbounded => None,
+    }
+}
+
+fn span(start: Vec<u8>, end: Option<Vec<u8>>) -> KeyRange {
+    match end {
+        // For permissions, a single key differs from the range that contains only it.
+        Some(end) if end.strip_suffix(&[0]) == Some(&start[..]) => KeyRange::One(start.into()),
+        Some(end) => KeyRange::Span(start.into(), Bytes::from(end)),
+        None => KeyRange::From(start.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+
+    use super::*;
+
+    fn range(start: &'static str, end: &'static str) -> KeyRange {
+        KeyRange::from_wire(start.into(), end.into())
+    }
+
+    /// The names on each page. `keys` are in order, and `batch` of them are read at a time.
+    fn pages(
+        keys: &[&str],
+        readable: &[KeyRange],
+        prefix: &str,
+        search: &str,
+        batch: usize,
+    ) -> Vec<Vec<String>> {
+        let (mut pages, mut next) = (Vec::new(), Some(String::new()));
+        while let Some(after) = next {
+            let mut query = form_urlencoded::Serializer::new("/?".to_owned());
+            query.append_pair("prefix", &base64(prefix.as_bytes()));
+            query.append_pair("search", &base64(search.as_bytes()));
+            let uri = query.append_pair("after", &after).finish().parse().unwrap();
+            let mut listing = Listing::new(&Query::of(&uri), readable).unwrap();
+            while let Some(wanted) = listing.wanted() {
+                let keys = keys.iter().map(|key| key.as_bytes());
+                listing.add(keys.filter(|key| wanted.contains(key)).take(batch));
+            }
+            let page = listing.into_page(0, 0);
+            let name = |entry: &Entry| String::from_utf8(STANDARD.decode(&entry.name).unwrap()).unwrap();
+            pages.push(page.entries.iter().map(name).collect());
+            next = page.next;
+        }
+        pages
+    }
+
+    const KEYS: [&str; 8] = ["/", "/a/1", "/a/2", "/b", "app/", "app/x/Shop", "app/y", "shop"];
+
+    #[test]
+    fn listing_has_one_entry_for_a_directory() {
+        for batch in [1, 2, 100] {
+            let list = |prefix| pages(&KEYS, &[KeyRange::All], prefix, "", batch).concat();
+            assert_eq!(list(""), ["/", "/a/", "/b", "app/", "shop"]);
+            assert_eq!(list("app/"), ["app/", "app/x/", "app/y"]);
+            assert_eq!(list("none/"), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn listing_shows_only_readable_keys_and_each_once() {
+        let readable = [
+            range("app/y", ""),
+            range("/a/2", "/c"),
+            range("/a/", "/a0"),
+            range("z", "a"),
+        ];
+        assert_eq!(pages(&KEYS, &readable, "", "", 3).concat(), ["/a/", "/b", "app/"]);
+        assert_eq!(pages(&KEYS, &readable, "app/", "", 3).concat(), ["app/y"]);
+        assert_eq!(pages(&KEYS, &readable, "", "P", 3).concat(), ["app/y"]);
+        assert_eq!(
+            ranges_under(b"", &readable),
+            [range("/a/", "/c"), range("app/y", "")]
+        );
+    }
+
+    #[test]
+    fn search_finds_keys_at_any_depth_and_continues_on_the_next_page() {
+        let search = |keys: &[&str], prefix, text| pages(keys, &[KeyRange::All], prefix, text, 50_000);
+        assert_eq!(search(&KEYS, "", "shop"), [["app/x/Shop", "shop"]]);
+        assert_eq!(search(&KEYS, "app/", "shop"), [["app/x/Shop"]]);
+        let names: Vec<_> = (0..=SEARCHED_KEYS_MAX)
+            .map(|number| format!("k/{number:06}"))
+            .collect();
+        let keys: Vec<_> = names.iter().map(String::as_str).collect();
+        assert_eq!(search(&keys, "k/", "/100000"), [vec![], vec!["k/100000"]]);
+        let lengths = |pages: Vec<Vec<String>>| Vec::from_iter(pages.iter().map(Vec::len));
+        assert_eq!(lengths(search(&keys[..401], "k/", "")), [200, 200, 1]);
+        assert_eq!(lengths(search(&keys[..400], "k/", "k")), [200, 200]);
+    }
+}

@@ -1,0 +1,37 @@
+//! The parameters of a request.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::Uri;
+use types::ErrorKind;
+
+pub struct Query(String);
+
+impl Query {
+    pub fn of(uri: &Uri) -> Self {
+        Query(uri.query().unwrap_or_default().to_owned())
+    }
+
+    /// Empty if the parameter is missing.
+    pub fn text(&self, name: &str) -> String {
+        let mut pairs = form_urlencoded::parse(self.0.as_bytes());
+        let value = pairs.find_map(|(found, value)| (found == name).then(|| value.into_owned()));
+        value.unwrap_or_default()
+    }
+
+    /// Decodes a parameter in Base64.
+    pub fn bytes(&self, name: &str) -> Result<Vec<u8>, ErrorKind> {
+        STANDARD
+            .decode(self.text(name))
+            .map_err(|_| ErrorKind::KeyNotFound)
+    }
+
+    /// 0 if the parameter is missing.
+    pub fn number(&self, name: &str) -> i64 {
+        self.text(name).parse().unwrap_or(0)
+    }
+}
+
+pub fn base64(bytes: &[u8]) -> String {
+    STANDARD.encode(bytes)
+}

@@ -1,0 +1,37 @@
+// Builds the elements of the page. Strings become text, never HTML.
+
+export const byId = (id) => document.getElementById(id);
+
+export function element(tag, properties = {}, ...children) {
+  const created = Object.assign(document.createElement(tag), properties);
+  created.append(...children);
+  return created;
+}
+
+export const code = (text) => element("code", {}, text);
+export const muted = (text) => element("span", { className: "muted" }, text);
+
+export function button(text, onClick, className = "") {
+  const created = element("button", { type: "button", className }, text);
+  created.addEventListener("click", onClick);
+  return created;
+}
+
+/** A field for names, which the browser neither corrects nor suggests. */
+export function nameField(properties = {}) {
+  return element("input", { autocapitalize: "off", autocomplete: "off", spellcheck: false, ...properties });
+}
+
+/** Replaces the children of an element. The focus passes to the new element with the same `data-focus`. */
+export function replaceKeepingFocus(parent, ...children) {
+  const name = parent.contains(document.activeElement) ? document.activeElement.dataset.focus : undefined;
+  parent.replaceChildren(...children);
+  if (name === undefined) return;
+  [...parent.querySelectorAll("[data-focus]")].find((found) => found.dataset.focus === name)?.focus({ preventScroll: true });
+}
+
+/** Names an element for `replaceKeepingFocus`. */
+export function focusable(name, target) {
+  target.dataset.focus = name;
+  return target;
+}

@@ -1,0 +1,57 @@
+// Numbers, times and names as text, in the language of the page.
+
+import { texts } from "./texts.js";
+import { exactText } from "./values.js";
+
+export const number = (value, digits = 0) => value.toLocaleString(texts.tag, { maximumFractionDigits: digits });
+
+export function rate(value) {
+  if (value === 0) return "0";
+  return value < 0.01 ? `<${number(0.01, 2)}` : number(value, value < 10 ? 2 : value < 100 ? 1 : 0);
+}
+
+export function bytes(value) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+  let unit = 0;
+  let size = Math.abs(value);
+  for (; size >= 1024 && unit < units.length - 1; unit += 1) size /= 1024;
+  return `${value < 0 ? "−" : ""}${number(size, size < 10 && unit ? 1 : 0)} ${units[unit]}`;
+}
+
+export function latency(secs) {
+  if (secs === null || secs === undefined) return "–";
+  if (secs < 0.001) return `${number(secs * 1e6)} µs`;
+  if (secs < 1) return `${number(secs * 1e3, secs < 0.1 ? 1 : 0)} ms`;
+  return `${number(secs, 1)} s`;
+}
+
+/** A length of time in its largest unit. */
+export function period(secs) {
+  const [length, unit] = [[86400, "day"], [3600, "hour"], [60, "minute"]].find(([least]) => secs >= least) ?? [1, "second"];
+  return new Intl.NumberFormat(texts.tag, { style: "unit", unit, unitDisplay: "long" }).format(Math.floor(secs / length));
+}
+
+/** The local time of day, for seconds since 1970. */
+export function clock(secs, timeStyle = "medium") {
+  return new Date(secs * 1000).toLocaleTimeString(texts.tag, { timeStyle, hourCycle: "h23" });
+}
+
+/** Like `clock`, with the date unless it is today. */
+export function moment(secs) {
+  const date = new Date(secs * 1000);
+  if (date.toDateString() === new Date().toDateString()) return clock(secs);
+  return `${date.toLocaleDateString(texts.tag, { dateStyle: "medium" })} ${clock(secs)}`;
+}
+
+export const toBytes = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+export const toBase64 = (name) => btoa(Array.from(name, (byte) => String.fromCharCode(byte)).join(""));
+export const encode = (text) => new TextEncoder().encode(text);
+
+const escapeBytes = (name) => Array.from(name, (byte) => (
+  byte >= 32 && byte < 127 ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`
+)).join("");
+
+/** A name as text. Bytes that are not valid UTF-8, are invisible or change the direction of the text become `\xNN`. */
+export function nameText(name) {
+  return exactText(name)?.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (found) => escapeBytes(encode(found))) ?? escapeBytes(name);
+}

@@ -1,0 +1,264 @@
+// The overview: members, charts, events, the archive and the load.
+
+import { link } from "./address.js";
+import { Chart } from "./charts.js";
+import { button, byId, code, element, focusable, muted, replaceKeepingFocus } from "./elements.js";
+import { bytes, clock, latency, moment, number, period, rate } from "./format.js";
+import { etcdctl } from "./session.js";
+import { texts } from "./texts.js";
+
+let state = null;
+let sorting = { column: "size", descending: true };
+
+// Tables
+
+const cell = (text, className = "") => element("td", { className }, text);
+const numeric = (text, className = "") => cell(text, `number ${className}`);
+
+/** `columns` are `[text, class, key to sort by]`. Without rows, the table has the text `empty`. */
+function table(id, columns, rows, empty) {
+  const target = byId(id);
+  if (!target.tHead) target.append(element("thead"), element("tbody"));
+  replaceKeepingFocus(target.tHead, element("tr", {}, ...columns.map(heading)));
+  const nothing = element("tr", {}, element("td", { className: "empty", colSpan: columns.length }, empty ?? ""));
+  replaceKeepingFocus(target.tBodies[0], ...(rows.length ? rows : [nothing]));
+}
+
+function heading([text, className = "", key]) {
+  const title = element("th", { className, scope: "col" });
+  if (!key) {
+    title.append(texts[text]);
+    return title;
+  }
+  const sort = button(texts[text], () => {
+    sorting = { column: key, descending: sorting.column === key ? !sorting.descending : key !== "prefix" };
+    showPrefixes();
+  });
+  if (sorting.column === key) title.setAttribute("aria-sort", sorting.descending ? "descending" : "ascending");
+  title.append(focusable(key, sort));
+  return title;
+}
+
+// Sections
+
+const memberName = (member) => member.name || member.id;
+
+function meter(share) {
+  const fill = element("div");
+  fill.style.width = `${Math.min(share, 1) * 100}%`;
+  return element("div", { className: "bar" }, fill);
+}
+
+/** Whether the page shows this member's own view of the cluster. */
+const isShown = (member) => member.id === state.member.id;
+
+function memberLink(member) {
+  const url = member.report?.console_url;
+  if (isShown(member) || !url && !(etcdctl && member.report?.keelson_version)) return null;
+  if (etcdctl) return link("overview", { member: member.id });
+  return /^https?:\/\//.test(url) ? url : null;
+}
+
+function memberCell(member) {
+  const href = memberLink(member);
+  const name = href ? focusable(member.id, element("a", { href }, memberName(member))) : memberName(member);
+  const urls = member.client_urls?.length ? member.client_urls : member.peer_urls ?? [];
+  const title = [[texts.clientUrls, member.client_urls], [texts.peerUrls, member.peer_urls]]
+    .filter(([, list]) => list?.length).map(([kind, list]) => `${kind}: ${list.join(", ")}`).join("\n");
+  return element(
+    "td", { className: "name" }, name, isShown(member) ? muted(` · ${texts.thisMember}`) : "",
+    element("small", { title }, member.id, element("span", { className: "wide" }, ...urls.map((url) => ` · ${url}`))),
+  );
+}
+
+function roleCell(member, role) {
+  if (role !== "unreachable" && role !== "notStarted") {
+    return cell(element("span", { className: role === "leader" ? "badge good" : "muted" }, texts[role]));
+  }
+  const since = member.down_since ? element("small", {}, texts.downSince(moment(member.down_since))) : "";
+  return element("td", {}, element("span", { className: "badge bad" }, texts[role]), since);
+}
+
+function storeCell(report) {
+  if (!report) return numeric("–");
+  const share = report.db_size / report.quota;
+  const quota = report.quota ? [element("small", {}, texts.ofQuota(number(share * 100), bytes(report.quota)))] : [];
+  return element("td", { className: "number" }, bytes(report.db_size), ...quota);
+}
+
+/** The release of Keelson and the version of etcd that it replaces, or the version of a member in Go. */
+function versionCell({ report, etcd_version: inGo }) {
+  const [name, note] = inGo ? [`etcd ${inGo}`, texts.inGo]
+    : report?.keelson_version === undefined ? [report?.version ?? "–", ""]
+      : [`Keelson ${report.keelson_version}`, texts.likeEtcd(report.version)];
+  return element("td", { className: "number wide" }, name, element("small", {}, note));
+}
+
+function showMembers() {
+  const reports = state.members.map((member) => member.report).filter(Boolean);
+  const newest = Math.max(0, ...reports.map((report) => report.raft_index));
+  const members = [...state.members].sort((a, b) => memberName(a).localeCompare(memberName(b)));
+  const rows = members.map((member) => {
+    const { report } = member;
+    const role = !member.name ? "notStarted" : !member.is_reachable ? "unreachable"
+      : member.id === state.member.leader ? "leader" : member.is_learner ? "learner" : "follower";
+    const value = (format, key) => numeric((report?.[key] ?? null) === null ? "–" : format(report[key]), "wide");
+    const row = element(
+      "tr", {}, memberCell(member), roleCell(member, role),
+      numeric(report ? texts.entries(Math.max(0, newest - report.applied_index)) : "–", "wide"), storeCell(report),
+      value(latency, "sync_p99_secs"), value(bytes, "memory_bytes"), value(period, "uptime_secs"), versionCell(member),
+    );
+    row.dataset.member = memberName(member);
+    row.dataset.role = role;
+    return row;
+  });
+  table("members", [
+    ["member"], ["role"], ["behind", "number wide"], ["store", "number"], ["sync", "number wide"],
+    ["memory", "number wide"], ["uptime", "number wide"], ["version", "number wide"],
+  ], rows);
+}
+
+const EVENT_LEVELS = {
+  down: "bad", leader_lost: "bad", alarm_raised: "bad", back: "good", alarm_cleared: "good",
+  elected: "warn", added: "warn", replaced: "warn", removed: "warn", promoted: "warn",
+};
+
+/** The events as `{time, level, text}`, without kinds that only later releases know. */
+function describeEvents() {
+  return (state.events ?? []).filter(({ kind }) => kind in texts.events).map((event) => ({
+    time: event.time, level: EVENT_LEVELS[event.kind] ?? "note",
+    text: texts.events[event.kind]({ ...event, period: period(event.down_secs ?? 0) }),
+  }));
+}
+
+function showEvents(events) {
+  const items = events.map(({ time, level, text }) => element(
+    "li", {}, element("span", { className: `dot ${level}` }), element("time", {}, moment(time)), element("span", {}, text),
+  ));
+  byId("events").replaceChildren(...(items.length ? items.reverse() : [element("li", { className: "muted" }, texts.noEvents)]));
+}
+
+function showArchive() {
+  const { archive } = state.member;
+  byId("archive-section").hidden = !archive;
+  if (!archive) return;
+  const point = (secs, revision) => (
+    revision ? [secs ? moment(secs) : texts.unknownTime, element("small", {}, texts.revision(revision))] : ["–"]
+  );
+  const verdict = element("span", { className: `badge ${archive.is_check_failed ? "bad" : "good"}` }, archive.is_check_failed ? texts.checkFailed : texts.checkPassed);
+  const facts = [
+    [texts.archiveFrom, point(archive.first_secs, archive.first_revision)],
+    [texts.archiveTo, point(archive.last_secs, archive.last_revision)],
+    [texts.behind, [period(archive.lag_secs)]],
+    [texts.size, [bytes(archive.bytes)]],
+    [texts.lastCheck, archive.checked_secs ? [verdict, element("small", {}, moment(archive.checked_secs))] : [texts.notChecked]],
+  ];
+  byId("archive").replaceChildren(...facts.map(([name, value]) => element("div", {}, element("dt", {}, name), element("dd", {}, ...value))));
+}
+
+function showPrefixes() {
+  const values = {
+    prefix: (usage) => usage.prefix, keys: (usage) => usage.keys, size: (usage) => usage.bytes,
+    growth: (usage) => usage.growth_bytes_per_hour ?? 0, writes: (usage) => usage.writes_per_sec,
+    reads: (usage) => usage.reads_per_sec, watchers: (usage) => usage.watchers,
+  };
+  const value = values[sorting.column];
+  const direction = sorting.descending ? -1 : 1;
+  const usages = [...(state.prefixes ?? [])];
+  usages.sort((a, b) => direction * (value(a) < value(b) ? -1 : value(a) > value(b) ? 1 : 0));
+  const largest = Math.max(1, ...usages.map((usage) => usage.bytes));
+  const rows = usages.map((usage) => {
+    const name = usage.prefix ? code(usage.prefix) : muted(texts.noDirectory);
+    const growth = usage.growth_bytes_per_hour;
+    return element(
+      "tr", {}, element("td", { className: "name" }, name, meter(usage.bytes / largest)),
+      numeric(bytes(usage.bytes)), numeric(number(usage.keys), "wide"),
+      numeric(growth === undefined ? "–" : `${growth > 0 ? "+" : ""}${bytes(growth)}`),
+      numeric(rate(usage.writes_per_sec), "wide"), numeric(rate(usage.reads_per_sec), "wide"),
+      numeric(number(usage.watchers), "wide"),
+    );
+  });
+  table("prefixes", [
+    ["prefix", "", "prefix"], ["size", "number", "size"], ["keys", "number wide", "keys"], ["growth", "number", "growth"],
+    ["writes", "number wide", "writes"], ["reads", "number wide", "reads"], ["watchers", "number wide", "watchers"],
+  ], rows, texts.noPrefixes);
+}
+
+function showRequests() {
+  const rows = state.requests.map((request) => element(
+    "tr", {}, cell(request.method), numeric(rate(request.per_sec)), numeric(latency(request.p50_secs)),
+    numeric(latency(request.p99_secs)), numeric(rate(request.errors_per_sec)),
+  ));
+  table("requests", [
+    ["method"], ["perSec", "number"], ["median", "number"], ["p99", "number"], ["errors", "number"],
+  ], rows, texts.noRequests);
+}
+
+const origin = (caller) => [
+  element(
+    "td", { className: "name" }, caller.user || caller.certificate || texts.anonymous,
+    caller.certificate && caller.certificate !== caller.user ? element("small", {}, texts.certificate(caller.user ? caller.certificate : "")) : "",
+  ),
+  cell(caller.address || texts.local),
+];
+
+function showCallers() {
+  const rows = (state.callers ?? []).map((caller) => element(
+    "tr", {}, ...origin(caller), numeric(rate(caller.per_sec)), numeric(`${bytes(caller.bytes_per_sec)}/s`),
+  ));
+  table("callers", [["user"], ["address"], ["perSec", "number"], ["traffic", "number"]], rows, texts.noCallers);
+}
+
+function showSlow() {
+  const rows = (state.slow ?? []).map((request) => element(
+    "tr", {}, numeric(latency(request.took_secs)), cell(request.method),
+    element("td", { className: "name" }, code(request.key)),
+    cell(clock(new Date(request.time) / 1000)), ...origin(request),
+  ));
+  table("slow", [["took", "number"], ["method"], ["key"], ["time"], ["user"], ["address"]], rows, texts.noSlow);
+}
+
+const charts = [
+  new Chart({
+    title: "requestsPerSec", format: rate,
+    series: [{ key: "requests_per_sec", name: "all", style: "first" }, { key: "errors_per_sec", name: "failed", style: "second" }],
+  }),
+  new Chart({
+    title: "latency", format: latency,
+    series: [{ key: "read_p99_secs", name: "reading", style: "first" }, { key: "write_p99_secs", name: "writing", style: "second" }],
+  }),
+  new Chart({ title: "syncTime", format: latency, series: [{ key: "sync_p99_secs", name: "syncing", style: "first" }] }),
+  new Chart({
+    title: "storeSize", format: bytes, base: 1024, showsPeak: false,
+    series: [{ key: "db_size", name: "onDisk", style: "first" }, { key: "db_size_in_use", name: "inUse", style: "second" }],
+  }),
+];
+byId("charts").append(...charts.map((chart) => chart.figure));
+
+/** `points` are those of the charts, and `reason` is the text that says why details are hidden, if they are. */
+export function showOverview(current, points, reason) {
+  state = current;
+  showMembers();
+  // Without a member's own report, there are only members and findings.
+  const hasReport = Boolean(state.member.id);
+  for (const part of document.querySelectorAll(".reported")) part.hidden = !hasReport;
+  byId("limited").hidden = hasReport;
+  byId("limited").textContent = state.details === "needs_root" ? texts.limitedToRoot : texts.limitedToKeelson;
+  showArchive();
+  if (!hasReport) return;
+  for (const title of document.querySelectorAll("[data-of-member]")) {
+    title.textContent = texts[title.dataset.ofMember](state.member.name || state.member.id);
+  }
+  const events = describeEvents();
+  charts.forEach((chart) => chart.update(points, events));
+  showEvents(events);
+  for (const note of document.querySelectorAll(".hidden-details")) {
+    note.hidden = !reason;
+    note.textContent = reason ?? "";
+    note.nextElementSibling.hidden = Boolean(reason);
+  }
+  showRequests();
+  showPrefixes();
+  showCallers();
+  showSlow();
+}

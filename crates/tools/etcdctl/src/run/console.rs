@@ -1,0 +1,201 @@
+//! The command `console`: serves the console's page on a loopback address, and responds to the page's requests with
+//! calls under etcdctl's own credentials. So the page can do what etcdctl could, and no more.
+//!
+//! Other users of the machine and other web pages can connect to that address too. [`Entrance`] keeps them out.
+
+mod entrance;
+mod keys;
+mod overview;
+mod permissions;
+
+use std::convert::Infallible;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::Client;
+use console_page::{JAVASCRIPT, Query};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HeaderValue, LOCATION};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use serde::Serialize;
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{Mutex, OnceCell};
+
+use super::context::{self, Context, no_arguments};
+use crate::arguments;
+use crate::failure::{Failure, Status};
+use entrance::Entrance;
+use overview::Overview;
+
+/// Open connections. Further ones wait until one closes. A browser opens six.
+const CONNECTIONS_MAX: usize = 128;
+/// A connection that sends no request for this long is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause after a failure to accept a connection, as when there are too many open files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Limit for a value from the page. The cluster's own limit is usually lower.
+const BODY_BYTES_MAX: usize = 16 << 20;
+
+type Response = hyper::Response<Full<Bytes>>;
+
+struct Console<'a> {
+    context: &'a Context,
+    entrance: Entrance,
+    can_write: bool,
+    /// The user of the calls, if etcdctl knows its name.
+    user: Option<String>,
+    overview: Mutex<Overview<'a>>,
+    /// Connected at its first use, because a login needs a quorum, and the overview must work without one.
+    client: OnceCell<Client>,
+}
+
+pub async fn run(context: &Context, arguments: &arguments::Console) -> Result<(), Failure> {
+    no_arguments(&arguments.words, "console takes no arguments")?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, arguments.port)).await;
+    let listener = listener.map_err(|error| {
+        Failure::new(
+            Status::Error,
+            format!("cannot listen on 127.0.0.1:{}: {error}", arguments.port),
+        )
+        .advice("Choose another --port. Without the flag, a free one is used.")
+    })?;
+    let console = Console {
+        context,
+        entrance: Entrance::new()?,
+        can_write: !arguments.read_only,
+        // A password prompt or an error appears before the URL.
+        overview: Mutex::new(Overview::connect(context).await?),
+        user: permissions::user_name(context),
+        client: OnceCell::new(),
+    };
+    let mut interrupted = signal(SignalKind::interrupt())?;
+    let mut terminated = signal(SignalKind::terminate())?;
+    let url = format!("http://{}{}\n", listener.local_addr()?, console.entrance.path());
+    eprintln!(
+        "Open this URL in a browser. Keep it secret: it acts with your credentials. Ctrl+C ends the console."
+    );
+    context::print(url.as_bytes())?;
+    let mut connections = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                Ok((socket, _)) => connections.push(console.serve(socket)),
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
+            Some(()) = connections.next() => {}
+            _ = interrupted.recv() => return Ok(()),
+            _ = terminated.recv() => return Ok(()),
+        }
+    }
+}
+
+impl Console<'_> {
+    async fn serve(&self, socket: TcpStream) {
+        let service = service_fn(|request| async {
+            let mut response = self.respond(request).await;
+            console_page::add_security_headers(response.headers_mut());
+            Ok::<_, Infallible>(response)
+        });
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+        // The browser reports a broken connection.
+        let _ = builder.serve_connection(TokioIo::new(socket), service).await;
+    }
+
+    async fn respond(&self, request: Request<Incoming>) -> Response {
+        let (head, body) = request.into_parts();
+        let name = match self.entrance.admit(&head) {
+            Ok(Some(name)) => name,
+            Ok(None) => return self.redirect_to_page(),
+            Err(refusal) => return text(StatusCode::FORBIDDEN, refusal),
+        };
+        if !self.can_write && !matches!(head.method, Method::GET | Method::HEAD) {
+            return text(
+                StatusCode::FORBIDDEN,
+                "this console was started with --read-only\n",
+            );
+        }
+        let routed = self.route(&head.method, name, &Query::of(&head.uri), body).await;
+        routed.unwrap_or_else(|failure| {
+            let mut response = json(&json!({"message": failure.text, "advice": failure.advice}));
+            *response.status_mut() = StatusCode::BAD_GATEWAY;
+            response
+        })
+    }
+
+    async fn route(
+        &self,
+        method: &Method,
+        name: &str,
+        query: &Query,
+        body: Incoming,
+    ) -> Result<Response, Failure> {
+        let user = self.user.as_deref();
+        Ok(match (method.as_str(), name) {
+            ("GET", "state") => {
+                let state = self.overview.lock().await.state(query).await?;
+                typed("application/json", state)
+            }
+            ("GET", "keys") => json(&keys::list(self.client().await?, user, query).await?),
+            ("GET", "key") => json(&keys::value(self.client().await?, query).await?),
+            ("GET", "history") => json(&keys::versions(self.client().await?, query).await?),
+            ("GET", "changes") => json(&keys::changes(self.client().await?, user, query).await?),
+            ("PUT", "key") => {
+                let value = Limited::new(body, BODY_BYTES_MAX).collect().await;
+                let value = value
+                    .map_err(|error| Failure::new(Status::Input, error))?
+                    .to_bytes();
+                json(&keys::write(self.client().await?, query, Some(value)).await?)
+            }
+            ("DELETE", "key") => json(&keys::write(self.client().await?, query, None).await?),
+            ("GET", "session.js") => {
+                let session = json!({"user": user, "canWrite": self.can_write});
+                typed(JAVASCRIPT, format!("export const etcdctl = {session};\n"))
+            }
+            ("GET" | "HEAD", name) => match console_page::file(name) {
+                Some((kind, content)) => typed(kind, content),
+                None => text(StatusCode::NOT_FOUND, "404 page not found\n"),
+            },
+            _ => text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"),
+        })
+    }
+
+    async fn client(&self) -> Result<&Client, Failure> {
+        self.client.get_or_try_init(|| self.context.connect()).await
+    }
+
+    fn redirect_to_page(&self) -> Response {
+        let mut response = text(StatusCode::FOUND, "");
+        let path =
+            HeaderValue::try_from(self.entrance.path()).expect("slashes and hex digits are a header's value");
+        response.headers_mut().insert(LOCATION, path);
+        response
+    }
+}
+
+fn typed(content_type: &'static str, body: impl Into<Bytes>) -> Response {
+    let mut response = Response::new(Full::new(body.into()));
+    let content_type = HeaderValue::from_static(content_type);
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response
+}
+
+fn text(status: StatusCode, body: &'static str) -> Response {
+    let mut response = typed("text/plain; charset=utf-8", body);
+    *response.status_mut() = status;
+    response
+}
+
+fn json(value: &impl Serialize) -> Response {
+    let body = serde_json::to_vec(value).expect("texts and numbers are JSON");
+    typed("application/json", body)
+}

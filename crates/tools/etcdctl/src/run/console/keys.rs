@@ -1,0 +1,189 @@
+//! Responds to the page's requests about keys, which crate [`console_page`] describes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::Client;
+use console_page::{
+    Changes, Listing, Page, Query, VERSIONS_MAX, Value, Version, Written, guarded_write, ranges_under,
+};
+use proto::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
+use proto::mvccpb::event::EventType;
+use types::{ErrorKind, KeyRange};
+
+use super::permissions::readable;
+use crate::failure::{Failure, Status};
+use crate::ranges::{self, Range};
+
+/// Keys per call for the list of a directory. Those after the first of a subdirectory are wasted.
+const LIST_BATCH_KEYS: i64 = 201;
+/// Keys per call for a search.
+const SEARCH_BATCH_KEYS: i64 = 10_000;
+/// Revisions whose changes one request reads. Of more, it reads the newest ones.
+const CHANGED_REVISIONS_MAX: i64 = 5000;
+/// Interval of progress requests to a watch. The server ignores them while the watch is catching up.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// The time that one request waits for changes. Those that have not arrived then are left out.
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn refused(error: ErrorKind) -> Failure {
+    Failure::new(Status::Error, error.text())
+}
+
+fn on_wire(range: &KeyRange) -> Range {
+    let range_end = match range {
+        KeyRange::One(_) => Vec::new(),
+        KeyRange::Span(_, end) => end.to_vec(),
+        KeyRange::From(_) | KeyRange::All => return ranges::from(range.start()),
+    };
+    let key = range.start().to_vec();
+    Range { key, range_end }
+}
+
+fn revision_of(response: &RangeResponse) -> i64 {
+    response.header.map_or(0, |header| header.revision)
+}
+
+pub async fn list(client: &Client, user: Option<&str>, query: &Query) -> Result<Page, Failure> {
+    let readable = readable(client, user, &query.bytes("prefix").map_err(refused)?).await?;
+    let mut listing = Listing::new(query, &readable).map_err(refused)?;
+    let (mut count, mut revision) = (0, 0);
+    for range in listing.ranges() {
+        let request = RangeRequest {
+            count_only: true,
+            revision,
+            ..on_wire(range).into()
+        };
+        let response = client.range(request).await?;
+        count += response.count;
+        if revision == 0 {
+            revision = revision_of(&response);
+        }
+    }
+    while let Some(range) = listing.wanted() {
+        let request = RangeRequest {
+            keys_only: true,
+            limit: if listing.is_search() {
+                SEARCH_BATCH_KEYS
+            } else {
+                LIST_BATCH_KEYS
+            },
+            revision,
+            ..on_wire(&range).into()
+        };
+        listing.add(client.range(request).await?.kvs.iter().map(|pair| &pair.key[..]));
+    }
+    Ok(listing.into_page(count, revision))
+}
+
+fn read_key(query: &Query) -> Result<RangeRequest, Failure> {
+    Ok(RangeRequest {
+        key: query.bytes("key").map_err(refused)?.into(),
+        revision: query.number("revision"),
+        ..RangeRequest::default()
+    })
+}
+
+pub async fn value(client: &Client, query: &Query) -> Result<Value, Failure> {
+    let pair = client.range(read_key(query)?).await?.kvs.pop();
+    pair.map(Value::from)
+        .ok_or_else(|| refused(ErrorKind::KeyNotFound))
+}
+
+pub async fn versions(client: &Client, query: &Query) -> Result<Vec<Version>, Failure> {
+    let mut request = RangeRequest {
+        keys_only: true,
+        ..read_key(query)?
+    };
+    let mut versions = Vec::new();
+    while versions.len() < VERSIONS_MAX {
+        let pair = match client.range(request.clone()).await {
+            Err(error) if error.server_message() == Some(ErrorKind::Compacted.text()) => None,
+            response => response?.kvs.pop(),
+        };
+        let Some(pair) = pair else { break };
+        versions.push(Version {
+            revision: pair.mod_revision,
+            version: pair.version,
+        });
+        request.revision = pair.mod_revision - 1;
+    }
+    Ok(versions)
+}
+
+pub async fn changes(client: &Client, user: Option<&str>, query: &Query) -> Result<Changes, Failure> {
+    let (prefix, since) = (query.bytes("prefix").map_err(refused)?, query.number("since"));
+    let ranges = ranges_under(&prefix, &readable(client, user, &prefix).await?);
+    let Some(first) = ranges.first() else {
+        return Ok(Changes::up_to(since));
+    };
+    let request = RangeRequest {
+        key: first.start().to_vec().into(),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    let now = revision_of(&client.range(request).await?);
+    let mut changes = Changes::up_to(now);
+    if since <= 0 || since >= now {
+        return Ok(changes);
+    }
+    let start = (since + 1).max(now - CHANGED_REVISIONS_MAX);
+    changes.is_partial = start > since + 1;
+    for range in &ranges {
+        let added = add_changes(client, range, start, &mut changes);
+        match tokio::time::timeout(CHANGES_TIMEOUT, added).await {
+            Err(_) | Ok(Err(client::Error::Compacted { .. })) => changes.is_partial = true,
+            Ok(added) => added?,
+        }
+    }
+    Ok(changes)
+}
+
+/// Adds the changes from the revision `start` up to that of `changes`.
+async fn add_changes(
+    client: &Client,
+    range: &KeyRange,
+    start: i64,
+    changes: &mut Changes,
+) -> Result<(), client::Error> {
+    let request = WatchCreateRequest {
+        start_revision: start,
+        ..on_wire(range).into()
+    };
+    let mut watcher = client.watch(request).await?;
+    let mut progress_interval = tokio::time::interval(PROGRESS_INTERVAL);
+    loop {
+        let response = tokio::select! {
+            response = watcher.next() => response.unwrap_or(Err(client::Error::Closed))?,
+            _ = progress_interval.tick() => {
+                watcher.request_progress().await?;
+                continue;
+            }
+        };
+        if response.events.is_empty()
+            && response
+                .header
+                .is_some_and(|header| header.revision >= changes.revision)
+        {
+            return Ok(());
+        }
+        for event in &response.events {
+            match &event.kv {
+                Some(pair) if pair.mod_revision > changes.revision => return Ok(()),
+                Some(pair) => changes.add(&pair.key, pair.mod_revision, event.r#type() == EventType::Delete),
+                None => {}
+            }
+        }
+    }
+}
+
+/// Writes a value, or deletes the key if there is none.
+pub async fn write(client: &Client, query: &Query, value: Option<Bytes>) -> Result<Written, Failure> {
+    let key = query.bytes("key").map_err(refused)?;
+    let response = client
+        .txn(guarded_write(key, query.number("revision"), value))
+        .await?;
+    Ok(Written {
+        is_written: response.succeeded,
+    })
+}

@@ -1,0 +1,174 @@
+//! The state for the page's overview.
+//!
+//! Keelson's members serve it to root. Otherwise it is made from what `doctor` collects, and has no charts and events.
+
+use std::time::Duration;
+
+use console_page::Query;
+use doctor::{Facts, Language, Member};
+use hyper::StatusCode;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::failure::Failure;
+use crate::run::context::Context;
+use crate::run::doctor::collect::collect_with;
+use crate::run::http;
+use crate::run::survey::Survey;
+
+const PATH: &str = "/keelson/overview";
+
+/// After this time, a better source is searched again. That takes many requests, as do the facts of `doctor`.
+const SUBSTITUTE_AGE_MAX: Duration = Duration::from_secs(5);
+
+pub struct Overview<'a> {
+    context: &'a Context,
+    survey: Survey<'a>,
+    /// The ID of the member that the page has chosen, or empty.
+    wanted: String,
+    source: Option<Source>,
+    /// Set if the source is not the wanted member.
+    expires: Option<Instant>,
+}
+
+/// Where the last state came from.
+enum Source {
+    Member {
+        endpoint: String,
+        authorization: Option<String>,
+    },
+    /// The state as JSON.
+    Facts(String),
+}
+
+impl<'a> Overview<'a> {
+    pub async fn connect(context: &'a Context) -> Result<Self, Failure> {
+        let mut survey = Survey::new(context);
+        survey.members().await?;
+        Ok(Overview {
+            context,
+            survey,
+            wanted: String::new(),
+            source: None,
+            expires: None,
+        })
+    }
+
+    /// The state as JSON: from the member that the query names if possible, or else from another.
+    pub async fn state(&mut self, query: &Query) -> Result<String, Failure> {
+        let (path, wanted) = (
+            format!("{PATH}?since={}", query.number("since")),
+            query.text("member"),
+        );
+        let is_valid = wanted == self.wanted && self.expires.is_none_or(|expires| Instant::now() < expires);
+        match self.source.as_ref().filter(|_| is_valid) {
+            Some(Source::Facts(state)) => return Ok(state.clone()),
+            Some(Source::Member {
+                endpoint,
+                authorization,
+            }) => {
+                let response = http::get(self.context, endpoint, &path, authorization.as_deref()).await;
+                if let Some(response) = response.ok().filter(|response| response.status.is_success()) {
+                    return Ok(response.body);
+                }
+            }
+            None => {}
+        }
+        (self.wanted, self.source) = (wanted, None);
+        self.find_source(&path).await
+    }
+
+    async fn find_source(&mut self, path: &str) -> Result<String, Failure> {
+        let members = self.survey.members().await?;
+        let given = self.context.endpoints().await?;
+        let mut responding: Vec<_> = members
+            .found
+            .iter()
+            .filter_map(|member| member.found.as_ref().ok())
+            .collect();
+        responding.sort_by_key(|member| {
+            let is_given = given.iter().any(|given| member.endpoint.ends_with(given));
+            (format!("{:x}", member.id()) != self.wanted, !is_given)
+        });
+        let mut reason = "needs_keelson";
+        for member in responding {
+            let endpoint = member.endpoint.clone();
+            if !members.is_partial && member.status.leader != 0 {
+                self.survey.refresh_token(&endpoint).await;
+            }
+            let authorization = self.survey.authorization(&members);
+            match http::get(self.context, &endpoint, path, authorization.as_deref()).await {
+                Ok(response) if response.status.is_success() => {
+                    let is_wanted = self.wanted.is_empty() || format!("{:x}", member.id()) == self.wanted;
+                    self.expires = (!is_wanted).then(|| Instant::now() + SUBSTITUTE_AGE_MAX);
+                    self.source = Some(Source::Member {
+                        endpoint,
+                        authorization,
+                    });
+                    return Ok(response.body);
+                }
+                Ok(response)
+                    if matches!(response.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) =>
+                {
+                    reason = "needs_root";
+                }
+                _ => {}
+            }
+        }
+        let facts = collect_with(self.context, &mut self.survey).await?.facts;
+        let state = state_from(&facts, reason).to_string();
+        self.source = Some(Source::Facts(state.clone()));
+        self.expires = Some(Instant::now() + SUBSTITUTE_AGE_MAX);
+        Ok(state)
+    }
+}
+
+/// `reason` says why the rest is missing.
+fn state_from(facts: &Facts, reason: &str) -> Value {
+    let statuses = || facts.members.iter().filter_map(|member| member.status.as_ref());
+    let leader = statuses()
+        .filter(|status| status.leader != 0)
+        .max_by_key(|status| status.term);
+    let cluster_id = statuses().find_map(|status| status.cluster_id);
+    let findings = doctor::examine(facts).into_iter().map(|finding| {
+        json!({
+            "id": finding.id,
+            "gravity": finding.gravity,
+            "en": finding.text(Language::English),
+            "zh-Hant": finding.text(Language::TraditionalChinese),
+        })
+    });
+    json!({
+        "time": facts.now_secs,
+        "cluster_id": cluster_id.map(|id| format!("{id:x}")),
+        "member": {"leader": leader.map(|status| format!("{:x}", status.leader))},
+        "members": Vec::from_iter(facts.members.iter().map(|known| member(known, facts.now_secs))),
+        "findings": Vec::from_iter(findings),
+        "is_serving": leader.is_some() && facts.alarms.is_empty(),
+        "details": reason,
+    })
+}
+
+fn member(member: &Member, now_secs: i64) -> Value {
+    let measured = &member.measurements;
+    let report = member.status.as_ref().map(|status| {
+        json!({
+            "version": status.version,
+            "raft_index": status.raft_index,
+            "applied_index": status.applied_index,
+            "db_size": status.db_size,
+            "quota": measured.quota.unwrap_or(status.quota),
+            "sync_p99_secs": measured.sync_p99_secs,
+            "uptime_secs": measured.started_secs.map(|started| (now_secs - started).max(0)),
+        })
+    });
+    json!({
+        "id": format!("{:x}", member.id),
+        "name": member.name,
+        "is_learner": member.is_learner,
+        "is_reachable": member.failure.is_none(),
+        "client_urls": member.client_urls,
+        "peer_urls": member.peer_urls,
+        "report": report,
+    })
+}

@@ -1,0 +1,268 @@
+//! `etcdctl console`: the page with etcdctl's credentials, and who else gets in.
+
+use std::net::SocketAddr;
+use std::process::Stdio;
+
+use conformance::browser::Browser;
+use conformance::cluster::Cluster;
+use conformance::cluster::network::Network;
+use conformance::command::etcdctl;
+use conformance::trial::{self, TrialError};
+use testkit::certificates::{self, Authority, Template};
+use testkit::http;
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+
+use super::{click, console, enable_auth, shows, url};
+
+/// A running `etcdctl console`. It ends when this is dropped.
+pub struct LocalConsole {
+    _process: Child,
+    pub url: String,
+}
+
+impl LocalConsole {
+    pub async fn start(tools: &Tools, endpoint: SocketAddr, flags: &[&str]) -> Result<Self, String> {
+        let mut command = Command::new(tools.with_our_tools().etcdctl);
+        command
+            .args([&format!("--endpoints={endpoint}"), "console"])
+            .args(flags);
+        command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true);
+        let mut process = command.spawn().map_err(|error| error.to_string())?;
+        let output = BufReader::new(process.stdout.take().ok_or("no output")?);
+        match output.lines().next_line().await {
+            Ok(Some(url)) => Ok(LocalConsole {
+                _process: process,
+                url,
+            }),
+            _ => Err(format!(
+                "etcdctl console has ended: {:?}",
+                process.wait_with_output().await
+            )),
+        }
+    }
+
+    /// The address, and the path with the secret.
+    fn parts(&self) -> Result<(SocketAddr, &str), String> {
+        let rest = self.url.trim_start_matches("http://");
+        let (address, path) = rest.split_at(rest.find('/').unwrap_or(0));
+        Ok((address.parse().map_err(|_| self.url.clone())?, path))
+    }
+
+    /// Sends a request for a path below the page. Returns the status and the body as one text.
+    pub async fn request(&self, method: &str, name: &str) -> Result<String, String> {
+        let (address, path) = self.parts()?;
+        send(address, method, &format!("{path}{name}"), "").await
+    }
+}
+
+async fn send(address: SocketAddr, method: &str, path: &str, headers: &str) -> Result<String, String> {
+    let stream = TcpStream::connect(address)
+        .await
+        .map_err(|error| error.to_string())?;
+    let response = http::exchange(stream, address, method, path, headers, "").await;
+    let response = response.map_err(|error| error.to_string())?;
+    Ok(format!(
+        "{} {}",
+        response.status,
+        String::from_utf8_lossy(&response.body)
+    ))
+}
+
+pub fn expect(text: &str, part: &str) -> Result<(), TrialError> {
+    match text.contains(part) {
+        true => Ok(()),
+        false => Err(format!("{text:?} lacks {part:?}").into()),
+    }
+}
+
+/// As for Kubernetes: clients have certificates, and there are no users. Later the names in certificates become users.
+pub fn certificate(tools: &Tools) -> Result<(), TrialError> {
+    trial::runtime()?.block_on(async {
+        let browser = Browser::start().await?;
+        let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+        let file = |flag: &str, name: &str| format!("--{flag}={}", directory.path().join(name).display());
+        let authority = Authority::new("ours")?;
+        certificates::write(&directory.path().join("ca.pem"), authority.pem())?;
+        for (serial, name) in (2..).zip(["server", "root", "ann"]) {
+            authority
+                .sign(&Template::new(name, serial))?
+                .write(directory.path(), name)?;
+        }
+        // The port without TLS is for the preparations.
+        let ports = Ports::free();
+        let secure = ports.at(Ports::next());
+        let flags = [
+            format!(
+                "--listen-client-urls=http://{},https://{secure}",
+                ports.at(ports.client)
+            ),
+            format!("--advertise-client-urls=https://{secure}"),
+            file("cert-file", "server.pem"),
+            file("key-file", "server.key"),
+            file("trusted-ca-file", "ca.pem"),
+            "--client-cert-auth".into(),
+            "--bcrypt-cost=4".into(),
+        ];
+        let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
+        server.launch().await?;
+        etcdctl(
+            tools,
+            server.address(),
+            &["put", "/registry/pods/shop/web", "a pod"],
+        )
+        .await?;
+        let start = async |name: &str| {
+            let (cert, key) = (
+                file("cert", &format!("{name}.pem")),
+                file("key", &format!("{name}.key")),
+            );
+            LocalConsole::start(tools, secure, &[&cert, &key, &file("cacert", "ca.pem")]).await
+        };
+        let (root, ann) = (start("root").await?, start("ann").await?);
+        browser.open(&ann.url).await?;
+        for text in ["Last hour on m1", "/registry/pods/", &format!("https://{secure}")] {
+            browser.wait_for(&shows(text)).await?;
+        }
+        click(&browser, ".views a", "Keys").await?;
+        for name in ["/registry/", "pods/", "shop/", "web"] {
+            click(&browser, ".entries button", name).await?;
+        }
+        browser.wait_for(&shows("a pod")).await?;
+
+        enable_auth(tools, &server).await?;
+        expect(&root.request("GET", "state").await?, r#""details":"shown""#)?;
+        expect(&root.request("GET", "keys").await?, r#""count":3"#)?;
+        expect(&ann.request("GET", "keys").await?, r#""count":1"#)?;
+        Ok(())
+    })
+}
+
+pub fn permissions(tools: &Tools) -> Result<(), TrialError> {
+    trial::runtime()?.block_on(async {
+        let browser = Browser::start().await?;
+        let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+        enable_auth(tools, &server).await?;
+        let wrong = LocalConsole::start(tools, server.address(), &["--user=ann:wrong"]).await;
+        expect(&wrong.err().unwrap_or_default(), "authentication failed")?;
+        let ann = LocalConsole::start(tools, server.address(), &["--user=ann:annpw"]).await?;
+        browser.open(&ann.url).await?;
+        browser
+            .wait_for(&shows("only to users with the role root"))
+            .await?;
+        browser
+            .wait_for("document.querySelector('[data-member=m1][data-role=leader]')")
+            .await?;
+        click(&browser, ".views a", "Keys").await?;
+        browser
+            .wait_for("document.querySelector('.entries').innerText === '/app/'")
+            .await?;
+        for key in ["/other/2", "/app/2"] {
+            etcdctl(
+                tools,
+                server.address(),
+                &["--user=root:rootpw", "put", key, "new"],
+            )
+            .await?;
+        }
+        browser.wait_for(&shows("written /app/2")).await?;
+        browser.wait_for(&format!("!{}", shows("/other/"))).await?;
+        // These are `/other/1`, and `/app/2`, which ann may only read.
+        expect(
+            &ann.request("GET", "key?key=L290aGVyLzE%3D").await?,
+            "permission denied",
+        )?;
+        expect(
+            &ann.request("DELETE", "key?key=L2FwcC8y").await?,
+            "permission denied",
+        )?;
+        Ok(())
+    })
+}
+
+pub fn other_callers(tools: &Tools) -> Result<(), TrialError> {
+    trial::runtime()?.block_on(async {
+        let server = Server::start(&tools.ours, &[]).await?;
+        let local = LocalConsole::start(tools, server.address(), &[]).await?;
+        let read_only = LocalConsole::start(tools, server.address(), &["--read-only"]).await?;
+        let ((address, path), (_, other_path)) = (local.parts()?, read_only.parts()?);
+        expect(&local.url, "http://127.0.0.1:")?;
+        let (create, own_origin) = ("key?key=YQ%3D%3D", format!("Origin: http://{address}\r\n"));
+        let shortened = format!("{}/", &path[..path.len() - 2]);
+        for (path, headers) in [
+            ("/", ""),
+            ("//", ""),
+            ("/console/", ""),
+            (other_path, ""),
+            (&shortened, ""),
+            (path, "Host: other.example\r\n"),
+            (path, "Host: localhost.other.example\r\n"),
+            (path, "Origin: http://other.example\r\n"),
+            (path, "Origin: http://127.0.0.1:1\r\n"),
+            (path, "Origin: null\r\n"),
+        ] {
+            for (method, name) in [("GET", ""), ("GET", "state"), ("PUT", create)] {
+                expect(
+                    &send(address, method, &format!("{path}{name}"), headers).await?,
+                    "403 Forbidden",
+                )?;
+            }
+        }
+        expect(
+            &read_only.request("PUT", create).await?,
+            "started with --read-only",
+        )?;
+        expect(&read_only.request("GET", "keys").await?, r#""count":0"#)?;
+        expect(
+            &send(address, "GET", path.trim_end_matches('/'), "").await?,
+            "302 Found",
+        )?;
+        // A tunnel has another port.
+        expect(
+            &send(address, "GET", path, "Host: localhost:8000\r\n").await?,
+            "200 OK",
+        )?;
+        let created = send(address, "PUT", &format!("{path}{create}"), &own_origin).await?;
+        expect(&created, r#""is_written":true"#)?;
+        expect(&local.request("PUT", create).await?, r#""is_written":false"#)?;
+        let taken =
+            LocalConsole::start(tools, server.address(), &[&format!("--port={}", address.port())]).await;
+        expect(&taken.err().unwrap_or_default(), "Choose another --port")
+    })
+}
+
+/// A migration: first one member runs Keelson, then only those in Go are left.
+pub fn members_in_go(tools: &Tools) -> Result<(), TrialError> {
+    trial::runtime()?.block_on(async {
+        let browser = Browser::start().await?;
+        let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(1), &[]).await?;
+        etcdctl(tools, cluster.address(1), &["put", "key", "first-value"]).await?;
+        browser.resize(1200, 900).await?;
+        browser.open(&url(console(cluster.server(0)))).await?;
+        let row = |name: &str, text: &str| {
+            format!("document.querySelector('[data-member={name}]')?.innerText.includes({text:?})")
+        };
+        browser.wait_for(&row("m1", "Keelson 0.")).await?;
+        browser.wait_for(&row("m2", "in Go")).await?;
+        cluster.kill(0);
+        cluster.leader().await?;
+        let local = LocalConsole::start(tools, cluster.address(1), &[]).await?;
+        browser.open(&local.url).await?;
+        browser
+            .wait_for(&shows("need a member that runs Keelson"))
+            .await?;
+        browser.wait_for(&row("m1", "Not reachable")).await?;
+        browser.run("location.hash = '#keys?key=key'").await?;
+        browser.wait_for(&shows("first-value")).await?;
+        etcdctl(tools, cluster.address(1), &["put", "key", "second-value"]).await?;
+        browser.wait_for(&shows("second-value")).await?;
+        Ok(())
+    })
+}
