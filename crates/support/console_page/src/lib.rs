@@ -13,6 +13,8 @@
 //! | `history?key=` | the [`Version`]s of a key since it was created or the last compaction |
 //! | `changes?prefix=&since=` | the [`Changes`] after a revision |
 //!
+//! `etcdctl console` has further paths, for the changes over time and for undo.
+//!
 //! Keys and values may have any bytes, so they are in Base64, also in the query.
 
 mod files;

@@ -3,6 +3,7 @@
 import { currentView, textParameter } from "./address.js";
 import { byId, element } from "./elements.js";
 import { clock, encode, toBase64 } from "./format.js";
+import { HistoryView } from "./history.js";
 import { KeyBrowser } from "./keys.js";
 import { showOverview } from "./overview.js";
 import { etcdctl } from "./session.js";
@@ -107,7 +108,10 @@ function confirmChange(question, action) {
   });
 }
 
-const VIEWS = ["overview", "keys"];
+const VIEWS = ["overview", "keys", "history"];
+const past = etcdctl && new HistoryView((...request) => requestAs({}, ...request));
+byId("history-note").hidden = Boolean(past);
+byId("history-form").hidden = !past;
 const shownView = () => (VIEWS.includes(currentView()) ? currentView() : "overview");
 
 function showView() {
@@ -119,6 +123,7 @@ function showView() {
   }
   showKeys();
   if (shownView() === "keys") keys?.followAddress();
+  if (shownView() === "history") past?.followAddress();
 }
 
 /** The member whose state etcdctl is asked for. */
@@ -290,6 +295,7 @@ function setLanguage(language) {
   for (const target of document.querySelectorAll("[data-text]")) target.textContent = texts[target.dataset.text];
   byId("language").textContent = texts.other;
   keys?.showTexts();
+  past?.showTexts();
   setTheme(document.documentElement.dataset.theme);
   show();
 }
@@ -304,6 +310,7 @@ byId("language").addEventListener("click", () => {
   const language = document.documentElement.lang === "en" ? "zh-Hant" : "en";
   remember("language", language);
   setLanguage(language);
+  if (shownView() === "history") past?.load();
 });
 byId("theme").addEventListener("click", () => {
   const theme = document.documentElement.dataset.theme === "dark" ? "light" : "dark";

@@ -35,3 +35,12 @@ export function focusable(name, target) {
   target.dataset.focus = name;
   return target;
 }
+
+/** Moves the focus among the buttons of a list, if the event is a key for that. */
+export function moveInList(event, buttons) {
+  const at = buttons.indexOf(event.target);
+  const next = { ArrowDown: at + 1, ArrowUp: at - 1, PageDown: at + 10, PageUp: at - 10, Home: 0, End: buttons.length }[event.key];
+  if (next === undefined) return;
+  buttons[Math.min(Math.max(next, 0), buttons.length - 1)]?.focus();
+  event.preventDefault();
+}

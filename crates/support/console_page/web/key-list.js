@@ -1,6 +1,6 @@
 // The list of directories and keys with a prefix, or of the keys below it that contain a text.
 
-import { button, element, focusable, muted, replaceKeepingFocus } from "./elements.js";
+import { button, element, focusable, moveInList, muted, replaceKeepingFocus } from "./elements.js";
 import { encode, nameText, toBase64, toBytes } from "./format.js";
 import { texts } from "./texts.js";
 
@@ -115,11 +115,8 @@ export class KeyList {
 
   move(event) {
     if (event.altKey || event.ctrlKey || event.metaKey) return;
-    const all = this.buttons();
-    const at = all.indexOf(event.target);
-    const next = { ArrowDown: at + 1, ArrowUp: at - 1, PageDown: at + 10, PageUp: at - 10, Home: 0, End: all.length }[event.key];
-    if (next !== undefined) all[Math.min(Math.max(next, 0), all.length - 1)]?.focus();
-    else if (event.key === "ArrowRight") event.target.click();
+    moveInList(event, this.buttons());
+    if (event.key === "ArrowRight") event.target.click();
     else if (event.key === "ArrowLeft" || event.key === "Backspace") this.on.up();
     else return;
     event.preventDefault();

@@ -4,6 +4,7 @@ import { link, parameter, record, textParameter } from "./address.js";
 import { button, code, element, focusable, muted, nameField, replaceKeepingFocus } from "./elements.js";
 import { bytes, clock, encode, nameText, toBase64, toBytes } from "./format.js";
 import { KeyList } from "./key-list.js";
+import { etcdctl } from "./session.js";
 import { texts } from "./texts.js";
 import { describe, exactText, lineEnd } from "./values.js";
 
@@ -49,13 +50,14 @@ export class KeyBrowser {
     this.detail = element("div", { className: "detail" });
     this.live = element("ul", { className: "changes" });
     this.liveTitle = element("h3");
+    this.earlier = element("a", { hidden: !etcdctl });
     this.partial = element("p", { className: "muted", hidden: true });
     this.error = element("p", { className: "warning", hidden: true });
     this.error.setAttribute("role", "alert");
     root.replaceChildren(
       element("div", { className: "above" }, this.path, this.newKey), this.error,
       element("div", { className: "browser" }, element("div", {}, this.search, this.list.root), this.detail),
-      this.liveTitle, this.partial, this.live,
+      this.liveTitle, this.partial, this.live, this.earlier,
     );
     this.showTexts();
   }
@@ -71,6 +73,7 @@ export class KeyBrowser {
     this.search.placeholder = texts.search;
     this.newKey.textContent = texts.newKey;
     this.liveTitle.textContent = texts.changes;
+    this.earlier.textContent = texts.older;
     this.partial.textContent = texts.partialChanges;
     this.showPath();
     this.list.show();
@@ -173,6 +176,7 @@ export class KeyBrowser {
   }
 
   showPath() {
+    this.earlier.href = link("history", { text: this.prefix });
     const steps = [];
     for (let prefix = this.prefix; prefix.length; prefix = parent(prefix)) {
       steps.unshift([nameText(prefix.slice(parent(prefix).length)), prefix]);
@@ -221,9 +225,10 @@ export class KeyBrowser {
     history.addEventListener("change", () => this.select(this.key, Number(history.value)));
     const facts = [described.kind, bytes(toBytes(value.value).length), value.lease !== "0" && `${texts.lease} ${value.lease}`];
     const name = element("a", { href: link("keys", { key: this.key }) }, code(nameText(this.key)));
+    const past = focusable("past", element("a", { href: link("history", { kind: "key", text: this.key, since: "1" }) }, texts.keyHistory));
     const parts = [
       element("h3", {}, focusable("name", name)),
-      element("p", { className: "muted" }, facts.filter(Boolean).join(" · ")),
+      element("p", { className: "muted" }, facts.filter(Boolean).join(" · "), ...(etcdctl ? [" · ", past] : [])),
       element("div", { className: "formats" }, ...formats, history),
       focusable("value", element("pre", { tabIndex: 0 }, described.formats[format]())),
     ];
@@ -234,7 +239,7 @@ export class KeyBrowser {
       const hasMixedLines = described.isText && !lineEnd(described.formats.text());
       edit.hidden = !described.isText || hasMixedLines;
       if (hasMixedLines) parts.push(element("p", { className: "muted" }, texts.mixedLineEnds));
-      const remove = button(texts.remove, () => this.write("DELETE", texts.askDelete(nameText(this.key)), texts.remove, null));
+      const remove = button(texts.remove, () => this.write("DELETE", texts.askDelete(nameText(this.key), Boolean(etcdctl)), texts.remove, null));
       parts.push(element("div", { className: "buttons" }, focusable("edit", edit), focusable("remove", remove)));
     }
     replaceKeepingFocus(this.detail, ...parts);

@@ -597,6 +597,9 @@ pub struct Console {
     /// Refuse all changes of keys.
     #[arg(long)]
     pub read_only: bool,
+    /// The --etcd-prefix of the API server of Kubernetes.
+    #[arg(long, default_value = past::kubernetes::DEFAULT_PREFIX)]
+    pub kubernetes_prefix: String,
 }
 
 #[derive(Args, Debug)]

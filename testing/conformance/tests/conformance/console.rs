@@ -1,25 +1,22 @@
 //! The console in Chromium, and who sees what.
-//!
-//! `KEELSON_PICTURES=docs/pictures cargo test -p conformance -- console::pictures` makes the pictures of the handbook.
 
 mod browsing;
 mod findings;
+mod history;
 mod local;
 mod new_key;
 mod no_quorum;
 mod overview;
+mod pictures;
 mod stored_values;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 
 use conformance::browser::Browser;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
 use conformance::command::etcdctl;
 use conformance::trial::{self, Trial, TrialError};
-use grpc::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::{PutRequest, RangeRequest};
 use serde_json::Value;
 use testkit::server::Server;
 use testkit::tools::Tools;
@@ -64,7 +61,18 @@ pub fn trials() -> Vec<Trial> {
             browsing::through_etcdctl,
         ),
         Trial::new("finds_and_links_keys_by_keyboard", browsing::on_a_member),
-        Trial::new("pictures", pictures),
+        Trial::new(
+            "history_shows_diffs_and_asks_before_an_undo",
+            history::diff_and_undo,
+        ),
+        Trial::new("history_undo_needs_its_plan_and_permissions", history::guards),
+        Trial::new("history_undoes_the_deletion_of_a_namespace", history::namespace),
+        Trial::new(
+            "history_has_times_and_reads_the_archive",
+            history::from_the_archive,
+        ),
+        Trial::new("pictures", pictures::of_the_overview),
+        Trial::new("pictures_of_history", pictures::of_the_history),
     ]
 }
 
@@ -318,91 +326,4 @@ fn unknown_hosts(tools: &Tools) -> Result<(), TrialError> {
         }
         Ok(())
     })
-}
-
-/// Number of points in the charts of the pictures. There is one every six seconds.
-const PICTURE_POINTS: usize = 25;
-
-/// Makes the pictures of the handbook, if `KEELSON_PICTURES` names a directory for them.
-fn pictures(tools: &Tools) -> Result<(), TrialError> {
-    let Some(directory) = std::env::var_os("KEELSON_PICTURES").map(PathBuf::from) else {
-        return Err(TrialError::Unsupported(
-            "KEELSON_PICTURES names no directory for them".into(),
-        ));
-    };
-    // Relative to the root of the repository, where cargo was started.
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../..")
-        .join(directory);
-    trial::runtime()?.block_on(async {
-        let browser = Browser::start().await?;
-        let cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &[]).await?;
-        let leader = cluster.leader().await?;
-        browser.open(&url(console(cluster.server(leader)))).await?;
-        let load = load(&cluster, leader);
-        let has_history = async {
-            let count =
-                "document.querySelector('.plot path.first:not(.area)')?.getAttribute('d').split('L').length";
-            browser.wait_for(&format!("{count} >= {PICTURE_POINTS}")).await
-        };
-        tokio::select! {
-            failed = load => return Err(failed.unwrap_err().into()),
-            ready = has_history => ready?,
-        }
-        for (name, width, height, theme, language) in [
-            ("console.png", 1200, 1050, "dark", "en"),
-            ("console-phone.png", 390, 844, "light", "zh-Hant"),
-        ] {
-            browser.resize(width, height).await?;
-            let setup = format!(
-                "localStorage.theme = {theme:?}; localStorage.language = {language:?}; location.reload()"
-            );
-            browser.run(&setup).await?;
-            browser
-                .wait_for("document.querySelectorAll('#members tbody tr').length === 3")
-                .await?;
-            browser.save_picture(&directory.join(name)).await?;
-        }
-        Ok(())
-    })
-}
-
-/// Writes and reads keys as Kubernetes names them, until an error occurs.
-async fn load(cluster: &Cluster, leader: usize) -> Result<(), String> {
-    let kinds = [
-        ("pods", 900),
-        ("events", 400),
-        ("secrets", 2000),
-        ("configmaps", 1200),
-        ("leases", 80),
-    ];
-    let mut round = 0_usize;
-    loop {
-        round += 1;
-        for (number, (kind, bytes)) in kinds.into_iter().enumerate() {
-            let value = "x".repeat(bytes + round * 7 % 300);
-            for _ in 0..=(round / 40 + number) % 4 {
-                let key = format!("/registry/{kind}/default/{:04}", round * 31 % 700);
-                let put = PutRequest {
-                    key: key.clone().into(),
-                    value: value.clone().into(),
-                    ..Default::default()
-                };
-                cluster
-                    .call(leader, put, async |at, put| KvClient::new(at).put(put).await)
-                    .await
-                    .map_err(|status| status.to_string())?;
-                let range = RangeRequest {
-                    key: key.into(),
-                    ..Default::default()
-                };
-                cluster
-                    .call(leader, range, async |at, range| {
-                        KvClient::new(at).range(range).await
-                    })
-                    .await
-                    .map_err(|status| status.to_string())?;
-            }
-        }
-    }
 }

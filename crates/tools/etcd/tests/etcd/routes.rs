@@ -390,10 +390,18 @@ async fn routes_take_a_certificate_for_a_user_only_for_insight_on_the_client_por
                     has_tls: true,
                     login,
                 };
-                for target in ["/keelson/insight", "/metrics", "/console/state", "/console/keys"] {
+                for target in [
+                    "/keelson/insight",
+                    "/keelson/overview",
+                    "/metrics",
+                    "/console/state",
+                    "/console/keys",
+                ] {
                     let response = member.send(caller, "GET", target, "").await;
                     let expected = match (port, target) {
-                        (Port::Client, "/keelson/insight") => identifies_users && is_root,
+                        (Port::Client, "/keelson/insight" | "/keelson/overview") => {
+                            identifies_users && is_root
+                        }
                         (Port::Metrics, "/console/keys") => !login.is_empty(),
                         _ => false,
                     };

@@ -4,12 +4,15 @@
 //! Other users of the machine and other web pages can connect to that address too. [`Entrance`] keeps them out.
 
 mod entrance;
+mod history;
 mod keys;
 mod overview;
 mod permissions;
+mod undo;
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +38,7 @@ use crate::arguments;
 use crate::failure::{Failure, Status};
 use entrance::Entrance;
 use overview::Overview;
+use undo::Undo;
 
 /// Open connections. Further ones wait until one closes. A browser opens six.
 const CONNECTIONS_MAX: usize = 128;
@@ -42,6 +46,8 @@ const CONNECTIONS_MAX: usize = 128;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause after a failure to accept a connection, as when there are too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The default timeout of calls that read the past. A member may have to download its archive for them.
+const PAST_TIMEOUT: Duration = Duration::from_secs(600);
 /// Limit for a value from the page. The cluster's own limit is usually lower.
 const BODY_BYTES_MAX: usize = 16 << 20;
 
@@ -51,11 +57,13 @@ struct Console<'a> {
     context: &'a Context,
     entrance: Entrance,
     can_write: bool,
+    kubernetes_prefix: &'a str,
     /// The user of the calls, if etcdctl knows its name.
     user: Option<String>,
     overview: Mutex<Overview<'a>>,
     /// Connected at its first use, because a login needs a quorum, and the overview must work without one.
     client: OnceCell<Client>,
+    undo: Undo,
 }
 
 pub async fn run(context: &Context, arguments: &arguments::Console) -> Result<(), Failure> {
@@ -72,10 +80,12 @@ pub async fn run(context: &Context, arguments: &arguments::Console) -> Result<()
         context,
         entrance: Entrance::new()?,
         can_write: !arguments.read_only,
+        kubernetes_prefix: &arguments.kubernetes_prefix,
         // A password prompt or an error appears before the URL.
         overview: Mutex::new(Overview::connect(context).await?),
         user: permissions::user_name(context),
         client: OnceCell::new(),
+        undo: Undo::default(),
     };
     let mut interrupted = signal(SignalKind::interrupt())?;
     let mut terminated = signal(SignalKind::terminate())?;
@@ -84,6 +94,7 @@ pub async fn run(context: &Context, arguments: &arguments::Console) -> Result<()
         "Open this URL in a browser. Keep it secret: it acts with your credentials. Ctrl+C ends the console."
     );
     context::print(url.as_bytes())?;
+    let mut undoing = pin!(console.undo.execute());
     let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -92,8 +103,9 @@ pub async fn run(context: &Context, arguments: &arguments::Console) -> Result<()
                 Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
             },
             Some(()) = connections.next() => {}
-            _ = interrupted.recv() => return Ok(()),
-            _ = terminated.recv() => return Ok(()),
+            () = &mut undoing => {}
+            _ = interrupted.recv() => return console.undo.check_finished(),
+            _ = terminated.recv() => return console.undo.check_finished(),
         }
     }
 }
@@ -140,6 +152,7 @@ impl Console<'_> {
         body: Incoming,
     ) -> Result<Response, Failure> {
         let user = self.user.as_deref();
+        let selection = || history::selection(query, self.kubernetes_prefix);
         Ok(match (method.as_str(), name) {
             ("GET", "state") => {
                 let state = self.overview.lock().await.state(query).await?;
@@ -157,6 +170,20 @@ impl Console<'_> {
                 json(&keys::write(self.client().await?, query, Some(value)).await?)
             }
             ("DELETE", "key") => json(&keys::write(self.client().await?, query, None).await?),
+            ("GET", "past") => {
+                json(&history::changes(&self.client_for_past().await?, &selection()?, query).await?)
+            }
+            ("GET", "diff") => {
+                json(&history::differences(&self.client_for_past().await?, &selection()?, query).await?)
+            }
+            ("GET", "plan") => json(
+                &self
+                    .undo
+                    .plan(&self.client_for_past().await?, &selection()?, query)
+                    .await?,
+            ),
+            ("POST", "undo") => json(&self.undo.start(self.client().await?, query)?),
+            ("GET", "undo") => json(&self.undo.report()),
             ("GET", "session.js") => {
                 let session = json!({"user": user, "canWrite": self.can_write});
                 typed(JAVASCRIPT, format!("export const etcdctl = {session};\n"))
@@ -171,6 +198,11 @@ impl Console<'_> {
 
     async fn client(&self) -> Result<&Client, Failure> {
         self.client.get_or_try_init(|| self.context.connect()).await
+    }
+
+    async fn client_for_past(&self) -> Result<Client, Failure> {
+        let timeout = self.context.long_job_timeout().unwrap_or(PAST_TIMEOUT);
+        Ok(self.client().await?.with_timeout(timeout))
     }
 
     fn redirect_to_page(&self) -> Response {

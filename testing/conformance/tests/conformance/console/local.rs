@@ -61,6 +61,15 @@ impl LocalConsole {
         let (address, path) = self.parts()?;
         send(address, method, &format!("{path}{name}"), "").await
     }
+
+    /// Waits until the response for a path below the page contains a text.
+    pub async fn wait_for(&self, name: &str, text: &str) -> Result<(), String> {
+        let has_text = async || {
+            let response = self.request("GET", name).await?;
+            response.contains(text).then_some(()).ok_or(response)
+        };
+        testkit::eventually(text, has_text).await
+    }
 }
 
 async fn send(address: SocketAddr, method: &str, path: &str, headers: &str) -> Result<String, String> {

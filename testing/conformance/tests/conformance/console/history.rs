@@ -1,0 +1,216 @@
+//! The view of changes over time in `etcdctl console`, with differences and undo.
+
+use conformance::browser::{Browser, ENTER};
+use conformance::command::etcdctl;
+use conformance::trial::{self, TrialError};
+use testkit::eventually;
+use testkit::server::Server;
+use testkit::tools::Tools;
+
+use super::local::{LocalConsole, expect};
+use super::{HTML, click, enable_auth, shows};
+
+async fn run_all(tools: &Tools, server: &Server, commands: &[&[&str]]) -> Result<(), String> {
+    for command in commands {
+        etcdctl(tools, server.address(), command).await?;
+    }
+    Ok(())
+}
+
+async fn expect_keys(tools: &Tools, server: &Server, expected: &str) -> Result<(), TrialError> {
+    match etcdctl(tools, server.address(), &["get", "/", "--prefix"]).await? {
+        keys if keys == expected => Ok(()),
+        keys => Err(format!("the keys are {keys:?}, not {expected:?}").into()),
+    }
+}
+
+/// Fails if a key or a value has become HTML.
+async fn expect_only_text(browser: &Browser) -> Result<(), String> {
+    browser
+        .wait_for("!document.querySelector('main img, dialog img')")
+        .await
+}
+
+pub fn diff_and_undo(tools: &Tools) -> Result<(), TrialError> {
+    trial::runtime()?.block_on(async {
+        let browser = Browser::start().await?;
+        let server = Server::start(&tools.ours, &[]).await?;
+        let odd = format!("/app/{HTML}");
+        let granted = etcdctl(tools, server.address(), &["lease", "grant", "600"]).await?;
+        let lease = granted.split(' ').nth(1).unwrap_or_default();
+        let commands: [&[&str]; 8] = [
+            &["put", &odd, HTML],
+            &["put", "/app/config", "a: 1\nb: 2"],
+            &["put", "/app/owner", "me", "--lease", lease],
+            &["put", "/app/config", "a: 1\nb: 3"],
+            &["del", "/app/", "--prefix"],
+            &["lease", "revoke", lease],
+            &["put", "/other", "stays"],
+            &["put", "/app/new", "1"],
+        ];
+        run_all(tools, &server, &commands).await?;
+        let local = LocalConsole::start(tools, server.address(), &[]).await?;
+        browser.open(&format!("{}#history?text=/app/", local.url)).await?;
+        browser.wait_for(&shows("8 changes")).await?;
+        click(&browser, ".timeline button", "changed/app/config").await?;
+        browser.wait_for(&shows(" a: 1\n-b: 2\n+b: 3")).await?;
+        click(&browser, ".timeline button", &format!("deleted{odd}")).await?;
+        browser.wait_for(&shows(&format!("-{HTML}"))).await?;
+
+        // Enter on the plan cancels it.
+        click(&browser, "#history-result button", "Undo all from here…").await?;
+        browser
+            .wait_for(&shows("2 to bring back, 0 to change, 1 to delete"))
+            .await?;
+        browser.wait_for(&shows("its lease has ended")).await?;
+        browser.press(&ENTER.to_string()).await?;
+        browser
+            .wait_for("!document.getElementById('undo-dialog').open")
+            .await?;
+        expect_keys(tools, &server, "/app/new\n1\n/other\nstays\n").await?;
+
+        // A key that is written after the plan is left alone.
+        click(&browser, "#history-result button", "Undo all from here…").await?;
+        click(&browser, "#undo-dialog summary", &format!("bring back{odd}")).await?;
+        browser.wait_for(&shows(&format!("+{HTML}"))).await?;
+        expect_only_text(&browser).await?;
+        run_all(tools, &server, &[&["put", "/app/config", "newer"]]).await?;
+        click(&browser, "#undo-dialog button", "Write 3 keys").await?;
+        browser.wait_for(&shows("it has changed since the plan")).await?;
+        browser.wait_for(&shows("2 of 3 keys written")).await?;
+        expect_keys(
+            tools,
+            &server,
+            &format!("{odd}\n{HTML}\n/app/config\nnewer\n/other\nstays\n"),
+        )
+        .await?;
+
+        click(&browser, "#undo-dialog button", "Take it back…").await?;
+        click(&browser, "#undo-dialog button", "Write 2 keys").await?;
+        browser.wait_for(&shows("2 of 2 keys written")).await?;
+        expect_keys(tools, &server, "/app/config\nnewer\n/app/new\n1\n/other\nstays\n").await?;
+        click(&browser, "#undo-dialog button", "Close").await?;
+
+        browser
+            .run("document.getElementById('history-form').elements.since.value = '3'")
+            .await?;
+        click(&browser, "#history-form button", "Compare").await?;
+        for text in [
+            "3 keys differ between revisions 3 and",
+            "+newer",
+            &format!("-{HTML}"),
+        ] {
+            browser.wait_for(&shows(text)).await?;
+        }
+        Ok(expect_only_text(&browser).await?)
+    })
+}
+
+/// The view reads what the cluster has compacted from its archive, with the times.
+pub fn from_the_archive(tools: &Tools) -> Result<(), TrialError> {
+    trial::runtime()?.block_on(async {
+        let browser = Browser::start().await?;
+        let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+        let url = format!("--archive-url=file://{}", directory.path().display());
+        let server = Server::start(&tools.ours, &[url, "--archive-interval=100ms".into()]).await?;
+        let local = LocalConsole::start(tools, server.address(), &[]).await?;
+        // The first writes may be older than the archive, and than the first time that the member knows.
+        let is_archived_with_time = async || {
+            run_all(tools, &server, &[&["put", "/a", "kept"]]).await?;
+            let changes = local.request("GET", "past?kind=prefix").await?;
+            let state = local.request("GET", "state").await?;
+            let has_archive =
+                state.contains(r#""last_revision":"#) && !state.contains(r#""last_revision":0"#);
+            (has_archive && changes.contains(r#""time":["#))
+                .then_some(())
+                .ok_or(changes + &state)
+        };
+        eventually("a change is archived with its time", is_archived_with_time).await?;
+        run_all(tools, &server, &[&["del", "/a"]]).await?;
+        let put = etcdctl(tools, server.address(), &["put", "other", "1", "-w=json"]).await?;
+        let put: serde_json::Value = serde_json::from_str(&put).map_err(|error| error.to_string())?;
+        let revision = put["header"]["revision"].to_string();
+        local
+            .wait_for("state", &format!(r#""last_revision":{revision},"#))
+            .await?;
+        run_all(tools, &server, &[&["compact", &revision]]).await?;
+
+        browser.open(&local.url).await?;
+        browser.wait_for(&shows("Restores from")).await?;
+        click(&browser, ".views a", "History").await?;
+        browser
+            .wait_for(r"/\d\d:\d\d:\d\d/.test(document.querySelector('.timeline')?.innerText)")
+            .await?;
+        click(&browser, ".timeline button", "deleted/a").await?;
+        browser.wait_for(&shows("-kept")).await?;
+        click(&browser, "#history-result button", "Undo for this key…").await?;
+        browser.wait_for(&shows("come from the archive")).await?;
+        click(&browser, "#undo-dialog button", "Write 1 key").await?;
+        browser.wait_for(&shows("1 of 1 key written")).await?;
+        expect_keys(tools, &server, "/a\nkept\n").await
+    })
+}
+
+pub fn guards(tools: &Tools) -> Result<(), TrialError> {
+    trial::runtime()?.block_on(async {
+        let server = Server::start(&tools.ours, &["--bcrypt-cost=4".to_owned()]).await?;
+        enable_auth(tools, &server).await?;
+        let start = async |flags: &[&str]| LocalConsole::start(tools, server.address(), flags).await;
+        let root = start(&["--user=root:rootpw"]).await?;
+        let read_only = start(&["--user=root:rootpw", "--read-only"]).await?;
+        let ann = start(&["--user=ann:annpw"]).await?;
+        // The prefix is `/app/`.
+        let plan = "plan?kind=prefix&text=L2FwcC8%3D&to=1";
+        for local in [&root, &read_only, &ann] {
+            expect(&local.request("GET", plan).await?, r#""delete":1"#)?;
+        }
+        expect(&read_only.request("POST", "undo?plan=1").await?, "--read-only")?;
+        expect(
+            &ann.request("GET", "past?kind=prefix").await?,
+            "permission denied",
+        )?;
+        ann.request("POST", "undo?plan=1").await?;
+        ann.wait_for("undo", "permission denied").await?;
+        for (request, error) in [
+            ("plan?kind=prefix", "needs a time or a revision"),
+            ("plan?kind=prefix&to=0", "the first revision is 1"),
+            ("plan?to=1", "unknown kind"),
+            ("past?kind=prefix&since=soon", "invalid time"),
+            ("past?kind=namespace&text=Lw%3D%3D", "lower-case letters"),
+        ] {
+            expect(&root.request("GET", request).await?, error)?;
+        }
+        // Only the plan that was shown last can be started, and only once.
+        expect(&root.request("GET", plan).await?, r#""delete":1"#)?;
+        expect(&root.request("POST", "undo?plan=1").await?, "plan again")?;
+        root.request("POST", "undo?plan=2").await?;
+        root.wait_for("undo", r#""is_running":false,"planned":1,"written":1"#)
+            .await?;
+        expect(&root.request("POST", "undo?plan=2").await?, "plan again")
+    })
+}
+
+pub fn namespace(tools: &Tools) -> Result<(), TrialError> {
+    trial::runtime()?.block_on(async {
+        let browser = Browser::start().await?;
+        let server = Server::start(&tools.ours, &[]).await?;
+        let namespace = r#"{"kind":"Namespace","apiVersion":"v1","metadata":{"name":"shop"}}"#;
+        let secret = r#"{"kind":"Secret","apiVersion":"v1","metadata":{"name":"db","namespace":"shop"}}"#;
+        let commands: [&[&str]; 3] = [
+            &["put", "/registry/namespaces/shop", namespace],
+            &["put", "/registry/secrets/shop/db", secret],
+            &["del", "/registry/", "--prefix"],
+        ];
+        run_all(tools, &server, &commands).await?;
+        let local = LocalConsole::start(tools, server.address(), &[]).await?;
+        browser
+            .open(&format!("{}#history?kind=namespace&text=shop", local.url))
+            .await?;
+        browser.wait_for(&shows("Secret shop/db")).await?;
+        click(&browser, "#history-form button", "Undo its deletion…").await?;
+        click(&browser, "#undo-dialog button", "Write 2 keys").await?;
+        browser.wait_for(&shows("2 of 2 keys written")).await?;
+        let keys = format!("/registry/namespaces/shop\n{namespace}\n/registry/secrets/shop/db\n{secret}\n");
+        expect_keys(tools, &server, &keys).await
+    })
+}
