@@ -87,7 +87,7 @@ pub fn of_the_history(tools: &Tools) -> Result<(), TrialError> {
             etcdctl(tools, server.address(), command).await?;
         }
         let local = LocalConsole::start(tools, server.address(), &[]).await?;
-        browser.resize(1200, 720).await?;
+        browser.resize(1200, 820).await?;
         browser
             .open(&format!("{}#history?text=/shop/", local.url))
             .await?;
