@@ -26,7 +26,7 @@
 use std::fmt;
 
 use state_machine::Member;
-use state_machine::history::{History, Identity, Origin};
+use state_machine::history::{Identity, Origin};
 use types::{ClusterId, MemberId};
 
 use settings::Config;
@@ -57,8 +57,8 @@ pub enum Progress {
     /// The log has no entry with a history. So the entries that others have applied were committed without this member,
     /// and they can replace it.
     MayHaveVoted,
-    /// The log's first entry with a history has this one.
-    Proposed(History),
+    /// The log's first entry with a history has this ID.
+    Proposed(u64),
 }
 
 /// A member whose ID has to be confirmed.
@@ -226,7 +226,7 @@ impl PeerReport {
         match (progress, self.history.and_then(Identity::history)) {
             (Progress::None, _) | (Progress::MayHaveVoted, Some(_)) => false,
             (Progress::MayHaveVoted, None) => !has_published(own),
-            (Progress::Proposed(proposed), reported) => reported.is_none_or(|it| it.id == proposed.id),
+            (Progress::Proposed(proposed), reported) => reported.is_none_or(|it| it.id == proposed),
         }
     }
 
@@ -355,6 +355,7 @@ impl std::error::Error for Refusal {}
 #[cfg(test)]
 mod tests {
     use super::*;
+    use state_machine::history::History;
 
     const CLUSTER: ClusterId = ClusterId(0xc);
     /// The unconfirmed member, with the peer URL `http://c`.
@@ -435,9 +436,9 @@ mod tests {
             (Progress::MayHaveVoted, None, false, true),
             (Progress::MayHaveVoted, None, true, false),
             (Progress::MayHaveVoted, known(1), false, false),
-            (Progress::Proposed(history(1)), known(1), true, true),
-            (Progress::Proposed(history(1)), known(2), true, false),
-            (Progress::Proposed(history(1)), None, true, true),
+            (Progress::Proposed(1), known(1), true, true),
+            (Progress::Proposed(1), known(2), true, false),
+            (Progress::Proposed(1), None, true, true),
         ] {
             let report = PeerReport {
                 history: reported,

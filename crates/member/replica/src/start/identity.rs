@@ -97,6 +97,6 @@ impl Facts<'_> {
         }
         let mut entries = self.restored.entries.iter();
         let proposed = entries.find_map(|entry| history::of_entry(entry.data.clone()?));
-        proposed.map_or(Progress::MayHaveVoted, Progress::Proposed)
+        proposed.map_or(Progress::MayHaveVoted, |history| Progress::Proposed(history.id))
     }
 }
