@@ -334,12 +334,14 @@ fn at_selects_the_state_before_the_time_that_history_shows() {
     // A change has an exact time only if the member has seen both ends of its second, which a busy machine may prevent.
     let (before, time) = (0..20)
         .find_map(|round| {
-            cluster.put("k", format!("old {round}"));
-            let next_second = moment::format(moment::secs(std::time::SystemTime::now()) + 1);
-            cluster.wait_for(&["get", "k", "--at", &next_second]);
-            cluster.put("k", "new");
-            let event = cluster.json(&["history", "k", "--limit=1"])["Events"][0].clone();
-            Some((format!("old {round}\n"), event["time"].as_str()?.to_owned()))
+            // `history` waits for the end of that second, so the next change is in a later one.
+            let time_of_put = |value: &str| {
+                cluster.put("k", value);
+                let history = cluster.json(&["history", "k", "--limit=1"]);
+                Some(history["Events"][0]["time"].as_str()?.to_owned())
+            };
+            time_of_put(&format!("old {round}"))?;
+            Some((format!("old {round}\n"), time_of_put("new")?))
         })
         .unwrap();
     assert!(
