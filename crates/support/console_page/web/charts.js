@@ -21,19 +21,18 @@ function shape(tag, attributes) {
   return created;
 }
 
-/** A round number that is not below `value`: a few times a power of ten, or of 1024 for bytes. */
-function niceMaximum(value, base) {
+/** A round number that is not below `value`: a few times a power of ten. */
+function niceMaximum(value) {
   if (!(value > 0)) return 1;
-  const unit = base ** Math.floor(Math.log(value) / Math.log(base));
-  const steps = base === 10 ? [1, 1.5, 2, 3, 4, 5, 6, 8, 10]
-    : [1, 1.5, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64, 96, 128, 192, 256, 384, 512, 768, 1024];
+  const unit = 10 ** Math.floor(Math.log10(value));
+  const steps = [1, 1.5, 2, 3, 4, 5, 6, 8, 10];
   return unit * steps.find((step) => step * unit >= value * 0.9999);
 }
 
 export class Chart {
   /** `series` are `{key, style}`, and `format` turns a value into text. */
-  constructor({ title, series, format, base = 10, showsPeak = true }) {
-    Object.assign(this, { title, series, format, base, showsPeak, events: [], points: [], cursor: null });
+  constructor({ title, series, format, showsPeak = true }) {
+    Object.assign(this, { title, series, format, showsPeak, events: [], points: [], cursor: null });
     this.name = element("strong");
     this.legends = series.map((line) => element("span", { className: `legend ${line.style}` }));
     this.time = element("span", { className: "time" });
@@ -71,7 +70,7 @@ export class Chart {
     const first = points[0]?.time ?? this.until;
     this.from = this.until - Math.min(HOUR_SECS, Math.max(SHORTEST_SECS, this.until - first));
     const values = points.flatMap((point) => this.series.map((line) => point[line.key] ?? 0));
-    this.top = niceMaximum(Math.max(0, ...values), this.base);
+    this.top = niceMaximum(Math.max(0, ...values));
     this.name.textContent = texts[this.title];
     this.events = events.filter((event) => event.time >= this.from);
     const levels = values.some(Boolean) ? [this.format(this.top), this.format(this.top / 2), "0"] : ["", "", "0"];

@@ -11,10 +11,10 @@ export function rate(value) {
 }
 
 export function bytes(value) {
-  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+  const units = ["B", "kB", "MB", "GB", "TB", "PB"];
   let unit = 0;
   let size = Math.abs(value);
-  for (; size >= 1024 && unit < units.length - 1; unit += 1) size /= 1024;
+  for (; size >= 1000 && unit < units.length - 1; unit += 1) size /= 1000;
   return `${value < 0 ? "−" : ""}${number(size, size < 10 && unit ? 1 : 0)} ${units[unit]}`;
 }
 

@@ -229,7 +229,7 @@ const charts = [
   }),
   new Chart({ title: "syncTime", format: latency, series: [{ key: "sync_p99_secs", name: "syncing", style: "first" }] }),
   new Chart({
-    title: "storeSize", format: bytes, base: 1024, showsPeak: false,
+    title: "storeSize", format: bytes, showsPeak: false,
     series: [{ key: "db_size", name: "onDisk", style: "first" }, { key: "db_size_in_use", name: "inUse", style: "second" }],
   }),
 ];

@@ -98,7 +98,7 @@ pub fn peak_and_archive(tools: &Tools) -> Result<(), TrialError> {
             "8 s\n4 s\n0",
             "time unknown\nrevision 7",
             "2 minutes",
-            "2 KiB",
+            "2 kB",
             "Failed",
         ] {
             browser.wait_for(&shows(text)).await?;
