@@ -3,7 +3,7 @@
 mod command_line;
 
 use client::Client;
-use past::{Action, Execution, Plan, Reason, Scope, Source, Step, Summary};
+use past::{Action, Execution, Plan, Reason, Scope, Source, State, Step, Summary};
 
 use super::context::Context;
 use super::document::{Buffered, Document};
@@ -77,11 +77,13 @@ async fn prepare(
     report: &mut Report,
 ) -> Result<(Client, Plan, i64), Failure> {
     let selection = moments::selection("undo", &undo.keys)?;
+    refuse_likely_slips(undo)?;
     moments::check_archive_flags(&undo.past, None)?;
     if !(context.is_simple() || undo.dry_run || undo.yes) {
         return Err(Failure::arguments("this output format needs --dry-run or --yes"));
     }
     let (target, source, moment) = moments::earlier_state(context, &selection, &undo.past, undo.rev).await?;
+    let is_from_elsewhere = !matches!(source, Source::Cluster(_));
     let client = match source {
         Source::Cluster(client) => client,
         _ => context.connect().await?,
@@ -92,6 +94,11 @@ async fn prepare(
         Scope::All
     };
     let plan = Plan::new(&client, &target, scope).await?;
+    if is_from_elsewhere && plan.summary.delete > 0 && !has_keys(&target).await? {
+        let text = format!("{moment} has none of the selected keys, so the undo would only delete");
+        return Err(Failure::new(Status::Error, text)
+            .advice("Check that --from is of this cluster. `etcdctl del` deletes keys."));
+    }
     let revision = target.revision;
     drop(target);
     report.plan(&plan, &moment, undo.dry_run)?;
@@ -107,6 +114,31 @@ async fn prepare(
         );
     }
     Ok((client, plan, revision))
+}
+
+/// Refuses words that select many more keys than their author can have meant.
+fn refuse_likely_slips(undo: &Undo) -> Result<(), Failure> {
+    match &undo.keys.words[..] {
+        [_, end] if end == "true" || end == "false" => Err(Failure::arguments(format!(
+            "{end:?} would be the end of a range of keys"
+        ))
+        .advice("A switch takes its value after an equals sign, as in --yes=true.")),
+        [key, ..] if key.is_empty() && undo.yes && !undo.dry_run => {
+            Err(Failure::arguments("the key is empty, as after an unset variable")
+                .advice("To undo all keys without a question, use --match='*'."))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn has_keys(state: &State) -> Result<bool, Failure> {
+    let mut pages = state.pages(true);
+    while let Some(page) = pages.next().await? {
+        if !page.kvs.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Waits on another thread, so that this one keeps the connection alive.
@@ -210,7 +242,7 @@ impl Report {
                 count(done.transactions, "transaction"),
             );
             self.out.write(format!(
-                "Wrote {keys} in {transactions}. To take this back:\n  {command}\n"
+                "Wrote {keys} in {transactions}. To take back this and any later change of the selected keys:\n  {command}\n"
             ))?;
         }
         self.out.flush()

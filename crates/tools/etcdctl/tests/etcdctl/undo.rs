@@ -168,7 +168,7 @@ fn undo_brings_back_no_ended_lease_and_no_lock() {
     cluster.stdout(&["lease", "revoke", &ended]);
     cluster.stdout(&["del", "", "--prefix"]);
     cluster.stdout(&["put", &held, "", "--lease", &alive]);
-    let text = cluster.stdout(&["undo", "", "--prefix", "--rev=4", "--yes"]);
+    let text = cluster.stdout(&["undo", "--match=*", "--rev=4", "--yes"]);
     assert!(text.contains("skip    ended (its lease has ended)\n"), "{text}");
     assert_eq!(
         text.matches("(it belongs to a lock or an election)").count(),
@@ -178,6 +178,28 @@ fn undo_brings_back_no_ended_lease_and_no_lock() {
     assert_eq!(cluster.stdout(&["ls"]), format!("alive\n{held}\n"));
     cluster.stdout(&["lease", "revoke", &alive]);
     assert_eq!(cluster.stdout(&["ls"]), "");
+}
+
+#[test]
+fn undo_refuses_slips_that_would_delete_keys() {
+    let (cluster, directory) = (Cluster::start(&[]), tempfile::tempdir().unwrap());
+    let empty = directory.path().join("empty.db").display().to_string();
+    cluster.stdout(&["snapshot", "save", &empty]);
+    cluster.write_example();
+    let contents = cluster.contents();
+    for (words, cure) in [
+        (&["undo", "a/1", "--rev=2", "--yes", "true"][..], "--yes=true"),
+        (&["undo", "", "--prefix", "--rev=2", "--yes"], "--match"),
+        (
+            &["undo", "a/", "--prefix", "--from", &empty, "--yes"],
+            "of this cluster",
+        ),
+    ] {
+        let output = etcdctl(&cluster.endpoint, words).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains(cure), "{error}");
+    }
+    assert_eq!(cluster.contents(), contents);
 }
 
 #[test]
