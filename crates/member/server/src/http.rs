@@ -267,8 +267,9 @@ impl<M: MemberStatus> HttpEndpoints<M> {
             return endpoints.route(request).await;
         }
         // A name that is added to `--host-whitelist` for the console must not lock out probes and `etcdctl top`.
+        let route = Route::of(request.uri.path());
         let is_monitoring = matches!(
-            Route::of(request.uri.path()),
+            route,
             Some(Route::Health | Route::Checks | Route::Metrics | Route::Insight)
         );
         if !(is_monitoring && insight::host::is_known(request, &endpoints.config))
@@ -280,7 +281,10 @@ impl<M: MemberStatus> HttpEndpoints<M> {
             Method::OPTIONS => Response::default(),
             _ => endpoints.route(request).await,
         };
-        self.allow_origin(request.headers.get(ORIGIN), response.headers_mut());
+        // These have names of keys, which a web page can't get otherwise while the gateway is off.
+        if !matches!(route, Some(Route::Insight | Route::Overview)) {
+            self.allow_origin(request.headers.get(ORIGIN), response.headers_mut());
+        }
         response
     }
 

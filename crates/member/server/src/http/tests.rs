@@ -367,6 +367,10 @@ async fn cors_allows_all_origins_by_default() {
         status_and_body(send(&client, "OPTIONS", "/any/path", &[]).await),
         ok("")
     );
+    for target in ["/keelson/insight", "/keelson/overview"] {
+        let response = send(&client, "GET", target, &[]).await;
+        assert_eq!(header(&response, "access-control-allow-origin"), "");
+    }
     let metrics = send(&endpoints(Port::Metrics, HEALTHY), "OPTIONS", "/health", &[]).await;
     assert_eq!(metrics.status(), 405);
     assert_eq!(header(&metrics, "access-control-allow-origin"), "");
