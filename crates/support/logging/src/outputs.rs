@@ -79,6 +79,18 @@ impl Destination {
                 "--audit-log and --log-outputs both name {name}; use two files"
             ));
         }
+        // A reader that does not keep up with the audit log would block the log, and with it requests.
+        let shares_stream = |other: &Self| {
+            matches!(
+                (other, &destination),
+                (Destination::Stdout, Destination::Stdout) | (Destination::Stderr, Destination::Stderr)
+            )
+        };
+        if others.iter().any(shares_stream) {
+            return Err(format!(
+                "--audit-log and --log-outputs both name {name}; use two outputs"
+            ));
+        }
         Ok(Some(destination))
     }
 

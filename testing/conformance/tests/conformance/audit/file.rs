@@ -105,6 +105,7 @@ pub async fn checked(tools: &Tools) -> Result<(), String> {
         ),
         (&["--audit-log=."], Some("--audit-log: open .")),
         (&["--audit-log=./a", "--log-outputs=a"], Some("use two files")),
+        (&["--audit-log=stderr"], Some("use two outputs")),
     ] {
         let mut command = Command::new(&tools.ours);
         command
