@@ -7,10 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use archive::{Archive, Error, History, Restored, Span, Target};
+use data_dir::removal::NewDir;
 use data_dir::{DataDir, Storage};
 use disk::{Disk, RealDisk, Unsynced};
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use tempfile::TempPath;
 use types::print::{self, Format};
 
 use crate::arguments::{ArchiveCommand, ArchiveRestore, ArchiveSource};
@@ -97,9 +99,8 @@ fn restore(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     };
     match &flags.output {
         Some(file) => {
-            check_free(file)?;
-            let moved = RealDisk
-                .rename(&request.backup, file)
+            let moved = TempPath::try_from_path(&request.backup)
+                .and_then(|backup| Ok(backup.persist_noclobber(file)?))
                 .and_then(|()| RealDisk.sync_dir(disk::parent(file)));
             moved.map_err(disk::error_at(file))?;
             text += &format!("Created the backup {}.\n", file.display());
@@ -144,11 +145,11 @@ fn write_backup(
             .then_some(())
             .ok_or(Error::Interrupted)
     };
-    let store = disk::with_suffix(path, ".store");
+    let store = NewDir::temporary(disk::parent(path), SystemTime::now()).map_err(disk::error_at(path))?;
     let restore = archive::Restore {
         target,
         disk: Arc::new(Unsynced(RealDisk)),
-        dir: &store,
+        dir: store.path(),
         compacts: !is_kept,
     };
     let Restored {
@@ -185,7 +186,6 @@ fn write_backup(
         })?;
     }
     result?;
-    RealDisk.remove_dir_all(&store).map_err(disk::error_at(&store))?;
     Ok(reached)
 }
 
