@@ -1,5 +1,6 @@
-//! Tests of what is linked into the binaries.
+//! Tests of what the binaries need from the machine.
 
+use std::path::Path;
 use std::process::Command;
 
 use docs_tests::programs::Programs;
@@ -12,24 +13,47 @@ pub fn trial(programs: &'static Result<Programs, String>) -> Trial {
     })
 }
 
-/// The C library's way loads what the machine's `nsswitch.conf` names, which a static program can't. Names of functions
-/// are in a program as they are, be they linked statically or not.
+/// The C library's way loads what the machine's `nsswitch.conf` names, which a static program can't. The client for object
+/// storage links it, so the programs run with a `getaddrinfo` that ends them.
 fn check_lookups(programs: &Programs) {
-    for program in ["etcd", "etcdctl", "etcdutl"] {
-        let has = |function: &str| {
-            let mut grep = Command::new("grep");
-            grep.args(["--text", "--quiet", function])
-                .arg(programs.path().join(program));
-            match grep.status().expect("grep runs").code() {
-                Some(0) => true,
-                Some(1) => false,
-                code => panic!("grep: {code:?}"),
-            }
-        };
+    const TRAPPED: Option<i32> = Some(99);
+    let directory = tempfile::tempdir().expect("a directory");
+    let source = "#include <unistd.h>\nint getaddrinfo(void) { _exit(99); }\n";
+    std::fs::write(directory.path().join("trap.c"), source).expect("it is writable");
+    let run = |program: &Path, words: &str| {
+        let mut command = Command::new(program);
+        command.args(words.split(' ')).current_dir(directory.path());
+        command.env("LD_PRELOAD", directory.path().join("trap.so"));
+        command.envs([
+            ("AWS_ENDPOINT_URL", "http://localhost:1"),
+            ("AWS_ACCESS_KEY_ID", "id"),
+            ("AWS_SECRET_ACCESS_KEY", "key"),
+            ("NO_PROXY", "*"),
+        ]);
+        command.output().expect("it starts")
+    };
+    assert!(
+        run(Path::new("cc"), "-shared -fPIC -o trap.so trap.c")
+            .status
+            .success()
+    );
+    assert_eq!(
+        run(Path::new("getent"), "ahosts localhost").status.code(),
+        TRAPPED
+    );
+    for (program, words) in [
+        (
+            "etcd",
+            "check-config --archive-url=s3://bucket --archive-unencrypted",
+        ),
+        ("etcdctl", "--endpoints=localhost:1 --dial-timeout=1s get key"),
+        ("etcdutl", "archive list s3://bucket"),
+    ] {
+        let output = run(&programs.path().join(program), words);
+        let error = String::from_utf8_lossy(&output.stderr);
         assert!(
-            has("getsockname"),
-            "{program}: a function that is used is not found"
+            output.status.code() != TRAPPED && error.contains("localhost:1"),
+            "{program}: {error}"
         );
-        assert!(!has("getaddrinfo"), "{program}");
     }
 }
