@@ -132,6 +132,7 @@ groups:
           description: etcdctl archive status tells why. The cluster is not affected, but new changes cannot be restored.
       - alert: etcdArchiveDamaged
         expr: max by (job) (keelson_archive_check_failed{job=~".*etcd.*"}) == 1
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: The check of the archive has failed
@@ -145,6 +146,7 @@ groups:
           description: Run etcdctl archive check.
       - alert: etcdArchiveHasGap
         expr: max by (job) (delta(keelson_archive_gaps{job=~".*etcd.*"}[1h])) > 0
+        for: 1m
         labels: {severity: warning}
         annotations:
           summary: Some changes were never archived

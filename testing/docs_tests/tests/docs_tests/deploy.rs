@@ -287,7 +287,7 @@ fn alerts_and_dashboard() -> Told {
 
 /// Fields of a template, as the platform's reference has them (docs/REFERENCE.md of zeabur-template-doc); `*` is any one
 /// name, and a list's items are where the list is. A field that it does not know is dropped without a word.
-const ZEABUR_FIELDS: [&str; 43] = [
+const ZEABUR_FIELDS: [&str; 46] = [
     "apiVersion",
     "kind",
     "metadata.name",
@@ -316,6 +316,9 @@ const ZEABUR_FIELDS: [&str; 43] = [
     "spec.services.spec.ports.type",
     "spec.services.spec.volumes.id",
     "spec.services.spec.volumes.dir",
+    "spec.services.spec.configs.path",
+    "spec.services.spec.configs.template",
+    "spec.services.spec.configs.envsubst",
     "spec.services.spec.healthCheck.type",
     "spec.services.spec.healthCheck.port",
     "spec.services.spec.healthCheck.http.path",

@@ -226,7 +226,7 @@ fn undo_needs_only_permissions_for_its_keys() {
             "--yes",
         ]
     };
-    assert!(cluster.failure(1, &undo("")).contains("permission denied"));
+    assert!(cluster.failure(1, &undo("a")).contains("permission denied"));
     let text = cluster.stdout(&undo("a/"));
     assert!(
         text.contains("Wrote 3 keys") && text.contains("--user=app undo") && !text.contains("secret"),

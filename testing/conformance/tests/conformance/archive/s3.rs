@@ -15,9 +15,21 @@ use tokio::sync::watch;
 
 use super::{Place, expect, text};
 
-/// The default ports of SeaweedFS. The namespace is the trial's own.
-const S3: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 8333);
-const FILER: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 8888);
+#[derive(Clone, Copy)]
+enum Service {
+    Master,
+    Volume,
+    Filer,
+    S3,
+}
+
+impl Service {
+    /// SeaweedFS also listens on files in /tmp that are named after its ports, so each process needs its own.
+    fn address(self) -> SocketAddr {
+        let first = 2000 + (std::process::id() % 1000) as u16 * 4;
+        (Ipv4Addr::LOCALHOST, first + self as u16).into()
+    }
+}
 
 const USERS: &str = r#"{"identities":[
   {"name":"a","credentials":[{"accessKey":"writer","secretKey":"secret-of-the-test"}],"actions":["Read","Write","List"]},
@@ -48,7 +60,7 @@ pub fn with_bucket(
     let has_weed = Command::new("weed").arg("version").output().is_ok();
     expect(has_weed, "SeaweedFS (weed) is not installed").map_err(TrialError::Unsupported)?;
     Namespaces::check_support().map_err(TrialError::Unsupported)?;
-    // SeaweedFS also listens on files in /tmp, which are named after its ports.
+    // The trials of one process have the same ports.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();
     Ok(Namespaces::run(|_| {
@@ -78,6 +90,14 @@ async fn serve(
     );
     weed.args(["-master.peers=none", "-dir=.", "-s3.config=users.json"])
         .current_dir(place.dir.path());
+    for (name, service) in [
+        ("master", Service::Master),
+        ("volume", Service::Volume),
+        ("filer", Service::Filer),
+        ("s3", Service::S3),
+    ] {
+        weed.arg(format!("-{name}.port={}", service.address().port()));
+    }
     let _weed = weed
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -87,7 +107,7 @@ async fn serve(
     let gate = Gate(watch::Sender::new(Mode::Open));
     tokio::spawn(relay_connections(relay, gate.0.subscribe()));
     eventually("the bucket exists", async || {
-        http::request(SocketAddr::from(FILER), "POST", "/buckets/bucket/", "")
+        http::request(Service::Filer.address(), "POST", "/buckets/bucket/", "")
             .await
             .map_err(text)?;
         let listed = place.etcdutl("list", &[]).await.err().unwrap_or_default();
@@ -111,7 +131,7 @@ async fn relay_connections(listener: TcpListener, modes: watch::Receiver<Mode>) 
 }
 
 async fn relay(mut client: TcpStream, mode: Mode) -> std::io::Result<()> {
-    let mut server = TcpStream::connect(S3).await?;
+    let mut server = TcpStream::connect(Service::S3.address()).await?;
     match mode {
         Mode::Open => copy_bidirectional(&mut client, &mut server).await.map(drop),
         Mode::Refuses => Ok(()),
@@ -155,7 +175,7 @@ pub fn check_errors(tools: &Tools, place: &Place) -> Result<(), String> {
             .envs(place.variables.iter().cloned());
         // The relay needs this thread.
         command
-            .env("AWS_ENDPOINT_URL", format!("http://{}", SocketAddr::from(S3)))
+            .env("AWS_ENDPOINT_URL", format!("http://{}", Service::S3.address()))
             .envs(variable);
         let output = command.current_dir(place.dir.path()).output().map_err(text)?;
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

@@ -30,7 +30,7 @@ pub fn events(tools: &Tools) -> Result<(), TrialError> {
             &format!("{own} has started"),
             &id,
             &address,
-            "% of 2 GiB",
+            "% of 2.1 GB",
         ] {
             browser.wait_for(&shows(text)).await?;
         }
