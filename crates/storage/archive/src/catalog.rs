@@ -12,7 +12,7 @@ const LAST: &str = "-last";
 /// An object with consecutive sections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Changes {
-    /// How often its sections were merged.
+    /// The number of merges that its sections have been through.
     pub level: u8,
     pub first: u64,
     pub last: u64,

@@ -130,7 +130,7 @@ impl Uploader {
         self.upload(member).map(drop)
     }
 
-    /// Uploads what the archive lacks, whoever has done so before.
+    /// Uploads the missing changes, even if another member is the uploader.
     pub(crate) fn align(&mut self, member: &Member<'_>) -> Result<Aligned, Error> {
         const ATTEMPTS_MAX: usize = 5;
         for _ in 0..ATTEMPTS_MAX {

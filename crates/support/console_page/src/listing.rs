@@ -24,7 +24,7 @@ struct Entry {
 #[derive(Debug, PartialEq, Serialize)]
 pub struct Page {
     entries: Vec<Entry>,
-    /// Where the next page begins, in Base64. `None` if this is the last one.
+    /// The start of the next page, in Base64. `None` if this is the last one.
     next: Option<String>,
     /// The keys with the prefix that the user may read.
     count: i64,

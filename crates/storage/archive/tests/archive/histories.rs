@@ -1,4 +1,4 @@
-//! Which member, and which cluster, may write where.
+//! Tests of the takeover between members, and of the separation of histories.
 
 use archive::{Archive, Bucket, Error, Fault, Listed, MemoryBucket, Target};
 use bytes::Bytes;

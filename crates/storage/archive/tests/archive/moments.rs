@@ -1,4 +1,4 @@
-//! Which revisions and times an archive restores.
+//! Tests of restores to a revision or a time.
 
 use archive::{Fault, Target};
 use mvcc::Table;

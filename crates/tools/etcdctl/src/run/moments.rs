@@ -1,4 +1,4 @@
-//! What the commands about the past share: flags as a selection, a source and a moment, and the names of keys.
+//! Shared code of `history`, `diff` and `undo`: parses their flags, and formats the names of keys.
 
 use std::time::SystemTime;
 

@@ -31,7 +31,7 @@ pub struct Overview<'a> {
     expires: Option<Instant>,
 }
 
-/// Where the last state came from.
+/// The source of the last state.
 enum Source {
     Member {
         endpoint: String,
