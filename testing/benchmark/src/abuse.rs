@@ -27,8 +27,9 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
 use crate::Failure;
+use crate::connect::open;
 use crate::http2::{self, Connection};
-use crate::load::{Clients, open};
+use crate::load::Clients;
 use crate::process::ServerProcess;
 use crate::report::percentile;
 

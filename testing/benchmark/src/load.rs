@@ -5,29 +5,41 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressStyle};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
-use crate::Failure;
+use crate::connect::{TlsFiles, leader};
+use crate::counts::{Counting, Counts};
 use crate::process::{self, ServerProcess};
-use crate::report::Measured;
+use crate::report::{Measured, print_counts};
+use crate::{Failure, Target};
 
 /// The connections, which the callers share.
+#[derive(Clone)]
 pub struct Clients {
-    channels: Vec<Channel>,
+    channels: Arc<[Channel]>,
     callers: usize,
+    round_robin: bool,
 }
 
 impl Clients {
-    pub async fn connect(endpoints: &[String], conns: usize, callers: usize) -> Result<Self, Failure> {
-        let mut channels = Vec::new();
-        for number in 0..conns.max(1) {
-            channels.push(open(&endpoints[number % endpoints.len()]).await?);
-        }
+    pub async fn connect(target: &Target) -> Result<Self, Failure> {
+        let endpoints = match target.role {
+            Some(role) => role.select(&target.tls, &target.endpoints).await?,
+            None => target.endpoints.clone(),
+        };
+        let endpoints: Vec<_> = endpoints.into_iter().cycle().take(target.conns.max(1)).collect();
         Ok(Clients {
-            channels,
-            callers: callers.max(1),
+            channels: target.tls.open_all(&endpoints).await?.into(),
+            callers: target.clients.max(1),
+            round_robin: target.round_robin,
         })
+    }
+
+    /// The channel for request `number` of a caller.
+    pub fn request_channel(&self, caller: usize, number: u64) -> Channel {
+        self.channel(if self.round_robin { number as usize } else { caller })
     }
 
     /// The channel of a caller or stream.
@@ -40,16 +52,24 @@ impl Clients {
     }
 }
 
-pub async fn open(url: &str) -> Result<Channel, Failure> {
-    let url = match url.contains("://") {
-        true => url.to_owned(),
-        false => format!("http://{url}"),
-    };
-    let channel = Endpoint::from_shared(url.clone())?
-        .tcp_nodelay(true)
-        .connect()
-        .await;
-    Ok(channel.map_err(|error| format!("cannot connect to {url}: {error}; is etcd running there?"))?)
+/// The role of a member when the load starts.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Role {
+    Leader,
+    Follower,
+}
+
+impl Role {
+    /// The endpoints of the members with this role.
+    async fn select(self, tls: &TlsFiles, endpoints: &[String]) -> Result<Vec<String>, Failure> {
+        let mut followers = endpoints.to_vec();
+        let leader = followers.remove(leader(&tls.open_all(endpoints).await?).await?);
+        match self {
+            Role::Leader => Ok(vec![leader]),
+            Role::Follower if followers.is_empty() => Err("no endpoint is a follower".into()),
+            Role::Follower => Ok(followers),
+        }
+    }
 }
 
 /// Runs loads and measures them.
@@ -58,6 +78,9 @@ pub struct Load {
     pub quiet: bool,
     /// The processes of the servers that run on this machine.
     pub servers: Vec<ServerProcess>,
+    /// Whether to report the counts of module `counts`.
+    pub counts: bool,
+    pub metrics_urls: Vec<String>,
 }
 
 impl Load {
@@ -79,7 +102,7 @@ impl Load {
         total: u64,
         rate: u64,
         make: impl Fn(usize) -> Op,
-    ) -> Measured
+    ) -> Result<Measured, Failure>
     where
         Op: FnMut(u64) -> Fut + Send + 'static,
         Fut: Future<Output = Result<(), tonic::Status>> + Send,
@@ -87,6 +110,7 @@ impl Load {
         let bar = self.bar(total);
         let next = Arc::new(AtomicU64::new(0));
         let pause = crate::pace(rate);
+        let counting = self.start_counting().await?;
         let cpu_before = process::cpu(&self.servers);
         let start = Instant::now();
         let callers: Vec<_> = (0..clients.callers())
@@ -120,6 +144,7 @@ impl Load {
             latencies: Vec::new(),
             elapsed: Duration::ZERO,
             server_cpu: None,
+            counts: Counts::new(),
             failed: (0, None),
         };
         for caller in callers {
@@ -130,8 +155,26 @@ impl Load {
         }
         measured.elapsed = start.elapsed();
         measured.server_cpu = self.cpu_since(cpu_before);
+        if let Some(counting) = counting {
+            measured.counts = counting.finish().await?;
+        }
         bar.finish_and_clear();
-        measured
+        Ok(measured)
+    }
+
+    async fn start_counting(&self) -> Result<Option<Counting<'_>>, Failure> {
+        match self.counts {
+            true => Counting::start(&self.servers, &self.metrics_urls).await.map(Some),
+            false => Ok(None),
+        }
+    }
+
+    /// Sends nothing for some seconds, and prints the counts per second.
+    pub async fn wait(&self, seconds: u64) -> Result<(), Failure> {
+        let counting = Counting::start(&self.servers, &self.metrics_urls).await?;
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        print_counts(&counting.finish().await?, seconds, "second");
+        Ok(())
     }
 
     /// The servers' CPU time since an earlier reading.

@@ -1,14 +1,17 @@
 //! `etcd-benchmark`: puts load on an etcd server, and measures what it costs.
 //!
 //! Most subcommands are those of etcd's own benchmark tool. Besides throughput and latency, it reports the
-//! server's CPU time per operation, which is comparable even between runs on a busy machine. The server's
-//! process is given by `--server-pid`, or found by its port if it runs on this machine.
+//! server's CPU time per operation, which is comparable even between runs on a busy machine. The servers'
+//! processes are given by `--server-pid`, or found by their ports if they run on this machine. `--counts`
+//! adds figures that hardly depend on the machine (`counts`).
 
 // A load generator reads the clock all the time.
 #![allow(clippy::disallowed_methods)]
 
 mod abuse;
 mod backup;
+mod connect;
+mod counts;
 mod http2;
 mod idle;
 mod load;
@@ -23,7 +26,8 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use load::{Clients, Load};
+use connect::TlsFiles;
+use load::{Clients, Load, Role};
 use process::ServerProcess;
 use values::Content;
 
@@ -49,24 +53,50 @@ struct Target {
         global = true
     )]
     endpoints: Vec<String>,
+    /// Use only the endpoints of the members with this role.
+    #[arg(long, value_enum, global = true)]
+    role: Option<Role>,
+    #[command(flatten)]
+    tls: TlsFiles,
     /// Connections.
     #[arg(long, default_value_t = 1, global = true)]
     conns: usize,
     /// Callers, spread over the connections; each has one request under way.
     #[arg(long, default_value_t = 1, global = true)]
     clients: usize,
-    /// Process whose CPU time and memory are reported; found by the first endpoint's port if left out.
+    /// Send each put, transaction or range on the next connection, as etcd's client does, instead of the caller's.
     #[arg(long, global = true)]
-    server_pid: Option<u32>,
+    round_robin: bool,
+    /// Processes whose CPU time and memory are summed; found by the first endpoint's port if left out.
+    #[arg(long, value_delimiter = ',', global = true)]
+    server_pid: Vec<u32>,
     /// Report the CPU time and memory of the servers behind all endpoints, not only the first one's.
     #[arg(long, global = true)]
     all_servers: bool,
+    /// Report the servers' sleeps, and the TCP segments and connections of this network namespace, per operation.
+    #[arg(long, global = true)]
+    counts: bool,
+    /// The servers' --listen-metrics-urls, as http://HOST:PORT. Adds their syncs to the counts.
+    #[arg(long, value_delimiter = ',', global = true)]
+    metrics_urls: Vec<String>,
     /// Threads of the load generator.
     #[arg(long, default_value_t = 1, global = true)]
     threads: usize,
     /// No progress bar.
     #[arg(long, global = true)]
     quiet: bool,
+}
+
+impl Target {
+    /// The processes that are measured.
+    fn servers(&self) -> Vec<ServerProcess> {
+        if !self.server_pid.is_empty() {
+            return self.server_pid.iter().copied().map(ServerProcess::new).collect();
+        }
+        let counted = if self.all_servers { self.endpoints.len() } else { 1 };
+        let find = |endpoint: &String| ServerProcess::find(None, endpoint);
+        self.endpoints[..counted].iter().filter_map(find).collect()
+    }
 }
 
 #[derive(Args, Clone)]
@@ -133,6 +163,14 @@ enum Command {
         /// Puts in each transaction.
         #[arg(long, default_value_t = 1)]
         txn_ops: u64,
+    },
+    /// Writes keys as Kubernetes does, in transactions that compare the mod revision.
+    TxnUpdate(Keys),
+    /// Sends nothing, and reports the counts of --counts per second.
+    Wait {
+        /// Seconds to wait.
+        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+        seconds: u64,
     },
     /// Many watchers, then writes to what they watch: how fast events arrive.
     Watch {
@@ -228,22 +266,19 @@ fn main() -> ExitCode {
 
 async fn run(options: Options) -> Result<(), Failure> {
     let Options { target, command } = options;
-    let clients = Clients::connect(&target.endpoints, target.conns, target.clients).await?;
-    let counted = if target.all_servers {
-        target.endpoints.len()
-    } else {
-        1
-    };
-    let servers = target.endpoints[..counted]
-        .iter()
-        .filter_map(|endpoint| ServerProcess::find(target.server_pid, endpoint));
+    let clients = Clients::connect(&target).await?;
     let load = Load {
         quiet: target.quiet,
-        servers: servers.collect(),
+        servers: target.servers(),
+        counts: target.counts,
+        metrics_urls: target.metrics_urls,
     };
+    let first_pid = target.server_pid.first().copied();
     match command {
         Command::Put(keys) => workload::put(&load, &clients, keys, None).await,
         Command::TxnPut { keys, txn_ops } => workload::put(&load, &clients, keys, Some(txn_ops)).await,
+        Command::TxnUpdate(keys) => workload::update(&load, &clients, keys).await,
+        Command::Wait { seconds } => load.wait(seconds).await,
         Command::Range {
             key,
             range_end,
@@ -304,10 +339,10 @@ async fn run(options: Options) -> Result<(), Failure> {
             };
             workload::watch(&load, &clients, plan).await
         }
-        Command::WriteGap { signal } => write_gap::run(&target.endpoints, &signal).await,
-        Command::Abuse(plan) => abuse::run(&clients, &target.endpoints[0], target.server_pid, plan).await,
+        Command::WriteGap { signal } => write_gap::run(&target.tls, &target.endpoints, &signal).await,
+        Command::Abuse(plan) => abuse::run(&clients, &target.endpoints[0], first_pid, plan).await,
         Command::Backup => backup::run(&clients).await,
-        Command::Idle(plan) => idle::run(&target.endpoints[0], target.server_pid, plan).await,
+        Command::Idle(plan) => idle::run(&target.endpoints[0], first_pid, plan).await,
         Command::LeaseGrant { total, rate } => workload::lease_grant(&load, &clients, total, rate).await,
         Command::LeaseKeepalive { total, rate } => {
             workload::lease_keepalive(&load, &clients, total, rate).await

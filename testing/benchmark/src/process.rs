@@ -1,4 +1,4 @@
-//! The server as a process: its CPU time and memory, read from /proc.
+//! The server as a process: its CPU time, sleeps and memory, read from /proc.
 
 use std::fs;
 use std::time::Duration;
@@ -15,10 +15,13 @@ pub struct ServerProcess {
 }
 
 impl ServerProcess {
+    pub fn new(pid: u32) -> Self {
+        ServerProcess { pid }
+    }
+
     /// The process `pid`, or the one that listens on the endpoint's port on this machine.
     pub fn find(pid: Option<u32>, endpoint: &str) -> Option<Self> {
-        pid.or_else(|| listener(port(endpoint)?))
-            .map(|pid| ServerProcess { pid })
+        pid.or_else(|| listener(port(endpoint)?)).map(Self::new)
     }
 
     pub fn pid(self) -> u32 {
@@ -34,17 +37,21 @@ impl ServerProcess {
         Some(Duration::from_millis(ticks * 1000 / TICKS_PER_SEC))
     }
 
+    /// The ID of each thread, and its voluntary context switches so far.
+    pub fn sleeps(self) -> Option<Vec<(u32, u64)>> {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).ok()?;
+        let of_thread = |thread: fs::DirEntry| {
+            let status = fs::read_to_string(thread.path().join("status")).ok()?;
+            let id = thread.file_name().to_str()?.parse().ok()?;
+            Some((id, status_field(&status, "voluntary_ctxt_switches")?))
+        };
+        Some(threads.flatten().filter_map(of_thread).collect())
+    }
+
     /// Resident memory in bytes: now, and at its highest.
     pub fn memory(self) -> Option<(u64, u64)> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
-        let kib = |name: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-            line.trim_start_matches(':')
-                .split_whitespace()
-                .next()?
-                .parse::<u64>()
-                .ok()
-        };
+        let kib = |name| status_field(&status, name);
         Some((kib("VmRSS")? * 1024, kib("VmHWM")? * 1024))
     }
 }
@@ -61,6 +68,14 @@ pub fn memory(processes: &[ServerProcess]) -> Option<(u64, u64)> {
     let all: Vec<_> = each.collect::<Option<_>>()?;
     let sum = |(now, peak): (u64, u64), (n, p): &(u64, u64)| (now + n, peak + p);
     (!all.is_empty()).then(|| all.iter().fold((0, 0), sum))
+}
+
+/// A number in /proc/PID/status.
+fn status_field(status: &str, name: &str) -> Option<u64> {
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    line.split_whitespace().next()?.parse().ok()
 }
 
 fn port(endpoint: &str) -> Option<u16> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::counts::Counts;
 use crate::process::{self, ServerProcess};
 
 /// The measurements of a run.
@@ -12,6 +13,8 @@ pub struct Measured {
     pub elapsed: Duration,
     /// CPU time of the servers during the run.
     pub server_cpu: Option<Duration>,
+    /// Empty without `--counts`.
+    pub counts: Counts,
     /// The number of requests that failed, and the error of the first one.
     pub failed: (u64, Option<String>),
 }
@@ -48,6 +51,7 @@ impl Measured {
                 cpu.as_secs_f64() * 1e6 / count as f64
             );
         }
+        print_counts(&self.counts, count as u64, unit);
         if let Some((now, peak)) = process::memory(servers) {
             println!(
                 "{:<24}{} MiB, peak {} MiB",
@@ -56,6 +60,17 @@ impl Measured {
                 peak >> 20
             );
         }
+    }
+}
+
+/// Prints each count divided by a number of `unit`s.
+pub fn print_counts(counts: &Counts, units: u64, unit: &str) {
+    for (name, count) in counts {
+        println!(
+            "{:<23} {:.3}",
+            format!("{name} per {unit}"),
+            *count as f64 / units as f64
+        );
     }
 }
 

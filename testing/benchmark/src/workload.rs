@@ -1,21 +1,25 @@
-//! The workloads: puts, ranges, watches and leases.
+//! The workloads: puts, updates, ranges, watches and leases.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::lease_client::LeaseClient;
 use grpc::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     WatchCreateRequest, WatchRequest, request_op,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
 
 use crate::load::{Clients, Load};
 use crate::report::Measured;
@@ -37,6 +41,18 @@ impl Keys {
         };
         numbered_key(chosen, self.key_size)
     }
+
+    /// The put of request `number`. `fixed` is the value for `Content::Fixed`, which all puts share.
+    fn put(&self, number: u64, fixed: &Bytes) -> PutRequest {
+        PutRequest {
+            key: self.key(number),
+            value: match self.values {
+                Content::Fixed => fixed.clone(),
+                content => content.value(self.first_key + number, self.val_size),
+            },
+            ..Default::default()
+        }
+    }
 }
 
 /// A number as a key of `size` digits with leading zeros, so that keys sort like numbers.
@@ -56,18 +72,11 @@ pub async fn put(load: &Load, clients: &Clients, keys: Keys, txn_ops: Option<u64
     let (total, rate) = (keys.total, keys.rate);
     let measured = load
         .run(clients, total, rate, |caller| {
-            let kv = KvClient::new(clients.channel(caller));
-            let (keys, fixed) = (keys.clone(), fixed.clone());
+            let (clients, keys, fixed) = (clients.clone(), keys.clone(), fixed.clone());
             move |number| {
-                let (mut kv, keys, fixed) = (kv.clone(), keys.clone(), fixed.clone());
-                let put = move |number| PutRequest {
-                    key: keys.key(number),
-                    value: match keys.values {
-                        Content::Fixed => fixed.clone(),
-                        content => content.value(keys.first_key + number, keys.val_size),
-                    },
-                    ..Default::default()
-                };
+                let mut kv = KvClient::new(clients.request_channel(caller, number));
+                let (keys, fixed) = (keys.clone(), fixed.clone());
+                let put = move |number| keys.put(number, &fixed);
                 async move {
                     match txn_ops {
                         None => kv.put(put(number)).await.map(drop),
@@ -79,7 +88,7 @@ pub async fn put(load: &Load, clients: &Clients, keys: Keys, txn_ops: Option<u64
                 }
             }
         })
-        .await;
+        .await?;
     measured.print(if txn_ops.is_some() { "txn" } else { "put" }, &load.servers);
     Ok(())
 }
@@ -91,6 +100,91 @@ fn txn_of_puts(puts: impl Iterator<Item = PutRequest>) -> TxnRequest {
     TxnRequest {
         success: puts.map(operation).collect(),
         ..Default::default()
+    }
+}
+
+/// Writes keys as Kubernetes updates objects: on condition that the key has the mod revision last seen.
+pub async fn update(load: &Load, clients: &Clients, keys: Keys) -> Result<(), Failure> {
+    let fixed = Content::Fixed.value(0, keys.val_size);
+    let revisions = Arc::new(mod_revisions(clients.channel(0), &keys).await?);
+    let measured = load
+        .run(clients, keys.total, keys.rate, |caller| {
+            let (clients, keys) = (clients.clone(), keys.clone());
+            let (fixed, revisions) = (fixed.clone(), revisions.clone());
+            move |number| {
+                let channel = clients.request_channel(caller, number);
+                let (put, revisions) = (keys.put(number, &fixed), revisions.clone());
+                async move { update_key(channel, &put, &revisions[&put.key]).await }
+            }
+        })
+        .await?;
+    measured.print("txn", &load.servers);
+    Ok(())
+}
+
+/// The mod revision of each key that the load writes; 0 if the key does not exist.
+async fn mod_revisions(channel: Channel, keys: &Keys) -> Result<BTreeMap<Bytes, AtomicI64>, Failure> {
+    let mut revisions: BTreeMap<_, _> = (0..keys.total)
+        .map(|number| (keys.key(number), AtomicI64::new(0)))
+        .collect();
+    let all = RangeRequest {
+        key: "0".into(),
+        // Keys consist of digits, and the colon follows the 9.
+        range_end: ":".into(),
+        keys_only: true,
+        ..Default::default()
+    };
+    let mut kv = KvClient::new(channel).max_decoding_message_size(usize::MAX);
+    for found in kv.range(all).await?.into_inner().kvs {
+        if let Some(revision) = revisions.get_mut(&found.key) {
+            *revision.get_mut() = found.mod_revision;
+        }
+    }
+    Ok(revisions)
+}
+
+/// Repeats the transaction until no other caller has written the key in between.
+async fn update_key(channel: Channel, put: &PutRequest, known: &AtomicI64) -> Result<(), tonic::Status> {
+    let mut kv = KvClient::new(channel).max_decoding_message_size(usize::MAX);
+    let mut revision = known.load(Ordering::Relaxed);
+    loop {
+        let response = kv.txn(conditional_put(put.clone(), revision)).await?.into_inner();
+        if response.succeeded {
+            known.fetch_max(
+                response.header.map_or(0, |header| header.revision),
+                Ordering::Relaxed,
+            );
+            return Ok(());
+        }
+        let Some(Response::ResponseRange(range)) = response.responses.into_iter().find_map(|op| op.response)
+        else {
+            return Err(tonic::Status::internal(
+                "the failed transaction has not read the key",
+            ));
+        };
+        revision = range.kvs.first().map_or(0, |found| found.mod_revision);
+    }
+}
+
+/// A transaction that writes a key if it has this mod revision, and reads it otherwise.
+fn conditional_put(put: PutRequest, mod_revision: i64) -> TxnRequest {
+    let compare = Compare {
+        key: put.key.clone(),
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(mod_revision)),
+        ..Default::default()
+    };
+    let read = RangeRequest {
+        key: put.key.clone(),
+        ..Default::default()
+    };
+    TxnRequest {
+        compare: vec![compare],
+        failure: vec![RequestOp {
+            request: Some(request_op::Request::RequestRange(read)),
+        }],
+        ..txn_of_puts([put].into_iter())
     }
 }
 
@@ -117,10 +211,10 @@ pub async fn range(
 ) -> Result<(), Failure> {
     let measured = load
         .run(clients, total, rate, |caller| {
-            let kv = KvClient::new(clients.channel(caller)).max_decoding_message_size(usize::MAX);
-            let range = range.clone();
+            let (clients, range) = (clients.clone(), range.clone());
             move |number| {
-                let mut kv = kv.clone();
+                let channel = clients.request_channel(caller, number);
+                let mut kv = KvClient::new(channel).max_decoding_message_size(usize::MAX);
                 let chosen = scatter(number) % range.key_space_size.max(1);
                 let digits = format!("{chosen:0size$}", size = range.key_size);
                 let request = RangeRequest {
@@ -133,7 +227,7 @@ pub async fn range(
                 async move { kv.range(request).await.map(drop) }
             }
         })
-        .await;
+        .await?;
     measured.print("range", &load.servers);
     Ok(())
 }
@@ -243,7 +337,7 @@ pub async fn watch(load: &Load, clients: &Clients, plan: Watch) -> Result<(), Fa
                 async move { kv.put(put).await.map(drop) }
             }
         })
-        .await;
+        .await?;
     if puts.failed.0 > 0 {
         return Err(format!(
             "{} puts failed: {}",
@@ -271,6 +365,7 @@ pub async fn watch(load: &Load, clients: &Clients, plan: Watch) -> Result<(), Fa
         latencies,
         elapsed,
         server_cpu,
+        counts: Vec::new(),
         failed: (0, None),
     }
     .print("event", &load.servers);
@@ -288,7 +383,7 @@ pub async fn lease_grant(load: &Load, clients: &Clients, total: u64, rate: u64) 
                 async move { leases.lease_grant(request).await.map(drop) }
             }
         })
-        .await;
+        .await?;
     measured.print("grant", &load.servers);
     Ok(())
 }
@@ -331,7 +426,7 @@ pub async fn lease_keepalive(load: &Load, clients: &Clients, total: u64, rate: u
                 }
             }
         })
-        .await;
+        .await?;
     measured.print("keepalive", &load.servers);
     Ok(())
 }

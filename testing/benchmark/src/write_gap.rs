@@ -4,13 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use grpc::etcdserverpb::kv_client::KvClient;
-use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
-use proto::etcdserverpb::{PutRequest, StatusRequest};
+use proto::etcdserverpb::PutRequest;
 use tokio::time::timeout;
-use tonic::transport::Channel;
 
+use crate::Failure;
+use crate::connect::{TlsFiles, leader};
 use crate::process::ServerProcess;
-use crate::{Failure, load};
 
 /// Writes before the leader is stopped.
 const WRITES_BEFORE: u64 = 500;
@@ -30,8 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// Each member has its own client, so that the result does not depend on how fast a client finds another
 /// member.
-pub async fn run(endpoints: &[String], signal: &str) -> Result<(), Failure> {
-    let members = connect(endpoints).await?;
+pub async fn run(tls: &TlsFiles, endpoints: &[String], signal: &str) -> Result<(), Failure> {
+    let members = tls.open_all(endpoints).await?;
     let leader = leader(&members).await?;
     let process =
         ServerProcess::find(None, &endpoints[leader]).ok_or("the leader is not running on this machine")?;
@@ -74,51 +73,4 @@ pub async fn run(endpoints: &[String], signal: &str) -> Result<(), Failure> {
     let gap = Duration::from_micros(longest.load(Ordering::Relaxed));
     println!("gap {:.1} ms, leader {leader}", gap.as_secs_f64() * 1e3);
     Ok(())
-}
-
-/// Opens a connection to each endpoint. `--conns` does not apply here.
-async fn connect(endpoints: &[String]) -> Result<Vec<Channel>, Failure> {
-    let mut members = Vec::new();
-    for endpoint in endpoints {
-        members.push(load::open(endpoint).await?);
-    }
-    Ok(members)
-}
-
-/// The index of the leader among the members.
-async fn leader(members: &[Channel]) -> Result<usize, Failure> {
-    for (number, member) in members.iter().enumerate() {
-        let status = MaintenanceClient::new(member.clone())
-            .status(StatusRequest {})
-            .await?
-            .into_inner();
-        if status
-            .header
-            .is_some_and(|header| header.member_id == status.leader)
-        {
-            return Ok(number);
-        }
-    }
-    Err("no endpoint is the leader".into())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::TcpListener;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn write_gap_connects_to_every_member() {
-        let listeners: Vec<_> = (0..3)
-            .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-            .collect();
-        let endpoint = |listener: &TcpListener| listener.local_addr().unwrap().to_string();
-        let endpoints: Vec<_> = listeners.iter().map(endpoint).collect();
-        assert_eq!(connect(&endpoints).await.unwrap().len(), 3);
-        for listener in listeners {
-            listener.set_nonblocking(true).unwrap();
-            assert!(listener.accept().is_ok());
-        }
-    }
 }

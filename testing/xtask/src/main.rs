@@ -21,6 +21,7 @@ cargo xtask balancers            only its last part: etcdctl and Go's client beh
 cargo xtask fuzz [SECONDS NAME]  fuzzes each parser, or the named ones (for 600 seconds each)
 cargo xtask mutants [SEED]       checks that tests fail for 150 small changes of the storage code (needs cargo-mutants)
 cargo xtask deploy               deploy/ on its platforms: image, packages, Prometheus (installs their tools, as root)
+cargo xtask kubernetes [FOLDER]  what three members cost under a real Kubernetes (the etcd of target/dist; needs micromamba)
 cargo xtask nightly [ROUNDS]     the long form of the crash and fault tests (10 rounds of every fault)";
 
 fn main() -> ExitCode {
@@ -36,6 +37,7 @@ fn main() -> ExitCode {
         Some("fuzz") => fuzz(words.collect()),
         Some("mutants") => mutants(words.collect()),
         Some("deploy") => deploy(),
+        Some("kubernetes") => kubernetes(words.next().map(PathBuf::from)),
         Some("nightly") => nightly(&words.next().unwrap_or_else(|| "10".to_owned())),
         _ => {
             eprintln!("{USAGE}");
@@ -150,6 +152,29 @@ fn mutants(words: Vec<String>) -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("cargo xtask mutants: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Runs a Kubernetes control plane on the `etcd` in `folder`. The script's exit status distinguishes a fault of
+/// the members from a failure of its own.
+fn kubernetes(folder: Option<PathBuf>) -> ExitCode {
+    let home = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let folder = folder.unwrap_or_else(|| home.join("../../target/dist"));
+    // With -B, Python writes no cache files into the source tree.
+    let python = Command::new("python3")
+        .arg("-B")
+        .arg(home.join("../benchmark/kubernetes/main.py"))
+        .arg(folder)
+        .status();
+    match python {
+        Ok(status) => status
+            .code()
+            .and_then(|code| u8::try_from(code).ok())
+            .map_or(ExitCode::FAILURE, ExitCode::from),
+        Err(error) => {
+            eprintln!("cargo xtask kubernetes: python3: {error}");
             ExitCode::FAILURE
         }
     }

@@ -15,7 +15,10 @@ const INDEPENDENT: &[(&str, &[&str])] = &[
     ("testkit", &["types"]),
     ("conformance", &["proto", "grpc", "tls", "testkit"]),
     ("docs_tests", &["types", "testkit"]),
-    ("benchmark", &["types", "proto", "grpc", "dialer", "testkit"]),
+    (
+        "benchmark",
+        &["types", "proto", "grpc", "dialer", "tls", "testkit"],
+    ),
 ];
 
 const ARCHITECTURE: &str = include_str!("../../../ARCHITECTURE.md");
