@@ -14,7 +14,7 @@ use crate::conf::{self, ConfChange, ConfChangeError};
 use crate::convert;
 use crate::effects::{Append, Effects, Leadership, ReadState, Role, promises};
 use crate::log::Log;
-use crate::reads::{Origin, ReadRequests};
+use crate::reads::{self, Origin, ReadRequests};
 use crate::rng::Rng;
 use crate::served::ServedFollowers;
 use crate::validate::{StepError, validate, within_log};
@@ -30,6 +30,9 @@ const EARLY_READS_MAX: usize = 1024;
 /// Configuration changes that a leader keeps until the previous one is applied. An operator or a controller
 /// requests each of them and waits for the result, so there are few. More are dropped and time out.
 const WAITING_CHANGES_MAX: usize = 64;
+
+/// Applied entries after which old ones are dropped from memory. The value is etcd's.
+const TRIM_INTERVAL_ENTRIES: u64 = 100;
 
 /// Settings of a raft node. Times are in ticks; the driver decides how long a tick is.
 #[derive(Clone, Debug)]
@@ -217,6 +220,11 @@ pub struct Consensus {
     vote_written: (Term, u64),
     /// The append that makes `vote_written` durable, until it is persisted.
     vote_append: Option<u64>,
+    /// A hard state in which only the commit index is new. It waits for the next append or tick.
+    unwritten_commit: Option<raftpb::HardState>,
+    is_commit_due: bool,
+    /// Term and index of the last acknowledgement that was handed out to be sent.
+    last_acknowledgement: (Term, Index),
     /// Index of the last configuration change that was handed out to be applied; 0 once it is applied.
     conf_pending: Index,
     held: Vec<Held>,
@@ -286,6 +294,9 @@ impl Consensus {
             number: 0,
             vote_written,
             vote_append: None,
+            unwritten_commit: None,
+            is_commit_due: false,
+            last_acknowledgement: (0, 0),
             conf_pending: 0,
             held: Vec::new(),
             acknowledged: 0,
@@ -307,6 +318,7 @@ impl Consensus {
     /// An election that is due waits for the disk: raft-rs may become leader only when its whole log is
     /// durable, and a member whose disk hangs would be a poor leader.
     pub fn tick(&mut self) {
+        self.write_commit();
         let raft = &self.node.raft;
         let election_due =
             raft.state != StateRole::Leader && raft.election_elapsed + 1 >= self.election_timeout;
@@ -319,6 +331,11 @@ impl Consensus {
             succession.wait = succession.wait.saturating_sub(1);
         }
         self.campaign_if_next();
+    }
+
+    /// Has a commit index that waits for an append written now, as before a shutdown.
+    pub fn write_commit(&mut self) {
+        self.is_commit_due = self.unwritten_commit.is_some();
     }
 
     /// Handles a message from another member.
@@ -362,9 +379,7 @@ impl Consensus {
             MessageType::MsgReadIndex => {
                 message.term = 0;
                 if self.is_leader() {
-                    let entry = &mut message.mut_entries()[0];
-                    entry.data = self.reads.new_id(Origin::Follower(mem::take(&mut entry.data)));
-                    self.step_read_request(message);
+                    self.step_followers_read(message);
                     return Ok(());
                 }
             }
@@ -481,7 +496,7 @@ impl Consensus {
             return false;
         }
         let entry = eraftpb::Entry {
-            data: self.reads.new_id(Origin::Local(id)),
+            data: self.reads.new_id(Origin::Local(id), self.node.raft.term),
             ..Default::default()
         };
         self.step_read_request(eraftpb::Message {
@@ -632,14 +647,13 @@ impl Consensus {
         self.finish_input();
     }
 
-    /// Reports a durable snapshot of the state machine, at or before the applied index. Drops older entries
+    /// Reports a snapshot of the state machine, at or before the applied index. Drops older entries
     /// from memory, except for the last `catch_up` before the snapshot, or fewer if these are large. Followers
     /// that need dropped entries get the snapshot. Unless `catch_up` is 0, a leader also keeps what a follower needs
     /// that was sent a snapshot and has not caught up.
     pub fn compact(&mut self, snapshot: SnapshotMetadata, catch_up: u64) {
         let raft = &mut self.node.raft;
-        let old = raft.store().snapshot_index();
-        if snapshot.index <= old || snapshot.index > raft.raft_log.applied {
+        if snapshot.index > raft.raft_log.applied {
             return;
         }
         let upto = snapshot.index.saturating_sub(catch_up);
@@ -648,11 +662,27 @@ impl Consensus {
             .compact(convert::metadata_to_eraftpb(snapshot), upto, served);
     }
 
+    /// Like [`compact`](Self::compact) at the applied index, if enough was applied since the last time. No snapshot has to
+    /// be saved for that: a follower is sent the state as it is then.
+    pub fn trim_log(&mut self, catch_up: u64) {
+        let log = &self.node.raft.raft_log;
+        if log.applied >= log.store().snapshot_index() + TRIM_INTERVAL_ENTRIES
+            && let Ok(term) = log.term(log.applied)
+        {
+            let snapshot = SnapshotMetadata {
+                conf_state: Some(self.conf_state()),
+                index: log.applied,
+                term,
+            };
+            self.compact(snapshot, catch_up);
+        }
+    }
+
     // Outputs.
 
     /// Whether [`take_effects`](Self::take_effects) has anything to return.
     pub fn has_effects(&self) -> bool {
-        !self.pending_effects.is_empty() || self.node.has_ready() || self.has_batch()
+        !self.pending_effects.is_empty() || self.node.has_ready() || self.has_batch() || self.is_commit_due
     }
 
     /// Returns everything that is to be done now. More inputs may come before it is done.
@@ -661,7 +691,7 @@ impl Consensus {
             self.send_batch();
         }
         let mut effects = mem::take(&mut self.pending_effects);
-        if !self.node.has_ready() {
+        if !self.node.has_ready() && !self.is_commit_due {
             return effects;
         }
         let mut ready = self.node.ready();
@@ -687,10 +717,11 @@ impl Consensus {
                 effects.read_states.push(ReadState { id, index });
             }
         }
+        self.drop_repeated_acknowledgements(&mut messages, append.hard_state.is_some());
+        self.defer_commit(&mut append);
         self.route(messages, &mut effects, &mut append);
 
-        let writes = append.snapshot.is_some() || append.hard_state.is_some() || !append.entries.is_empty();
-        if writes || !append.send_after.is_empty() {
+        if append.writes() || !append.send_after.is_empty() {
             self.appending.push_back(append.number);
             effects.append = Some(append);
         } else if self.appending.is_empty() {
@@ -931,6 +962,31 @@ impl Consensus {
         }
     }
 
+    /// Responds to a follower's read-index request at once if that confirms the leadership: see module `reads`.
+    fn step_followers_read(&mut self, mut request: eraftpb::Message) {
+        let raft = &mut self.node.raft;
+        let id = mem::take(&mut request.mut_entries()[0].data);
+        let is_confirmed = reads::term_of(&id) == Some(raft.term)
+            && raft.commit_to_current_term()
+            && raft
+                .prs()
+                .has_quorum(&[raft.id, request.from].into_iter().collect());
+        request.mut_entries()[0].data = self.reads.new_id(Origin::Follower(id), raft.term);
+        if !is_confirmed {
+            return self.step_read_request(request);
+        }
+        let response = eraftpb::Message {
+            msg_type: eraftpb::MessageType::MsgReadIndexResp,
+            from: raft.id,
+            to: request.from,
+            term: raft.term,
+            index: raft.raft_log.committed,
+            entries: request.take_entries(),
+            ..Default::default()
+        };
+        raft.msgs.push(response);
+    }
+
     /// Passes a read-index request to raft-rs, or keeps it until raft-rs would accept it.
     fn step_read_request(&mut self, request: eraftpb::Message) {
         if !self.is_leader() || self.node.raft.commit_to_current_term() {
@@ -1071,10 +1127,32 @@ impl Consensus {
         append
     }
 
+    /// A commit index alone is not worth a write: a member that loses it learns it again. That of a configuration change
+    /// is, because a forced start discards the log from the first change that is not known to be committed.
+    fn defer_commit(&mut self, append: &mut Append) {
+        let hard_state = append.hard_state.take().or(self.unwritten_commit.take());
+        match mem::take(&mut self.is_commit_due) || append.must_sync || self.conf_pending != 0 {
+            true => append.hard_state = hard_state,
+            false => self.unwritten_commit = hard_state,
+        }
+    }
+
+    /// A message that only brings a new commit index gets no response. If the leader has missed the first
+    /// acknowledgement, it asks again after the next heartbeat, and then has no new commit index.
+    fn drop_repeated_acknowledgements(&mut self, messages: &mut Vec<eraftpb::Message>, has_new_commit: bool) {
+        messages.retain(|message| {
+            if message.get_msg_type() != eraftpb::MessageType::MsgAppendResponse || message.reject {
+                return true;
+            }
+            let acknowledgement = (message.term, message.index);
+            mem::replace(&mut self.last_acknowledgement, acknowledgement) != acknowledgement
+                || !has_new_commit
+        });
+    }
+
     /// Decides for every message from raft-rs when it may be sent.
     fn route(&mut self, messages: Vec<eraftpb::Message>, effects: &mut Effects, append: &mut Append) {
-        let writes = append.snapshot.is_some() || append.hard_state.is_some() || !append.entries.is_empty();
-        let disk_busy = writes || !self.appending.is_empty();
+        let disk_busy = append.writes() || !self.appending.is_empty();
         for message in keep_last_acknowledgements(messages) {
             let Some(message) = self.restore_read_id(message) else {
                 continue;

@@ -55,7 +55,7 @@ pub struct Append {
     pub snapshot: Option<Snapshot>,
     /// With consecutive indexes.
     pub entries: Vec<Entry>,
-    /// Set if the hard state has changed.
+    /// Set if the hard state has changed. A new commit index alone comes with a later append.
     pub hard_state: Option<HardState>,
     /// Whether the write must be synced before it counts as persisted. If not, only the commit index has
     /// changed, or there is nothing to write and the messages wait for earlier appends.
@@ -63,6 +63,12 @@ pub struct Append {
     /// To be sent when this append and all earlier ones are durable: acknowledgements and votes, which must
     /// survive a crash.
     pub send_after: Vec<Message>,
+}
+
+impl Append {
+    pub(crate) fn writes(&self) -> bool {
+        self.snapshot.is_some() || self.hard_state.is_some() || !self.entries.is_empty()
+    }
 }
 
 /// Whether a message promises something that must survive a crash: entries, a vote, or a candidacy (a vote

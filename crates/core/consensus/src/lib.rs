@@ -87,7 +87,7 @@
 //! * `convert`: converts messages from and to raftpb. The bytes of entries are shared, never copied.
 //! * [`conf`](apply_conf_change): translates the types of configuration changes, which have different
 //!   numbers.
-//! * `reads`: gives every read-index request an ID of its own.
+//! * `reads`: gives every read-index request an ID of its own, by which a follower also confirms its leader.
 //! * `validate`: rejects messages that no correct member sends, because raft-rs panics on some of them.
 //! * `log`: keeps the log in memory, and limits the bytes that are read for sending.
 //! * `served`: keeps the entries that a follower needs after its snapshot.

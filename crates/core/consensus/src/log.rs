@@ -1,4 +1,5 @@
-//! The log in memory: every entry since the last snapshot, and some before it for lagging followers.
+//! The log in memory: every entry since the last snapshot, and some before it for lagging followers. That snapshot
+//! need not be saved: it is only a position, at which the state machine has applied everything.
 //!
 //! ```text
 //!        base                                   last
@@ -107,7 +108,9 @@ impl Log {
     /// the rest before the snapshot has more than [`CATCH_UP_BYTES_MAX`]. Keeps those after `served`, as far as they fit
     /// into [`SERVED_MEMORY_MAX`].
     pub(crate) fn compact(&mut self, snapshot: SnapshotMetadata, upto: Index, served: Option<Index>) {
-        self.snapshot = snapshot;
+        if snapshot.index > self.snapshot.index {
+            self.snapshot = snapshot;
+        }
         let mut upto = upto.max(self.base.0).min(self.snapshot.index);
         while self.bytes_between(upto, self.snapshot.index) > CATCH_UP_BYTES_MAX {
             upto += 1;

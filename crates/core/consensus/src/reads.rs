@@ -6,10 +6,15 @@
 //! could miss writes made in between (etcd issue 20418). So every request gets a new ID here, also when it is
 //! a retry. This applies to the requests of this member and, while it leads, to those that followers forward.
 //! The response to a follower gets the follower's own ID back.
+//!
+//! An ID ends with the term in which it was made, so a follower's request says as much as its echo would: after the
+//! read arrived, this follower had voted in no later term. If the two are a majority, the leader responds at once. The
+//! term field of the message can't be used for that, because members in Go panic when they forward it.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use types::Term;
 
 /// Pending requests, at most. Only requests without a response accumulate, one every 500 ms for each member,
 /// until the leader changes. At the limit the oldest one is dropped, and its sender retries.
@@ -38,27 +43,39 @@ impl ReadRequests {
         }
     }
 
-    /// Returns a new ID for a request.
-    pub(crate) fn new_id(&mut self, origin: Origin) -> Bytes {
+    /// Returns a new ID for a request of this member in `term`.
+    pub(crate) fn new_id(&mut self, origin: Origin, term: Term) -> Bytes {
         let id = self.next_id;
         self.next_id += 1;
         if self.requests.len() == REQUESTS_MAX {
             self.requests.pop_first();
         }
         self.requests.insert(id, origin);
-        Bytes::copy_from_slice(&id.to_be_bytes())
+        Bytes::copy_from_slice([id.to_be_bytes(), term.to_be_bytes()].as_flattened())
     }
 
     /// Removes the request with this ID and returns its origin.
     pub(crate) fn take_origin(&mut self, id: &[u8]) -> Option<Origin> {
-        let id = u64::from_be_bytes(id.try_into().ok()?);
-        self.requests.remove(&id)
+        self.requests.remove(&parse(id)?.0)
     }
 
     /// Drops all requests: another leader will not respond to them.
     pub(crate) fn clear(&mut self) {
         self.requests.clear();
     }
+}
+
+/// The term in which an ID was made. Those of members in Go and of older releases have none.
+pub(crate) fn term_of(id: &[u8]) -> Option<Term> {
+    Some(parse(id)?.1)
+}
+
+fn parse(id: &[u8]) -> Option<(u64, Term)> {
+    let (number, term) = id.split_first_chunk()?;
+    Some((
+        u64::from_be_bytes(*number),
+        Term::from_be_bytes(term.try_into().ok()?),
+    ))
 }
 
 #[cfg(test)]
@@ -68,9 +85,10 @@ mod tests {
     #[test]
     fn read_requests_have_unique_ids_and_one_response() {
         let mut reads = ReadRequests::new(u64::MAX);
-        let first = reads.new_id(Origin::Local(7));
-        let second = reads.new_id(Origin::Local(7));
-        assert_eq!(first.len(), 8);
+        let first = reads.new_id(Origin::Local(7), 3);
+        let second = reads.new_id(Origin::Local(7), 3);
+        assert_eq!(term_of(&first), Some(3));
+        assert_eq!(term_of(&first[..8]), None);
         assert_ne!(first, second);
         assert!(matches!(reads.take_origin(&second), Some(Origin::Local(7))));
         assert!(reads.take_origin(&second).is_none());
@@ -82,9 +100,9 @@ mod tests {
     #[test]
     fn read_requests_drop_the_oldest_at_the_limit() {
         let mut reads = ReadRequests::new(0);
-        let first = reads.new_id(Origin::Follower(Bytes::new()));
+        let first = reads.new_id(Origin::Follower(Bytes::new()), 3);
         let ids: Vec<_> = (0..REQUESTS_MAX as u64)
-            .map(|id| reads.new_id(Origin::Local(id)))
+            .map(|id| reads.new_id(Origin::Local(id), 3))
             .collect();
         assert!(reads.take_origin(&first).is_none());
         assert!(reads.take_origin(&ids[0]).is_some());

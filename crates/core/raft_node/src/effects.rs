@@ -91,6 +91,8 @@ pub enum Input {
     ProcessEnded(MemberId),
     /// The result of sending a snapshot.
     SnapshotSent { to: MemberId, arrived: bool },
+    /// Write the commit index now, instead of with the next append or at the next tick.
+    WriteCommit,
     /// The server shuts down. Everything that waits fails with `Stopped`, and so does everything that comes
     /// later.
     Stop,

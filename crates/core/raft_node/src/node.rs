@@ -35,7 +35,7 @@ pub struct Config {
     pub raft: consensus::Config,
     /// Timeout for a request that waits for a leader or a response.
     pub request_timeout_ms: u64,
-    /// Entries before a snapshot that are kept in memory for lagging followers.
+    /// Applied entries that are kept in memory for lagging followers.
     pub snapshot_catchup_entries: u64,
     /// Time that a leader waits for its own disk before it transfers its leadership.
     pub disk_timeout_ms: u64,
@@ -173,6 +173,7 @@ impl RaftNode {
             Input::Unreachable(id) => self.raft.report_unreachable(id),
             Input::ProcessEnded(id) => self.raft.leader_lost(id),
             Input::SnapshotSent { to, arrived } => self.raft.report_snapshot(to, arrived),
+            Input::WriteCommit => self.raft.write_commit(),
             Input::Stop => self.stop(),
         }
         if self.raft.is_lone_voter() && !self.stopped {
@@ -420,6 +421,7 @@ impl RaftNode {
             }
         }
         self.raft.applied(index);
+        self.raft.trim_log(self.config.snapshot_catchup_entries);
         self.reads
             .release(self.raft.status().applied, &mut self.pending_effects.reads);
         if self.raft.has_applied_in_term() {
@@ -483,6 +485,7 @@ impl RaftNode {
 
     fn stop(&mut self) {
         self.stopped = true;
+        self.raft.write_commit();
         self.reads
             .fail(ErrorKind::Stopped, &mut self.pending_effects.reads);
         self.proposal_bytes = 0;

@@ -127,7 +127,7 @@ pub struct Config {
 
     /// Number of applied entries between two raft snapshots.
     pub snapshot_count: u64,
-    /// Number of log entries before a snapshot that are kept for lagging followers.
+    /// Number of applied log entries that are kept in memory for lagging followers.
     pub snapshot_catchup_entries: u64,
     /// Number of snapshot files that are kept. `None`: all.
     pub max_snapshot_files: Option<usize>,

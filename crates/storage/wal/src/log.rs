@@ -314,11 +314,6 @@ impl Wal {
         self.must_sync
     }
 
-    /// Whether something was appended, and none of it must be durable, so that writing it can wait.
-    pub fn has_deferrable_writes(&self) -> bool {
-        self.dirty && !self.must_sync
-    }
-
     /// Writes everything that was appended, and syncs it if [necessary](Self::must_sync).
     ///
     /// # Errors

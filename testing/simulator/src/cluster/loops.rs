@@ -78,9 +78,7 @@ impl Cluster {
                 }
             }
         }
-        // A write that changes only the commit index may wait for the next one.
-        let waits = process.wal.has_deferrable_writes() && self.rng.one_in(2);
-        if !waits && process.wal.sync().map_err(failed("writing the log"))?.durable {
+        if process.wal.sync().map_err(failed("writing the log"))?.durable {
             let host = self.host(id);
             for written in std::mem::take(&mut host.unsynced) {
                 host.synced.write(&written);

@@ -5,9 +5,6 @@
 //!
 //! A snapshot from the leader arrives as part of an append. First its file is written, then the record of it
 //! in the log, then the rest. With a record but no file, the member could not start.
-//!
-//! A commit index alone does not have to be durable, and is not worth its own write. It waits a moment for
-//! another append.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,9 +26,6 @@ use types::go;
 /// Number of queued writes at which the maintenance loop has to wait. Appends are added regardless of it,
 /// because their entries are in memory anyway.
 pub const WRITES_MAX: usize = 4096;
-/// How long a commit index waits for another append. If it is lost in a crash, the member learns it again
-/// after the next election.
-const COMMIT_DELAY: Duration = Duration::from_millis(10);
 
 /// A slower sync is logged. The same limit as in etcd.
 const SLOW_FSYNC: Duration = Duration::from_secs(1);
@@ -83,12 +77,11 @@ impl LogLoop {
     pub fn run(mut self) {
         let mut writes = Vec::new();
         let mut is_segment_requested = true;
-        let mut write_deadline = None;
         // When to remove old snapshot files, and the last snapshot.
         let mut purge: Option<(Instant, raftpb::SnapshotMetadata)> = None;
         loop {
             let purge_at = purge.as_ref().map(|(at, _)| *at);
-            let deadlines = [write_deadline, self.raft.release_gathered(), purge_at];
+            let deadlines = [self.raft.release_gathered(), purge_at];
             if !self
                 .queue
                 .drain(&mut writes, deadlines.into_iter().flatten().min())
@@ -98,7 +91,7 @@ impl LogLoop {
             if let Some((_, snapshot)) = purge.take_if(|(at, _)| *at <= Instant::now()) {
                 self.remove_old_snapshots(&snapshot);
             }
-            if writes.is_empty() && write_deadline.is_none() {
+            if writes.is_empty() {
                 continue;
             }
             let (mut persisted, mut snapshot) = (None, None);
@@ -132,13 +125,9 @@ impl LogLoop {
                 }
             }
             let started = Instant::now();
-            if write_deadline.is_none_or(|deadline| deadline > started) && self.wal.has_deferrable_writes() {
-                write_deadline.get_or_insert(started + COMMIT_DELAY);
-            } else if let Err(error) = self.sync(started) {
+            if let Err(error) = self.sync(started) {
                 self.failure.report("cannot write the raft log", error);
                 return self.queue.close();
-            } else {
-                write_deadline = None;
             }
             self.peers.send(messages);
             if let Some(number) = persisted {

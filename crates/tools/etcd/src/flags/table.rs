@@ -162,7 +162,7 @@ flags! {
     data_dir: String = "", Served, "Folder of this member's data; empty means ${name}.etcd.";
     wal_dir: String = "", Served, "Folder of the raft log; empty means member/wal in the data folder.";
     snapshot_count: u64 = "10000", Served, "Applied entries between two raft snapshots.";
-    snapshot_catchup_entries: u64 = "5000", Served, "Entries kept behind a snapshot for slow followers; 0 means the default.";
+    snapshot_catchup_entries: u64 = "5000", Served, "Applied entries kept in memory for slow followers; 0 means the default.";
     heartbeat_interval: u64 = "100", Served, "Milliseconds between two heartbeats of the leader.";
     election_timeout: u64 = "1000", Served, "Milliseconds without a leader before an election; at least 5 heartbeats.";
     initial_election_tick_advance: bool = "true", Served, "Skip most of the first election timeout at start.";

@@ -112,3 +112,30 @@ fn long_transfer_that_ends_with_a_newer_state_needs_no_second_snapshot() {
     transfer.arrive();
     transfer.assert_catches_up_from_the_log();
 }
+
+#[test]
+fn log_in_memory_is_trimmed_without_a_saved_snapshot() {
+    let mut cluster = Cluster::new(1, 0, 1);
+    let id = cluster.elect();
+    let mut most = 0;
+    for _ in 0..350 {
+        cluster.propose(id);
+        cluster.settle();
+        cluster.raft(id).trim_log(20);
+        let status = cluster.raft(id).status();
+        let kept = status.last + 1 - status.first;
+        assert!(kept >= status.last.min(20));
+        most = most.max(kept);
+    }
+    assert_eq!(most, 119);
+
+    // A snapshot that was saved meanwhile is older than the last trim.
+    let status = cluster.raft(id).status();
+    let saved = proto::raftpb::SnapshotMetadata {
+        index: status.first + 5,
+        ..Default::default()
+    };
+    cluster.raft(id).compact(saved, 0);
+    assert_eq!(cluster.raft(id).status().first, status.first + 6);
+    cluster.raft(id).check();
+}

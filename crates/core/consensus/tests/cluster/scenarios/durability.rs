@@ -195,3 +195,42 @@ fn timeout_now_waits_for_pending_disk_writes() {
     cluster.persist(successor);
     assert_eq!(cluster.raft(successor).status().leadership.role, Role::Candidate);
 }
+
+#[test]
+fn commit_index_is_written_with_the_next_append_or_tick() {
+    let mut cluster = Cluster::new(1, 0, 1);
+    let id = cluster.elect();
+    let written_commit = |cluster: &mut Cluster| {
+        let append = cluster.raft(id).take_effects().append?;
+        cluster.raft(id).persisted(append.number);
+        Some(append.hard_state?.commit)
+    };
+    cluster.settle();
+    cluster.propose(id);
+    written_commit(&mut cluster);
+    let first = committed(&mut cluster, id);
+    assert_eq!(written_commit(&mut cluster), None);
+    cluster.propose(id);
+    assert_eq!(written_commit(&mut cluster), Some(first));
+    assert_eq!(written_commit(&mut cluster), None);
+    cluster.tick(id);
+    assert!(cluster.raft(id).has_effects());
+    assert_eq!(written_commit(&mut cluster), Some(first + 1));
+    cluster.tick(id);
+    assert!(!cluster.raft(id).has_effects());
+}
+
+#[test]
+fn commit_index_of_a_configuration_change_is_written_at_once() {
+    let mut cluster = Cluster::new(1, 1, 1);
+    let id = cluster.elect();
+    cluster.change(id, &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 2, b""));
+    cluster.take(id);
+    cluster.persist(id);
+    let effects = cluster.raft(id).take_effects();
+    let written = effects.append.and_then(|append| append.hard_state);
+    assert_eq!(
+        written.map(|state| state.commit),
+        Some(effects.committed[0].index)
+    );
+}

@@ -183,3 +183,59 @@ fn read_index_request_fails_without_leader() {
     cluster.settle();
     assert!(!cluster.raft(1).read_index(1));
 }
+
+/// Returns the numbers of responses and of heartbeats that a follower's request causes at once.
+fn reaction_to_read(cluster: &mut Cluster, follower: u64, edit: impl Fn(&mut Message)) -> (usize, usize) {
+    cluster.settle();
+    let leader = cluster.leader().expect("one was elected");
+    cluster.read(follower);
+    cluster.take(follower);
+    cluster.network.iter_mut().for_each(edit);
+    deliver_all(cluster, MessageType::MsgReadIndex);
+    cluster.take(leader);
+    (
+        sent(cluster, MessageType::MsgReadIndexResp),
+        sent(cluster, MessageType::MsgHeartbeat),
+    )
+}
+
+#[test]
+fn read_index_needs_no_heartbeats_if_follower_and_leader_are_a_majority() {
+    for (voters, reaction) in [(2, (1, 0)), (3, (1, 0)), (4, (0, 3)), (5, (0, 4))] {
+        let mut cluster = Cluster::new(voters, 0, 1);
+        let follower = cluster.elect() % voters + 1;
+        assert_eq!(reaction_to_read(&mut cluster, follower, |_| {}), reaction);
+    }
+}
+
+#[test]
+fn read_index_of_a_learner_needs_heartbeats() {
+    let mut cluster = Cluster::new(3, 1, 1);
+    let leader = cluster.elect();
+    cluster.change(
+        leader,
+        &conf_change(ConfChangeType::ConfChangeAddLearnerNode, 4, b""),
+    );
+    cluster.run_until("the learner follows", |cluster| {
+        cluster.raft(4).conf_state().learners == [4]
+    });
+    assert_eq!(reaction_to_read(&mut cluster, 4, |_| {}), (0, 3));
+}
+
+#[test]
+fn read_index_with_an_id_of_go_or_of_another_term_needs_heartbeats() {
+    let ids = |term: u64| {
+        [
+            vec![],
+            (term - 1).to_be_bytes().to_vec(),
+            (term + 1).to_be_bytes().to_vec(),
+        ]
+    };
+    let mut cluster = Cluster::new(3, 0, 1);
+    let leader = cluster.elect();
+    for end in ids(cluster.raft(leader).status().leadership.term) {
+        let edit =
+            |request: &mut Message| request.entries[0].data = Some([&[7; 8][..], &end].concat().into());
+        assert_eq!(reaction_to_read(&mut cluster, leader % 3 + 1, edit), (0, 2));
+    }
+}

@@ -212,3 +212,32 @@ fn member_with_lost_entries_responds_only_to_heartbeats_of_the_same_leader() {
         .and_then(|append| append.send_after.into_iter().next());
     assert!(response.is_some_and(|response| response.reject && response.reject_hint == status.last));
 }
+
+#[test]
+fn new_commit_index_is_not_acknowledged_and_a_lost_acknowledgement_is_repeated() {
+    let mut cluster = Cluster::new(3, 0, 1);
+    let leader = cluster.elect();
+    let unheard = leader % 3 + 1;
+    let followers_respond = |cluster: &mut Cluster| {
+        cluster.take(leader);
+        cluster.persist(leader);
+        deliver_all(cluster, MessageType::MsgApp);
+        for follower in [unheard, unheard % 3 + 1] {
+            cluster.take(follower);
+            cluster.persist(follower);
+        }
+    };
+    cluster.settle();
+    cluster.propose(leader);
+    followers_respond(&mut cluster);
+    cluster.network.retain(|message| message.from != unheard);
+    deliver_all(&mut cluster, MessageType::MsgAppResp);
+    followers_respond(&mut cluster);
+    let last = cluster.raft(leader).status().last;
+    assert_eq!(committed(&mut cluster, unheard), last);
+    assert_eq!(cluster.network, []);
+
+    cluster.tick(leader);
+    cluster.settle();
+    assert_eq!(cluster.raft(leader).progress()[&MemberId(unheard)].matched, last);
+}

@@ -38,7 +38,7 @@ const BATCH_ENTRIES_MAX: usize = 1024;
 /// No more entries are added to a batch of this size.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes of applied entries after which a raft snapshot is due even if they are few. Until then, they stay in memory.
+/// Bytes of applied entries after which a raft snapshot is due even if they are few. A start reads them into memory.
 const SNAPSHOT_BYTES: usize = 256 << 20;
 
 /// The state machine, and everything that applying an entry needs.

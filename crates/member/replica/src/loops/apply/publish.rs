@@ -7,6 +7,7 @@ use types::{Index, Term};
 
 use super::{Applier, version_log};
 use crate::loops::maintenance::MaintenanceTask;
+use crate::loops::raft::Command;
 use crate::loops::watch::Request;
 use crate::shared_status::Replicated;
 
@@ -88,7 +89,12 @@ impl Applier {
                 self.maintenance
                     .push_unbounded(MaintenanceTask::Compact(revision));
             }
-            Effect::Alarms | Effect::Published(_) | Effect::ClusterVersion | Effect::Downgrade => {
+            Effect::Published(_) => {
+                self.publish_replicated();
+                // After a crash, this member must still know that the other one has run: see module `id_check`.
+                self.raft.send_via_clock(Command::WriteCommit);
+            }
+            Effect::Alarms | Effect::ClusterVersion | Effect::Downgrade => {
                 self.publish_replicated();
             }
         }

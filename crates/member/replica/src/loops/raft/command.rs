@@ -69,6 +69,8 @@ pub enum Command {
     ProcessEnded(MemberId),
     /// The result of sending a snapshot.
     SnapshotSent { to: MemberId, arrived: bool },
+    /// See [`raft_node::Input::WriteCommit`].
+    WriteCommit,
     /// This member is shutting down.
     Stop,
 }

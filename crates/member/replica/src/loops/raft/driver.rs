@@ -236,6 +236,7 @@ impl Driver {
             Command::Unreachable(id) => Input::Unreachable(id),
             Command::ProcessEnded(id) => Input::ProcessEnded(id),
             Command::SnapshotSent { to, arrived } => Input::SnapshotSent { to, arrived },
+            Command::WriteCommit => Input::WriteCommit,
             Command::Stop => Input::Stop,
         };
         self.node.step(now_ms, input);
