@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use logging::QueuedLog;
 use peer::Connector;
+use tasks::spawn;
 use thiserror::Error;
+use tokio::runtime::Handle;
 
 use crate::access::TokenProvider;
 use crate::access::jwt::JwtError;
@@ -41,7 +43,7 @@ use replica::id_check::{LocalData, Reason, Refusal};
 use replica::loops::apply::CANNOT_APPLY;
 use replica::prefix_counts::count_prefixes;
 use replica::request_ids::random_seed;
-use replica::{StartError, StartOptions, data_dir_of, start};
+use replica::{Replica, StartError, StartOptions, data_dir_of, start};
 use settings::{Config, Discovery, Gate, Tls, Trust};
 
 #[derive(Debug, Error)]
@@ -315,43 +317,8 @@ async fn run_member(
     };
     peer_ports.serve_peers(&mut listeners, &Router::peers(endpoints(Port::Peer), peer_routes));
     early.pass_to(endpoints(Port::Metrics));
-    runtimes.spawn(versions::maintain_cluster_version(
-        node.clone(),
-        member_client.clone(),
-    ));
-    runtimes.spawn(versions::end_downgrade(node.clone(), member_client.clone()));
-    runtimes.spawn(corruption::check_periodically(
-        node.clone(),
-        member_client.clone(),
-    ));
-    runtimes.spawn(corruption::check_compactions(node.clone(), member_client.clone()));
-    runtimes.spawn(corruption::check_state_hashes(
-        node.clone(),
-        member_client.clone(),
-    ));
-    runtimes.spawn(full_disk::raise_alarm_in_time(
-        node.clone(),
-        member_client.clone(),
-    ));
-    runtimes.spawn(nospace::clear_when_all_have_room(
-        node.clone(),
-        member_client.clone(),
-    ));
-    runtimes.spawn(repair::run(node.clone(), member_client.clone()));
-    runtimes.spawn(learners::promote_when_ready(node.clone(), member_client.clone()));
-    runtimes.spawn(history::check_other_clusters(node.clone()));
-    runtimes.spawn(damage::monitor(node.clone()));
-    runtimes.spawn(insight::collect(node.clone()));
-    if node.archiver.is_some() {
-        runtimes.spawn(archiver::limit_hold(node.clone()));
-    }
+    spawn_periodic_tasks(&runtimes.handle(0), node, &member_client);
     crate::console::address::log(&config);
-    runtimes.spawn(count_prefixes(replica.clone()));
-    runtimes.spawn(background::expire_leases(replica.clone()));
-    runtimes.spawn(background::checkpoint_leases(replica.clone()));
-    runtimes.spawn(background::compact(replica.clone()));
-    runtimes.spawn(background::warn_before_full(replica.clone()));
-    runtimes.spawn(background::warn_without_leader(replica.clone()));
 
     let telemetry = Telemetry {
         metrics: metrics.clone(),
@@ -368,7 +335,7 @@ async fn run_member(
             background::publish(replica.clone()).await;
             replacement::promote(node.clone()).await;
             times::mark_start(node);
-            runtimes.spawn(times::keep(node.clone()));
+            runtimes.spawn_on(0, times::keep(node.clone()));
             if let Some(archiver) = &node.archiver {
                 archiver.start(node, &runtimes.handle(0));
             }
@@ -454,6 +421,33 @@ async fn run_member(
         ),
         Some(reason) => Err(RunError::Failed(reason)),
     }
+}
+
+/// All run on one runtime, so that its thread wakes once for timers that expire together.
+fn spawn_periodic_tasks(runtime: &Handle, node: &Node, client: &MemberClient) {
+    let _runtime = runtime.enter();
+    let replica = Replica::clone(node);
+    spawn(versions::maintain_cluster_version(node.clone(), client.clone()));
+    spawn(versions::end_downgrade(node.clone(), client.clone()));
+    spawn(corruption::check_periodically(node.clone(), client.clone()));
+    spawn(corruption::check_compactions(node.clone(), client.clone()));
+    spawn(corruption::check_state_hashes(node.clone(), client.clone()));
+    spawn(full_disk::raise_alarm_in_time(node.clone(), client.clone()));
+    spawn(nospace::clear_when_all_have_room(node.clone(), client.clone()));
+    spawn(repair::run(node.clone(), client.clone()));
+    spawn(learners::promote_when_ready(node.clone(), client.clone()));
+    spawn(history::check_other_clusters(node.clone()));
+    spawn(damage::monitor(node.clone()));
+    spawn(insight::collect(node.clone()));
+    if node.archiver.is_some() {
+        spawn(archiver::limit_hold(node.clone()));
+    }
+    spawn(count_prefixes(replica.clone()));
+    spawn(background::expire_leases(replica.clone()));
+    spawn(background::checkpoint_leases(replica.clone()));
+    spawn(background::compact(replica.clone()));
+    spawn(background::warn_before_full(replica.clone()));
+    spawn(background::warn_without_leader(replica));
 }
 
 /// Decides how a member continues whose files are damaged. Returns the error if it cannot.

@@ -20,8 +20,9 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 
-/// Time after which an idle connection is closed. Members of etcd close one after 5 s.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time after which an idle connection is closed. Members of etcd close one after 5 s. Probes and requests for the
+/// version come every 4 s, and so keep theirs.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(4_600);
 /// The limit of idle connections to one member: as many as messages are posted at a time.
 const IDLE_CONNECTIONS_MAX: usize = 4;
 

@@ -252,7 +252,7 @@ impl Body for Stream {
 impl Drop for Stream {
     fn drop(&mut self) {
         if self.peer.outbox(self.codec).close_stream(self.number) {
-            self.peer.shared.incoming.unreachable(self.peer.id);
+            self.peer.shared.report_unreachable(self.peer.id);
         }
     }
 }

@@ -17,6 +17,10 @@ use crate::codec::Codec;
 use crate::peer::{Peer, Shared};
 use crate::{Config, Incoming, Metrics, PeerMetrics, handshake, probe, reader, snapshot};
 
+/// Messages with entries up to this size in all are written to their sockets by the thread that sends them, which is
+/// quicker than waking the runtime.
+const EAGER_BYTES_MAX: usize = 64 << 10;
+
 /// The limit for unknown members whose URLs are remembered. Fewer members join at the same time. Beyond the
 /// limit one of them is forgotten, and learned again from its next request.
 pub const MAX_REMOTES: usize = 64;
@@ -78,6 +82,8 @@ impl Transport {
     pub fn send(&self, messages: Vec<Message>) {
         let mut wakers = Vec::new();
         let mut unreachable = BTreeSet::new();
+        let entries = messages.iter().flat_map(|message| &message.entries);
+        let bytes: usize = entries.flat_map(|entry| &entry.data).map(Bytes::len).sum();
         let members = self.members.read();
         for message in messages {
             let to = MemberId(message.to);
@@ -89,7 +95,10 @@ impl Transport {
         }
         drop(members);
         for waker in wakers {
-            waker.wake();
+            match bytes <= EAGER_BYTES_MAX {
+                true => tasks::wake_eagerly(waker),
+                false => waker.wake(),
+            }
         }
         for id in unreachable {
             self.shared.report_unreachable(id);

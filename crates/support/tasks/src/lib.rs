@@ -3,6 +3,8 @@
 //! Tokio compiles its code for tasks again for each type of task, in each crate, and that took a tenth of the time to
 //! build the server. Here it only gets pointers to the work, so it is compiled once.
 
+mod eager;
+mod periodic;
 mod sockets;
 
 use std::future::poll_fn;
@@ -14,6 +16,9 @@ use futures_util::future::maybe_done;
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tokio::task::JoinHandle;
+
+pub use eager::{eager, wake_eagerly};
+pub use periodic::next_period;
 
 /// Runs a task on the current runtime.
 ///

@@ -20,10 +20,8 @@ const CHECKPOINTS_PER_ENTRY: usize = 1000;
 
 /// As the leader, revokes expired leases.
 pub async fn expire_leases(replica: Replica) {
-    let mut interval = tokio::time::interval(EXPIRY_INTERVAL);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        interval.tick().await;
+        tasks::next_period(EXPIRY_INTERVAL).await;
         let term = replica.status.raft().term;
         let expired = replica
             .lessor

@@ -29,6 +29,6 @@ pub async fn warn_before_full(replica: Replica) {
                 "the store has reached {percent}% of its quota; at 100%, writes are refused"
             );
         }
-        tokio::time::sleep(INTERVAL).await;
+        tasks::next_period(INTERVAL).await;
     }
 }

@@ -12,9 +12,9 @@ use store::{Store, SyncError};
 use super::Failure;
 use metrics::Metrics;
 
-/// How long an applied batch waits for more batches before the sync: etcd's default commit interval. It
-/// limits how much is replayed after a crash. Nothing is lost.
-const SYNC_INTERVAL: Duration = Duration::from_millis(100);
+/// How long an applied batch waits for more batches before the sync. It limits how much is replayed after a
+/// crash. Nothing is lost.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// With this many unsynced bytes, the sync starts without waiting for more.
 const SYNC_BYTES: u64 = 4 << 20;
 

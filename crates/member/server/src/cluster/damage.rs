@@ -29,7 +29,7 @@ pub async fn monitor(node: Node) {
     let (mut transfer_at, mut pause) = (Instant::now(), CHECK_INTERVAL);
     let mut was_damaged = false;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tasks::next_period(CHECK_INTERVAL).await;
         let is_damaged = node.store.has_known_damage();
         node.metrics.store_damaged.set(is_damaged.into());
         // Most repairs take less time than a change of the leader is worth.

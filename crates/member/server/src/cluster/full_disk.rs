@@ -42,7 +42,7 @@ pub async fn raise_alarm_in_time(node: Node, client: MemberClient) {
             raise_alarm(&node, space).await;
         }
         // There is no need to ask the others often: each of them asks as soon as its own disk is full.
-        tokio::time::sleep(if is_full { INTERVAL_MAX } else { interval(space) }).await;
+        tasks::next_period(if is_full { INTERVAL_MAX } else { interval(space) }).await;
     }
 }
 

@@ -24,7 +24,7 @@ const GO_LEADER_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn promote_when_ready(node: Node, client: MemberClient) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tasks::next_period(INTERVAL).await;
         let replicated = node.status.replicated();
         let mut learners = replicated
             .membership

@@ -38,7 +38,7 @@ pub async fn clear_when_all_have_room(node: Node, client: MemberClient) {
     let mut reported = Vec::new();
     let mut lacked_disk_space = false;
     loop {
-        tokio::time::sleep(interval).await;
+        tasks::next_period(interval).await;
         let raft = node.status.raft();
         let alarms = node.alarms();
         // Members of 3.5 forget alarm CORRUPT when NOSPACE is cleared.

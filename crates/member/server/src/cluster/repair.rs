@@ -17,7 +17,7 @@ use super::member_client::MemberClient;
 use crate::node::Node;
 
 /// Interval at which to look for known damage. An entry that needs a damaged value waits this long.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The pause between two attempts for one segment doubles up to this limit. Each reads the segment.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -37,7 +37,7 @@ struct Attempts {
 pub async fn run(node: Node, client: MemberClient) {
     let mut files: HashMap<PathBuf, Attempts> = HashMap::new();
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tasks::next_period(CHECK_INTERVAL).await;
         let damaged = node.store.damaged_files();
         files.retain(|path, _| damaged.contains(path));
         for path in damaged {

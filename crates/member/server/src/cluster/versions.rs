@@ -119,7 +119,7 @@ pub async fn end_downgrade(node: Node, client: MemberClient) {
         return;
     }
     loop {
-        tokio::time::sleep(interval).await;
+        tasks::next_period(interval).await;
         let versions = node.status.replicated().versions.clone();
         if !node.status.raft().leads || !versions.downgrade().enabled {
             continue;

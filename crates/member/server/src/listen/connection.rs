@@ -298,7 +298,7 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
         let (router, stopping) = (self.router.clone(), self.stopping.clone());
         let (port, security) = (self.port, self.security.clone());
         let client_loads = (port == Port::Client).then(|| self.client_loads.clone());
-        self.runtimes.spawn_connection(async move {
+        let connection = async move {
             let mut guard = ConnectionGuard {
                 _permits: Arc::new(permits),
                 stopping,
@@ -347,7 +347,12 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
                 Ok(Err(error)) => log_rejection(port, from, &error),
                 Err(_) => tracing::debug!("a TLS handshake took too long"),
             }
-        });
+        };
+        match port {
+            // Raft writes short messages to their streams itself.
+            Port::Peer => self.runtimes.spawn(tasks::eager(Box::pin(connection))),
+            _ => self.runtimes.spawn_connection(connection),
+        }
     }
 }
 

@@ -43,9 +43,9 @@ const SLICES: usize = 128;
 /// Without this limit, responses could wait for as long as new requests arrive.
 const ROUNDS_MAX: usize = 4;
 
-/// A connection keeps the memory for its calls this long after the last request. A busy one often has no call for a
-/// moment.
-const SHRINK_DELAY: Duration = Duration::from_millis(100);
+/// A connection keeps the memory for its calls this long after the last request. With a shorter time, one that has a
+/// few requests a second would wake its thread once more for each.
+const SHRINK_DELAY: Duration = Duration::from_secs(2);
 
 /// Longer than any connection exists.
 const FAR_FUTURE: Duration = Duration::from_secs(365 * 24 * 3600);
