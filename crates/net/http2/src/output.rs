@@ -6,7 +6,7 @@ use std::io::IoSlice;
 use bytes::{Buf, Bytes};
 
 /// Data up to this size is copied into the buffer. Larger data is passed to the socket without a copy.
-const COPIED_BYTES_MAX: usize = 4096;
+const COPIED_BYTES_MAX: usize = 1024;
 
 /// Capacity that an empty buffer keeps, because an idle connection should need little memory.
 const KEPT_BYTES: usize = 4096;

@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use rustix::buffer::spare_capacity;
 use rustix::{
     fs::{FallocateFlags, FlockOperation},
     io::{Errno, ReadWriteFlags, retry_on_intr},
@@ -148,6 +149,19 @@ impl File for RealFile {
             }
         }
         Ok(filled)
+    }
+
+    fn read_to_vec_at(&self, len: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(len);
+        while bytes.len() < len {
+            let at = offset + bytes.len() as u64;
+            if retry_on_intr(|| rustix::io::pread(&self.file, spare_capacity(&mut bytes), at))? == 0 {
+                break;
+            }
+        }
+        // The capacity may be larger.
+        bytes.truncate(len);
+        Ok(bytes)
     }
 
     fn read_cached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<Option<usize>> {
@@ -306,6 +320,15 @@ mod tests {
         assert!((1..u64::MAX).contains(&RealDisk.free_bytes(dir.path())));
         assert_eq!(RealDisk.free_bytes(&dir.path().join("missing")), u64::MAX);
         assert_eq!(RealDisk.free_bytes(Path::new("/proc")), u64::MAX);
+    }
+
+    #[test]
+    fn read_to_vec_ends_at_its_length_or_with_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = RealDisk.create(&dir.path().join("f")).unwrap();
+        file.write_at(&[IoSlice::new(b"abcdef")], 0).unwrap();
+        assert_eq!(file.read_to_vec_at(3, 1).unwrap(), b"bcd");
+        assert_eq!(file.read_to_vec_at(9, 4).unwrap(), b"ef");
     }
 
     #[test]

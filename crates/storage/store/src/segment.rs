@@ -478,14 +478,20 @@ fn run_len(locations: &[RecordLocation]) -> usize {
 }
 
 fn read_range(from: &SegmentFile, range: Range<u64>, wait: Wait) -> Result<Bytes, ReadError> {
-    let mut buf = vec![0; (range.end - range.start) as usize];
+    let len = (range.end - range.start) as usize;
     let read = match wait {
-        Wait::Yes => from.file.read_at(&mut buf, range.start).map(Some),
-        Wait::No => from.file.read_cached_at(&mut buf, range.start),
+        Wait::Yes => from.file.read_to_vec_at(len, range.start),
+        Wait::No => {
+            let mut buf = vec![0; len];
+            from.file.read_cached_at(&mut buf, range.start).map(|read| {
+                buf.truncate(read.unwrap_or(0));
+                buf
+            })
+        }
     };
     let damaged = |what: String| from.damaged(range.start, what);
     match (read, wait) {
-        (Ok(Some(n)), _) if n == buf.len() => Ok(buf.into()),
+        (Ok(buf), _) if buf.len() == len => Ok(buf.into()),
         (Ok(_), Wait::No) => Err(ReadError::WouldBlock),
         (Ok(_), Wait::Yes) => Err(damaged("the file ends inside a record".into())),
         (Err(e), _) => Err(damaged(format!("it cannot be read: {e}"))),

@@ -14,8 +14,13 @@ pub const PREFIX_BYTES: usize = 5;
 /// at once.
 const PART_BYTES: usize = 64 << 10;
 
+/// A key-value of this size is a part by itself, and is not copied.
+const SHARED_BYTES_MIN: usize = 2 << 10;
+
 /// The number and the wire type of field `kvs` in a `RangeResponse`.
 const KVS_TAG: u8 = 2 << 3 | WireType::LengthDelimited as u8;
+/// The tag, and a length of 32 bits.
+const KV_HEAD_BYTES_MAX: usize = 6;
 
 pub fn prefix(length: usize) -> [u8; PREFIX_BYTES] {
     let [a, b, c, d] = (length as u32).to_be_bytes();
@@ -70,6 +75,7 @@ impl UnaryResponse for raw::RangeResponse {
         let parts = RangeParts {
             kvs: std::mem::take(&mut self.kvs).into_iter(),
             head,
+            shared: None,
             end: self.encode_to_vec(),
         };
         Ok((Box::new(parts), PREFIX_BYTES + length))
@@ -79,6 +85,8 @@ impl UnaryResponse for raw::RangeResponse {
 /// Encodes a range part by part.
 struct RangeParts {
     head: Vec<u8>,
+    /// The key-value whose tag and length ended the last part.
+    shared: Option<Bytes>,
     kvs: std::vec::IntoIter<Bytes>,
     end: Vec<u8>,
 }
@@ -87,14 +95,22 @@ impl Iterator for RangeParts {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
+        if let Some(kv) = self.shared.take() {
+            return Some(kv);
+        }
         let (count, length) = next_part(self.kvs.as_slice(), PART_BYTES - self.head.len());
-        let mut part = Vec::with_capacity(self.head.len() + length + self.end.len());
+        let mut part = Vec::with_capacity(self.head.len() + length + KV_HEAD_BYTES_MAX);
         part.append(&mut self.head);
         encode_kvs(&self.kvs.as_slice()[..count], &mut part);
         // Dropping one is an atomic operation, which would make the processor wait for each copy.
         self.kvs.by_ref().take(count).for_each(drop);
-        if self.kvs.len() == 0 {
-            part.append(&mut self.end);
+        match self.kvs.as_slice().first() {
+            Some(kv) if kv.len() >= SHARED_BYTES_MIN => {
+                encode_kv_head(kv, &mut part);
+                self.shared = self.kvs.next();
+            }
+            Some(_) => {}
+            None => part.append(&mut self.end),
         }
         (!part.is_empty()).then(|| part.into())
     }
@@ -107,12 +123,12 @@ fn take_header(range: &mut raw::RangeResponse) -> raw::RangeResponse {
     }
 }
 
-/// The number of key-values that fit into a part, but at least one, and their encoded length.
+/// The number of key-values that are copied into the next part, and their encoded length.
 fn next_part(kvs: &[Bytes], room: usize) -> (usize, usize) {
     let mut length = 0;
     for (count, kv) in kvs.iter().enumerate() {
         let with_next = length + 1 + encoded_len_varint(kv.len() as u64) + kv.len();
-        if with_next > room && count > 0 {
+        if with_next > room || kv.len() >= SHARED_BYTES_MIN {
             return (count, length);
         }
         length = with_next;
@@ -123,15 +139,19 @@ fn next_part(kvs: &[Bytes], room: usize) -> (usize, usize) {
 /// Prost would clone each one, and write its length through `BufMut`. Each of these takes as long as copying it.
 fn encode_kvs(kvs: &[Bytes], out: &mut Vec<u8>) {
     for kv in kvs {
-        out.push(KVS_TAG);
-        let mut length = kv.len();
-        while length >= 0x80 {
-            out.push(length as u8 | 0x80);
-            length >>= 7;
-        }
-        out.push(length as u8);
+        encode_kv_head(kv, out);
         out.extend_from_slice(kv);
     }
+}
+
+fn encode_kv_head(kv: &[u8], out: &mut Vec<u8>) {
+    out.push(KVS_TAG);
+    let mut length = kv.len();
+    while length >= 0x80 {
+        out.push(length as u8 | 0x80);
+        length >>= 7;
+    }
+    out.push(length as u8);
 }
 
 /// One of the messages in a stream of responses.
@@ -156,6 +176,26 @@ impl StreamedResponse for LeaseKeepAliveResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_values_of_a_range_are_not_copied() {
+        let large = Bytes::from(vec![b'v'; SHARED_BYTES_MIN]);
+        let kvs = [large.clone(), large.clone(), Bytes::from_static(b"small")];
+        let range = raw::RangeResponse {
+            kvs: kvs.into_iter().cycle().take(90).collect(),
+            ..Default::default()
+        };
+        let expected = range.clone().encode_whole();
+        let parts: Vec<_> = range.into_parts().ok().unwrap().0.collect();
+        assert_eq!(
+            parts
+                .iter()
+                .filter(|part| part.as_ptr() == large.as_ptr())
+                .count(),
+            60
+        );
+        assert!(parts.concat() == expected);
+    }
 
     #[test]
     fn ranges_are_encoded_as_by_prost_whole_and_in_parts() {

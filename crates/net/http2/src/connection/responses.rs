@@ -29,14 +29,20 @@ pub enum Trailers {
     Fields(Vec<Field>),
 }
 
-/// The parts of a large response.
+/// The parts of a large response. A frame may have several, and a part may span frames.
 pub type Parts = Box<dyn Iterator<Item = Bytes> + Send>;
 
 /// A part of a response that waits for a flow-control window or for the output.
 pub(super) enum Pending {
     Data(Bytes),
-    /// Data that is produced when it can be sent, and the number of its bytes that are still to come.
-    Parts(Parts, usize),
+    /// Data that is produced when it can be sent.
+    Parts {
+        /// The rest of the last part that was taken.
+        begun: Bytes,
+        parts: Parts,
+        /// Number of bytes in both.
+        length: usize,
+    },
     End(Option<Trailers>),
 }
 
@@ -44,23 +50,28 @@ impl Pending {
     pub fn data_len(&self) -> usize {
         match self {
             Pending::Data(data) => data.len(),
-            Pending::Parts(_, length) => *length,
+            Pending::Parts { length, .. } => *length,
             Pending::End(_) => 0,
         }
     }
-}
 
-/// If the first of the pending items consists of parts, puts the next one in front of it.
-fn take_part(pending: &mut VecDeque<Pending>) {
-    if let Some(Pending::Parts(parts, length)) = pending.front_mut() {
-        let part = parts
-            .find(|part| !part.is_empty())
-            .expect("the parts have the announced length");
-        *length -= part.len();
-        if *length == 0 {
-            pending.pop_front();
+    /// Moves the first `count` bytes of data to the output.
+    fn move_data(&mut self, mut count: usize, output: &mut Output) {
+        match self {
+            Pending::Data(data) => output.push(&data.split_to(count)),
+            Pending::Parts { begun, parts, length } => {
+                *length -= count;
+                while count > 0 {
+                    if begun.is_empty() {
+                        *begun = parts.next().expect("the parts have the announced length");
+                    }
+                    let piece = begun.split_to(count.min(begun.len()));
+                    count -= piece.len();
+                    output.push(&piece);
+                }
+            }
+            Pending::End(_) => {}
         }
-        pending.push_front(Pending::Data(part));
     }
 }
 
@@ -171,7 +182,8 @@ impl Connection {
             .filter(|stream| stream.is_sending && length > 0)
         {
             self.pending_bytes += length;
-            stream.pending.push_back(Pending::Parts(parts, length));
+            let begun = Bytes::new();
+            stream.pending.push_back(Pending::Parts { begun, parts, length });
             self.send_pending(id);
         }
     }
@@ -252,26 +264,22 @@ impl Connection {
                 self.blocked.insert(id);
                 return;
             }
-            let Pending::Data(data) = next else {
-                take_part(&mut stream.pending);
-                continue;
-            };
             let window = self.send_window.min(stream.send_window) as usize;
-            let piece = data.split_to(data.len().min(window).min(self.client_payload_max));
-            if data.is_empty() {
+            let length = next.data_len().min(window).min(self.client_payload_max);
+            self.output
+                .append(|out| out.extend_from_slice(&Head::bytes(length, kind::DATA, 0, id)));
+            next.move_data(length, &mut self.output);
+            if next.data_len() == 0 {
                 stream.pending.pop_front();
             }
-            stream.send_window -= piece.len() as i64;
-            self.send_window -= piece.len() as i64;
-            self.pending_bytes -= piece.len();
-            self.sent_bytes += piece.len();
+            stream.send_window -= length as i64;
+            self.send_window -= length as i64;
+            self.pending_bytes -= length;
+            self.sent_bytes += length;
             if let Some(stall) = &mut stream.stall {
-                stall.advance(piece.len());
+                stall.advance(length);
             }
-            self.budget.responded(piece.len());
-            self.output
-                .append(|out| out.extend_from_slice(&Head::bytes(piece.len(), kind::DATA, 0, id)));
-            self.output.push(&piece);
+            self.budget.responded(length);
             frames += 1;
         }
     }
