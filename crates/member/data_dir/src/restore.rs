@@ -112,6 +112,28 @@ pub fn check(restore: &Restore) -> Result<(), RestoreError> {
 
 /// Creates the directory. If that fails, removes what was created.
 pub fn restore(restore: &Restore, report: Report<'_>) -> Result<(), RestoreError> {
+    restore_with(restore, |db, new_cluster| {
+        if !restore.skip_hash_check && !check_hash(&RealDisk, &restore.backup, report)? {
+            return Err(RestoreError::HashMissing);
+        }
+        let written = |done, total| report("writing", done, total);
+        let change = Change::NewCluster(new_cluster);
+        Ok(snapshot_db::rewrite(
+            &RealDisk,
+            &restore.backup,
+            db,
+            &change,
+            written,
+        )?)
+    })
+}
+
+/// Like [`restore`], but `write_db` creates the database at the path that it gets, atomically and durably. The name of the
+/// backup is only logged.
+pub fn restore_with<E: From<RestoreError>>(
+    restore: &Restore,
+    write_db: impl FnOnce(&Path, NewCluster<'_>) -> Result<(), E>,
+) -> Result<(), E> {
     check(restore)?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let member = restore.data_dir.join("member");
@@ -128,24 +150,20 @@ pub fn restore(restore: &Restore, report: Report<'_>) -> Result<(), RestoreError
     // The log may be in one of the directories that were just created.
     let new_log = (!member.starts_with(&wal_dir)).then(|| NewDir::create(&wal_dir));
     let new_log = new_log.transpose().map_err(error_at(&wal_dir))?;
-    create(&disk, restore, [&member, &wal_dir], report)?;
+    create(&disk, restore, [&member, &wal_dir], write_db)?;
     new_log.into_iter().chain([new_member]).for_each(NewDir::keep);
     Ok(())
 }
 
 /// Fills the two directories, which are empty.
-fn create(
+fn create<E: From<RestoreError>>(
     disk: &Arc<dyn Disk>,
     restore: &Restore,
     [member, wal_dir]: [&Path; 2],
-    report: Report<'_>,
-) -> Result<(), RestoreError> {
+    write_db: impl FnOnce(&Path, NewCluster<'_>) -> Result<(), E>,
+) -> Result<(), E> {
     let snap_dir = member.join("snap");
-    // If this fails, it fails before the check of a large file, which takes long.
     disk.create_dir_all(&snap_dir).map_err(error_at(&snap_dir))?;
-    if !restore.skip_hash_check && !check_hash(&**disk, &restore.backup, report)? {
-        return Err(RestoreError::HashMissing);
-    }
     let bootstrap = Bootstrap::of_new_cluster(&restore.name, &restore.initial_cluster, &restore.token);
     let new_cluster = NewCluster {
         members: &bootstrap.members,
@@ -155,10 +173,7 @@ fn create(
             .bump_revision
             .map(|bump| i64::try_from(bump).unwrap_or(i64::MAX)),
     };
-    let change = Change::NewCluster(new_cluster.clone());
-    let db = snap_dir.join("db");
-    let written = |done, total| report("writing", done, total);
-    snapshot_db::rewrite(&**disk, &restore.backup, &db, &change, written)?;
+    write_db(&snap_dir.join("db"), new_cluster.clone())?;
     let metadata = Metadata {
         node_id: bootstrap.id.0,
         cluster_id: bootstrap.cluster_id.0,

@@ -9,10 +9,11 @@ use std::iter::from_fn;
 use bytes::Bytes;
 use mvcc::{BUMP_ROW, Change, ReadError, Table};
 use sha2::{Digest, Sha256};
-use store::{ChangeSize, Snapshot};
+use store::{ChangeSize, Snapshot, Tables};
 use types::Revision;
 
 use crate::conf_state;
+use crate::rewrite::{self, NewCluster};
 use crate::{
     AUTH_REVISION, CONF_STATE, CONSISTENT_INDEX, FINISHED_COMPACT, KEY_BUCKET, SCHEDULED_COMPACT, TERM,
 };
@@ -26,37 +27,37 @@ const FIRST_AUTH_REVISION: [u8; 8] = 1u64.to_be_bytes();
 /// The buckets of a snapshot, in the order of the file.
 struct Buckets {
     tables: BTreeMap<&'static str, BTreeMap<Bytes, Bytes>>,
+    /// A last row of bucket `key`, which skips revisions.
+    bump: Option<Revision>,
 }
 
 impl Buckets {
     /// `finished`: the compact revision up to which obsolete changes are removed.
-    fn new(snapshot: &Snapshot, finished: i64) -> Self {
-        let mut tables: BTreeMap<_, _> = Table::ALL
-            .iter()
-            .map(|table| {
-                (
-                    table.name(),
-                    snapshot.tables().get(table).cloned().unwrap_or_default(),
-                )
-            })
-            .collect();
-        let rows = tables.entry(Table::Meta.name()).or_default();
+    fn new(snapshot: &Snapshot, finished: i64, change: &rewrite::Change<'_>) -> Self {
+        let mut tables = Tables::clone(snapshot.tables());
+        let rows = tables.entry(Table::Meta).or_default();
         rows.remove(BUMP_ROW);
         rows.extend(meta(snapshot, finished));
         // A Go member that receives this file while it is running reads a missing row as 0, and would count
         // from there.
-        let auth = tables.entry(Table::Auth.name()).or_default();
+        let auth = tables.entry(Table::Auth).or_default();
         auth.entry(AUTH_REVISION.into())
             .or_insert(Bytes::from_static(&FIRST_AUTH_REVISION));
+        let bump = rewrite::apply(change, &mut tables, snapshot.commit().revision);
+        let named = |table: &Table| (table.name(), tables.remove(table).unwrap_or_default());
+        let mut tables: BTreeMap<_, _> = Table::ALL.iter().map(named).collect();
         tables.insert(KEY_BUCKET, BTreeMap::new());
-        Buckets { tables }
+        Buckets { tables, bump }
     }
 
     fn plan(&self, snapshot: &Snapshot) -> bbolt::Plan {
         let mut plan = bbolt::Plan::new();
         for (name, rows) in &self.tables {
             match *name {
-                KEY_BUCKET => plan.bucket(name, key_sizes(snapshot)),
+                KEY_BUCKET => {
+                    let bump = self.bump.map(|_| (key_len(false), 0));
+                    plan.bucket(name, key_sizes(snapshot).chain(bump));
+                }
                 _ => plan.bucket(name, rows.iter().map(|(key, value)| (key.len(), value.len()))),
             }
         }
@@ -150,7 +151,17 @@ pub struct Export {
 impl Export {
     /// Plans the file. `finished`: the compact revision up to which obsolete changes are removed.
     pub fn new(snapshot: Snapshot, finished: i64) -> Self {
-        let buckets = Buckets::new(&snapshot, finished);
+        Self::changed(snapshot, finished, &rewrite::Change::Nothing)
+    }
+
+    /// Plans the file from which a new cluster starts. No compaction of the snapshot may be unfinished.
+    pub fn for_new_cluster(snapshot: Snapshot, cluster: NewCluster<'_>) -> Self {
+        let finished = snapshot.commit().compact_revision;
+        Self::changed(snapshot, finished, &rewrite::Change::NewCluster(cluster))
+    }
+
+    fn changed(snapshot: Snapshot, finished: i64, change: &rewrite::Change<'_>) -> Self {
+        let buckets = Buckets::new(&snapshot, finished, change);
         let writer = bbolt::Writer::new(buckets.plan(&snapshot));
         Export {
             len: writer.file_len(),
@@ -197,6 +208,9 @@ impl Export {
                 if !flush(&mut pending, PIECE_BYTES, &mut send) {
                     return Ok(false);
                 }
+            }
+            if let Some(revision) = self.buckets.bump {
+                self.writer.put(&revision.to_bolt_key(), b"", &mut pending);
             }
         }
         self.writer.finish(&mut pending);
@@ -245,7 +259,7 @@ pub fn backup(
 /// content. This is the response to `Maintenance.Hash`.
 pub fn hash(snapshot: &Snapshot, finished: i64) -> Result<u32, ReadError> {
     const OF_ONE_MEMBER: [&[u8]; 3] = [CONSISTENT_INDEX.as_bytes(), TERM.as_bytes(), b"storageVersion"];
-    let buckets = Buckets::new(snapshot, finished);
+    let buckets = Buckets::new(snapshot, finished, &rewrite::Change::Nothing);
     let (mut crc, mut key) = (0, Vec::new());
     for (name, rows) in &buckets.tables {
         crc = crc32c::crc32c_append(crc, name.as_bytes());

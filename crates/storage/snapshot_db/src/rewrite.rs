@@ -58,7 +58,7 @@ pub fn rewrite(
     let source = Source::open(disk, from)?;
     let mut tables = source.tables()?;
     let last = last_revision(&source, &tables)?;
-    let bump = apply(change, &mut tables, last)?;
+    let bump = apply(change, &mut tables, last);
     let plan = plan(&source, &tables, bump)?;
     let tmp = disk::with_suffix(to, ".tmp");
     let failed = |error| ImportError::Write {
@@ -157,11 +157,11 @@ fn plan(source: &Source, tables: &Tables, bump: Option<Revision>) -> Result<bbol
 }
 
 /// Changes the small buckets. Returns the last revision that is skipped, if any is.
-fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Result<Option<Revision>, ImportError> {
+pub(crate) fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Option<Revision> {
     let meta = tables.entry(Table::Meta).or_default();
     let row = |text: &'static str| Bytes::from_static(text.as_bytes());
     match change {
-        Change::Nothing => Ok(None),
+        Change::Nothing => None,
         Change::StorageVersion(version) => {
             meta.remove(STORAGE_VERSION.as_bytes());
             meta.extend(
@@ -169,7 +169,7 @@ fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Result<Option<R
                     .clone()
                     .map(|version| (row(STORAGE_VERSION), version.into())),
             );
-            Ok(None)
+            None
         }
         Change::NewCluster(new_cluster) => {
             let voters = new_cluster.members.iter().map(|member| member.id.0);
@@ -194,7 +194,7 @@ fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Result<Option<R
                 (Bytes::from(format!("{:x}", member.id.0)), json.into())
             });
             tables.insert(Table::Members, rows.collect());
-            Ok(bump)
+            bump
         }
     }
 }

@@ -6,19 +6,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
-use archive::{Archive, Error, History, Restored, Span, Target};
-use data_dir::removal::NewDir;
+use archive::{Archive, Error, History, Span, Target};
+use bytes::Bytes;
+use data_dir::restore::{Restore, restore_with};
 use data_dir::{DataDir, Storage};
 use disk::{Disk, RealDisk, Unsynced};
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use snapshot_db::Export;
+use store::Snapshot;
 use tempfile::TempPath;
 use types::print::{self, Format};
 
 use crate::arguments::{ArchiveCommand, ArchiveRestore, ArchiveSource};
 use crate::database::scratch;
+use crate::owner::KeepOwner;
 use crate::progress::Progress;
-use crate::{Failure, create_data_dir, restore_request};
+use crate::{Failure, restore_request};
 
 /// As in `recover`: more revisions than the old cluster can have created after the restored one.
 const BUMP_DEFAULT: u64 = 1_000_000_000;
@@ -84,8 +88,14 @@ fn restore(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
 
     let created = flags.output.clone().unwrap_or(dir.path);
     let scratch = scratch(&created.to_string_lossy())?;
-    request.backup = scratch.path().join("backup");
-    let revision = write_backup(&history, target, &request.backup, flags.output.is_some())?;
+    let mut progress = Interruptible::new()?;
+    let (snapshot, revision) = load(
+        &history,
+        target,
+        scratch.path(),
+        flags.output.is_none(),
+        &mut progress,
+    )?;
     let mut text = format!(
         "Restored revision {} of history {}",
         revision.revision, history.name
@@ -99,15 +109,20 @@ fn restore(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     };
     match &flags.output {
         Some(file) => {
-            let moved = TempPath::try_from_path(&request.backup)
+            let backup = scratch.path().join("backup");
+            let (compacted, id) = (snapshot.commit().compact_revision, history.name.id);
+            write_file(&backup, &mut progress, |send| {
+                snapshot_db::backup(snapshot, compacted, Some(id).filter(|id| *id != 0), send)
+            })?;
+            let moved = TempPath::try_from_path(backup)
                 .and_then(|backup| Ok(backup.persist_noclobber(file)?))
                 .and_then(|()| RealDisk.sync_dir(disk::parent(file)));
             moved.map_err(disk::error_at(file))?;
             text += &format!("Created the backup {}.\n", file.display());
         }
         None => {
-            request.skip_hash_check = true;
-            create_data_dir(&request)?;
+            request.backup = history.name.to_string().into();
+            create_data_dir(&request, snapshot, &mut progress)?;
             let first = revision.revision.saturating_add_unsigned(bump);
             text += &format!(
                 "Created {}. Revisions continue after {first}, and all before are compacted.\n",
@@ -124,69 +139,100 @@ fn restore(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     Ok(report(format, result, text))
 }
 
-/// Writes a moment as a database, beside a temporary store. One that `is_kept` has earlier revisions and a checksum, and is
-/// durable. A signal ends this with an error, so that the caller removes the files.
-fn write_backup(
+/// Shows the progress, and turns a signal into an error, so that the files are removed.
+struct Interruptible {
+    progress: Progress,
+    is_interrupted: Arc<AtomicBool>,
+}
+
+impl Interruptible {
+    fn new() -> std::io::Result<Self> {
+        let is_interrupted = Arc::new(AtomicBool::new(false));
+        for signal in [SIGINT, SIGTERM, SIGHUP] {
+            // A second signal ends the process at once.
+            signal_hook::flag::register_conditional_default(signal, is_interrupted.clone())?;
+            signal_hook::flag::register(signal, is_interrupted.clone())?;
+        }
+        Ok(Interruptible {
+            progress: Progress::default(),
+            is_interrupted,
+        })
+    }
+
+    fn update(&mut self, step: &'static str, done: u64, total: u64) -> Result<(), Error> {
+        self.progress.update(step, done, total);
+        match self.is_interrupted.load(Ordering::Relaxed) {
+            true => Err(Error::Interrupted),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Loads a moment into a temporary store below `scratch`.
+fn load(
     history: &History,
     target: Target,
-    path: &Path,
-    is_kept: bool,
-) -> Result<timeline::Mark, Failure> {
-    let is_interrupted = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM, SIGHUP] {
-        // A second signal ends the process at once.
-        signal_hook::flag::register_conditional_default(signal, is_interrupted.clone())?;
-        signal_hook::flag::register(signal, is_interrupted.clone())?;
-    }
-    let mut progress = Progress::default();
-    let mut report = |name, done, total| {
-        progress.update(name, done, total);
-        (!is_interrupted.load(Ordering::Relaxed))
-            .then_some(())
-            .ok_or(Error::Interrupted)
-    };
-    let store = NewDir::temporary(disk::parent(path), SystemTime::now()).map_err(disk::error_at(path))?;
+    scratch: &Path,
+    compacts: bool,
+    progress: &mut Interruptible,
+) -> Result<(Snapshot, timeline::Mark), Failure> {
+    let dir = scratch.join("store");
+    RealDisk.create_dir_all(&dir).map_err(disk::error_at(&dir))?;
     let restore = archive::Restore {
         target,
         disk: Arc::new(Unsynced(RealDisk)),
-        dir: store.path(),
-        compacts: !is_kept,
+        dir: &dir,
+        compacts,
     };
-    let Restored {
-        snapshot,
-        reached,
-        damage,
-    } = history.restore(&restore, &mut |done, total| report("reading", done, total))?;
-    for error in damage {
+    let restored = history.restore(&restore, &mut |done, total| {
+        progress.update("reading", done, total)
+    })?;
+    for error in restored.damage {
         eprintln!("Warning: {error}; an older base was used instead.");
     }
+    Ok((restored.snapshot, restored.reached))
+}
 
+fn create_data_dir(
+    request: &Restore,
+    snapshot: Snapshot,
+    progress: &mut Interruptible,
+) -> Result<(), Failure> {
+    let _owner = KeepOwner::of_empty(&DataDir::new(&request.data_dir, request.wal_dir.as_deref()));
+    restore_with(request, |db, new_cluster| {
+        let export = Export::for_new_cluster(snapshot, new_cluster);
+        let (unfinished, mut left) = (disk::with_suffix(db, ".tmp"), export.len());
+        write_file(&unfinished, progress, |send| {
+            let written = export.write(|piece| {
+                left -= piece.len() as u64;
+                send(left, piece)
+            });
+            written.map(drop)
+        })?;
+        let renamed = RealDisk.rename(&unfinished, db);
+        let renamed = renamed.and_then(|()| RealDisk.sync_dir(disk::parent(db)));
+        Ok(renamed.map_err(disk::error_at(db))?)
+    })
+}
+
+/// Creates a durable file. `export` sends its pieces, each with the number of bytes that follow it, until one is refused.
+fn write_file<E: std::error::Error>(
+    path: &Path,
+    progress: &mut Interruptible,
+    export: impl FnOnce(&mut dyn FnMut(u64, Bytes) -> bool) -> Result<(), E>,
+) -> Result<(), Failure> {
     let file = RealDisk.create(path).map_err(disk::error_at(path))?;
-    let (compacted, mut done, mut result) = (snapshot.commit().compact_revision, 0, Ok(()));
-    let mut write = |left: u64, piece: &[u8]| {
-        let written = file
-            .write_at(&[IoSlice::new(piece)], done)
-            .map_err(disk::error_at(path));
+    let (mut done, mut result) = (0, Ok(()));
+    export(&mut |left, piece| {
+        let written = file.write_at(&[IoSlice::new(&piece)], done);
         done += piece.len() as u64;
         result = written
-            .map_err(Failure::from)
-            .and_then(|()| Ok(report("exporting", done, done + left)?));
+            .map_err(|error| Failure::from(disk::error_at(path)(error)))
+            .and_then(|()| Ok(progress.update("writing", done, done + left)?));
         result.is_ok()
-    };
-    if is_kept {
-        let id = Some(history.name.id).filter(|id| *id != 0);
-        snapshot_db::backup(snapshot, compacted, id, |left, piece| write(left, &piece))?;
-        file.sync_data().map_err(disk::error_at(path))?;
-    } else {
-        let export = snapshot_db::Export::new(snapshot, compacted);
-        let mut left = export.len();
-        export.write(|piece| {
-            left -= piece.len() as u64;
-            write(left, &piece)
-        })?;
-    }
+    })?;
     result?;
-    Ok(reached)
+    Ok(file.sync_data().map_err(disk::error_at(path))?)
 }
 
 fn check_free(file: &Path) -> Result<(), Failure> {
