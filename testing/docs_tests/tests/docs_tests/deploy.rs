@@ -1,5 +1,7 @@
 //! Tests of the files of `deploy/`: each is read as its platform reads it, and its servers are started if possible.
 
+mod archive;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
@@ -49,7 +51,7 @@ const PLATFORMS: [Asked; 5] = [
     ),
 ];
 
-const PROCESSES: [Started; 8] = [
+const PROCESSES: [Started; 11] = [
     ("the_members_of_compose_make_a_cluster", &[], compose_runs),
     (
         "the_members_of_zeabur_make_a_cluster_with_a_password",
@@ -59,6 +61,21 @@ const PROCESSES: [Started; 8] = [
     ("the_pods_of_kubernetes_make_a_cluster", &[], pods_run),
     ("a_fourth_pod_joins_as_the_manifest_says", &[], a_fourth_pod_joins),
     ("the_static_pod_serves_with_certificates", &[], static_pod_runs),
+    (
+        "the_members_of_compose_fill_an_archive",
+        &[],
+        archive::compose_archives,
+    ),
+    (
+        "the_pods_of_kubernetes_fill_an_archive",
+        &[],
+        archive::pods_archive,
+    ),
+    (
+        "the_members_of_zeabur_fill_an_archive",
+        &[],
+        archive::zeabur_archives,
+    ),
     ("the_procfile_makes_a_cluster", &[], procfile_runs),
     (
         "the_packages_settings_make_a_server_that_tells_systemd",
@@ -555,6 +572,7 @@ fn variables() -> Told {
     let mut files = vec!["deploy/systemd/etcd.env", "deploy/systemd/etcd.service"];
     files.extend([
         "deploy/compose/docker-compose.yml",
+        "deploy/compose/archive.yml",
         "deploy/kubernetes/statefulset.yaml",
     ]);
     files.extend([

@@ -101,6 +101,31 @@ fn restored_cluster_adds_a_history_beside_its_origin() {
 }
 
 #[test]
+fn newest_of_three_histories_is_no_default_while_the_oldest_goes_on() {
+    let (_, archive) = new_archive();
+    let mut nodes = vec![Node::start(&archive)];
+    for id in [8, 9] {
+        let last = nodes.last_mut().unwrap();
+        last.put("key", "value");
+        last.wait(2);
+        let snapshot = restore_snapshot(&last.history(), Target::Latest).unwrap();
+        let mut node = Node::new(&archive, 1);
+        (node.history_id, node.secs) = (Some(id), last.secs);
+        for (key, value) in &snapshot.tables()[&Table::Meta] {
+            node.head.table_put(Table::Meta, key, value);
+        }
+        node.put("key", "restored");
+        node.wait(2);
+        nodes.push(node);
+    }
+    assert_eq!(archive.history(None).unwrap().name.generation, 3);
+    nodes[0].wait(20);
+    nodes[0].put("key", "alive");
+    nodes[0].wait(1);
+    assert!(matches!(archive.history(None), Err(Error::Ambiguous { .. })));
+}
+
+#[test]
 fn cluster_that_has_lost_its_last_entries_adds_a_history() {
     let (_, archive) = new_archive();
     let (mut lost, mut forced) = (Node::start(&archive), Node::new(&archive, 2));
