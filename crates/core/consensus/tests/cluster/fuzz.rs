@@ -207,7 +207,7 @@ fn fuzzed_messages_never_end_the_process() {
     let mut taken = BTreeMap::<i32, u32>::new();
     let mut as_leader = 0;
 
-    for seed in 0..12 {
+    for seed in 0..60 {
         let mut rng = Rng(seed);
         let mut target = Target::new([1, 3][seed as usize % 2], seed);
         for _ in 0..3000 {

@@ -1,7 +1,5 @@
 //! Sends responses, as far as the flow-control windows and the output allow it.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 
 use super::Connection;

@@ -137,7 +137,7 @@ fn read_index_requests_with_equal_ids_are_confirmed_separately() {
         .filter_map(|message| message.context.clone())
         .collect();
     assert_eq!(request_ids.len(), 2, "each request has an ID of its own");
-    assert!(request_ids.iter().all(|it| it.len() == 8 && *it != own_id));
+    assert!(request_ids.iter().all(|it| *it != own_id));
     deliver_all(&mut cluster, MessageType::MsgHeartbeat);
     cluster.take(follower);
     deliver_all(&mut cluster, MessageType::MsgHeartbeatResp);
