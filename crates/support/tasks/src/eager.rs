@@ -84,7 +84,7 @@ impl Drop for Owner {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::{Receiver, TryRecvError, channel};
+    use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
     use tokio::runtime::{Builder, Runtime};
     use tokio::task::{JoinHandle, yield_now};
@@ -94,7 +94,7 @@ mod tests {
     /// Starts work that ends with its third poll. It sends its waker in each.
     fn start() -> (Runtime, JoinHandle<()>, Receiver<Waker>) {
         let runtime = Builder::new_current_thread().build().unwrap();
-        let ((sender, wakers), mut polls) = (channel(), 0);
+        let ((sender, wakers), mut polls) = (sync_channel(1), 0);
         let task = runtime.spawn(eager(Box::pin(poll_fn(move |context| {
             assert!(Handle::try_current().is_ok());
             sender.send(context.waker().clone()).unwrap();

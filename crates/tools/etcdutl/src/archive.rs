@@ -114,10 +114,7 @@ fn restore(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
             write_file(&backup, &mut progress, |send| {
                 snapshot_db::backup(snapshot, compacted, Some(id).filter(|id| *id != 0), send)
             })?;
-            let moved = TempPath::try_from_path(backup)
-                .and_then(|backup| Ok(backup.persist_noclobber(file)?))
-                .and_then(|()| RealDisk.sync_dir(disk::parent(file)));
-            moved.map_err(disk::error_at(file))?;
+            persist(backup, file)?;
             text += &format!("Created the backup {}.\n", file.display());
         }
         None => {
@@ -209,10 +206,16 @@ fn create_data_dir(
             });
             written.map(drop)
         })?;
-        let renamed = RealDisk.rename(&unfinished, db);
-        let renamed = renamed.and_then(|()| RealDisk.sync_dir(disk::parent(db)));
-        Ok(renamed.map_err(disk::error_at(db))?)
+        persist(unfinished, db)
     })
+}
+
+/// Gives a complete file its name, durably. Fails if that name is taken.
+fn persist(file: PathBuf, name: &Path) -> Result<(), Failure> {
+    let moved = TempPath::try_from_path(file)
+        .and_then(|file| Ok(file.persist_noclobber(name)?))
+        .and_then(|()| RealDisk.sync_dir(disk::parent(name)));
+    Ok(moved.map_err(disk::error_at(name))?)
 }
 
 /// Creates a durable file. `export` sends its pieces, each with the number of bytes that follow it, until one is refused.

@@ -818,6 +818,8 @@ fn lone_leader_with_a_hanging_disk_keeps_its_leadership() {
 #[test]
 fn stall_is_reported_while_the_own_disk_hangs() {
     let (mut cluster, leader) = Cluster::with_leader(1, 0);
+    // This writes the last commit index.
+    cluster.tick();
     cluster.at(leader).disk_stopped = true;
     cluster.ticks(100);
     assert_eq!(cluster.at(leader).last_status.stall, None, "nothing is written");
