@@ -304,11 +304,11 @@ fn masked(line: &str, names: &IdNames) -> String {
     });
     /// Durations. The TTL of a lease has no fraction and no blank before its unit, so it does not match.
     static TIMES: LazyLock<Regex> =
-        LazyLock::new(|| pattern(r"\b[0-9.]+(?:ns|µs|ms)|\btook:? (?:= )?[0-9.]+s"));
+        LazyLock::new(|| pattern(r"\b[0-9.]+(?:ns|µs|ms)|\b(took:? (?:= )?)[0-9.]+s"));
     /// The remaining TTL of a lease of 100 seconds.
     static REMAINING: LazyLock<Regex> = LazyLock::new(|| pattern(r#"(remaining\(|"ttl":|"TTL" : )([0-9]+)"#));
     let mut line = FIELDS.replace_all(line, "${1}+").into_owned();
-    line = TIMES.replace_all(&line, "TIME").into_owned();
+    line = TIMES.replace_all(&line, "${1}TIME").into_owned();
     line = REMAINING
         .replace_all(&line, |captures: &Captures<'_>| match captures[2].parse() {
             Ok(90..=100) => format!("{}fresh", &captures[1]),

@@ -145,7 +145,9 @@ async fn disks_fill_in_turn(tools: &Tools, third: &Path) -> Result<(), TrialErro
     let fill = async |number| {
         let disk = disks.of(cluster.server(number))?;
         wait_for_prepared_log_file(&disk).await?;
-        disk.leave_free(24 * MIB).map(|()| disk)
+        // This can take a second, and the relays between the members run on this thread.
+        let filled = tokio::task::spawn_blocking(move || disk.leave_free(24 * MIB).map(|()| disk));
+        filled.await.map_err(text)?
     };
 
     fill(1).await?;
