@@ -12,8 +12,8 @@ use store::{Store, SyncError};
 use super::Failure;
 use metrics::Metrics;
 
-/// How long an applied batch waits for more batches before the sync. It limits how much is replayed after a
-/// crash. Nothing is lost.
+/// Maximum delay between applying a batch and syncing the store. After a crash, unsynced batches are replayed from the
+/// raft log.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// With this many unsynced bytes, the sync starts without waiting for more.
 const SYNC_BYTES: u64 = 4 << 20;
