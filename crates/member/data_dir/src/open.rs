@@ -114,13 +114,18 @@ impl Storage {
         bootstrap: Option<&Bootstrap>,
         now: SystemTime,
     ) -> Result<Storage, StorageError> {
+        let pinned = Arc::new(Pinned::new(disk));
         if let Some(bootstrap) = bootstrap {
+            let disk: Arc<dyn Disk> = pinned.clone();
             Self::check_no_data(&disk, dir)?;
-            create_member_dir(&*disk, dir)?;
+            create_pinned(&pinned, &dir.member())?;
+            create_pinned(&pinned, &dir.wal())?;
+            // What was pinned may have arrived since the first check.
+            Self::check_no_data(&disk, dir)?;
             removal::clear_for_new_log(&*disk, dir, now)?;
             create_log(&disk, &dir.wal(), bootstrap, options.of_log())?;
         }
-        let (mut storage, _) = Self::open_existing(disk, dir, &options, now)?;
+        let (mut storage, _) = Self::open_pinned(&pinned, dir, &options, now)?;
         if options.force_new_cluster {
             storage.force_new_cluster()?;
         }
@@ -134,8 +139,19 @@ impl Storage {
         options: &Options,
         now: SystemTime,
     ) -> Result<(Storage, Option<PathBuf>), StorageError> {
-        let pinned = Arc::new(Pinned::new(disk));
-        let pin = |dir: PathBuf| pinned.pin(&dir).map_err(StorageError::at(&dir));
+        Self::open_pinned(&Arc::new(Pinned::new(disk)), dir, options, now)
+    }
+
+    fn open_pinned(
+        pinned: &Arc<Pinned>,
+        dir: &DataDir,
+        options: &Options,
+        now: SystemTime,
+    ) -> Result<(Storage, Option<PathBuf>), StorageError> {
+        // Before they are read, so that the plan is carried out on the files that it was made for.
+        for path in [dir.member(), dir.wal(), dir.store()] {
+            pinned.pin(&path).map_err(StorageError::at(&path))?;
+        }
         let disk: Arc<dyn Disk> = pinned.clone();
         let survey = Survey::of(&disk, dir, options)?;
         let plan = survey.plan(dir)?;
@@ -145,7 +161,6 @@ impl Storage {
             mut store,
         } = survey;
         let log = log.ok_or_else(|| StorageError::LogVanished(dir.wal()))?;
-        pin(dir.wal())?;
         for kept in removal::list_set_aside(&*disk, dir) {
             tracing::warn!(
                 path = %kept.path.display(),
@@ -157,6 +172,7 @@ impl Storage {
         removal::discard_fetched(&*disk, dir)?;
         if plan == Plan::ImportDatabase {
             drop(store.take());
+            pinned.unpin(&dir.store());
             if exists(&*disk, &dir.store())? {
                 removal::set_aside(
                     &*disk,
@@ -172,6 +188,8 @@ impl Storage {
         if let Some(store) = store.as_ref().filter(|it| it.commit().applied_index >= start) {
             removal::set_segments_aside(&*disk, dir, &store.unlisted_segments()?, now)?;
         }
+        create_pinned(pinned, &dir.member())?;
+        create_pinned(pinned, &dir.store())?;
         let snaps = open_snapshots(&disk, dir, &log)?;
         let (wal, replay) = log.wal.open(options.of_log())?;
         if let Some(repaired) = &replay.repaired {
@@ -184,7 +202,6 @@ impl Storage {
         }
         let received = Arc::new(Received::new(disk.clone(), &dir.store()));
         let (store, recovered) = open_store(&disk, dir, options, store, &log.snapshot, &received)?;
-        pin(dir.store())?;
         if facts
             .store
             .iter()
@@ -238,16 +255,19 @@ impl Storage {
     }
 }
 
-fn create_member_dir(disk: &dyn Disk, dir: &DataDir) -> Result<(), StorageError> {
-    let created = disk
-        .create_dir_all(&dir.member())
-        .and_then(|()| disk.sync_dir(&dir.path));
-    created.map_err(StorageError::at(&dir.member()))
+/// Creates a directory if it is missing, makes its name durable, and pins it.
+fn create_pinned(disk: &Pinned, dir: &Path) -> Result<(), StorageError> {
+    let create = || {
+        disk.create_dir_all(dir)?;
+        // Also if it existed: a process that was killed may have created it.
+        disk.sync_dir(disk::parent(dir))?;
+        disk.pin(dir)
+    };
+    create().map_err(StorageError::at(dir))
 }
 
 /// Opens the directory of snapshot files, and renames those that are damaged.
 fn open_snapshots(disk: &Arc<dyn Disk>, dir: &DataDir, log: &ReadLog) -> Result<SnapDir, StorageError> {
-    create_member_dir(&**disk, dir)?;
     let snaps = SnapDir::open(disk.clone(), &dir.snapshots()).map_err(StorageError::Snapshots)?;
     let loaded = snaps
         .load_newest(&log.recorded)
@@ -337,8 +357,6 @@ fn create_log(
     bootstrap: &Bootstrap,
     options: wal::Options,
 ) -> Result<(), StorageError> {
-    disk.create_dir_all(disk::parent(dir))
-        .map_err(StorageError::at(dir))?;
     let metadata = etcdserverpb::Metadata {
         node_id: bootstrap.id.0,
         cluster_id: bootstrap.cluster_id.0,

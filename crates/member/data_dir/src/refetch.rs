@@ -72,8 +72,10 @@ impl Refetch {
     pub fn of(disk: Arc<dyn Disk>, dir: &DataDir) -> Result<Option<Refetch>, StorageError> {
         let pinned = Arc::new(Pinned::new(disk));
         let disk: Arc<dyn Disk> = pinned.clone();
+        for path in [dir.member(), dir.wal()] {
+            pinned.pin(&path).map_err(StorageError::at(&path))?;
+        }
         let log = ReadLog::of(&disk, dir)?;
-        pinned.pin(&dir.wal()).map_err(StorageError::at(&dir.wal()))?;
         let has_database = exists(&*disk, &dir.database())?;
         let has_store = exists(&*disk, &dir.store())? || exists(&*disk, &dir.fetched_store())?;
         let history = HistoryFiles::new(disk.clone(), dir).of_both();

@@ -361,13 +361,13 @@ fn free_name(disk: &dyn Disk, prefix: &Path, now: SystemTime) -> io::Result<Path
 
 /// Renames a file or directory durably. Fails instead of replacing another one.
 pub(crate) fn move_to_free_name(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StorageError> {
-    if exists(disk, to)? {
-        return Err(StorageError::at(to)(io::ErrorKind::AlreadyExists.into()));
-    }
     let renamed = disk
-        .rename(from, to)
+        .rename_new(from, to)
         .and_then(|()| disk.sync_dir(disk::parent(from)));
-    renamed.map_err(StorageError::at(from))
+    renamed.map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => StorageError::at(to)(error),
+        _ => StorageError::at(from)(error),
+    })
 }
 
 /// The bytes of a file, or of all files in a directory.
@@ -406,6 +406,7 @@ mod tests {
             "remove_dir",
             "remove_file(",
             "rename(",
+            "rename_new(",
             "disk.remove(",
             "Disk.remove(",
         ];

@@ -50,6 +50,8 @@ pub struct Inode {
 pub trait Disk: Send + Sync {
     /// Creates an empty file, or empties an existing one, and opens it for reading and writing.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
+    /// Like [`create`](Self::create), but fails with [`io::ErrorKind::AlreadyExists`] if the path exists.
+    fn create_new(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     /// Opens an existing file for reading only: it may belong to another user, or be on a read-only file
     /// system.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
@@ -65,6 +67,8 @@ pub trait Disk: Send + Sync {
     fn inode(&self, path: &Path) -> io::Result<Inode>;
     /// Renames a file or directory atomically. Replaces an existing file or empty directory.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Like [`rename`](Self::rename), but fails with [`io::ErrorKind::AlreadyExists`] if `to` exists.
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file. Open handles can still use it.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and everything in it.

@@ -2,7 +2,11 @@
 //!
 //! A process writes to its open files, but creates, renames and removes them by path. If an operator mounts a volume
 //! over a directory, or moves another directory into its place, these paths lead to other files with the same names.
+//!
+//! That can happen between the check and the call that follows it. So a file is checked again when it is open, before its
+//! content is changed, and callers use [`Disk::rename_new`] unless they mean to replace a file.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +18,7 @@ use crate::{Disk, File, Inode, error_at};
 /// Forwards everything to another disk, as long as the pinned paths lead to the directories that they led to.
 pub struct Pinned {
     disk: Arc<dyn Disk>,
-    pins: Mutex<Vec<(PathBuf, Inode)>>,
+    pins: Mutex<BTreeMap<PathBuf, Inode>>,
 }
 
 impl Pinned {
@@ -25,11 +29,21 @@ impl Pinned {
         }
     }
 
-    /// Pins a directory. A file in it must stay open, or the file system may give its inode to another one.
+    /// Pins a directory if it exists. A file in it must stay open, or the file system may give its inode to another one.
     pub fn pin(&self, dir: &Path) -> io::Result<()> {
-        let inode = self.disk.inode(dir)?;
-        self.pins.lock().push((dir.to_owned(), inode));
+        match self.disk.inode(dir) {
+            Ok(inode) => {
+                self.pins.lock().entry(dir.to_owned()).or_insert(inode);
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
         Ok(())
+    }
+
+    /// Allows that a directory is replaced.
+    pub fn unpin(&self, dir: &Path) {
+        self.pins.lock().remove(dir);
     }
 
     fn checked(&self) -> io::Result<&dyn Disk> {
@@ -48,7 +62,19 @@ impl Pinned {
 
 impl Disk for Pinned {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.checked()?.create(path)
+        match self.create_new(path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                let file = self.open_writable(path)?;
+                file.set_len(0)?;
+                Ok(file)
+            }
+            created => created,
+        }
+    }
+
+    fn create_new(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let file = self.checked()?.create_new(path)?;
+        self.checked().map(|_| file)
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -56,7 +82,8 @@ impl Disk for Pinned {
     }
 
     fn open_writable(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.checked()?.open_writable(path)
+        let file = self.disk.open_writable(path)?;
+        self.checked().map(|_| file)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -77,6 +104,10 @@ impl Disk for Pinned {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.checked()?.rename(from, to)
+    }
+
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.checked()?.rename_new(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

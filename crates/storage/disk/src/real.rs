@@ -10,7 +10,7 @@ use std::{
 
 use rustix::buffer::spare_capacity;
 use rustix::{
-    fs::{FallocateFlags, FlockOperation},
+    fs::{CWD, FallocateFlags, FlockOperation, RenameFlags},
     io::{Errno, ReadWriteFlags, retry_on_intr},
 };
 
@@ -31,16 +31,21 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
+fn for_writing() -> fs::OpenOptions {
+    let mut options = fs::OpenOptions::new();
+    options.read(true).write(true).mode(FILE_MODE);
+    options
+}
+
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let mut options = fs::OpenOptions::new();
-        let options = options
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(FILE_MODE);
-        Ok(Arc::new(RealFile::writable(options.open(path)?)))
+        let file = for_writing().create(true).truncate(true).open(path)?;
+        Ok(Arc::new(RealFile::writable(file)))
+    }
+
+    fn create_new(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let file = for_writing().create_new(true).open(path)?;
+        Ok(Arc::new(RealFile::writable(file)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -52,8 +57,7 @@ impl Disk for RealDisk {
     }
 
     fn open_writable(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
-        Ok(Arc::new(RealFile::writable(file)))
+        Ok(Arc::new(RealFile::writable(for_writing().open(path)?)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -82,6 +86,17 @@ impl Disk for RealDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
+    }
+
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+            // As on NFS.
+            Err(error) if is_unsupported(error) => match self.exists(to)? {
+                true => Err(io::ErrorKind::AlreadyExists.into()),
+                false => self.rename(from, to),
+            },
+            renamed => Ok(renamed?),
+        }
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -312,6 +327,20 @@ mod tests {
             file.read_exact_at(&mut past_the_end, expect.len() as u64 - 1)
                 .is_err()
         );
+    }
+
+    #[test]
+    fn create_new_and_rename_new_replace_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let [a, b, c] = ["a", "b", "c"].map(|name| dir.path().join(name));
+        fs::write(&a, "data").unwrap();
+        RealDisk.create_new(&b).unwrap();
+        for refused in [RealDisk.create_new(&a).map(drop), RealDisk.rename_new(&b, &a)] {
+            assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        }
+        RealDisk.rename_new(&a, &c).unwrap();
+        assert_eq!(fs::read(&c).unwrap(), b"data");
+        assert_eq!(RealDisk.list(dir.path()).unwrap(), ["b", "c"]);
     }
 
     #[test]

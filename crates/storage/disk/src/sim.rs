@@ -39,7 +39,7 @@ use std::{
     sync::Arc,
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::content::{Change, Content, Survival};
 use crate::{Disk, File, Inode, SECTOR};
@@ -150,6 +150,8 @@ struct State {
     capacity: Option<u64>,
     cold: bool,
     denied: Option<PathBuf>,
+    /// The calls that precede it, and what another process does then.
+    interruption: Option<(u64, Box<dyn FnOnce() + Send>)>,
 }
 
 enum Node {
@@ -194,7 +196,23 @@ impl SimDisk {
             capacity: None,
             cold: false,
             denied: None,
+            interruption: None,
         })))
+    }
+
+    /// Runs `action` once, when `calls` calls with a path have returned and the next one begins.
+    pub fn interrupt_after(&self, calls: u64, action: impl FnOnce() + Send + 'static) {
+        self.0.lock().interruption = Some((calls, Box::new(action)));
+    }
+
+    /// Begins a call with a path.
+    fn enter(&self) -> MutexGuard<'_, State> {
+        let mut state = self.0.lock();
+        match state.interruption.take() {
+            Some((0, action)) => MutexGuard::unlocked(&mut state, action),
+            later => state.interruption = later.map(|(calls, action)| (calls - 1, action)),
+        }
+        state
     }
 
     /// The number of operations so far.
@@ -343,6 +361,56 @@ impl SimDisk {
 }
 
 impl State {
+    fn create(&mut self, disk: &SimDisk, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.check_access(path)?;
+        let powered = self.begin(|| Op::Create(path.into()))?;
+        let (dir, name) = self.parent_and_name(path)?;
+        let ino = match self.dir(dir)?.live.get(&name) {
+            Some(&ino) if self.is_dir(ino) => return Err(io::ErrorKind::IsADirectory.into()),
+            Some(&ino) => {
+                self.file(ino).set_len(0);
+                ino
+            }
+            None => {
+                let ino = self.new_node(Node::File(Content::default()));
+                self.change_name(None, Some((dir, name, ino)));
+                ino
+            }
+        };
+        if powered {
+            Ok(self.handle(disk, path, ino, Access::Write))
+        } else {
+            Err(no_power())
+        }
+    }
+
+    fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+        self.check_parent_access(from)?;
+        self.check_parent_access(to)?;
+        let powered = self.begin(|| Op::Rename {
+            from: from.into(),
+            to: to.into(),
+        })?;
+        let ino = self.resolve(from)?;
+        if let Ok(target) = self.resolve(to)
+            && let Node::Dir(target) = &self.nodes[target]
+            && !target.live.is_empty()
+        {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
+        let (from, (dir, name)) = (self.parent_and_name(from)?, self.parent_and_name(to)?);
+        self.change_name(Some(from), Some((dir, name, ino)));
+        if powered { Ok(()) } else { Err(no_power()) }
+    }
+
+    fn check_is_free(&self, path: &Path) -> io::Result<()> {
+        self.powered()?;
+        match self.resolve(path) {
+            Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),
+            Err(_) => Ok(()),
+        }
+    }
+
     /// Counts an operation. Returns `Ok(false)` if the power is lost during it.
     fn begin(&mut self, op: impl FnOnce() -> Op) -> io::Result<bool> {
         self.powered()?;
@@ -554,39 +622,25 @@ impl Disk for SimDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let mut state = self.0.lock();
-        state.check_access(path)?;
-        let powered = state.begin(|| Op::Create(path.into()))?;
-        let (dir, name) = state.parent_and_name(path)?;
-        let ino = match state.dir(dir)?.live.get(&name) {
-            Some(&ino) if state.is_dir(ino) => return Err(io::ErrorKind::IsADirectory.into()),
-            Some(&ino) => {
-                state.file(ino).set_len(0);
-                ino
-            }
-            None => {
-                let ino = state.new_node(Node::File(Content::default()));
-                state.change_name(None, Some((dir, name, ino)));
-                ino
-            }
-        };
-        if powered {
-            Ok(state.handle(self, path, ino, Access::Write))
-        } else {
-            Err(no_power())
-        }
+        self.enter().create(self, path)
+    }
+
+    fn create_new(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let mut state = self.enter();
+        state.check_is_free(path)?;
+        state.create(self, path)
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.0.lock().open(self, path, Access::Read)
+        self.enter().open(self, path, Access::Read)
     }
 
     fn open_writable(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.0.lock().open(self, path, Access::Write)
+        self.enter().open(self, path, Access::Write)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let state = self.0.lock();
+        let state = self.enter();
         state.powered()?;
         state.check_access(dir)?;
         Ok(state.dir(state.resolve(dir)?)?.live.keys().cloned().collect())
@@ -599,6 +653,7 @@ impl Disk for SimDisk {
             if self.exists(&path)? {
                 continue;
             }
+            // No interruption here: the check and the creation are one system call.
             let mut state = self.0.lock();
             let powered = state.begin(|| Op::CreateDir(path.clone()))?;
             let (dir, name) = state.parent_and_name(&path)?;
@@ -608,12 +663,12 @@ impl Disk for SimDisk {
                 return Err(no_power());
             }
         }
-        let state = self.0.lock();
+        let state = self.enter();
         state.dir(state.resolve(dir)?).map(drop)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        let state = self.0.lock();
+        let state = self.enter();
         let looked = || {
             state.powered()?;
             state.check_parent_access(path)?;
@@ -627,7 +682,7 @@ impl Disk for SimDisk {
     }
 
     fn inode(&self, path: &Path) -> io::Result<Inode> {
-        let state = self.0.lock();
+        let state = self.enter();
         state.powered()?;
         state.check_parent_access(path)?;
         let number = state.resolve(path)? as u64;
@@ -635,27 +690,17 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.0.lock();
-        state.check_parent_access(from)?;
-        state.check_parent_access(to)?;
-        let powered = state.begin(|| Op::Rename {
-            from: from.into(),
-            to: to.into(),
-        })?;
-        let ino = state.resolve(from)?;
-        if let Ok(target) = state.resolve(to)
-            && let Node::Dir(target) = &state.nodes[target]
-            && !target.live.is_empty()
-        {
-            return Err(io::ErrorKind::DirectoryNotEmpty.into());
-        }
-        let (from, (dir, name)) = (state.parent_and_name(from)?, state.parent_and_name(to)?);
-        state.change_name(Some(from), Some((dir, name, ino)));
-        if powered { Ok(()) } else { Err(no_power()) }
+        self.enter().rename(from, to)
+    }
+
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.enter();
+        state.check_is_free(to)?;
+        state.rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.0.lock();
+        let mut state = self.enter();
         state.check_parent_access(path)?;
         let powered = state.begin(|| Op::Remove(path.into()))?;
         if state.is_dir(state.resolve(path)?) {
@@ -667,7 +712,7 @@ impl Disk for SimDisk {
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let mut state = self.0.lock();
+        let mut state = self.enter();
         state.check_access(dir)?;
         let powered = state.begin(|| Op::Remove(dir.into()))?;
         let ino = state.resolve(dir)?;
@@ -678,7 +723,7 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.0.lock();
+        let mut state = self.enter();
         state.check_access(path)?;
         let sync = state.begin_sync(|| Op::SyncDir(path.into()))?;
         let ino = state.resolve(path)?;

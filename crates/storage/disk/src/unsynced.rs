@@ -23,6 +23,10 @@ impl<D: Disk> Disk for Unsynced<D> {
         self.0.create(path).map(unsynced)
     }
 
+    fn create_new(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.0.create_new(path).map(unsynced)
+    }
+
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.0.open(path).map(unsynced)
     }
@@ -49,6 +53,10 @@ impl<D: Disk> Disk for Unsynced<D> {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.0.rename(from, to)
+    }
+
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.0.rename_new(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

@@ -159,7 +159,7 @@ impl Preparer {
         }
         file.write_at(content, 0)?;
         file.sync_data()?;
-        self.0.disk.rename(&tmp, path)?;
+        self.0.disk.rename_new(&tmp, path)?;
         self.0.disk.sync_dir(&self.0.dir)?;
         Ok((file, filled))
     }

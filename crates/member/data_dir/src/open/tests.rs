@@ -457,6 +457,61 @@ fn data_dir_that_was_exchanged_is_not_changed_by_the_open_store() {
     assert!(contents(&disk, "/data/") == contents(&real, "/data/"));
 }
 
+/// Starts a member on `before`. After a number of calls, `part` of it is exchanged for that of `arriving`. Returns `None` if
+/// the start has fewer calls.
+fn start_with_exchange(
+    before: &SimDisk,
+    arriving: &SimDisk,
+    part: &'static str,
+    calls: u64,
+) -> Option<SimDisk> {
+    let (disk, arriving) = (before.after_crash(Keep::All), arriving.clone());
+    let hidden = Path::new("/hidden");
+    disk.interrupt_after(calls, {
+        let disk = disk.clone();
+        move || {
+            disk.create_dir_all(Path::new(part)).unwrap();
+            disk.rename(Path::new(part), hidden).unwrap();
+            copy(&arriving, part, &disk);
+        }
+    });
+    drop(open(Arc::new(disk.clone())));
+    let after = disk.after_crash(Keep::All);
+    after.exists(hidden).unwrap().then_some(after)
+}
+
+#[test]
+fn data_dir_that_is_exchanged_at_any_step_of_a_start_loses_nothing() {
+    let (real, _) = used("real", 3, 3);
+    // The first segment that a new member prepares has this name too.
+    write(&real, "/data/member/wal/next-0.tmp", &[0; 512]);
+    let data_files = |disk: &SimDisk, part: &str| {
+        let mut files = disk.files();
+        files.retain(|path, _| path.starts_with(part) && path.extension().is_none_or(|it| it != "tmp"));
+        files
+    };
+    let empty = SimDisk::new();
+    empty.create_dir_all(Path::new("/data")).unwrap();
+    for (before, name) in [(empty, "empty"), (member(), "new"), (used("old", 2, 1).0, "used")] {
+        for part in ["/data", "/data/member", "/data/member/wal", "/data/member/kv"] {
+            for calls in 0.. {
+                let Some(after) = start_with_exchange(&before, &real, part, calls) else {
+                    assert!(calls > 20, "{calls}");
+                    break;
+                };
+                let (case, files) = (format!("{name}, {part}, {calls} calls"), after.files());
+                for (path, bytes) in data_files(&real, part) {
+                    assert!(files.get(&path) == Some(&bytes), "{case}: {path:?}");
+                }
+                if dir().member().starts_with(part) {
+                    let storage = open(Arc::new(after)).unwrap_or_else(|error| panic!("{case}: {error}"));
+                    assert_eq!(storage.restored.applied, 4, "{case}");
+                }
+            }
+        }
+    }
+}
+
 #[test]
 fn discarding_a_new_member_survives_power_loss_at_every_step() {
     crash_everywhere(

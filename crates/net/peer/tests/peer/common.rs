@@ -157,6 +157,9 @@ impl Disk for WatchedDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.0.create(path)
     }
+    fn create_new(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.0.create_new(path)
+    }
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.0.open(path)
     }
@@ -177,6 +180,9 @@ impl Disk for WatchedDisk {
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.0.rename(from, to)
+    }
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.0.rename_new(from, to)
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.0.remove(path)?;

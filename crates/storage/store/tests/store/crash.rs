@@ -198,6 +198,13 @@ impl Disk for CrashTestDisk {
             disk: self.clone(),
         }))
     }
+    fn create_new(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let file = self.after(self.disk.create_new(path))?;
+        Ok(Arc::new(CrashTestFile {
+            file,
+            disk: self.clone(),
+        }))
+    }
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = self.disk.open(path)?;
         Ok(Arc::new(CrashTestFile {
@@ -226,6 +233,9 @@ impl Disk for CrashTestDisk {
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.after(self.disk.rename(from, to))
+    }
+    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.after(self.disk.rename_new(from, to))
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.after(self.disk.remove(path))
