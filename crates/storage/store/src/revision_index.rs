@@ -113,7 +113,7 @@ impl RevisionIndex {
 
     /// Restores what [`changes`](Self::changes) returned, for a segment whose records are between `start` and
     /// `end`. Returns `None` if the searches in this array could not rely on it.
-    pub fn restore(changes: SegmentChanges, start: u32, end: u64) -> Option<RevisionIndex> {
+    pub fn restore(changes: SegmentChanges, start: u64, end: u64) -> Option<RevisionIndex> {
         let SegmentChanges {
             bases,
             mains,
@@ -149,13 +149,12 @@ impl RevisionIndex {
                 .zip(ends)
                 .all(|((from, _), end)| mains.get(*from..end).is_some_and(|mains| mains.is_sorted()))
             && starts.is_valid()
-            && starts.get(0).is_none_or(|first| first >= u64::from(start))
             && starts
                 .get(count.saturating_sub(1))
                 .is_none_or(|last| last < last_end)
             && gaps.is_valid()
             && last_end <= end;
-        is_valid.then_some(RevisionIndex {
+        let index = RevisionIndex {
             bases,
             mains,
             subs,
@@ -165,7 +164,23 @@ impl RevisionIndex {
             tombstones: BitSet::from_words(tombstones),
             with_lease: BitSet::from_words(with_lease),
             end: last_end,
-        })
+        };
+        (is_valid && index.has_records_in_order_from(start)).then_some(index)
+    }
+
+    /// Whether each record has room for a header, and begins after the previous one.
+    fn has_records_in_order_from(&self, start: u64) -> bool {
+        let end = (0..self.len()).try_fold(start, |free, i| {
+            let Range { start, end } = self.bytes(i);
+            (free <= start && start + HEADER_LEN as u64 <= end).then_some(end)
+        });
+        end.is_some()
+    }
+
+    /// Bytes of the records that are not in `dead`.
+    pub fn bytes_without(&self, dead: &BitSet) -> u64 {
+        let live = (0..self.len()).filter(|i| !dead.contains(*i));
+        live.map(|i| self.record_len(i)).sum()
     }
 
     /// The arrays, for an index checkpoint, in pieces of this many changes that have to be merged.

@@ -283,17 +283,15 @@ impl Segment {
     /// Restores what [`changes`](Self::changes) returned, for a sealed segment of `len` bytes. Returns false,
     /// and changes nothing, if it can't be right.
     pub fn restore(&mut self, mut changes: SegmentChanges, len: u64) -> bool {
-        let (dead, live_bytes) = (std::mem::take(&mut changes.dead), changes.live_bytes);
-        let revisions = RevisionIndex::restore(changes, SEGMENT_HEADER, len);
-        let Some(revisions) = revisions.filter(|_| live_bytes <= len) else {
+        let dead = BitSet::from_words(std::mem::take(&mut changes.dead));
+        let live_bytes = changes.live_bytes;
+        let revisions = RevisionIndex::restore(changes, self.file.records_start(), len);
+        let Some(revisions) = revisions.filter(|it| it.bytes_without(&dead) == live_bytes) else {
             return false;
         };
         (self.revisions, self.len) = (revisions, len);
         self.plain_bytes = self.revisions.plain_bytes();
-        *self.liveness.get_mut() = Liveness {
-            dead: BitSet::from_words(dead),
-            live_bytes,
-        };
+        *self.liveness.get_mut() = Liveness { dead, live_bytes };
         true
     }
 
@@ -339,8 +337,7 @@ impl Segment {
     /// Checks the invariants.
     pub fn check(&self) {
         let liveness = self.liveness.lock();
-        let live = (0..self.revisions.len()).filter(|i| !liveness.dead.contains(*i));
-        let live_bytes: u64 = live.map(|i| self.revisions.record_len(i)).sum();
+        let live_bytes = self.revisions.bytes_without(&liveness.dead);
         assert_eq!(liveness.live_bytes, live_bytes, "{}", self.file.path.display());
         assert!(u64::from(SEGMENT_HEADER) + live_bytes <= self.len);
         assert!(self.revisions.len() == 0 || self.revisions.revision(0).main >= self.first);
@@ -619,5 +616,46 @@ impl Scanner {
         self.window.truncate(read);
         self.window_at = self.at;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use disk::SimDisk;
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn index_checkpoint_with_wrong_sizes_is_not_restored() {
+        let empty = || Segment::create(&SimDisk::new(), Path::new("/"), 2, 1).unwrap();
+        let mut segment = empty();
+        let first = u64::from(SEGMENT_HEADER);
+        for i in 0..3 {
+            segment.push(NewChange {
+                rev: Revision::new(2 + i as i64, 0),
+                tombstone: false,
+                has_lease: false,
+                start: first + 100 * i,
+                len: 100,
+                kv_len: 100 - HEADER_LEN as u32,
+            });
+        }
+        segment.mark_dead_at(1);
+        let pieces: Vec<u8> = segment.changes().flat_map(|it| it.encode_to_vec()).collect();
+        let is_restored = |edit: fn(&mut SegmentChanges)| {
+            let mut changes = SegmentChanges::decode(&pieces[..]).unwrap();
+            edit(&mut changes);
+            empty().restore(changes, first + 300)
+        };
+        assert!(is_restored(|_| {}));
+        assert!(!is_restored(|it| it.live_bytes += 1));
+        assert!(!is_restored(|it| it.live_bytes -= 1));
+        assert!(!is_restored(|it| it.dead.clear()));
+        // The sum is right, but the dead record has no room for a header.
+        assert!(!is_restored(|it| {
+            it.starts[2] -= 99;
+            it.live_bytes += 99;
+        }));
     }
 }
