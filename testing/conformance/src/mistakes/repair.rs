@@ -30,6 +30,13 @@ struct Serving {
     list: MemberListResponse,
 }
 
+impl Serving {
+    fn has_majority(&self) -> bool {
+        let voters = self.list.members.iter().filter(|it| !it.is_learner);
+        2 * self.members.len() > voters.count()
+    }
+}
+
 pub async fn repair(site: &mut Site) -> Result<(), String> {
     // An advice is followed once for a member, as long as the cluster is the same.
     let mut followed = Vec::new();
@@ -144,7 +151,9 @@ async fn read_advice(
         let mut advice = advice::recognize(&text);
         advice.extend(has_two_histories.then_some(Advice::MoveAway));
         let is_own_cluster = machine.serving().is_some() && machine.data().is_isolated;
-        if machine.settings.is_go || is_own_cluster || serving.is_some() && !is_listed {
+        // If the cluster serves although no majority was seen to, it may need this member's vote.
+        let may_be_needed = is_running && is_listed && serving.is_some_and(|it| !it.has_majority());
+        if machine.settings.is_go && !may_be_needed || is_own_cluster || serving.is_some() && !is_listed {
             advice.push(Advice::Replace);
         }
         let is_unwanted = !is_same_history(site, &machine.data(), &most_complete);
