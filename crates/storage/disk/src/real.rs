@@ -333,13 +333,13 @@ mod tests {
     fn create_new_and_rename_new_replace_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let [a, b, c] = ["a", "b", "c"].map(|name| dir.path().join(name));
-        fs::write(&a, "data").unwrap();
+        replace_file(&RealDisk, &a, &[IoSlice::new(b"data")]).unwrap();
         RealDisk.create_new(&b).unwrap();
         for refused in [RealDisk.create_new(&a).map(drop), RealDisk.rename_new(&b, &a)] {
             assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         }
         RealDisk.rename_new(&a, &c).unwrap();
-        assert_eq!(fs::read(&c).unwrap(), b"data");
+        assert_eq!(read_file(&*RealDisk.open(&c).unwrap()).unwrap(), b"data");
         assert_eq!(RealDisk.list(dir.path()).unwrap(), ["b", "c"]);
     }
 
