@@ -120,7 +120,7 @@ impl Storage {
             Self::check_no_data(&disk, dir)?;
             create_pinned(&pinned, &dir.member())?;
             create_pinned(&pinned, &dir.wal())?;
-            // What was pinned may have arrived since the first check.
+            // A volume with data may have been mounted between the first check and the pins.
             Self::check_no_data(&disk, dir)?;
             removal::clear_for_new_log(&*disk, dir, now)?;
             create_log(&disk, &dir.wal(), bootstrap, options.of_log())?;

@@ -3,8 +3,8 @@
 //! A process writes to its open files, but creates, renames and removes them by path. If an operator mounts a volume
 //! over a directory, or moves another directory into its place, these paths lead to other files with the same names.
 //!
-//! That can happen between the check and the call that follows it. So a file is checked again when it is open, before its
-//! content is changed, and callers use [`Disk::rename_new`] unless they mean to replace a file.
+//! A directory can also be exchanged between the check of its inode and the next system call. So the check is repeated after
+//! a file is opened, and callers use [`Disk::rename_new`] unless they mean to replace a file.
 
 use std::collections::BTreeMap;
 use std::io;
