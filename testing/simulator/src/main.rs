@@ -7,6 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use clap::Parser;
 use simulator::{Counts, Mutant};
 
+/// As in the server. With the system's allocator, a quarter of the time goes to allocation.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Lines of the trace that are printed for a failed run.
 const TAIL: usize = 120;
 

@@ -293,14 +293,20 @@ pub(crate) fn check_frame(head: &[u8; FRAME_LEN], body: &[u8]) -> bool {
 /// Returns the checksum and length that precede a message, and the encoded message.
 pub(crate) fn frame(message: &impl Message) -> io::Result<[Vec<u8>; 2]> {
     let body = message.encode_to_vec();
-    Ok([frame_head(body.len(), crc32c::crc32c(&body))?, body])
+    let field = length_field(body.len())?;
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&field), &body);
+    Ok([[crc.to_le_bytes(), field].concat(), body])
 }
 
 /// Returns the checksum and length that precede a message with this length and checksum of its own.
+/// Combining checksums is slow, so this is for messages that are too large to be kept in memory.
 pub(crate) fn frame_head(length: usize, crc: u32) -> io::Result<Vec<u8>> {
-    let field = u32::try_from(length)
-        .map_err(|_| io::ErrorKind::FileTooLarge)?
-        .to_le_bytes();
+    let field = length_field(length)?;
     let crc = crc32c::crc32c_combine(crc32c::crc32c(&field), crc, length);
     Ok([crc.to_le_bytes(), field].concat())
+}
+
+fn length_field(length: usize) -> io::Result<[u8; 4]> {
+    let length = u32::try_from(length).map_err(|_| io::ErrorKind::FileTooLarge)?;
+    Ok(length.to_le_bytes())
 }
