@@ -102,16 +102,20 @@
 //! membership rules in crate `state_machine` decide *which* configuration changes are allowed.
 
 mod conf;
+mod config;
 mod consensus;
 mod convert;
 mod effects;
 mod log;
 mod reads;
+mod restore;
 mod rng;
 mod served;
 mod validate;
 
 pub use conf::{ConfChange, ConfChangeError, apply as apply_conf_change, change_of};
-pub use consensus::{Batching, Config, Consensus, Progress, ProposeError, RestoreError, Restored, Status};
+pub use config::Config;
+pub use consensus::{Batching, Consensus, Progress, ProposeError, Status};
 pub use effects::{Append, Effects, Leadership, ReadState, Role};
+pub use restore::{RestoreError, Restored};
 pub use validate::StepError;

@@ -1,0 +1,43 @@
+//! Settings of a raft node.
+
+use types::MemberId;
+
+/// Settings of a raft node. Times are in ticks; the driver decides how long a tick is.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This member's ID, not zero.
+    pub id: MemberId,
+    /// A follower that receives nothing from a leader for one to two times this long starts an election. The
+    /// exact timeout is drawn at random for each term and role. Must be more than `heartbeat_tick`.
+    pub election_tick: usize,
+    /// Time between two heartbeats of a leader. Not zero.
+    pub heartbeat_tick: usize,
+    /// Whether a member asks in a pre-vote if it would win, before it disturbs the others with an election
+    /// (raft thesis §9.6).
+    pub pre_vote: bool,
+    /// Whether a leader steps down when it has received nothing from a majority for `election_tick`.
+    pub check_quorum: bool,
+    /// Bytes of entries in one message to a follower, at most. A single larger entry is still sent.
+    pub max_size_per_msg: u64,
+    /// Messages with entries to one follower that are not yet acknowledged, at most. Not zero.
+    pub max_inflight: usize,
+    /// Seed of all random decisions. It should differ between members, and between the processes of one
+    /// member.
+    pub seed: u64,
+}
+
+impl Config {
+    /// etcd's settings, except for the election timeout, which is a flag there (10 ticks by default).
+    pub fn new(id: MemberId, election_tick: usize, seed: u64) -> Self {
+        Config {
+            id,
+            election_tick,
+            heartbeat_tick: 1,
+            pre_vote: true,
+            check_quorum: true,
+            max_size_per_msg: 1 << 20,
+            max_inflight: 512,
+            seed,
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Time, elections and transfers of the leadership.
+
+use raft::StateRole;
+use types::MemberId;
+
+use super::Consensus;
+
+/// After the leader's process has ended, the remaining voters campaign in turn, each at other ticks, so that
+/// they do not split the vote.
+pub(super) struct Succession {
+    /// Ticks until this member's next turn.
+    wait: usize,
+    /// Ticks from one turn of this member to the next: the number of candidates.
+    round: usize,
+    /// Turns left. After the last one, only the election timeout starts elections again.
+    turns: usize,
+}
+
+impl Consensus {
+    /// Advances time by one tick.
+    ///
+    /// An election that is due waits for the disk: raft-rs may become leader only when its whole log is
+    /// durable, and a member whose disk hangs would be a poor leader.
+    pub fn tick(&mut self) {
+        self.write_commit();
+        let raft = &self.node.raft;
+        let election_due =
+            raft.state != StateRole::Leader && raft.election_elapsed + 1 >= self.election_timeout;
+        if election_due && !self.may_campaign() {
+            return;
+        }
+        self.node.tick();
+        self.finish_input();
+        if let Some(succession) = &mut self.succession {
+            succession.wait = succession.wait.saturating_sub(1);
+        }
+        self.campaign_if_next();
+    }
+
+    /// Transfers the leadership to a voter, once that has the whole log. Gives up after an election timeout.
+    pub fn transfer_leader(&mut self, to: MemberId) {
+        // They would be refused from now on.
+        self.append_forwarded();
+        self.node.transfer_leader(to.0);
+        self.finish_input();
+    }
+
+    /// Starts an election at once, if this member may vote and is ready to lead.
+    pub fn campaign(&mut self) {
+        if self.node.raft.promotable() && !self.is_leader() && self.may_campaign() {
+            // raft-rs refuses this while a configuration change is committed but not applied, which is right.
+            let _ = self.node.campaign();
+            self.finish_input();
+        }
+    }
+
+    /// Reports that the leader's process has ended: it is not just silent, its machine refuses connections.
+    /// This member then neither waits for its election timeout nor refuses votes because it has a leader. If
+    /// the leader is alive after all, the majority that still receives its heartbeats refuses the pre-vote
+    /// (thesis §9.6).
+    pub fn leader_lost(&mut self, leader: MemberId) {
+        if self.leadership.leader != Some(leader) || self.is_leader() {
+            return;
+        }
+        self.node.raft.leader_id = raft::INVALID_ID;
+        let voters = self.conf_state().voters;
+        let candidates: Vec<u64> = voters.into_iter().filter(|id| *id != leader.0).collect();
+        self.finish_input();
+        if let Some(place) = candidates.iter().position(|id| *id == self.config.id.0) {
+            self.succession = Some(Succession {
+                wait: place,
+                round: candidates.len(),
+                turns: (self.config.election_tick / candidates.len()).max(1),
+            });
+            self.campaign_if_next();
+        }
+    }
+
+    /// Campaigns if the leader's process has ended and it is this member's turn.
+    pub(super) fn campaign_if_next(&mut self) {
+        let may_campaign = self.may_campaign();
+        let Some(succession) = self.succession.as_mut().filter(|it| it.wait == 0 && may_campaign) else {
+            return;
+        };
+        (succession.wait, succession.turns) = (succession.round, succession.turns - 1);
+        if succession.turns == 0 {
+            self.succession = None;
+        }
+        self.campaign();
+    }
+
+    /// Whether the whole log is durable and installed, and no write that matters for an election is in
+    /// progress.
+    pub(super) fn may_campaign(&self) -> bool {
+        let log = &self.node.raft.raft_log;
+        !self.has_lost_entries()
+            && self.appending.is_empty()
+            && log.unstable_entries().is_empty()
+            && log.unstable_snapshot().is_none()
+            && log.applied + 1 >= log.store().first()
+    }
+
+    pub(super) fn draw_election_timeout(&mut self) {
+        let ticks = self.config.election_tick as u64;
+        self.election_timeout = self.rng.between(ticks, 2 * ticks) as usize;
+    }
+}

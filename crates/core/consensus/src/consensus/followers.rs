@@ -1,0 +1,69 @@
+//! What a leader sends to followers that are slow, unreachable or far behind.
+
+use raft::{ProgressState, SnapshotStatus};
+use types::MemberId;
+
+use super::Consensus;
+
+/// Bytes of entries that were sent to one follower and are not yet acknowledged, at most. At the limit it is
+/// sent no more until it responds.
+const INFLIGHT_BYTES_MAX: u64 = 64 << 20;
+
+impl Consensus {
+    /// Reports that a message to this member was lost. Replication to it slows down until it responds.
+    pub fn report_unreachable(&mut self, id: MemberId) {
+        self.node.report_unreachable(id.0);
+        self.finish_input();
+    }
+
+    /// Reports whether a snapshot has arrived at the member it was sent to.
+    pub fn report_snapshot(&mut self, id: MemberId, arrived: bool) {
+        let status = if arrived {
+            SnapshotStatus::Finish
+        } else {
+            SnapshotStatus::Failure
+        };
+        // The state that has arrived is newer than the snapshot that raft-rs named. If the log no longer reaches back to
+        // that one, raft-rs would send the next snapshot without asking the follower.
+        let base = self.node.store().first() - 1;
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(id.0)
+            && progress.state == ProgressState::Snapshot
+        {
+            progress.pending_snapshot = progress.pending_snapshot.max(base);
+        }
+        self.node.report_snapshot(id.0, status);
+        self.finish_input();
+    }
+
+    /// Stops sending entries to followers with too many unacknowledged bytes, and resumes when they have
+    /// fewer.
+    pub(super) fn throttle(&mut self) {
+        let raft = &self.node.raft;
+        let mut changed = Vec::new();
+        for (&id, progress) in raft.prs().iter() {
+            let replicating = progress.state == ProgressState::Replicate && id != raft.id;
+            let bytes = raft
+                .store()
+                .bytes_between(progress.matched, progress.next_idx.saturating_sub(1));
+            let throttle = replicating && bytes >= INFLIGHT_BYTES_MAX;
+            if throttle != self.throttled.contains(&id) {
+                // raft-rs sends no more when as many messages are in flight as the window allows. Each
+                // heartbeat response still frees one place, so that a lost message is noticed.
+                let window = if throttle {
+                    progress.ins.count().max(1)
+                } else {
+                    self.config.max_inflight
+                };
+                changed.push((id, throttle, window));
+            }
+        }
+        for (id, throttle, window) in changed {
+            self.node.raft.adjust_max_inflight_msgs(id, window);
+            if throttle {
+                self.throttled.insert(id);
+            } else {
+                self.throttled.remove(&id);
+            }
+        }
+    }
+}
