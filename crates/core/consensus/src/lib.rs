@@ -89,6 +89,7 @@
 //!   numbers.
 //! * `reads`: gives every read-index request an ID of its own, by which a follower also confirms its leader.
 //! * `validate`: rejects messages that no correct member sends, because raft-rs panics on some of them.
+//! * `fingerprint`: detects a term that has had two leaders, which raft assumes to be impossible.
 //! * `log`: keeps the log in memory, and limits the bytes that are read for sending.
 //! * `served`: keeps the entries that a follower needs after its snapshot.
 //! * `consensus`: draws election timeouts from our seed; decides which messages wait for which write; lets
@@ -106,6 +107,7 @@ mod config;
 mod consensus;
 mod convert;
 mod effects;
+mod fingerprint;
 mod log;
 mod reads;
 mod restore;

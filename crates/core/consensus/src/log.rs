@@ -74,6 +74,10 @@ impl Log {
         self.base.0 + self.entries.len() as u64
     }
 
+    pub(crate) fn entry(&self, index: Index) -> Option<&Entry> {
+        self.entries.get(index.checked_sub(self.first())? as usize)
+    }
+
     /// Adds entries that follow the log or replace its end.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first().map(|entry| entry.index) else {

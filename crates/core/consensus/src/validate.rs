@@ -10,6 +10,7 @@ use raft::{Raft, StateRole};
 
 use crate::conf;
 use crate::convert;
+use crate::fingerprint;
 use crate::log::Log;
 
 /// Why a message was refused. The state is unchanged.
@@ -39,6 +40,9 @@ pub enum StepError {
         /// Term of the entry in the leader's log.
         theirs: u64,
     },
+    /// Raft would take the two logs for the same, because a term has had two leaders.
+    #[error("the leader's log has the same terms as this one, but other data in entry {index}")]
+    RepeatedTerm { index: u64 },
     /// The entries up to this index are committed here, but none of them has the leader's term.
     #[error("read index {0} is not known to have the same entry here as in the leader's log")]
     UnprovenReadIndex(u64),
@@ -58,7 +62,7 @@ impl StepError {
     pub fn is_divergence(&self) -> bool {
         matches!(
             self,
-            StepError::BeyondLog { .. } | StepError::Contradiction { .. }
+            StepError::BeyondLog { .. } | StepError::Contradiction { .. } | StepError::RepeatedTerm { .. }
         )
     }
 }
@@ -131,7 +135,8 @@ fn validate_append(message: &Message, raft: &Raft<Log>) -> Result<(), StepError>
         return Ok(());
     }
     let sent = message.entries.iter().map(|entry| (entry.index, entry.term));
-    matches_committed([(message.index, message.log_term)].into_iter().chain(sent), raft)
+    matches_committed([(message.index, message.log_term)].into_iter().chain(sent), raft)?;
+    fingerprint::check(message, raft.store())
 }
 
 /// Checks that these entries of a leader's log, given as (index, term) in ascending order, agree with the

@@ -44,6 +44,9 @@ pub fn trials() -> Vec<Trial> {
             trial::runtime()?.block_on(check_contradicting_logs(tools))
         })
         .with_etcd(),
+        Trial::new("logs_of_two_leaders_of_one_term_are_not_joined", |tools| {
+            trial::runtime()?.block_on(check_repeated_term(tools))
+        }),
         Trial::new(
             "member_without_data_is_refused_after_another_has_replayed_its_log",
             |tools| trial::runtime()?.block_on(check_report_during_replay(tools)),
@@ -526,6 +529,57 @@ pub async fn check_older_copy(tools: &Tools, binaries: [&Path; 3]) -> Result<(),
     match kept.as_str() {
         "new\nkept\n" => Ok(()),
         _ => Err(format!("it has {kept:?}")),
+    }
+}
+
+/// Old copies of the first two members elect a leader for a term that the last member has seen with another one. The last
+/// member has the longer log, so it leads when it meets the first.
+pub async fn check_repeated_term(tools: &Tools) -> Result<(), String> {
+    async fn write(tools: &Tools, members: &mut [Server], key: &str, times: usize) -> Result<(), String> {
+        members.iter_mut().try_for_each(Server::spawn)?;
+        for member in &mut *members {
+            member.ready().await?;
+        }
+        let (first, last) = (members[0].address(), members[members.len() - 1].address());
+        for _ in 0..times {
+            etcdctl(tools, first, &["put", key, "yes"]).await?;
+        }
+        etcdctl(tools, last, &["get", key]).await?;
+        members.iter_mut().for_each(Server::kill);
+        Ok(())
+    }
+    let mut members = Members::start([tools.ours.as_path(); 3]).await?;
+    members.0.iter_mut().for_each(Server::kill);
+    let mut copies = Vec::new();
+    for member in &members.0[..LAST] {
+        let saved = tempfile::tempdir().map_err(|error| error.to_string())?;
+        copy(&member.data_dir(), saved.path())?;
+        copies.push(saved);
+    }
+    write(tools, &mut members.0, "first", 20).await?;
+    for (member, saved) in members.0.iter_mut().zip(&copies) {
+        member.remove_data()?;
+        copy(saved.path(), &member.data_dir())?;
+    }
+    write(tools, &mut members.0[..LAST], "second", 3).await?;
+    members.0[0].spawn()?;
+    members.0[LAST].spawn()?;
+    let report = "the raft logs of two members contradict each other";
+    eventually("a member reports the other log", async || {
+        match members.0.iter().any(|member| member.has_logged(report)) {
+            true => Ok(()),
+            false => Err(members.0[0].log_end()),
+        }
+    })
+    .await?;
+    let words = ["get", "", "--prefix", "--consistency=s"];
+    let read = async || members.etcdctl(tools, 0, &words).await;
+    match eventually("the first member shows its data", read)
+        .await?
+        .as_str()
+    {
+        "second\nyes\n" => Ok(()),
+        kept => Err(format!("it has {kept:?}")),
     }
 }
 

@@ -39,7 +39,8 @@ impl Consensus {
     }
 
     /// If the leader of this log's last term contradicts the log, that term has had two leaders: a member has forgotten its
-    /// vote. Then index and term no longer identify an entry, and a later leader could continue this log with its own.
+    /// vote. A fingerprint can show the same for any term. Then index and term no longer identify an entry, and a later
+    /// append could continue this log with another.
     fn refuse_after_split(
         &mut self,
         message: &Message,
@@ -48,6 +49,10 @@ impl Consensus {
         let last_term = self.node.raft.raft_log.last_term();
         match (&validated, &self.split) {
             (Err(error @ StepError::Contradiction { .. }), _) if message.term == last_term => {
+                self.split = Some((last_term, error.clone()));
+                validated
+            }
+            (Err(error @ StepError::RepeatedTerm { .. }), _) => {
                 self.split = Some((last_term, error.clone()));
                 validated
             }

@@ -9,6 +9,7 @@ use raft::{Ready, eraftpb};
 use super::Consensus;
 use crate::convert;
 use crate::effects::{Append, Effects, ReadState, promises};
+use crate::fingerprint;
 use crate::reads::Origin;
 
 /// A message that is kept back until the append with the number `after` is durable; 0 if it waits for none.
@@ -128,7 +129,7 @@ impl Consensus {
     fn route(&mut self, messages: Vec<eraftpb::Message>, effects: &mut Effects, append: &mut Append) {
         let disk_busy = append.writes() || !self.appending.is_empty();
         for message in keep_last_acknowledgements(messages) {
-            let Some(message) = self.restore_read_id(message) else {
+            let Some(message) = self.restore_read_id(self.add_fingerprint(message)) else {
                 continue;
             };
             // A leader sends messages only when its term is on its own disk. Otherwise a lone voter could
@@ -146,6 +147,13 @@ impl Consensus {
                 effects.send.push(message);
             }
         }
+    }
+
+    fn add_fingerprint(&self, mut message: eraftpb::Message) -> eraftpb::Message {
+        if message.msg_type == eraftpb::MessageType::MsgAppend {
+            message.context = fingerprint::of_log(self.node.store(), message.index, message.log_term);
+        }
+        message
     }
 
     /// A follower sends nothing while a committed configuration change is not applied: it could count or give

@@ -6,6 +6,7 @@ mod elections;
 mod invalid_messages;
 mod membership;
 mod reads;
+mod repeated_terms;
 mod replication;
 mod restore;
 
