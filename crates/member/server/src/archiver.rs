@@ -33,6 +33,8 @@ const HOLD_WHILE_FULL: Duration = Duration::from_secs(3);
 const MARK_DELAY: Duration = Duration::from_millis(20);
 /// The time for the last upload when the member stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which a request waits for the first upload after a start. `etcdctl` waits for 5 s.
+const FIRST_UPLOAD_WAIT: Duration = Duration::from_secs(4);
 /// A failure that lasts is logged at this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -41,8 +43,8 @@ pub struct Archiver {
     /// Set once the bucket could be opened.
     opened: OnceLock<Opened>,
     state: Mutex<State>,
-    /// Notified when the member stops, and when the last upload has ended.
-    stop_changed: Condvar,
+    stop_requested: Condvar,
+    upload_ended: Condvar,
     is_stopping: AtomicBool,
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// Held while a client reads the archive, which takes some 100 MB.
@@ -102,7 +104,8 @@ impl Archiver {
             config,
             opened: OnceLock::new(),
             state: Mutex::default(),
-            stop_changed: Condvar::new(),
+            stop_requested: Condvar::new(),
+            upload_ended: Condvar::new(),
             is_stopping: AtomicBool::new(false),
             threads: Mutex::default(),
             reading: Arc::default(),
@@ -134,8 +137,8 @@ impl Archiver {
         let threads = std::mem::take(&mut *self.threads.lock());
         let mut state = self.state.lock();
         self.is_stopping.store(true, Ordering::SeqCst);
-        self.stop_changed.notify_all();
-        self.stop_changed.wait_while_for(
+        self.stop_requested.notify_all();
+        self.upload_ended.wait_while_for(
             &mut state,
             |state| !state.is_flushed && !threads.is_empty(),
             FLUSH_TIMEOUT,
@@ -156,9 +159,12 @@ impl Archiver {
             .map_or(0, |archived| archived.revision)
     }
 
-    /// This member's history, or why it has none.
+    /// This member's history, or why it has none. Blocks if the first upload has not found that out yet.
     pub fn history(&self) -> Result<History, Error> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        let is_unknown = |state: &mut State| state.archived.is_none() && state.upload_error.is_none();
+        self.upload_ended
+            .wait_while_for(&mut state, is_unknown, FIRST_UPLOAD_WAIT);
         let history = state.archived.as_ref().map(|archived| archived.history.clone());
         history.ok_or_else(|| state.upload_error.clone().unwrap_or(Error::Lagging))
     }
@@ -198,21 +204,23 @@ impl Archiver {
                 let mut uploader = self.open()?.uploader.lock();
                 uploader.step(member).map(|()| uploader.archived())
             };
-            let result = self.as_member(node, runtime, false, step);
-            let mut state = self.state.lock();
-            let result = result.map(|archived| (state.archived, state.behind_since) = (archived, None));
-            if result.is_ok() && state.upload_error.is_some() {
-                tracing::info!("the archive works again");
-            }
-            state.upload_error = state.log_failure(result);
+            self.end_upload(self.as_member(node, runtime, false, step), is_last);
             if is_last {
-                state.is_flushed = true;
-                self.stop_changed.notify_all();
                 return;
             }
-            drop(state);
             is_last = !self.wait(self.config.interval);
         }
+    }
+
+    fn end_upload(&self, result: Result<Option<Archived>, Error>, is_last: bool) {
+        let mut state = self.state.lock();
+        let result = result.map(|archived| (state.archived, state.behind_since) = (archived, None));
+        if result.is_ok() && state.upload_error.is_some() {
+            tracing::info!("the archive works again");
+        }
+        state.upload_error = state.log_failure(result);
+        state.is_flushed = is_last;
+        self.upload_ended.notify_all();
     }
 
     fn keep_up(&self, node: &Node, runtime: &Handle) {
@@ -238,7 +246,7 @@ impl Archiver {
             .saturating_sub(MARK_DELAY);
         let passed = Duration::from_nanos((now.as_nanos() % interval.as_nanos()) as u64);
         let goes_on = || !self.is_stopping.load(Ordering::SeqCst);
-        self.stop_changed
+        self.stop_requested
             .wait_while_for(&mut self.state.lock(), |_| goes_on(), interval - passed);
         goes_on()
     }
@@ -347,5 +355,29 @@ pub async fn limit_hold(node: Node) {
                 );
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_right_after_the_start_waits_for_the_first_upload() {
+        let archiver = Archiver::new(ArchiveConfig {
+            url: "file:///archive".to_owned(),
+            key_file: None,
+            interval: Duration::from_secs(1),
+            retention: Duration::from_secs(60),
+        });
+        let result = std::thread::scope(|scope| {
+            let request = scope.spawn(|| archiver.history());
+            while !request.is_finished() && archiver.upload_ended.notify_all() == 0 {
+                std::thread::yield_now();
+            }
+            archiver.end_upload(Err(Error::NoBase), false);
+            request.join().expect("no panic")
+        });
+        assert!(matches!(result, Err(Error::NoBase)));
     }
 }

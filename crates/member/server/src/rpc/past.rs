@@ -85,9 +85,13 @@ impl archive_server::Archive for Past {
         let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
         node.may_read(&identity, &range).map_err(status)?;
         let is_root = node.status.auth().require_root(&identity).is_ok();
-        let history = archiver(&node)?
-            .history()
-            .map_err(|error| refusal(&error, is_root))?;
+        let member = node.clone();
+        let find_history = move || {
+            archiver(&member)?
+                .history()
+                .map_err(|error| refusal(&error, is_root))
+        };
+        let history = blocking(find_history).await??;
         let turn = archiver(&node)?.reading.clone().lock_owned().await;
         let (sender, receiver) = mpsc::channel(READ_QUEUE);
         let runtime = Handle::current();
