@@ -69,6 +69,7 @@ impl Tags {
 pub(crate) struct CacheReader<'a>(RwLockReadGuard<'a, Content>);
 
 struct Content {
+    /// Empty until a change is added.
     sets: Vec<Set>,
     /// The tags of each set's changes, so that a miss does not have to load the set.
     tags: Vec<Tags>,
@@ -83,7 +84,7 @@ type Set = [(Revision, Bytes); WAYS];
 impl Default for Content {
     fn default() -> Self {
         Content {
-            sets: vec![Set::default(); SETS],
+            sets: Vec::new(),
             tags: vec![Tags::default(); SETS],
             arena: Arena::default(),
             added_bytes: 0,
@@ -117,6 +118,7 @@ impl ReadCache {
             }
             content.added_bytes += kv.len();
             let copy = content.arena.write(kv.len(), |out| out.extend_from_slice(kv));
+            content.sets.resize_with(SETS, Set::default);
             let set = &mut content.sets[set_of(rev)];
             set.rotate_right(1);
             set[0] = (rev, copy);
