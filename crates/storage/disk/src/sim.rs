@@ -829,8 +829,9 @@ impl File for SimFile {
             .saturating_add(free_bytes)
             .saturating_sub(offset)
             .min(len);
-        let bytes = parts.iter().flat_map(|part| part.iter().copied());
-        let bytes: Vec<u8> = bytes.take(fits as usize).collect();
+        let mut bytes = Vec::with_capacity(len as usize);
+        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        bytes.truncate(fits as usize);
         if !bytes.is_empty() {
             content.write(op, offset as usize, &bytes);
         }
