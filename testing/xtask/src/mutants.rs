@@ -1,8 +1,9 @@
 //! Mutation testing: cargo-mutants changes the code in small ways, and a test has to fail for each change.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fs, io};
 
 /// The crates whose faults lose or change data.
 const CRATES: [&str; 7] = [
@@ -15,9 +16,10 @@ const CRATES: [&str; 7] = [
     "raft_node",
 ];
 
-/// There are thousands of mutants, and each takes a build and a run of its crate's tests. cargo-mutants 27 adds
-/// all those that delete a field of a struct, because it does not apply filters to them.
+/// There are thousands of mutants, and each takes a build and a run of its crate's tests.
 const SAMPLE: usize = 150;
+
+const OUTPUT: &str = "target/mutants.out";
 
 /// Tests the sample that a seed selects. `options` are passed to cargo-mutants. Returns whether all were caught.
 pub fn run(seed: u64, options: &[String]) -> Result<bool, String> {
@@ -30,8 +32,9 @@ pub fn run(seed: u64, options: &[String]) -> Result<bool, String> {
         ));
     }
     let names = String::from_utf8_lossy(&listed.stdout);
-    let filters = sample(names.lines().collect(), seed).map(|name| format!("--re=^{}$", escape(name)));
-    let status = cargo_mutants().args(filters).args(options).status();
+    let names = shuffle(names.lines().collect(), seed);
+    skip(names.get(SAMPLE..).unwrap_or_default()).map_err(|error| format!("{OUTPUT}: {error}"))?;
+    let status = cargo_mutants().arg("--iterate").args(options).status();
     Ok(status.map_err(failed)?.success())
 }
 
@@ -40,20 +43,24 @@ fn cargo_mutants() -> Command {
     cargo
         .args(["mutants", "--colors=never", "--output=target"])
         .args(CRATES.map(|name| format!("--package={name}")))
-        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
+        .current_dir(workspace());
     cargo
 }
 
-fn sample(mut names: Vec<&str>, seed: u64) -> impl Iterator<Item = &str> {
-    names.sort_by_cached_key(|name| BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, name)));
-    names.into_iter().take(SAMPLE)
+fn workspace() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// A regular expression that matches the text.
-fn escape(text: &str) -> String {
-    let escaped = |char: char| match char.is_ascii_punctuation() {
-        true => format!("\\x{:02x}", char as u8),
-        false => char.to_string(),
-    };
-    text.chars().map(escaped).collect()
+fn shuffle(mut names: Vec<&str>, seed: u64) -> Vec<&str> {
+    names.sort_by_cached_key(|name| BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, name)));
+    names
+}
+
+/// Makes `--iterate` skip just these mutants. cargo-mutants 27 does not apply its filters to those that delete a field.
+fn skip(names: &[&str]) -> io::Result<()> {
+    let output = workspace().join(OUTPUT);
+    fs::create_dir_all(&output)?;
+    fs::write(output.join("caught.txt"), "")?;
+    fs::write(output.join("unviable.txt"), "")?;
+    fs::write(output.join("previously_caught.txt"), names.join("\n"))
 }
