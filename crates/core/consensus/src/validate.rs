@@ -41,7 +41,7 @@ pub enum StepError {
         theirs: u64,
     },
     /// Raft would take the two logs for the same, because a term has had two leaders.
-    #[error("the leader's log has the same terms as this one, but other data in entry {index}")]
+    #[error("the leader's log has the same terms as this one, but other data up to entry {index}")]
     RepeatedTerm { index: u64 },
     /// The entries up to this index are committed here, but none of them has the leader's term.
     #[error("read index {0} is not known to have the same entry here as in the leader's log")]

@@ -59,6 +59,8 @@ struct Opened {
 
 #[derive(Default)]
 struct State {
+    /// Whether the first upload is in progress.
+    is_starting: bool,
     archived: Option<Archived>,
     /// The start of the first upload since the last one that has succeeded.
     behind_since: Option<Instant>,
@@ -114,6 +116,7 @@ impl Archiver {
 
     /// Starts the threads. The member must have caught up.
     pub fn start(&self, node: &Node, runtime: &Handle) {
+        self.state.lock().is_starting = true;
         type Work = fn(&Archiver, &Node, &Handle);
         for (name, work) in [
             ("archive-upload", Self::upload as Work),
@@ -162,9 +165,8 @@ impl Archiver {
     /// This member's history, or why it has none. Blocks if the first upload has not found that out yet.
     pub fn history(&self) -> Result<History, Error> {
         let mut state = self.state.lock();
-        let is_unknown = |state: &mut State| state.archived.is_none() && state.upload_error.is_none();
         self.upload_ended
-            .wait_while_for(&mut state, is_unknown, FIRST_UPLOAD_WAIT);
+            .wait_while_for(&mut state, |state| state.is_starting, FIRST_UPLOAD_WAIT);
         let history = state.archived.as_ref().map(|archived| archived.history.clone());
         history.ok_or_else(|| state.upload_error.clone().unwrap_or(Error::Lagging))
     }
@@ -219,7 +221,7 @@ impl Archiver {
             tracing::info!("the archive works again");
         }
         state.upload_error = state.log_failure(result);
-        state.is_flushed = is_last;
+        (state.is_starting, state.is_flushed) = (false, is_last);
         self.upload_ended.notify_all();
     }
 
@@ -370,6 +372,7 @@ mod tests {
             interval: Duration::from_secs(1),
             retention: Duration::from_secs(60),
         });
+        archiver.state.lock().is_starting = true;
         let result = std::thread::scope(|scope| {
             let request = scope.spawn(|| archiver.history());
             while !request.is_finished() && archiver.upload_ended.notify_all() == 0 {

@@ -151,7 +151,8 @@ impl Consensus {
 
     fn add_fingerprint(&self, mut message: eraftpb::Message) -> eraftpb::Message {
         if message.msg_type == eraftpb::MessageType::MsgAppend {
-            message.context = fingerprint::of_log(self.node.store(), message.index, message.log_term);
+            let fingerprint = fingerprint::of_log(self.node.store(), message.index, message.log_term);
+            message.context = fingerprint.unwrap_or_default();
         }
         message
     }

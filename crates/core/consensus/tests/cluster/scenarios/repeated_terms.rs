@@ -5,11 +5,19 @@ use super::*;
 const FOLLOWER: u64 = 1;
 const LEADER: u64 = 2;
 
+/// An encoded `ConfChange` that adds member 3.
+const MEMBER_CHANGE: &str = "\x18\x03";
+
 /// The terms and data of the entries from index 1.
 type Entries = [(u64, &'static str)];
 
 fn entry(index: u64, term: u64, data: &'static str) -> Entry {
+    let kind = match data {
+        MEMBER_CHANGE => EntryType::EntryConfChange,
+        _ => EntryType::EntryNormal,
+    };
     Entry {
+        r#type: kind as i32,
         index,
         term,
         data: Some(data.into()),
@@ -77,22 +85,33 @@ fn replicate(
 
 #[test]
 fn log_with_the_same_terms_and_other_requests_is_not_continued() {
-    let leaders = [(2, "a"), (3, ""), (3, "b"), (3, "c"), (4, "")];
-    for (followers, index) in [
-        (&[(2, "a"), (3, ""), (3, "x")][..], 3),
-        (&[(2, "a"), (3, ""), (3, "x"), (3, "y")], 4),
-        (&[(2, "a"), (3, ""), (3, "x"), (3, "y"), (4, "")], 4),
-        (&[(2, "a"), (2, "x"), (3, "")], 3),
-        (&[(2, "a"), (2, "x"), (2, "y"), (3, "")], 4),
-    ] {
-        let refused = (Err(StepError::RepeatedTerm { index }), followers.len());
-        assert_eq!(replicate(&leaders, followers, |_| {}), refused, "{followers:?}");
+    let logs: [&Entries; 5] = [
+        &[(2, "a"), (3, ""), (3, "b"), (4, "")],
+        &[(2, "a"), (3, ""), (3, "x"), (4, "")],
+        &[(2, "a"), (2, "x"), (3, ""), (4, "")],
+        &[(2, "a"), (3, ""), (3, ""), (4, "")],
+        &[(2, "a"), (3, ""), (3, MEMBER_CHANGE), (4, "")],
+    ];
+    for leaders in logs {
+        for followers in logs.into_iter().filter(|other| *other != leaders) {
+            for index in [3, 4] {
+                let refused = (Err(StepError::RepeatedTerm { index }), index as usize);
+                let result = replicate(leaders, &followers[..index as usize], |_| {});
+                assert_eq!(result, refused, "{leaders:?} {followers:?}");
+            }
+        }
     }
 }
 
 #[test]
+fn bootstrap_entries_of_founders_may_differ() {
+    let result = replicate(&[(1, "a"), (2, "")], &[(1, "x")], |_| {});
+    assert_eq!(result, (Ok(()), 3));
+}
+
+#[test]
 fn log_that_is_a_prefix_of_the_leaders_is_continued() {
-    let log = [(2, "a"), (3, ""), (3, "b"), (4, ""), (5, "")];
+    let log = [(2, "a"), (3, ""), (3, "b"), (4, ""), (4, "c")];
     for length in 0..=log.len() {
         assert_eq!(replicate(&log, &log[..length], |_| {}), (Ok(()), 6), "{length}");
     }
