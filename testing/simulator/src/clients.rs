@@ -347,8 +347,17 @@ impl Cluster {
                 process.pending.insert(op, process.now_ms(self.now));
                 self.propose(process, &request, false);
             }
-            Request::Read(range) if range.serializable || process.status.lone_leader => {
-                self.serve(process, op)
+            Request::Read(range) if range.serializable => self.serve(process, op),
+            Request::Read(_)
+                if process.status.lone_leader && process.status.committed <= process.data.applied =>
+            {
+                // Any member may show what it has applied, even if none has done so yet.
+                let mut others = self.hosts.values().filter_map(|host| host.process.as_deref());
+                assert!(
+                    others.all(|other| other.data.applied <= process.data.applied),
+                    "{id} skips the read index, but another member has applied more"
+                );
+                self.serve(process, op);
             }
             Request::Read(_) => self.ask_index(process, op),
             Request::Renew(_) => match process.status.leader {

@@ -292,6 +292,8 @@ impl Cluster {
         } else if error.is_full() {
             self.note("stops because the disk is full", id, [0; 3]);
             self.counts.full_disks += 1;
+        } else if matches!(error, ProcessError::DamagedTransfer(_)) && self.damaged.contains(&id) {
+            self.note("stops because a received state is damaged", id, [0; 3]);
         } else if matches!(error, ProcessError::UnusableStore(_)) && self.damaged.contains(&id) {
             if let Err(error) = self.refetch_store(id) {
                 return self.process_failed(id, error);

@@ -11,7 +11,7 @@ use std::task::Waker;
 use std::time::{Duration, UNIX_EPOCH};
 
 use consensus::Append;
-use data_dir::{DataDir, HistoryFiles, Installer, LoadedState, StateOptions, Storage};
+use data_dir::{DataDir, HistoryFiles, InstallError, Installer, LoadedState, StateOptions, Storage};
 use disk::SimDisk;
 use initial_cluster::Bootstrap;
 use lease::Lessor;
@@ -22,6 +22,7 @@ use raft_node::{RaftNode, ReadId};
 use state_machine::Machine;
 use state_machine::history;
 use state_machine::quota::RoomTimer;
+use state_transfer::LoadError;
 use store::Store;
 use types::{ClusterId, MemberId};
 use wal::{Preparer, SnapDir, Wal};
@@ -53,12 +54,16 @@ pub const LEARNERS_MAX: usize = 2;
 pub enum ProcessError {
     /// The server would replace its store by the state of another member.
     UnusableStore(String),
+    /// A received state was damaged before its installation. The server stops, and its next start fetches a store.
+    DamagedTransfer(String),
     Other(String),
 }
 
 impl ProcessError {
     fn mentions(&self, word: &str) -> bool {
-        let (ProcessError::UnusableStore(text) | ProcessError::Other(text)) = self;
+        let (ProcessError::UnusableStore(text)
+        | ProcessError::DamagedTransfer(text)
+        | ProcessError::Other(text)) = self;
         text.contains(word)
     }
 
@@ -354,7 +359,12 @@ impl Process {
         let state = self
             .installer
             .install(snapshot, &data.store, &data.mvcc, &data.lessor);
-        let state = state.map_err(failed("installing a state"))?;
+        let state = state.map_err(|error| match error {
+            InstallError::Changes(LoadError::Damaged { .. }) => {
+                ProcessError::DamagedTransfer(format!("{error:?}"))
+            }
+            error => failed("installing a state")(error),
+        })?;
         assert_eq!(
             state.commit.applied_index, index,
             "the state is that of its entry"

@@ -158,8 +158,7 @@ pub struct Status {
     /// The last index applied.
     pub applied: Index,
     /// This member leads, is the only voter, and has applied everything that was committed before its term.
-    /// So its state machine has every acknowledged write, and a linearizable read that begins while this is
-    /// set needs no read index.
+    /// So a linearizable read that begins while this is set needs no read index, if `committed` is applied.
     pub lone_leader: bool,
     /// When the current leader became known, in the driver's time; `None` before the first one.
     pub leader_since_ms: Option<u64>,

@@ -68,8 +68,7 @@ pub struct RaftStatus {
     /// The index of the last committed entry.
     pub committed: Index,
     pub leads: bool,
-    /// This member leads, is the only voter, and has applied an entry of its term. So it has applied every
-    /// acknowledged write.
+    /// This member leads, is the only voter, and has applied an entry of its term. So `committed` is a read index.
     pub lone_leader: bool,
     pub learner: bool,
     /// The logs of this member and of the leader contradict each other, so one of them has lost data.
@@ -128,6 +127,12 @@ impl SharedStatus {
     /// The index of the last applied entry.
     pub fn applied(&self) -> Index {
         self.applied.load(Ordering::Acquire)
+    }
+
+    /// Whether a linearizable read needs no read index. A lone leader may apply an entry later than a member that it has
+    /// just promoted or removed, and that one may have acknowledged it.
+    pub fn has_every_acknowledged_write(&self) -> bool {
+        self.lone_leader.load(Ordering::SeqCst) && self.committed.load(Ordering::Acquire) <= self.applied()
     }
 
     pub fn add_logged_bytes(&self, bytes: u64) {
@@ -287,6 +292,20 @@ impl SharedStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lone_leader_skips_the_read_index_only_if_it_has_applied_all_committed_entries() {
+        for (lone_leader, applied, skips) in [(true, 9, true), (true, 8, false), (false, 9, false)] {
+            let status = SharedStatus::default();
+            status.set_raft(RaftStatus {
+                lone_leader,
+                committed: 9,
+                ..RaftStatus::default()
+            });
+            status.set_applied(applied);
+            assert_eq!(status.has_every_acknowledged_write(), skips);
+        }
+    }
 
     #[tokio::test]
     async fn wait_log_applied_ignores_later_and_replaced_entries() {

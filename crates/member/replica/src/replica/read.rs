@@ -19,12 +19,10 @@ impl Replica {
         if self.status.is_halted() {
             return Err(ErrorKind::TwoHistories);
         }
-        // As the only voter and leader, this member acknowledges a write only after applying it.
-        let raft = self.status.raft();
-        if raft.lone_leader {
+        if self.status.has_every_acknowledged_write() {
             return Ok(());
         }
-        if raft.contradicted {
+        if self.status.raft().contradicted {
             return Err(ErrorKind::LogsContradict);
         }
         let barrier = async {
