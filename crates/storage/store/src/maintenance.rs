@@ -157,11 +157,42 @@ impl Maintenance {
         let has_writes = std::mem::replace(&mut self.last_revision, revision) != revision;
         Ok(match rewriting {
             Rewriting::Idle if !is_checkpointing => None,
-            Rewriting::Compressing if !is_checkpointing && !pace.is_urgent => Some(match has_writes {
-                true => pace.step_pause.max(took * COMPRESSION_PAUSE_FACTOR),
-                false => COMPRESSION_PAUSE,
-            }),
+            Rewriting::Compressing if !is_checkpointing => Some(compression_pause(pace, took, has_writes)),
             _ => Some(pace.step_pause),
         })
+    }
+}
+
+/// The pause after a step of compression that has taken this long.
+fn compression_pause(pace: Pace, took: Duration, has_writes: bool) -> Duration {
+    match has_writes {
+        _ if pace.is_urgent => pace.step_pause,
+        true => pace.step_pause.max(took * COMPRESSION_PAUSE_FACTOR),
+        false => COMPRESSION_PAUSE,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compression_gives_way_to_writes_unless_space_is_short() {
+        let pause_us = |is_urgent, has_writes| {
+            let pace = Pace {
+                step_bytes: 1,
+                step_pause: Duration::from_millis(12),
+                is_urgent,
+            };
+            compression_pause(pace, Duration::from_millis(2), has_writes).as_micros()
+        };
+        assert_eq!(
+            [
+                pause_us(false, true),
+                pause_us(false, false),
+                pause_us(true, true)
+            ],
+            [70_000, 2_500, 12_000]
+        );
     }
 }

@@ -394,6 +394,34 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn revision_index_with_two_equal_bases_is_not_restored() {
+        let mut revisions = RevisionIndex::new(32);
+        for (main, start) in [(7, 32), (7 << 32, 132)] {
+            revisions.push(NewChange {
+                rev: Revision::new(main, 0),
+                tombstone: false,
+                has_lease: false,
+                start,
+                len: 100,
+                kv_len: 100 - HEADER_LEN as u32,
+            });
+        }
+        let encoded: Vec<u8> = revisions
+            .changes(7)
+            .flat_map(|piece| prost::Message::encode_to_vec(&piece))
+            .collect();
+        let intact: SegmentChanges = prost::Message::decode(&encoded[..]).expect("pieces of one message");
+        let (mut same_position, mut same_revision) = (intact.clone(), intact.clone());
+        same_position.bases[1].from = 0;
+        same_revision.bases[1].main = intact.bases[0].main;
+        let is_restored = |changes| RevisionIndex::restore(changes, 32, 232).is_some();
+        assert_eq!(
+            [intact, same_position, same_revision].map(is_restored),
+            [true, false, false]
+        );
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(200))]
 

@@ -399,3 +399,23 @@ impl Unpacked {
         Some(leaf)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use types::Revision;
+
+    use super::super::timeline::OlderRevisionsPool;
+    use super::*;
+
+    #[test]
+    fn leaf_is_split_where_the_prefix_changes_if_that_is_near() {
+        for (change, expected) in [(5, 8), (6, 6), (10, 10), (11, 8)] {
+            let (mut keys, mut pool) = (Unpacked::default(), OlderRevisionsPool::default());
+            for at in 0..16 {
+                let slot = Slot::first(Revision::new(2, 0), 2, 1, &mut pool);
+                keys.push(&[u8::from(at >= change), at], slot);
+            }
+            assert_eq!(keys.split_point(8), expected);
+        }
+    }
+}

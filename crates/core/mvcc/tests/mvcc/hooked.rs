@@ -14,6 +14,8 @@ pub struct Hooked {
     pub before_read: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     pub on_disk: bool,
     pub reads: AtomicUsize,
+    /// Values whose size was looked up.
+    pub sized: AtomicUsize,
 }
 
 impl Values for Hooked {
@@ -30,6 +32,7 @@ impl Values for Hooked {
     }
 
     fn memory_bytes(&self, revs: &[Revision]) -> Result<u64, ReadError> {
+        self.sized.fetch_add(revs.len(), Ordering::Relaxed);
         self.values.memory_bytes(revs)
     }
 

@@ -412,3 +412,16 @@ fn range_above_its_memory_limit_reads_no_value_twice() {
     assert!(continued == whole);
     assert_eq!((reserved, reads()), (vec![needed], KEYS));
 }
+
+#[test]
+fn memory_of_a_large_range_is_estimated_from_its_first_values() {
+    const KEYS: u64 = 10_000;
+    let counted = Arc::new(Hooked::default());
+    let mut store = Store::over(counted.values.clone(), counted.clone());
+    for n in 0..KEYS {
+        store.put(&format!("{n:05}"), &"v".repeat(1000));
+    }
+    let estimate = store.mvcc.memory_bytes(&RangeOptions::new(KeyRange::All));
+    assert!((1000..1300).contains(&(estimate / KEYS)), "{estimate}");
+    assert!(counted.sized.load(Ordering::Relaxed) <= 2048);
+}

@@ -346,8 +346,11 @@ fn data_dir_is_unchanged_after_a_refused_start() {
         write(&disk, "/data/member/kv/MANIFEST.tmp", b"leftover");
         write(&disk, "/data/member/snap/ff-ff.snap", b"damaged");
         let (opened, changes) = disk.traced(|| open(Arc::new(disk.clone())));
-        let error = opened.err().expect(reason).to_string();
-        assert!(error.contains(reason), "{error}");
+        let error = opened.err().expect(reason);
+        assert!(
+            error.to_string().contains(reason) && !error.is_locked(),
+            "{error}"
+        );
         assert!(changes.is_empty(), "{reason}: {changes:?}");
     }
 }
@@ -513,7 +516,43 @@ fn data_dir_that_is_exchanged_at_any_step_of_a_start_loses_nothing() {
 }
 
 #[test]
+fn store_of_other_members_is_refused_although_its_term_fits() {
+    for is_own in [true, false] {
+        let (disk, _) = used("ours", 6, 4);
+        let storage = open(Arc::new(disk.clone())).unwrap();
+        let conf_state = ConfState {
+            voters: vec![if is_own { storage.id.0 } else { 77 }],
+            ..ConfState::default()
+        };
+        let batch = Head::new(storage.recovered.mvcc.clone()).seal(6, 2, Some(conf_state));
+        storage.store.append(batch);
+        storage.store.sync_step().unwrap();
+        drop(storage);
+        let error = open(Arc::new(disk.after_crash(Keep::All))).err();
+        let is_foreign = error.map(|error| error.to_string().contains("is of another history"));
+        assert_eq!(is_foreign, (!is_own).then_some(true));
+    }
+}
+
+#[test]
+fn source_reads_a_copy_of_a_member_and_when_it_was_written() {
+    let root = tempfile::tempdir().unwrap();
+    let (disk, _) = used("ours", 4, 4);
+    for (path, bytes) in disk.files() {
+        let path = root.path().join(path.strip_prefix("/").unwrap());
+        disk::RealDisk.create_dir_all(disk::parent(&path)).unwrap();
+        let file = disk::RealDisk.create(&path).unwrap();
+        file.write_at(&[IoSlice::new(&bytes)], 0).unwrap();
+    }
+    let source = crate::source::Source::at(&root.path().join("data"));
+    let backup = source.read(&root.path().join("scratch"), UNIX_EPOCH).unwrap();
+    assert_eq!((backup.copy.keys, backup.log_error), (4, None));
+    assert!(backup.written.is_some());
+}
+
+#[test]
 fn discarding_a_new_member_survives_power_loss_at_every_step() {
+    discard(Arc::new(member())).unwrap();
     crash_everywhere(
         2,
         member,

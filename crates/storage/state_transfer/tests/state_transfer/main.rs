@@ -106,6 +106,13 @@ fn transfer_continues_after_restart_and_change_of_leader() {
     assert!(after.is_sorted() && after.len() > 3);
     let progress = follower.received.progress(own).unwrap();
     assert_eq!((progress.percent(), progress.received), (100, progress.total));
+    let files = follower.disk.files().into_iter();
+    let parts = files.filter(|(path, _)| path.extension().is_some_and(|end| end == "part"));
+    assert_eq!(
+        progress.received,
+        parts.map(|(_, bytes)| bytes.len() as u64).sum::<u64>()
+    );
+    assert_eq!(progress.to_string(), "100 % (1 of 1 MB)");
 
     send_end(&leader, &follower).unwrap();
     follower.install(leader.index);

@@ -38,6 +38,7 @@ fn extend(store: &Store, mvcc: &mvcc::Mvcc, source: &Snapshot) -> Result<(), Loa
     }
     let live = source.sizes().map(|size| size.rev);
     let loaded = extension.finish(mvcc, live, source.tables(), source.commit().clone())?;
+    assert_eq!(loaded.kept_revision(), Some(from.main - 1));
     loaded.adopt(mvcc).map(drop)
 }
 

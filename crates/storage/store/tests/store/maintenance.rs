@@ -1,10 +1,14 @@
 //! The schedule of a store's background steps.
 
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use store::{Findings, Intervals, Maintenance, Pace, Worker};
+use disk::sim::SimDisk;
+use store::{Findings, Intervals, Maintenance, Options, Pace, Worker};
+use types::LeaseId;
 
-use crate::common::Fixture;
+use crate::common::{DIR, Fixture, small_options};
 use crate::repair::{member_with_victim, segments};
 
 const PACE: Pace = Pace {
@@ -68,4 +72,28 @@ fn daily_verification_finds_damage_while_writing_is_always_due() {
     };
     assert!(!finds_damage(intervals.verification / 2));
     assert!(finds_damage(intervals.verification));
+}
+
+#[test]
+fn compression_of_an_idle_store_makes_short_pauses() {
+    let options = Options {
+        segment_bytes_min: 20_000,
+        segment_bytes_max: 20_000,
+        index_checkpoint_min: u64::MAX,
+        ..small_options()
+    };
+    let (mut fixture, _) = Fixture::open(Arc::new(SimDisk::new()), Path::new(DIR), options).unwrap();
+    for n in 0..300u32 {
+        fixture.head.begin().put(&n.to_be_bytes(), &[7; 500], LeaseId(0));
+        fixture.store.append(fixture.head.seal((n + 1).into(), 1, None));
+        fixture.sync();
+    }
+    let (mut maintenance, mut now) = (Maintenance::new(Intervals::default()), Duration::ZERO);
+    let makes_short_pause = |_| {
+        step(&mut maintenance, &fixture, now);
+        let pause = maintenance.next() - now;
+        now += Duration::from_secs(1);
+        pause == Duration::from_micros(2_500)
+    };
+    assert!((0..100).any(makes_short_pause));
 }

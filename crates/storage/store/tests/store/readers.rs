@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use disk::sim::{Keep, SimDisk};
 use mvcc::{KvRef, Mvcc, RangeOptions, ReadError, Wait};
+use store::Options;
 use types::{KeyRange, LeaseId};
 
 use crate::common::{DIR, Fixture, small_options};
@@ -135,4 +136,27 @@ fn non_blocking_read_of_large_values_in_files_would_block() {
     assert_eq!(count("large/2", Wait::No), Ok(1));
     assert_eq!(count("large/3", Wait::No), Err(ReadError::WouldBlock.into()));
     assert_eq!(count("large/3", Wait::Yes), Ok(2));
+}
+
+/// A slice of the read buffer would keep the records between the values in memory.
+#[test]
+fn values_that_are_far_apart_are_copied_out_of_the_read_buffer() {
+    let disk = SimDisk::new();
+    let options = Options {
+        segment_bytes_min: 1 << 20,
+        segment_bytes_max: 1 << 20,
+        tail_bytes: 0,
+        ..small_options()
+    };
+    let (mut fixture, _) = Fixture::open(Arc::new(disk), Path::new(DIR), options).unwrap();
+    let mut txn = fixture.head.begin();
+    for key in ["k0", "other", "k1"] {
+        txn.put(key.as_bytes(), &[7; 1000][..key.len() * 200], LeaseId(0));
+    }
+    let _ = txn.finish();
+    fixture.apply(1);
+    fixture.sync();
+    let options = RangeOptions::new(KeyRange::Span("k0".into(), "k2".into()));
+    let kvs = fixture.mvcc.range(&options, Wait::Yes).unwrap().kvs;
+    assert_eq!(kvs.iter().map(Bytes::is_unique).collect::<Vec<_>>(), [true, true]);
 }

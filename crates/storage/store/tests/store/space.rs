@@ -159,3 +159,20 @@ fn deleted_keys_stay_deleted_after_power_loss_while_they_are_freed() {
         );
     }
 }
+
+#[test]
+fn defragmentation_reports_the_bytes_that_it_has_to_copy() {
+    let disk = SimDisk::new();
+    let mut fixture = open(&disk, false).unwrap();
+    put_keys(&mut fixture, "kept", 100);
+    put_keys(&mut fixture, "kept", 50);
+    compact(&mut fixture);
+    fixture.sync();
+    let mut totals = Vec::new();
+    fixture.store.rewrite_all(|_, total| totals.push(total)).unwrap();
+    let live = fixture.store.size_in_use();
+    assert!(
+        totals.iter().all(|total| (live / 3..=live).contains(total)),
+        "{totals:?} of {live}"
+    );
+}
