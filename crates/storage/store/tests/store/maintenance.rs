@@ -44,6 +44,7 @@ fn maintenance_frees_space_when_it_is_woken() {
     let (_, mut fixture, ..) = member_with_victim();
     let mut maintenance = Maintenance::new(Intervals::default());
     run_until_idle(&mut maintenance, &fixture);
+    assert!(maintenance.next() >= Intervals::default().rewriting);
     fixture.apply(300);
     fixture.sync();
     fixture.compact_whole_index();
