@@ -21,7 +21,6 @@ fn entry(index: u64, term: u64, data: &'static str) -> Entry {
         index,
         term,
         data: Some(data.into()),
-        ..Entry::default()
     }
 }
 
