@@ -11,7 +11,7 @@ use crate::{conf, convert};
 ///
 /// The first members of a new cluster all start from the same bootstrap entries: one `ConfChangeAddNode` for
 /// each member at indexes 1 to n of term 1, with hard state term 1 and commit n, and an empty configuration.
-/// These entries come out as the first [`committed`](Effects::committed) ones and are applied like any other.
+/// These entries come out as the first [`committed`](crate::Effects::committed) ones and are applied like any other.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
     /// The last hard state on disk.

@@ -14,7 +14,7 @@ use crate::reads::{self, Origin};
 const EARLY_READS_MAX: usize = 1024;
 
 impl Consensus {
-    /// Requests a read index. The response, if one comes, is a [`ReadState`] with this ID. A retry may use
+    /// Requests a read index. The response, if one comes, is a [`ReadState`](crate::ReadState) with this ID. A retry may use
     /// the same ID. Returns `false` if there is no leader to ask.
     pub fn read_index(&mut self, id: u64) -> bool {
         if self.leadership.leader.is_none() {
