@@ -1,4 +1,4 @@
-//! What a leader sends to followers that are slow, unreachable or far behind.
+//! Flow control and snapshot reports for followers that are slow, unreachable or far behind.
 
 use raft::{ProgressState, SnapshotStatus};
 use types::MemberId;

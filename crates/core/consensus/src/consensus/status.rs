@@ -1,4 +1,4 @@
-//! What a driver can ask about the state of raft.
+//! Queries of the raft state: indexes, configuration and replication progress.
 
 use std::collections::BTreeMap;
 

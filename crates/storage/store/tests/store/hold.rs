@@ -1,4 +1,4 @@
-//! What a store keeps for the archive.
+//! The hold, which keeps changes in a store until they are archived.
 
 use std::path::Path;
 use std::sync::Arc;
