@@ -536,14 +536,21 @@ struct Tail {
 }
 
 impl Tail {
-    /// Cuts off a torn write at the end, after copying it for later inspection. The cut is not
+    /// Cuts off a torn write at the end, after copying it for later inspection if the disk has room. The cut is not
     /// synced.
     fn repair(&self, disk: &dyn Disk) -> io::Result<Option<Repaired>> {
         if !self.end.torn {
             return Ok(None);
         }
         let copy = disk::with_suffix(&self.path, ".broken");
-        self.copy_to(disk, &copy).map_err(disk::error_at(&copy))?;
+        let copy = match self.copy_to(disk, &copy) {
+            Ok(()) => Some(copy),
+            Err(error) if disk::is_out_of_space(&error) => {
+                remove_leftovers(disk, disk::parent(&self.path))?;
+                None
+            }
+            Err(error) => return Err(disk::error_at(&copy)(error)),
+        };
         let offset = self.end.position.at;
         self.file.set_len(offset)?;
         Ok(Some(Repaired {
