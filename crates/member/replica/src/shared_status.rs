@@ -119,8 +119,14 @@ impl SharedStatus {
         *self.stall.read()
     }
 
+    /// Only for the thread that applies entries. The index must never go back.
     pub fn set_applied(&self, index: Index) {
         self.applied.store(index, Ordering::Release);
+        self.wake_waiters_for_applied();
+    }
+
+    /// Has everybody who waits for an entry check its condition again.
+    pub fn wake_waiters_for_applied(&self) {
         self.applied_changed.notify_waiters();
     }
 

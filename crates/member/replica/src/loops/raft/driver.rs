@@ -317,7 +317,7 @@ impl Driver {
                     .lock()
                     .promote(now_ms, self.election_timeout_ms);
                 // Wakes the handlers of lease requests that wait until the lessor is primary.
-                self.outputs.status.set_applied(self.outputs.status.applied());
+                self.outputs.status.wake_waiters_for_applied();
             }
             Some(LessorRole::Demote) => self.outputs.lessor.lock().demote(),
             None => {}
