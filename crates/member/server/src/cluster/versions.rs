@@ -23,7 +23,7 @@ use proto::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use serde::Deserialize;
 use state_machine::Version;
 use tasks::join_all;
-use types::{ErrorKind, MemberId};
+use types::{ErrorKind, MemberId, Term};
 
 use super::member_client::MemberClient;
 use crate::http as endpoints;
@@ -56,7 +56,7 @@ pub async fn maintain_cluster_version(node: Node, client: MemberClient) {
     loop {
         let (raft, known) = (node.status.raft(), node.status.replicated());
         if raft.leads
-            && let Err(ErrorKind::Stopped) = update_cluster_version(&node, &client).await
+            && let Err(ErrorKind::Stopped) = update_cluster_version(&node, &client, raft.term).await
         {
             return;
         }
@@ -69,7 +69,7 @@ pub async fn maintain_cluster_version(node: Node, client: MemberClient) {
     }
 }
 
-async fn update_cluster_version(node: &Node, client: &MemberClient) -> Result<(), ErrorKind> {
+async fn update_cluster_version(node: &Node, client: &MemberClient, term: Term) -> Result<(), ErrorKind> {
     let servers = server_versions(node, client).await;
     // Read this after the responses, which may have taken long.
     let versions = node.status.replicated().versions.clone();
@@ -101,7 +101,8 @@ async fn update_cluster_version(node: &Node, client: &MemberClient) -> Result<()
         cluster_version_set: Some(set),
         ..Default::default()
     };
-    let outcome = node.propose(request).await.map(|_| ());
+    // A later leader may have decided otherwise since, so the request must not be forwarded to it.
+    let outcome = node.propose_as_leader(term, request).await.map(|_| ());
     match &outcome {
         Ok(()) => tracing::info!(
             "cluster-version" = version.major_minor(),
@@ -120,14 +121,14 @@ pub async fn end_downgrade(node: Node, client: MemberClient) {
     }
     loop {
         tasks::next_period(interval).await;
-        let versions = node.status.replicated().versions.clone();
-        if !node.status.raft().leads || !versions.downgrade().enabled {
+        let (raft, versions) = (node.status.raft(), node.status.replicated().versions.clone());
+        if !raft.leads || !versions.downgrade().enabled {
             continue;
         }
         if versions.is_downgraded(server_versions(&node, &client).await) {
             let target = &versions.downgrade().target_version;
             tracing::info!("cluster-version" = target, "the cluster has been downgraded");
-            if let Err(error) = set_downgrade(&node, None).await {
+            if let Err(error) = node.propose_as_leader(raft.term, set_downgrade(None)).await {
                 tracing::warn!(error = %error, "failed to cancel downgrade");
             }
         }
@@ -304,9 +305,11 @@ pub async fn downgrade(node: &Node, action: i32, version: &str) -> Result<String
     let versions = node.status.replicated().versions.clone();
     let found = versions.version().ok_or(ErrorKind::ClusterVersionUnavailable)?;
     match action {
-        DowngradeAction::Enable => set_downgrade(node, target).await?,
+        DowngradeAction::Enable => node.propose(set_downgrade(target)).await.map(drop)?,
         // Canceling succeeds without a downgrade, too.
-        DowngradeAction::Cancel if versions.downgrade().enabled => set_downgrade(node, None).await?,
+        DowngradeAction::Cancel if versions.downgrade().enabled => {
+            node.propose(set_downgrade(None)).await.map(drop)?
+        }
         DowngradeAction::Cancel | DowngradeAction::Validate => {}
     }
     Ok(found.major_minor())
@@ -334,16 +337,15 @@ fn parse_target(text: &str) -> Option<Version> {
     target.map(Version::minor_version)
 }
 
-async fn set_downgrade(node: &Node, target: Option<Version>) -> Result<(), ErrorKind> {
+fn set_downgrade(target: Option<Version>) -> InternalRaftRequest {
     let set = DowngradeInfoSetRequest {
         enabled: target.is_some(),
         ver: target.map_or(String::new(), |target| target.to_string()),
     };
-    let request = InternalRaftRequest {
+    InternalRaftRequest {
         downgrade_info_set: Some(set),
         ..Default::default()
-    };
-    node.propose(request).await.map(|_| ())
+    }
 }
 
 #[cfg(test)]
