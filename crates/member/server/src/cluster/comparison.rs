@@ -73,9 +73,9 @@ impl From<Contents> for Digests {
 enum Reply {
     Done(Digests),
     Pending,
-    /// It could not do this comparison, but may do the next.
+    /// It does not respond or could not do this comparison, but may do the next.
     Unavailable,
-    /// It is down, does not know the path, or is not known to have the same history.
+    /// It does not know the path, or is not known to have the same history.
     Absent,
 }
 
@@ -179,12 +179,17 @@ async fn compare(node: &Node, client: &MemberClient, requested: Requested) -> Ou
                 return Outcome::Repeat;
             }
             Verdict::Right => {
-                let others = digests.iter().filter(|(id, _)| *id != node.id).count();
-                tracing::info!(
-                    "applied-index" = index,
-                    "number-of-peers-checked" = others,
-                    "compared the contents with other members"
-                );
+                match digests.iter().filter(|(id, _)| *id != node.id).count() {
+                    0 => tracing::info!(
+                        "applied-index" = index,
+                        "found no member to compare the contents with"
+                    ),
+                    others => tracing::info!(
+                        "applied-index" = index,
+                        "number-of-peers-checked" = others,
+                        "compared the contents with other members"
+                    ),
+                }
                 let may_confirm = |reply: &Reply| matches!(reply, Reply::Pending | Reply::Unavailable);
                 return match !is_confirmed && replies.iter().any(may_confirm) {
                     true => Outcome::Repeat,
@@ -220,14 +225,17 @@ async fn request_digests(node: &Node, client: &MemberClient, member: &Member, in
     let response = client
         .fetch(&member.peer_urls, CONTENTS_PATH, body, RESPONSE_TIMEOUT)
         .await;
-    let response = response
-        .ok()
-        .filter(|it| node.histories.is_same(it.headers().get(HISTORY_HEADER)));
-    response.map_or(Reply::Absent, |response| match response.status() {
+    let Ok(response) = response else {
+        return Reply::Unavailable;
+    };
+    if !node.histories.is_same(response.headers().get(HISTORY_HEADER)) {
+        return Reply::Absent;
+    }
+    match response.status() {
         StatusCode::OK => serde_json::from_slice(response.body()).map_or(Reply::Absent, Reply::Done),
         StatusCode::ACCEPTED => Reply::Pending,
         _ => Reply::Unavailable,
-    })
+    }
 }
 
 /// Serves [`CONTENTS_PATH`]. The body is the index of the entry, as decimal text.
