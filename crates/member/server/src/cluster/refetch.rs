@@ -96,7 +96,7 @@ pub async fn fetch_store(
     let Some(refetch) = refetch.filter(|_| !is_store_mounted(config)) else {
         return Err(order.reason.clone());
     };
-    let donors = order.donors.clone().unwrap_or_else(|| refetch.peer_urls());
+    let mut donors = order.donors.clone().unwrap_or_else(|| refetch.peer_urls());
     if donors.is_empty() {
         return Err(order.reason.clone());
     }
@@ -107,7 +107,7 @@ pub async fn fetch_store(
     waiting.set(FETCHING);
     let client = MemberClient::of_stopped(refetch.cluster_id, refetch.id, refetch.history, client.clone());
     let fetching = refetch.begin().map_err(failed)?;
-    match receive_state(&fetching, &client, donors).await {
+    match receive_state(&fetching, &client, &mut donors).await {
         Ok(snapshot) => {
             fetching
                 .finish(
@@ -126,19 +126,23 @@ pub async fn fetch_store(
         Err(error) => {
             tracing::warn!(error, "no other member has provided its state");
             fetching.abandon().map_err(failed)?;
-            Err(format!(
-                "no member with a quorum has provided its state, so keep this data directory until the other members serve: {}",
-                order.reason
-            ))
+            let advice = match donors.is_empty() {
+                true => "the other members run etcd or an older release, and can't provide their state",
+                false => {
+                    "no member with a quorum has provided its state, so keep this data directory until the other members serve"
+                }
+            };
+            Err(format!("{advice}: {}", order.reason))
         }
     }
 }
 
-/// Asks one member until it fails, and then the next. Returns the last error if none is of use.
+/// Asks one member until it fails, and then the next. Removes the donors that lack the route. Returns the last error if none
+/// is of use.
 async fn receive_state(
     fetching: &Fetching,
     client: &MemberClient,
-    mut donors: Vec<String>,
+    donors: &mut Vec<String>,
 ) -> Result<proto::raftpb::Snapshot, String> {
     // Members that don't respond can take all the time, but each gets a request.
     let (mut deadline, mut not_asked) = (Instant::now() + GIVE_UP_AFTER, donors.len());

@@ -127,8 +127,8 @@ fn log_lost(node: &Node, repair: &Repair, path: &Path) {
         path = %path.display(),
         changes = lost.len(),
         keys = keys.join(", "),
-        cure = "start the other members. If none of them is a member of Keelson, run `etcdctl member replace` for this \
-                one. If it is the only member, restore a backup, or put or delete the current keys and compact the history",
+        cure = "start the other members. If they all run etcd or an older release, run `etcdctl member replace` for \
+                this one. If it is the only member, restore a backup, or put or delete the current keys and compact the history",
         "no other member has provided the damaged changes; these keys cannot be read"
     );
 }
