@@ -46,6 +46,10 @@ pub fn trials() -> Vec<Trial> {
             |tools: &Tools| trial::runtime()?.block_on(damage_all_copies(tools)),
         ),
         Trial::new(
+            "damaged_leader_lets_a_lagging_member_catch_up",
+            |tools: &Tools| trial::runtime()?.block_on(damage_what_a_member_lacks(tools)),
+        ),
+        Trial::new(
             "damaged_or_overruled_store_needs_a_donor_with_a_quorum",
             |tools: &Tools| trial::runtime()?.block_on(replace_a_store_without_a_quorum(tools)),
         ),
@@ -149,12 +153,39 @@ async fn damage_beside_etcd(tools: &Tools) -> Result<(), String> {
     cluster.wait_for_equal_hashes().await.map(drop)
 }
 
+/// Nothing but the transfer to the lagging member reads the damaged record.
+async fn damage_what_a_member_lacks(tools: &Tools) -> Result<(), String> {
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned);
+    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &flags).await?;
+    let (damaged, lagging) = (0, 2);
+    cluster.move_leader(damaged).await?;
+    cluster.stop(lagging).await?;
+    put_victims(cluster.server(damaged)).await?;
+    for _ in 0..40 {
+        put(cluster.server(damaged), "key", Bytes::new()).await?;
+    }
+    damage_victim(cluster.server(damaged), VICTIMS[0]).await?;
+    cluster.launch(lagging).await?;
+    let value = eventually("the lagging member has the value", async || {
+        let event = first_event(cluster.server(lagging), VICTIMS[0], 1).await;
+        event.map_err(|status| status.to_string())
+    })
+    .await?;
+    expect(value == value_of(VICTIMS[0]), "the value is wrong")?;
+    let transfers = cluster.snapshots_received(lagging).await?;
+    expect(transfers > 0, "the member has caught up from the log")?;
+    cluster.wait_for_equal_hashes().await?;
+    wait_until_intact(cluster.server(damaged)).await
+}
+
 async fn damage_all_copies(tools: &Tools) -> Result<(), String> {
     let cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 2], &[]).await?;
     put_victims(cluster.server(0)).await?;
     // A write can fail during the handover, so both copies are located before either is damaged.
     let first = locate_victim(cluster.server(0), VICTIMS[0]).await?;
     let second = locate_victim(cluster.server(1), VICTIMS[0]).await?;
+    let term = async || Ok::<_, String>(cluster.status(0).await.map_err(|it| it.to_string())?.raft_term);
+    let term_before = term().await?;
     for (path, at) in [first, second] {
         flip_bit(&path, at)?;
     }
@@ -168,7 +199,7 @@ async fn damage_all_copies(tools: &Tools) -> Result<(), String> {
                 .server(number)
                 .has_logged("is damaged; transferring the leadership")
         };
-        expect((0..2).any(has_logged), "not yet")
+        expect((0..2).any(has_logged) && term().await? > term_before, "not yet")
     })
     .await?;
     for path in ["/keelson/records", "/keelson/state"] {

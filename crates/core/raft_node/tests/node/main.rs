@@ -97,6 +97,18 @@ mod lone_voter {
     }
 
     #[test]
+    fn commit_index_is_written_on_request() {
+        let (mut cluster, id) = Cluster::with_leader(1, 0);
+        cluster.propose(id, 1);
+        cluster.settle();
+        assert!(!cluster.at(id).node.has_effects());
+        cluster.step(id, Input::WriteCommit);
+        let effects = cluster.at(id).node.take_effects();
+        let written = effects.append.and_then(|append| append.hard_state);
+        assert_eq!(written.map(|state| state.commit), Some(effects.status.committed));
+    }
+
+    #[test]
     fn lone_leader_status_begins_when_the_other_voter_is_removed() {
         let (mut cluster, leader) = Cluster::with_leader(2, 0);
         cluster.at(leader).machine_stopped = true;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
-use proto::etcdserverpb::{AlarmType, Member};
+use proto::etcdserverpb::AlarmType;
 use state_machine::full_disk::{DiskSpace, FullDiskDetector, QuorumSpace, quorum_space};
 use state_machine::quota::StoreSize;
 use tasks::{join_all, run_blocking};
@@ -69,19 +69,35 @@ pub async fn ask_voters(node: &Node, client: &MemberClient) -> QuorumSpace {
     let voters = replicated.members.iter().filter(|member| !member.is_learner);
     let spaces = voters.map(async |member| match member.id == node.id.0 {
         true => Some(!node.status.is_disk_full()),
-        false => has_space(client, member).await,
+        false => has_space(
+            client
+                .get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new())
+                .await
+                .ok(),
+        ),
     });
     quorum_space(&join_all(spaces).await)
 }
 
 /// `None` if the member does not respond. Members in Go do not report their disk, and count as having space.
-async fn has_space(client: &MemberClient, member: &Member) -> Option<bool> {
-    let response = client
-        .get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new())
-        .await;
-    match response.ok()? {
+fn has_space(response: Option<(StatusCode, Bytes)>) -> Option<bool> {
+    match response? {
         (StatusCode::OK, body) => Some(!serde_json::from_slice::<StoreSize>(&body).ok()?.is_disk_full),
         (StatusCode::NOT_FOUND, _) => Some(true),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_of_a_silent_member_is_not_taken_for_full() {
+        let empty = |status| Some((status, Bytes::new()));
+        assert_eq!(has_space(None), None);
+        assert_eq!(has_space(empty(StatusCode::SERVICE_UNAVAILABLE)), None);
+        assert_eq!(has_space(empty(StatusCode::OK)), None);
+        assert_eq!(has_space(empty(StatusCode::NOT_FOUND)), Some(true));
     }
 }

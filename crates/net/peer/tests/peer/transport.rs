@@ -261,6 +261,22 @@ async fn peer_queue_drops_messages_when_full_but_not_heartbeats() {
 }
 
 #[tokio::test]
+async fn peer_is_unreachable_if_its_stream_ends_with_waiting_messages() {
+    let mut two = Node::start(TWO).await;
+    two.transport.add_peer(ONE, &["http://127.0.0.1:9".to_owned()]);
+    let open = request("GET", "/raft/stream/msgapp/11", ONE, TWO, Empty::<Bytes>::new());
+    let unread_stream = two.transport.serve(open).await;
+    assert_eq!(unread_stream.status(), StatusCode::OK);
+    two.transport.send(vec![append(TWO, ONE, 0)]);
+    drop(unread_stream);
+    assert!(
+        !two.pending_events().contains(&Event::Unreachable(ONE)),
+        "the thread that drops a stream may hold the lock of raft"
+    );
+    two.wait_for(Event::Unreachable(ONE)).await;
+}
+
+#[tokio::test]
 async fn peer_stream_is_replaced_by_a_newer_one() {
     let two = Node::start(TWO).await;
     two.transport.add_peer(ONE, &["http://127.0.0.1:9".to_owned()]);
