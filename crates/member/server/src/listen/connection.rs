@@ -322,14 +322,16 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
             let Some(tls) = security.tls else {
                 return serve_connection(Box::new(socket), client(None), router, &limits, guard).await;
             };
-            match negotiate(&tls, security.plain, socket, &limits).await {
+            // The handshake and the lookup are boxed, so that an open connection does not keep their memory.
+            match Box::pin(negotiate(&tls, security.plain, socket, &limits)).await {
                 Ok(Ok(HttpSocket::Plain(socket))) => {
                     serve_connection(Box::new(socket), client(None), router, &limits, guard).await;
                 }
                 Ok(Ok(HttpSocket::Tls(socket, certificate))) => {
                     // This has a timeout of its own, which names the DNS as the cause.
                     if let Some(remote) = from.filter(|_| tls.checks_address)
-                        && let Err(error) = tls::check_address(&certificate, remote.ip(), Dns::system).await
+                        && let Err(error) =
+                            Box::pin(tls::check_address(&certificate, remote.ip(), Dns::system)).await
                     {
                         return log_rejection(port, from, &io::Error::other(error));
                     }

@@ -61,7 +61,7 @@ pub(super) async fn serve_connection<G: GrpcService, M: MemberStatus>(
         // gRPC clients connect before they have a call, and may keep spare connections.
         let deadline = Some(deadline).filter(|_| !client.has_certificate);
         let (address, has_request) = (client.address, Arc::default());
-        let connection = Http2Connection::new(
+        let mut connection = Http2Connection::new(
             socket,
             read,
             limits,
@@ -70,7 +70,7 @@ pub(super) async fn serve_connection<G: GrpcService, M: MemberStatus>(
             uploads,
             Arc::clone(&has_request),
         );
-        return serve_http2(connection, address, &has_request, limits, guard, deadline).await;
+        return serve_http2(&mut connection, address, &has_request, limits, guard, deadline).await;
     }
     if client.tls.as_ref().is_some_and(|tls| tls.selected_http2) {
         // An invalid preface. The client closes its side too, so there is nothing to do about an error.
@@ -92,7 +92,7 @@ pub(super) async fn serve_connection<G: GrpcService, M: MemberStatus>(
 
 /// Serves one HTTP/2 connection until it ends. The first request has to arrive before the deadline.
 async fn serve_http2<G: GrpcService, M: MemberStatus>(
-    mut connection: Http2Connection<CountedSocket<AnySocket>, G, M>,
+    connection: &mut Http2Connection<CountedSocket<AnySocket>, G, M>,
     address: Option<ClientAddress>,
     has_request: &AtomicBool,
     limits: &Limits,
