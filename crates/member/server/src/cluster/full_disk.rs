@@ -69,12 +69,10 @@ pub async fn ask_voters(node: &Node, client: &MemberClient) -> QuorumSpace {
     let voters = replicated.members.iter().filter(|member| !member.is_learner);
     let spaces = voters.map(async |member| match member.id == node.id.0 {
         true => Some(!node.status.is_disk_full()),
-        false => has_space(
-            client
-                .get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new())
-                .await
-                .ok(),
-        ),
+        false => {
+            let response = client.get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new());
+            has_space(response.await.ok())
+        }
     });
     quorum_space(&join_all(spaces).await)
 }
