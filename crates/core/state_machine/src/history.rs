@@ -104,17 +104,6 @@ impl Identity {
             Identity::Founding(origin) | Identity::Known(History { origin, .. }) => Some(origin),
         }
     }
-
-    /// Sorts the oldest history first.
-    fn age_key(self) -> (u64, u64) {
-        match self {
-            Identity::Known(history) if history.origin != Origin::Earlier => {
-                (history.founded_secs, history.id)
-            }
-            Identity::Known(_) | Identity::Unknown => (0, 0),
-            Identity::Founding(_) => (u64::MAX, 0),
-        }
-    }
 }
 
 /// The description of a history that a member sends to others.
@@ -125,6 +114,9 @@ pub struct Summary {
     pub keys: i64,
     /// Whether it began with a backup, or has had a key, a lease or a change of users.
     pub is_written: bool,
+    /// When the backup was restored, in seconds since 1970. It counts while the history has no identity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_secs: Option<u64>,
 }
 
 /// The reaction of a member to a peer with a different history.
@@ -152,7 +144,7 @@ impl Summary {
             return Reaction::Halt;
         }
         let is_other_written = other.is_none_or(|other| other.is_written);
-        let is_other_older = theirs.age_key() < own.age_key();
+        let is_other_older = other.is_none_or(|other| other.age_key() < self.age_key());
         match own.origin() {
             Some(Origin::Nothing) if !self.is_written && (is_other_written || is_other_older) => {
                 Reaction::Yield
@@ -186,6 +178,17 @@ impl Summary {
                 reaction => reaction,
             },
             _ => Reaction::Continue,
+        }
+    }
+
+    /// Sorts the oldest history first.
+    fn age_key(&self) -> (u64, u64) {
+        match self.identity {
+            Identity::Known(history) if history.origin != Origin::Earlier => {
+                (history.founded_secs, history.id)
+            }
+            Identity::Known(_) | Identity::Unknown => (0, 0),
+            Identity::Founding(_) => (self.restored_secs.unwrap_or(u64::MAX), u64::MAX),
         }
     }
 }
@@ -271,6 +274,7 @@ mod tests {
             revision: 1,
             keys: 0,
             is_written,
+            restored_secs: None,
         }
     }
 
@@ -330,6 +334,23 @@ mod tests {
         }
         assert_eq!(real.reaction(Some(&again(true))), Reaction::Continue);
         assert_eq!(real.reaction(Some(&real)), Reaction::Halt, "an old copy");
+    }
+
+    #[test]
+    fn history_halts_beside_a_backup_that_was_restored_before_its_founding() {
+        let founded = summary(Known(history(7, Nothing)), true);
+        for (restored_secs, expected) in [
+            (Some(6), Reaction::Halt),
+            (Some(7), Reaction::Continue),
+            (None, Reaction::Continue),
+        ] {
+            let restored = Summary {
+                restored_secs,
+                ..summary(Founding(BACKUP), true)
+            };
+            assert_eq!(founded.reaction(Some(&restored)), expected, "{restored_secs:?}");
+            assert_eq!(restored.reaction(Some(&founded)), Reaction::Continue);
+        }
     }
 
     #[test]

@@ -43,6 +43,8 @@ pub struct Sources {
     pub founds_alone: bool,
     /// Whether this process began with a log that has at most the founders.
     pub began_empty: bool,
+    /// See [`Summary::restored_secs`].
+    pub restored_secs: Option<u64>,
 }
 
 struct State {
@@ -151,6 +153,7 @@ impl Histories {
                 || matches!(identity.origin(), Some(Origin::Backup { .. } | Origin::Earlier))
                 || sources.status.auth().revision() > auth::Auth::default().revision()
                 || !sources.lessor.lock().is_empty(),
+            restored_secs: sources.restored_secs,
         }
     }
 

@@ -13,7 +13,8 @@ use initial_cluster::Bootstrap;
 use mvcc::Head;
 use parking_lot::Mutex;
 use peer::Transport;
-use state_machine::history::Identity;
+use proto::raftpb::SnapshotMetadata;
+use state_machine::history::{Identity, Origin};
 use state_machine::state_hash::StateHashes;
 use thiserror::Error;
 use tokio::runtime::Handle;
@@ -230,6 +231,10 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         metrics: metrics.clone(),
         founds_alone: founding.is_some_and(|it| it.founders == 1),
         began_empty: history.is_founding() || restored.entries.is_empty() && commit.applied_index == 0,
+        restored_secs: match history {
+            Identity::Founding(Origin::Backup { .. }) => written_secs(&dir, &restored.snapshot),
+            _ => None,
+        },
     };
     let histories = Arc::new(Histories::new(history, sources));
 
@@ -486,6 +491,15 @@ impl Running {
         self.sync.close();
         join("store-sync", self.sync_thread);
     }
+}
+
+/// When the file of a raft snapshot was written. Go's `etcdutl` leaves no other record of the time of a restore.
+fn written_secs(dir: &DataDir, snapshot: &SnapshotMetadata) -> Option<u64> {
+    let file = dir
+        .snapshots()
+        .join(wal::snap_file_name(snapshot.index, snapshot.term));
+    let modified = file.metadata().ok()?.modified().ok()?;
+    Some(modified.duration_since(UNIX_EPOCH).ok()?.as_secs())
 }
 
 fn unix_ms() -> u64 {

@@ -55,4 +55,4 @@ pub use error::{Damage, OpenError, WriteError};
 pub use log::{Options, Synced, UnopenedWal, Wal};
 pub use preparer::Preparer;
 pub use replay::{Repaired, Replay};
-pub use snap::{Loaded, SnapDir, SnapFile};
+pub use snap::{Loaded, SnapDir, SnapFile, file_name as snap_file_name};

@@ -157,8 +157,8 @@ fn index_and_term(snapshot: &raftpb::Snapshot) -> (types::Index, types::Term) {
         .map_or((0, 0), |metadata| (metadata.index, metadata.term))
 }
 
-/// Names sort by term, then index.
-fn file_name(index: types::Index, term: types::Term) -> String {
+/// The name of the file with the snapshot at this entry. Names sort by term, then index.
+pub fn file_name(index: types::Index, term: types::Term) -> String {
     format!("{term:016x}-{index:016x}.snap")
 }
 

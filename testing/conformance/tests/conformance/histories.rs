@@ -1,6 +1,8 @@
 //! Members with different histories of one cluster: neither is changed, and both say so.
 
+use std::fs::{self, File};
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use conformance::command::run;
 use conformance::trial::{self, Trial};
@@ -21,6 +23,10 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("history_founded_again_yields_if_it_is_empty", |tools| {
             trial::runtime()?.block_on(found_again(tools, false))
         }),
+        Trial::new(
+            "history_founded_after_a_restore_halts_beside_the_backup",
+            |tools| trial::runtime()?.block_on(found_after_a_restore(tools)),
+        ),
         Trial::new(
             "empty_founder_gets_the_backup_that_the_others_restored",
             |tools| trial::runtime()?.block_on(restore_on_some(tools, 2, false)),
@@ -176,6 +182,38 @@ async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
     members.0[0].add_flag("--force-new-cluster".to_owned());
     members.0[0].launch().await?;
     has_keys(tools, &members, 0, "old\n1\n").await
+}
+
+/// The backup is restored on the first member, which starts only after the others have founded an empty cluster.
+async fn found_after_a_restore(tools: &Tools) -> Result<(), String> {
+    let (mut members, backup) = back_up_and_wipe(tools).await?;
+    members.restore(
+        &tools.with_our_tools(),
+        0,
+        &backup.path().display().to_string(),
+        &[],
+    )?;
+    // Otherwise, the founding could be in the same second.
+    let backdate = || {
+        for entry in fs::read_dir(members.0[0].data_dir().join("member/snap"))? {
+            File::open(entry?.path())?.set_modified(UNIX_EPOCH + Duration::from_secs(1))?;
+        }
+        Ok(())
+    };
+    backdate().map_err(|error: std::io::Error| error.to_string())?;
+    members.0[1].spawn()?;
+    members.0[LAST].launch().await?;
+    members.etcdctl(tools, LAST, &["put", "new", "1"]).await?;
+    members.0[0].spawn()?;
+    wait_for_health(
+        &members.0[LAST],
+        &["\"false\"", "TWO HISTORIES", "a restored backup"],
+    )
+    .await?;
+    match members.etcdctl(tools, LAST, &["get", "saved"]).await {
+        Err(error) if error.contains("a different history") => Ok(()),
+        other => Err(format!("a read beside the restored backup: {other:?}")),
+    }
 }
 
 /// The first member lacks a write, and would get the votes of the two that have lost it.

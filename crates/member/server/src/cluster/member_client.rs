@@ -139,6 +139,7 @@ fn identify_stopped(id: MemberId, history: History, headers: &mut HeaderMap) {
         revision: 0,
         keys: 0,
         is_written: true,
+        restored_secs: None,
     };
     let summary = serde_json::to_string(&summary).unwrap_or_default();
     if let (Ok(history), Ok(id)) = (summary.try_into(), id.to_string().try_into()) {
