@@ -196,7 +196,7 @@ impl Storage {
             tracing::warn!(
                 path = %repaired.file.display(),
                 offset = repaired.offset,
-                "saved-as" = repaired.copy.as_ref().map(|copy| tracing::field::display(copy.display())),
+                "saved-as" = %repaired.copy.display(),
                 "repaired the log: removed an incomplete record that a crash had left at its end"
             );
         }

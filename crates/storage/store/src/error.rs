@@ -118,9 +118,9 @@ impl SyncError {
     /// Classifies the error of an operation that nothing relies on yet: if the disk is full, it can be tried
     /// again.
     pub(crate) fn retryable(error: DiskError) -> Self {
-        match disk::is_out_of_space(&error.source) {
-            true => SyncError::NoSpace(error),
-            false => SyncError::Disk(error),
+        match error.source.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => SyncError::NoSpace(error),
+            _ => SyncError::Disk(error),
         }
     }
 }

@@ -536,21 +536,14 @@ struct Tail {
 }
 
 impl Tail {
-    /// Cuts off a torn write at the end, after copying it for later inspection if the disk has room. The cut is not
-    /// synced.
+    /// Cuts off a torn write at the end, after copying it for later inspection. Without room for the copy, nothing
+    /// is cut: a zeroed sector in acknowledged records looks the same. The cut is not synced.
     fn repair(&self, disk: &dyn Disk) -> io::Result<Option<Repaired>> {
         if !self.end.torn {
             return Ok(None);
         }
         let copy = disk::with_suffix(&self.path, ".broken");
-        let copy = match self.copy_to(disk, &copy) {
-            Ok(()) => Some(copy),
-            Err(error) if disk::is_out_of_space(&error) => {
-                remove_leftovers(disk, disk::parent(&self.path))?;
-                None
-            }
-            Err(error) => return Err(disk::error_at(&copy)(error)),
-        };
+        self.copy_to(disk, &copy).map_err(disk::error_at(&copy))?;
         let offset = self.end.position.at;
         self.file.set_len(offset)?;
         Ok(Some(Repaired {

@@ -35,8 +35,8 @@ pub struct Repaired {
     pub file: PathBuf,
     /// Offset in bytes of the cut.
     pub offset: u64,
-    /// A file with the bytes that were cut off, at their offsets. `None` if the disk had no room for it.
-    pub copy: Option<PathBuf>,
+    /// A file with the bytes that were cut off, at their offsets.
+    pub copy: PathBuf,
 }
 
 /// Applies the records of a log one by one.

@@ -96,25 +96,25 @@ fn torn_end_is_kept_without_the_records_before_it() {
     let (start, cut) = (frames[frames.len() - 3], frames[frames.len() - 3] + 500);
     let disk = with_last_segment(&disk, &bytes[..cut]);
     let (_, found) = open(&disk, OPTIONS).unwrap();
-    let copy = disk.contents(&found.repaired.unwrap().copy.unwrap());
+    let copy = disk.contents(&found.repaired.unwrap().copy);
     assert!(copy[..start].iter().all(|byte| *byte == 0));
     assert_eq!(copy[start..], bytes[start..cut]);
 }
 
 #[test]
-fn torn_end_is_cut_off_on_a_full_disk() {
+fn torn_end_is_not_cut_off_until_its_copy_fits() {
     let disk = log();
     let mut bytes = disk.contents(&segments(&disk)[1]);
     let frames = frames(&bytes);
     let start = frames[frames.len() - 2];
     bytes[(start + 100).next_multiple_of(SECTOR)..].fill(0);
     let disk = with_last_segment(&disk, &bytes);
-    let expected = replay(&disk.after_crash(Keep::All)).unwrap().entries;
     disk.set_capacity(Some(disk.used()));
+    assert!(matches!(open(&disk, OPTIONS), Err(OpenError::Io { .. })));
+    assert_eq!(disk.contents(&segments(&disk)[1]), bytes);
+    disk.set_capacity(Some(disk.used() + bytes.len() as u64));
     let (_, found) = open(&disk, OPTIONS).unwrap();
-    let repaired = found.repaired.unwrap();
-    assert_eq!((repaired.offset, repaired.copy), (start as u64, None));
-    assert_eq!(found.entries, expected);
+    assert_eq!(found.repaired.unwrap().offset, start as u64);
 }
 
 #[test]

@@ -517,7 +517,7 @@ fn uncommitted_received_snapshot_and_its_entries_are_cut_off() {
     let (mut wal, replay) = open(&disk, LARGE).unwrap();
     let mut entries = vec![entry(1, 1, 10), entry(1, 2, 10)];
     assert_eq!((&replay.entries, replay.hard_state), (&entries, state(1, 7, 2)));
-    let copy = replay.repaired.unwrap().copy.unwrap();
+    let copy = replay.repaired.unwrap().copy;
     assert!(disk.exists(&copy).unwrap());
 
     entries.push(entry(4, 3, 10));
