@@ -495,11 +495,13 @@ impl Running {
 
 /// When the file of a raft snapshot was written. Go's `etcdutl` leaves no other record of the time of a restore.
 fn written_secs(dir: &DataDir, snapshot: &SnapshotMetadata) -> Option<u64> {
+    // Images and archives set all files to times such as 1970 or 1980. etcd's backups exist since 2016.
+    const PLAUSIBLE_SECS_MIN: u64 = 1_451_606_400;
     let file = dir
         .snapshots()
         .join(wal::snap_file_name(snapshot.index, snapshot.term));
     let modified = file.metadata().ok()?.modified().ok()?;
-    Some(modified.duration_since(UNIX_EPOCH).ok()?.as_secs())
+    Some(modified.duration_since(UNIX_EPOCH).ok()?.as_secs()).filter(|secs| *secs >= PLAUSIBLE_SECS_MIN)
 }
 
 fn unix_ms() -> u64 {
