@@ -73,9 +73,9 @@ impl From<Contents> for Digests {
 enum Reply {
     Done(Digests),
     Pending,
-    /// It does not respond or could not do this comparison, but may do the next.
+    /// The request has failed, or it could not do this comparison. It may do the next.
     Unavailable,
-    /// It does not know the path, or is not known to have the same history.
+    /// It does not know the path, or one of the two has no identity.
     Absent,
 }
 
@@ -102,7 +102,7 @@ pub async fn wait_for_difference(node: &Node, client: &MemberClient) -> FetchSto
                     retry_after = (2 * retry_after).min(INTERVAL);
                 }
             },
-            () = node.comparisons.wait_for_install() => due = Instant::now() + REQUEST_PAUSE,
+            () = node.comparisons.wait_for_install() => (due, retry_after) = (Instant::now() + REQUEST_PAUSE, RETRY_AFTER),
             () = sleep_until(due) => {
                 // The barrier keeps a member that lags or has no leader from filling the log with requests.
                 if node.read_barrier().await.is_ok() && !node.comparisons.has_next() {
