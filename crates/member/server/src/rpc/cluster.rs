@@ -257,6 +257,10 @@ async fn may_promote(node: &Node, id: MemberId) -> Result<(), ErrorKind> {
     let Some(own) = progress.get(&node.id) else {
         return Err(ErrorKind::NotLeader);
     };
+    if node.status.replicated().membership.get(id).is_none() {
+        // A follower can acknowledge the addition of a member before the leader has applied it.
+        node.read_barrier().await?;
+    }
     let replicated = node.status.replicated();
     match replicated.membership.get(id) {
         None => return Err(ErrorKind::MemberNotFound),

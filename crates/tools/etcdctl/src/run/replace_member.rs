@@ -30,6 +30,7 @@ const ADD_ATTEMPTS: u32 = 60;
 
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 const NOT_READY: &str = "etcdserver: can only promote a learner member which is in sync with leader";
+const NOT_FOUND: &str = "etcdserver: member not found";
 const NOT_LEARNER: &str = "etcdserver: can only promote a learner member";
 
 pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failure> {
@@ -277,12 +278,21 @@ async fn promote(context: &Context, client: &Client, id: u64) -> Result<(), Fail
             Ok(response) => return context.show(&Output::MemberPromote(id, response)),
             Err(error) => match error.server_message() {
                 Some(NOT_READY | UNHEALTHY) => sleep(RETRY_PAUSE).await,
+                // A leader in Go or of an older release may not have applied the addition yet.
+                Some(NOT_FOUND) if is_member(client, id).await? => sleep(RETRY_PAUSE).await,
                 // An earlier attempt succeeded, but its response was lost.
                 Some(NOT_LEARNER) => return Ok(()),
                 _ => return Err(error.into()),
             },
         }
     }
+}
+
+async fn is_member(client: &Client, id: u64) -> Result<bool, Failure> {
+    let list = client
+        .member_list(MemberListRequest { linearizable: true })
+        .await?;
+    Ok(list.members.iter().any(|member| member.id == id))
 }
 
 #[cfg(test)]
