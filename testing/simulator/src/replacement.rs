@@ -125,11 +125,14 @@ impl Cluster {
             Step::Change(change) => {
                 self.request_change(at, &change);
             }
-            // An operator makes room.
+            // An operator makes room. If the request to remove a learner was lost, it is repeated.
             Step::Wait(Obstacle::TooManyLearners) if !self.has_faults => {
-                let mut learners = seen.members.iter().filter(|member| member.is_learner);
-                if let Some(learner) = learners.find(|member| !self.leaving.contains(&member.id.0)) {
-                    let change = MemberChange::Promote(learner.id);
+                let learners = seen.members.iter().filter(|member| member.is_learner);
+                if let Some(learner) = learners.min_by_key(|member| self.leaving.contains(&member.id.0)) {
+                    let change = match self.leaving.contains(&learner.id.0) {
+                        true => MemberChange::Remove(learner.id),
+                        false => MemberChange::Promote(learner.id),
+                    };
                     self.request_change(at, &change);
                 }
             }
