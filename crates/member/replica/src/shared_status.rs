@@ -125,7 +125,7 @@ impl SharedStatus {
         self.wake_waiters_for_applied();
     }
 
-    /// Has everybody who waits for an entry check its condition again.
+    /// Wakes the tasks that wait for the applied index, so that they check their conditions again.
     pub fn wake_waiters_for_applied(&self) {
         self.applied_changed.notify_waiters();
     }
