@@ -193,7 +193,7 @@ async fn found_after_a_restore(tools: &Tools) -> Result<(), String> {
         &backup.path().display().to_string(),
         &[],
     )?;
-    // Otherwise, the founding could be in the same second.
+    // A restore in the same second as the founding would not count as older.
     let backdate = || {
         for entry in fs::read_dir(members.0[0].data_dir().join("member/snap"))? {
             File::open(entry?.path())?.set_modified(UNIX_EPOCH + Duration::from_secs(1_700_000_000))?;

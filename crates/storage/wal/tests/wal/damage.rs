@@ -106,13 +106,13 @@ fn torn_end_is_not_cut_off_until_its_copy_fits() {
     let disk = log();
     let mut bytes = disk.contents(&segments(&disk)[1]);
     let frames = frames(&bytes);
-    let start = frames[frames.len() - 2];
-    bytes[(start + 100).next_multiple_of(SECTOR)..].fill(0);
+    let start = frames[frames.len() - 3];
+    bytes.truncate(start + 500);
     let disk = with_last_segment(&disk, &bytes);
     disk.set_capacity(Some(disk.used()));
     assert!(matches!(open(&disk, OPTIONS), Err(OpenError::Io { .. })));
     assert_eq!(disk.contents(&segments(&disk)[1]), bytes);
-    disk.set_capacity(Some(disk.used() + bytes.len() as u64));
+    disk.set_capacity(None);
     let (_, found) = open(&disk, OPTIONS).unwrap();
     assert_eq!(found.repaired.unwrap().offset, start as u64);
 }
