@@ -59,7 +59,7 @@ pub fn trials() -> Vec<Trial> {
 /// A donor without a quorum may lack acknowledged writes, and the member's log may have lost them too.
 async fn replace_a_store_without_a_quorum(tools: &Tools) -> Result<(), String> {
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
-    put(cluster.server(0), "key", Bytes::new()).await?;
+    put_until_acknowledged(cluster.server(0), "key", Bytes::new()).await?;
     cluster.stop(1).await?;
     cluster.stop(2).await?;
     let overruled = cluster.server(1).data_dir().join("member/kv/OVERRULED");
@@ -134,10 +134,7 @@ async fn damage_beside_etcd(tools: &Tools) -> Result<(), String> {
     put_victims(cluster.server(damaged)).await?;
     cluster.wait_for_equal_hashes().await?;
     cluster.stop(donor).await?;
-    eventually("two members write", async || {
-        put(cluster.server(damaged), "key", Bytes::new()).await
-    })
-    .await?;
+    put_until_acknowledged(cluster.server(damaged), "key", Bytes::new()).await?;
     damage_victim(cluster.server(damaged), VICTIMS[0]).await?;
     let read = etcdctl(tools, cluster.address(damaged), &["get", VICTIMS[0]]).await;
     expect(read.is_err(), "the damaged value is served")?;
@@ -162,7 +159,7 @@ async fn damage_what_a_member_lacks(tools: &Tools) -> Result<(), String> {
     cluster.stop(lagging).await?;
     put_victims(cluster.server(damaged)).await?;
     for _ in 0..40 {
-        put(cluster.server(damaged), "key", Bytes::new()).await?;
+        put_until_acknowledged(cluster.server(damaged), "key", Bytes::new()).await?;
     }
     damage_victim(cluster.server(damaged), VICTIMS[0]).await?;
     cluster.launch(lagging).await?;
@@ -293,9 +290,15 @@ fn value_of(key: &str) -> Bytes {
 
 async fn put_victims(server: &Server) -> Result<(), String> {
     for key in VICTIMS.into_iter().chain(["filler/0", "filler/1"]) {
-        put(server, key, value_of(key)).await?;
+        put_until_acknowledged(server, key, value_of(key)).await?;
     }
     Ok(())
+}
+
+/// On a busy machine, the leader can change at any time, and a write can fail then.
+async fn put_until_acknowledged(server: &Server, key: &'static str, value: Bytes) -> Result<(), String> {
+    let attempt = async || put(server, key, value.clone()).await.map(drop);
+    eventually("a put is acknowledged", attempt).await
 }
 
 /// Returns the revision and the previous value.
@@ -340,13 +343,16 @@ async fn damage_victim(server: &Server, key: &str) -> Result<(), String> {
     flip_bit(&path, at)
 }
 
-/// Returns the file and the offset of a key's value, once that is only in a segment.
+/// Returns the file and the offset of a key's newest value, once that is only in a segment.
 async fn locate_victim(server: &Server, key: &str) -> Result<(PathBuf, u64), String> {
     let find = |key: &str| {
         let start = value_of(key).slice(..32);
-        for path in files_ending(&server.data_dir().join("member/kv"), ".seg")? {
+        for path in files_ending(&server.data_dir().join("member/kv"), ".seg")?
+            .into_iter()
+            .rev()
+        {
             let bytes = fs::read(&path).map_err(|error| error.to_string())?;
-            if let Some(at) = bytes.windows(start.len()).position(|it| it == start) {
+            if let Some(at) = bytes.windows(start.len()).rposition(|it| it == start) {
                 return Ok((path, at as u64));
             }
         }
@@ -354,7 +360,7 @@ async fn locate_victim(server: &Server, key: &str) -> Result<(PathBuf, u64), Str
     };
     // The sync of a later change is the sign that those of the fillers are complete.
     eventually("the fillers are in a segment", async || find("filler/1")).await?;
-    put(server, "filler/last", value_of("filler/last").slice(..32)).await?;
+    put_until_acknowledged(server, "filler/last", value_of("filler/last").slice(..32)).await?;
     eventually("the fillers are synced", async || find("filler/last")).await?;
     eventually("the value is in a segment", async || find(key)).await
 }
