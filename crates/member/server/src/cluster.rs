@@ -8,7 +8,7 @@
 //! * [`replacement`] has this member replaced by a new one if it has lost its data.
 //! * [`versions`] maintains the cluster version, and lowers it for a downgrade.
 //! * [`corruption`] compares hashes of the members, and raises alarm CORRUPT. [`comparison`] compares their whole
-//!   contents, and has this member fetch the state if it differs.
+//!   contents, and has this member fetch the state if it differs. [`comparison_schedule`] says when.
 //! * [`damage`] reports a damaged store, [`repair`] repairs it while the member runs, and [`refetch`] replaces files from
 //!   which it cannot start. [`donor`] serves both on the other members.
 //! * [`learners`] promotes learners that have caught up, if that was requested when they were added.
@@ -18,6 +18,7 @@
 //! The other end of these requests is [`PeerEndpoints`](crate::http::PeerEndpoints).
 
 pub mod comparison;
+mod comparison_schedule;
 pub mod corruption;
 pub mod damage;
 pub mod donor;

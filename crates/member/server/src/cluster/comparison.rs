@@ -20,6 +20,7 @@ use tasks::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 use types::{Index, MemberId};
 
+use super::comparison_schedule::Schedule;
 use super::member_client::MemberClient;
 use super::refetch::FetchStore;
 use crate::http::{self as endpoints, HttpResponse};
@@ -27,18 +28,6 @@ use crate::node::Node;
 
 /// Returns the digests at an entry. Members in Go and older releases respond with 404.
 pub const CONTENTS_PATH: &str = "/keelson/contents";
-
-/// Time from the start to the first comparison, and from one to the next. Each member adds a random part of [`SPREAD`], so
-/// that usually only one of them requests it.
-const FIRST_AFTER: Duration = Duration::from_secs(3600);
-const INTERVAL: Duration = Duration::from_secs(23 * 3600);
-const SPREAD: Duration = Duration::from_secs(600);
-
-/// Time after which a comparison is repeated that some member could not do. It doubles up to [`INTERVAL`].
-const RETRY_AFTER: Duration = Duration::from_secs(60);
-
-/// Time from an installation to the request for a comparison, and between two attempts to propose it.
-const REQUEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// The first and the longest pause between two requests for the digests of members that are still reading.
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -88,27 +77,23 @@ enum Outcome {
 
 /// Requests and does comparisons. Returns only if the contents of this member differ from those of a majority.
 pub async fn wait_for_difference(node: &Node, client: &MemberClient) -> FetchStore {
-    let spread = || Duration::from_millis(random_seed() % SPREAD.as_millis() as u64);
-    let (mut due, mut retry_after) = (Instant::now() + FIRST_AFTER + spread(), RETRY_AFTER);
+    let mut schedule = Schedule::new(Instant::now(), random_seed());
     loop {
         // In this order, so that a comparison that was requested before an installation does not stand for the one after it.
         tokio::select! {
             biased;
             requested = node.comparisons.next() => match compare(node, client, requested).await {
                 Outcome::Differs(order) => return order,
-                Outcome::Finished => (due, retry_after) = (Instant::now() + INTERVAL + spread(), RETRY_AFTER),
-                Outcome::Repeat => {
-                    due = Instant::now() + retry_after + spread().min(retry_after);
-                    retry_after = (2 * retry_after).min(INTERVAL);
-                }
+                Outcome::Finished => schedule.on_result(Instant::now(), random_seed()),
+                Outcome::Repeat => schedule.on_no_result(Instant::now(), random_seed()),
             },
-            () = node.comparisons.wait_for_install() => (due, retry_after) = (Instant::now() + REQUEST_PAUSE, RETRY_AFTER),
-            () = sleep_until(due) => {
+            () = node.comparisons.wait_for_install() => schedule.on_install(Instant::now()),
+            () = sleep_until(schedule.due()) => {
                 // The barrier keeps a member that lags or has no leader from filling the log with requests.
                 if node.read_barrier().await.is_ok() && !node.comparisons.has_next() {
                     let _ = node.propose(comparison::request()).await;
                 }
-                due = Instant::now() + REQUEST_PAUSE;
+                schedule.on_request(Instant::now());
             }
         }
     }
