@@ -121,6 +121,7 @@ impl SharedStatus {
 
     /// Only for the thread that applies entries. The index must never go back.
     pub fn set_applied(&self, index: Index) {
+        debug_assert!(index >= self.applied(), "the applied index goes back");
         self.applied.store(index, Ordering::Release);
         self.wake_waiters_for_applied();
     }
