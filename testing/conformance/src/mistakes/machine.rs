@@ -183,15 +183,15 @@ impl Machine {
         }
     }
 
-    /// Whether the last process ended between the two steps of its replacement, and the next one founds a cluster of one.
-    /// No member calls it then, so it can't know of its former cluster.
+    /// Whether a process ended between the two steps of its replacement, and the next one founds a cluster of one. Once the
+    /// removal is committed, no member calls it, so it can't know of its former cluster.
     pub fn has_left_its_cluster(&self) -> bool {
-        let log = self.log();
-        let mut since_raft = log
+        let log = self.all_logs();
+        let mut while_alone = log
             .iter()
             .rev()
-            .take_while(|line| !line.contains("raft state changed"));
-        since_raft.any(|line| line.contains("removing the ID of this member"))
+            .take_while(|line| !line.contains("peer became active"));
+        while_alone.any(|line| line.contains("removing the ID of this member"))
             && !self.settings.initial_cluster.contains(',')
             && !self.data_dir().join("member").exists()
     }
