@@ -5,7 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use conformance::command::{etcdctl, run};
+use conformance::grpc_client::{channel, with_timeout};
 use conformance::trial::{self, Trial};
+use grpc::etcdserverpb::cluster_client::ClusterClient;
+use proto::etcdserverpb::{MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest};
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
@@ -23,6 +26,13 @@ pub fn trials() -> Vec<Trial> {
     })];
     trials.push(Trial::new("doctor_advice_for_lost_members_works", |tools| {
         trial::runtime()?.block_on(follow_advice(tools))
+    }));
+    trials.push(Trial::new(
+        "promotion_finds_a_learner_that_was_just_added",
+        |tools| trial::runtime()?.block_on(promote_at_once(tools)),
+    ));
+    trials.push(Trial::new("membership_changes_are_logged_once", |tools| {
+        trial::runtime()?.block_on(log_membership(tools))
     }));
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
         let name = |name: &str| format!("{name}_beside_{beside}");
@@ -188,6 +198,68 @@ async fn replace_in_vain(tools: &Tools, binaries: [&Path; 3]) -> Result<(), Stri
     let (Ok(text) | Err(text)) = members.etcdctl(&ours, 0, &["member", "replace", &id]).await;
     contains(&text, &["has a learner already"])?;
     contains(&members.id_of(tools, LAST).await?, &[&id])
+}
+
+/// Each request goes to another member than the one before, which may not have applied that one yet.
+async fn promote_at_once(tools: &Tools) -> Result<(), String> {
+    const ROUNDS: usize = 100;
+    let flags = ["--strict-reconfig-check=false", "--election-timeout=5000"].map(str::to_owned);
+    let members = Members::start_with_flags(binaries(tools, 3), &flags).await?;
+    let channels: Vec<_> = members.0.iter().map(|it| channel(it.address())).collect();
+    let client = |number: usize| ClusterClient::new(channels[number % channels.len()].clone());
+    for round in 1..=ROUNDS {
+        // The ID follows from the URL and the second, and that of a removed member is refused.
+        let request = MemberAddRequest {
+            peer_ur_ls: vec![format!("http://127.0.0.{round}:1")],
+            is_learner: true,
+            ..Default::default()
+        };
+        let added = with_timeout(client(round).member_add(request)).await;
+        let added = added.map_err(|error| format!("addition {round}: {error}"))?;
+        let id = added.member.unwrap_or_default().id;
+        let promoted = with_timeout(client(round + 1).member_promote(MemberPromoteRequest { id })).await;
+        contains(&format!("{promoted:?}"), &["in sync with leader"])?;
+        let removed = with_timeout(client(round + 2).member_remove(MemberRemoveRequest { id })).await;
+        removed.map_err(|error| format!("removal {round}: {error}"))?;
+    }
+    Ok(())
+}
+
+/// The first member logs the replacement of the last one, and a new URL of it. Its own restart is no change.
+async fn log_membership(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(binaries(tools, 3)).await?;
+    let lost = members.id_of(tools, LAST).await?;
+    wipe(&mut members.0[LAST])?;
+    members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
+    members.0[LAST].launch().await?;
+    let new = members.id_of(tools, LAST).await?;
+    let urls = format!("--peer-urls={},http://127.0.0.1:1", members.0[LAST].peer_url());
+    eventually("the member is updated", async || {
+        members
+            .etcdctl(tools, 0, &["member", "update", &new, &urls])
+            .await
+    })
+    .await?;
+    members.0[0].stop().await?;
+    members.0[0].launch().await?;
+
+    let log = members.0[0].log_lines();
+    let expected = [
+        ("removed member", "removed-remote-peer-id", &lost),
+        ("added member", "added-peer-id", &new),
+        ("promote member", "promoted-member-id", &new),
+        ("updated member", "updated-remote-peer-id", &new),
+    ];
+    for (message, field, id) in expected {
+        let (message, id) = (format!(r#""msg":"{message}""#), format!(r#""{field}":"{id}""#));
+        let lines = log
+            .iter()
+            .filter(|line| line.contains(&message) && line.contains(&id));
+        if lines.count() != 1 {
+            return Err(format!("not exactly one line has {message} and {id}: {log:#?}"));
+        }
+    }
+    Ok(())
 }
 
 async fn examine_two_clusters(tools: &Tools) -> Result<(), String> {

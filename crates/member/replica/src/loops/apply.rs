@@ -9,6 +9,7 @@
 
 mod applier;
 mod entry_metrics;
+mod member_log;
 mod publish;
 mod version_log;
 

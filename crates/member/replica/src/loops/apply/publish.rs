@@ -5,7 +5,7 @@ use proto::etcdserverpb::AlarmType;
 use state_machine::Effect;
 use types::{Index, Term};
 
-use super::{Applier, version_log};
+use super::{Applier, member_log, version_log};
 use crate::loops::maintenance::MaintenanceTask;
 use crate::loops::raft::Command;
 use crate::loops::watch::Request;
@@ -62,7 +62,9 @@ impl Applier {
         let membership = self.machine.membership();
         self.metrics.set_members(self.id, membership);
         self.peers.update_members(membership);
-        version_log::log_change(&self.status.replicated(), cluster);
+        let before = self.status.replicated();
+        member_log::log_changes(self.id, &before.membership, membership);
+        version_log::log_change(&before, cluster);
         self.status.set_replicated(Replicated {
             membership: membership.clone(),
             members: membership.to_messages(),

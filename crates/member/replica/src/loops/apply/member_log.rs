@@ -1,0 +1,43 @@
+//! Logs changes of the membership, with etcd's messages and fields.
+
+use logging::fields::json;
+use state_machine::Membership;
+use types::MemberId;
+
+pub fn log_changes(local: MemberId, before: &Membership, now: &Membership) {
+    // The members that a start finds are not a change.
+    if before.members().next().is_none() {
+        return;
+    }
+    for removed in before.members().filter(|member| now.get(member.id).is_none()) {
+        tracing::info!(
+            "local-member-id" = %local,
+            "removed-remote-peer-id" = %removed.id,
+            "removed-remote-peer-urls" = json(&removed.peer_urls),
+            "removed member"
+        );
+    }
+    for member in now.members() {
+        let Some(earlier) = before.get(member.id) else {
+            tracing::info!(
+                "local-member-id" = %local,
+                "added-peer-id" = %member.id,
+                "added-peer-peer-urls" = json(&member.peer_urls),
+                "added-peer-is-learner" = member.is_learner,
+                "added member"
+            );
+            continue;
+        };
+        if earlier.peer_urls != member.peer_urls {
+            tracing::info!(
+                "local-member-id" = %local,
+                "updated-remote-peer-id" = %member.id,
+                "updated-remote-peer-urls" = json(&member.peer_urls),
+                "updated member"
+            );
+        }
+        if earlier.is_learner && !member.is_learner {
+            tracing::info!("local-member-id" = %local, "promoted-member-id" = %member.id, "promote member");
+        }
+    }
+}
