@@ -18,7 +18,7 @@
 //! The other end of these requests is [`PeerEndpoints`](crate::http::PeerEndpoints).
 
 pub mod comparison;
-mod comparison_schedule;
+pub mod comparison_schedule;
 pub mod corruption;
 pub mod damage;
 pub mod donor;
