@@ -299,6 +299,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
     status.set_auth(machine.auth().clone());
     let applier = Applier {
         id,
+        cluster_id,
         machine,
         head: Head::new(mvcc.clone()),
         lessor: lessor.clone(),

@@ -254,9 +254,11 @@ async fn log_membership(tools: &Tools) -> Result<(), String> {
         let (message, id) = (format!(r#""msg":"{message}""#), format!(r#""{field}":"{id}""#));
         let lines = log
             .iter()
-            .filter(|line| line.contains(&message) && line.contains(&id));
+            .filter(|line| line.contains(&message) && line.contains(&id) && line.contains("cluster-id"));
         if lines.count() != 1 {
-            return Err(format!("not exactly one line has {message} and {id}: {log:#?}"));
+            return Err(format!(
+                "not exactly one line has {message}, {id} and cluster-id: {log:#?}"
+            ));
         }
     }
     Ok(())

@@ -16,7 +16,7 @@ use state_machine::state_hash::StateHashes;
 use state_machine::{Applied, Effect, Machine, Outcome, comparison, history};
 use store::Store;
 use types::go;
-use types::{Index, MemberId};
+use types::{ClusterId, Index, MemberId};
 
 use super::{CANNOT_APPLY, Committed};
 use crate::compactions::Compactions;
@@ -44,6 +44,7 @@ const SNAPSHOT_BYTES: usize = 256 << 20;
 /// The state machine, and everything that applying an entry needs.
 pub struct Applier {
     pub id: MemberId,
+    pub cluster_id: ClusterId,
     pub machine: Machine,
     /// Creates new revisions.
     pub head: Head,

@@ -2,24 +2,27 @@
 
 use logging::fields::json;
 use state_machine::Membership;
-use types::MemberId;
+use types::{ClusterId, MemberId};
 
-pub fn log_changes(local: MemberId, before: &Membership, now: &Membership) {
-    // The members that a start finds are not a change.
+pub fn log_changes(cluster: ClusterId, local: MemberId, before: &Membership, now: &Membership) {
+    // The first membership after a start is not a change.
     if before.members().next().is_none() {
         return;
     }
     for removed in before.members().filter(|member| now.get(member.id).is_none()) {
         tracing::info!(
+            "cluster-id" = %cluster,
             "local-member-id" = %local,
             "removed-remote-peer-id" = %removed.id,
             "removed-remote-peer-urls" = json(&removed.peer_urls),
+            "removed-remote-peer-is-learner" = removed.is_learner,
             "removed member"
         );
     }
     for member in now.members() {
         let Some(earlier) = before.get(member.id) else {
             tracing::info!(
+                "cluster-id" = %cluster,
                 "local-member-id" = %local,
                 "added-peer-id" = %member.id,
                 "added-peer-peer-urls" = json(&member.peer_urls),
@@ -30,6 +33,7 @@ pub fn log_changes(local: MemberId, before: &Membership, now: &Membership) {
         };
         if earlier.peer_urls != member.peer_urls {
             tracing::info!(
+                "cluster-id" = %cluster,
                 "local-member-id" = %local,
                 "updated-remote-peer-id" = %member.id,
                 "updated-remote-peer-urls" = json(&member.peer_urls),
@@ -37,7 +41,12 @@ pub fn log_changes(local: MemberId, before: &Membership, now: &Membership) {
             );
         }
         if earlier.is_learner && !member.is_learner {
-            tracing::info!("local-member-id" = %local, "promoted-member-id" = %member.id, "promote member");
+            tracing::info!(
+                "cluster-id" = %cluster,
+                "local-member-id" = %local,
+                "promoted-member-id" = %member.id,
+                "promote member"
+            );
         }
     }
 }

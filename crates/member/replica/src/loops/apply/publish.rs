@@ -63,7 +63,7 @@ impl Applier {
         self.metrics.set_members(self.id, membership);
         self.peers.update_members(membership);
         let before = self.status.replicated();
-        member_log::log_changes(self.id, &before.membership, membership);
+        member_log::log_changes(self.cluster_id, self.id, &before.membership, membership);
         version_log::log_change(&before, cluster);
         self.status.set_replicated(Replicated {
             membership: membership.clone(),
