@@ -157,7 +157,7 @@ impl MemberChange {
     }
 
     /// Decodes a change from the log. The error says what is wrong with it.
-    pub(crate) fn parse(change: &raftpb::ConfChangeSingle, context: &[u8]) -> Result<Self, String> {
+    pub fn parse(change: &raftpb::ConfChangeSingle, context: &[u8]) -> Result<Self, String> {
         use raftpb::ConfChangeType::*;
         let id = MemberId(change.node_id);
         let kind = raftpb::ConfChangeType::try_from(change.r#type).map_err(|error| error.to_string())?;

@@ -7,7 +7,7 @@ use snapshot_db::ImportError;
 use thiserror::Error;
 use types::{Index, Term};
 
-use crate::{DataDir, InstallError};
+use crate::{DataDir, GroupMismatch, InstallError};
 
 /// The cure for data that is of no use.
 const REPLACE: &str = "remove this member from the cluster, move its data directory aside, and add it again, or restore a backup";
@@ -90,6 +90,8 @@ pub enum StorageError {
     /// A snapshot from the leader can't be installed.
     #[error(transparent)]
     Install(#[from] InstallError),
+    #[error(transparent)]
+    Group(#[from] GroupMismatch),
     /// The log does not continue the store or the database.
     #[error(
         "{state} does not belong to the raft log in {}, which {how}. Put the files of one member and one time \

@@ -20,7 +20,7 @@ use store::{Loaded, Store};
 use thiserror::Error;
 
 use crate::state::{KnownLeases, load_state_after};
-use crate::{LoadStateError, LoadedState, StateOptions};
+use crate::{GroupMismatch, LoadStateError, LoadedState, StateOptions, raft_group};
 
 #[derive(Debug, Error)]
 pub enum InstallError {
@@ -36,6 +36,9 @@ pub enum InstallError {
     /// The store has adopted the database, but the state can't be restored from it.
     #[error(transparent)]
     LoadState(#[from] LoadStateError),
+    /// The store has adopted the database, and refuses to start from it.
+    #[error(transparent)]
+    Group(#[from] GroupMismatch),
 }
 
 /// The position of a snapshot in the log, and its members.
@@ -99,6 +102,11 @@ impl Installer {
             .kept_revision()
             .map(|revision| KnownLeases { lessor, revision });
         let tables = loaded.adopt(mvcc).map_err(ImportError::from)?;
+        raft_group::check(
+            &commit.conf_state.clone().unwrap_or_default(),
+            &tables,
+            &[].into(),
+        )?;
         let state = load_state_after(known, self.options, store, mvcc, tables, commit)?;
         let removed = snapshot_db::remove_received(&*self.disk, &self.snap_dir, index);
         if let Err(error) = removed.and_then(|()| self.received.remove_installed(store)) {

@@ -28,6 +28,7 @@ mod judge;
 pub mod maintain;
 mod open;
 mod overlap;
+mod raft_group;
 pub mod recover;
 mod refetch;
 pub mod removal;
@@ -43,6 +44,7 @@ pub use error::{Found, StorageError};
 pub use history_files::HistoryFiles;
 pub use install::{InstallError, Installer};
 pub use open::{Options, Storage, founder_count};
+pub use raft_group::GroupMismatch;
 pub use refetch::{FetchError, Fetched, Fetching, Refetch};
 pub use state::{LoadStateError, LoadedState, StateOptions, count_keys, load_state};
 

@@ -13,7 +13,6 @@ use std::time::SystemTime;
 use consensus::Restored;
 use disk::{Disk, Pinned};
 use initial_cluster::Bootstrap;
-use mvcc::Table;
 use prost::Message;
 use proto::{etcdserverpb, raftpb};
 use state_machine::membership::bootstrap_entries;
@@ -27,7 +26,9 @@ use crate::install::{self, InstallError};
 use crate::judge::{Facts, Plan, State};
 use crate::removal::{self, IMPORTED};
 use crate::survey::{ReadLog, Survey};
-use crate::{BOOTSTRAP_TERM, DataDir, HistoryFiles, RESTORED_VOTE, StorageError, exists, go_data};
+use crate::{
+    BOOTSTRAP_TERM, DataDir, HistoryFiles, RESTORED_VOTE, StorageError, exists, go_data, raft_group,
+};
 
 /// Size of a log segment, as in etcd. It is small in tests, because the simulated disk is in memory.
 const LOG_SEGMENT_BYTES: u64 = if cfg!(test) { 16 << 10 } else { 64_000_000 };
@@ -49,6 +50,8 @@ pub struct Options {
     pub wal_files_max: Option<usize>,
     /// `--force-new-cluster`: removes all other members from the cluster.
     pub force_new_cluster: bool,
+    /// Whether a [`GroupMismatch`](crate::GroupMismatch) is refused. It does not matter for a copy of the keys.
+    pub checks_raft_group: bool,
     pub log_segment_bytes: u64,
     pub store: store::Options,
 }
@@ -58,6 +61,7 @@ impl Default for Options {
         Options {
             wal_files_max: None,
             force_new_cluster: false,
+            checks_raft_group: true,
             log_segment_bytes: LOG_SEGMENT_BYTES,
             store: store::Options::default(),
         }
@@ -191,6 +195,7 @@ impl Storage {
         create_pinned(pinned, &dir.member())?;
         create_pinned(pinned, &dir.store())?;
         let snaps = open_snapshots(&disk, dir, &log)?;
+        let named = log.named_members();
         let (wal, replay) = log.wal.open(options.of_log())?;
         if let Some(repaired) = &replay.repaired {
             tracing::warn!(
@@ -202,6 +207,11 @@ impl Storage {
         }
         let received = Arc::new(Received::new(disk.clone(), &dir.store()));
         let (store, recovered) = open_store(&disk, dir, options, store, &log.snapshot, &received)?;
+        let conf_state = recovered.commit.conf_state.clone().unwrap_or_default();
+        if options.checks_raft_group {
+            // Before the database is moved, so that etcd can still start after a refusal.
+            raft_group::check(&conf_state, &recovered.tables, &named)?;
+        }
         if facts
             .store
             .iter()
@@ -219,7 +229,7 @@ impl Storage {
             snapshot: log.snapshot.metadata.unwrap_or_default(),
             entries: replay.entries,
             applied: recovered.commit.applied_index,
-            conf_state: recovered.commit.conf_state.clone().unwrap_or_default(),
+            conf_state,
         };
         let storage = Storage {
             disk,
@@ -236,13 +246,8 @@ impl Storage {
     }
 
     fn force_new_cluster(&mut self) -> Result<(), StorageError> {
-        let members = self.recovered.tables.get(&Table::Members).into_iter().flatten();
-        let listed = members.filter_map(|(key, _)| {
-            let id = u64::from_str_radix(std::str::from_utf8(key).ok()?, 16);
-            Some(MemberId(id.ok()?))
-        });
         self.received.remove_all().map_err(StorageError::Snapshots)?;
-        let entries = remove_other_members(self.id, &mut self.restored, listed.collect())?;
+        let entries = remove_other_members(self.id, &mut self.restored)?;
         self.wal.append(&entries, Some(&self.restored.hard_state));
         self.wal.sync()?;
         tracing::warn!(

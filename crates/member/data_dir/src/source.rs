@@ -209,7 +209,11 @@ fn read_member(member: &Path, scratch: &Path, now: SystemTime) -> Result<Backup,
     copy_directory(member, &dir.member())?;
     let disk: Arc<dyn Disk> = Arc::new(disk::Unsynced(RealDisk));
     // What is repaired and moved in the copy would read like changes of the original.
-    let open = || Storage::open(disk, &dir, Options::default(), None, now);
+    let options = Options {
+        checks_raft_group: false,
+        ..Options::default()
+    };
+    let open = || Storage::open(disk, &dir, options, None, now);
     let storage = tracing::subscriber::with_default(NoSubscriber::default(), open);
     let history = HistoryFiles::new(Arc::new(RealDisk), &dir).of_store();
     let history = history.map(|history| history.id);

@@ -1,5 +1,6 @@
 //! Reads everything in a data directory without changing it, and collects the facts for [`judge`].
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -7,6 +8,7 @@ use disk::Disk;
 use prost::Message;
 use proto::{etcdserverpb, raftpb, walpb};
 use snapshot_db::{Database, auth_revision};
+use state_machine::MemberChange;
 use state_transfer::Received;
 use store::{Store, UnopenedStore};
 use types::{ClusterId, MemberId, Revision};
@@ -15,7 +17,7 @@ use wal::{SnapDir, UnopenedWal, Wal};
 use crate::error::{Found, StorageError};
 use crate::judge::{Facts, Log, Misfit, Plan, Refusal, State, judge};
 use crate::overlap::{self, Overlap};
-use crate::{BOOTSTRAP_TERM, DataDir, HistoryFiles, Options, exists};
+use crate::{BOOTSTRAP_TERM, DataDir, HistoryFiles, Options, exists, raft_group};
 
 /// A data directory that is read. Its log and its store are locked.
 pub struct Survey {
@@ -141,6 +143,20 @@ impl ReadLog {
         })
     }
 
+    /// The members of the newest snapshot and of a restore, unless an entry removes them.
+    pub fn named_members(&self) -> BTreeSet<MemberId> {
+        let start = self.snapshot.metadata.iter().map(|start| &start.conf_state);
+        let restores = self.recorded.iter().filter(|record| is_of_restore(record));
+        let groups = start.chain(restores.map(|record| &record.conf_state)).flatten();
+        let mut named: BTreeSet<MemberId> = groups.flat_map(raft_group::roles).map(|(id, _)| id).collect();
+        for change in raft_group::changes(&self.wal.replay.entries) {
+            if let MemberChange::Remove(id) = change {
+                named.remove(&id);
+            }
+        }
+        named
+    }
+
     fn facts(&self, disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<Log, StorageError> {
         let start = self.snapshot.metadata.clone().unwrap_or_default();
         let entries = &self.wal.replay.entries;
@@ -152,8 +168,6 @@ impl ReadLog {
             .map(|single| single.node_id);
         let has_changes = Received::new(disk.clone(), &dir.store()).has(start.index);
         let has_database = exists(&**disk, &snapshot_db::received(&dir.snapshots(), start.index))?;
-        // Only a restore saves a snapshot before the first election.
-        let is_of_restore = |record: &walpb::Snapshot| record.index > 0 && record.term == BOOTSTRAP_TERM;
         Ok(Log {
             start: start.index,
             terms: [start.term]
@@ -171,6 +185,11 @@ impl ReadLog {
             is_restored: self.recorded.iter().any(is_of_restore),
         })
     }
+}
+
+/// Only a restore saves a snapshot before the first election.
+fn is_of_restore(record: &walpb::Snapshot) -> bool {
+    record.index > 0 && record.term == BOOTSTRAP_TERM
 }
 
 fn ids(conf_state: Option<&raftpb::ConfState>) -> impl Iterator<Item = u64> {

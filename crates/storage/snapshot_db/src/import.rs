@@ -16,6 +16,7 @@ use disk::Disk;
 use mvcc::{BUMP_ROW, Batch, KvFields, Table};
 use proto::raftpb::ConfState;
 use proto::storepb::Commit;
+use state_machine::Member;
 use store::{Load, LoadError, Loaded, OpenError, Options, Store, Tables};
 use types::{Index, Revision, Term};
 
@@ -112,7 +113,7 @@ pub struct LogPosition {
     pub conf_state: Option<ConfState>,
     /// The members in the `.snap` file. They are needed if the file was written by 3.5 or older: its bucket
     /// of members is only a copy, which may still have removed members and lack new ones.
-    pub v2_members: Vec<state_machine::Member>,
+    pub v2_members: Vec<Member>,
 }
 
 /// Reads from a bbolt file which position in the log it has.
@@ -128,6 +129,11 @@ pub fn log_position(disk: &dyn Disk, db: &Path) -> Result<LogPosition, ImportErr
         conf_state: commit.conf_state,
         v2_members: Vec::new(),
     })
+}
+
+/// Reads all buckets of a bbolt file except the keys.
+pub fn tables(disk: &dyn Disk, db: &Path) -> Result<Tables, ImportError> {
+    Source::open(disk, db)?.tables()
 }
 
 /// Converts a bbolt file to a store. The directory `into`, which must not exist, is created atomically and
@@ -380,12 +386,18 @@ impl Source {
         for id in group.voters.iter().chain(&group.learners) {
             let key = format!("{id:x}");
             let damaged = |what| self.damaged(Table::Members.name(), key.as_bytes(), what);
+            let is_learner = group.learners.contains(id);
+            let encode = |member| match serde_json::to_vec(&Member { is_learner, ..member }) {
+                Ok(json) => Ok(Bytes::from(json)),
+                Err(_) => Err(damaged("cannot encode the member")),
+            };
             let known = position.v2_members.iter().find(|member| member.id.0 == *id);
             let row = match (listed.get(key.as_bytes()), known) {
-                (Some(row), _) => row.clone(),
-                (None, Some(member)) => serde_json::to_vec(member)
-                    .map_err(|_| damaged("cannot encode the member"))?
-                    .into(),
+                (Some(row), _) => match serde_json::from_slice::<Member>(row) {
+                    Ok(member) if member.is_learner != is_learner => encode(member)?,
+                    _ => row.clone(),
+                },
+                (None, Some(member)) => encode(member.clone())?,
                 // There is no `.snap` file yet, so the log adds all members.
                 (None, None) if position.v2_members.is_empty() => continue,
                 (None, None) => return Err(damaged("no data about this member of the raft group")),

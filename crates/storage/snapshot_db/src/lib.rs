@@ -28,7 +28,7 @@ pub mod v2store;
 pub use database::{Database, auth_revision, is_blank};
 pub use export::{Export, backup, hash};
 pub use hash::{HashError, hash_kv, open_keys};
-pub use import::{ImportError, LogPosition, Report, import, load, log_position};
+pub use import::{ImportError, LogPosition, Report, import, load, log_position, tables};
 pub use mvcc::HashKv;
 pub use received::{UnfitError, received, received_position, remove_incomplete, remove_received};
 pub use rewrite::{Change, NewCluster, rewrite};

@@ -674,6 +674,13 @@ impl Members {
         binaries: [&Path; N],
         flags: &[String],
     ) -> Result<Self, String> {
+        let mut members = Self::new(binaries, flags)?;
+        members.launch().await?;
+        Ok(members)
+    }
+
+    /// The founders of a cluster, which are not started yet.
+    pub fn new<const N: usize>(binaries: [&Path; N], flags: &[String]) -> Result<Self, String> {
         let ports = binaries.map(|_| Ports::free());
         let named = ports.iter().enumerate();
         let all: Vec<String> = named
@@ -687,13 +694,16 @@ impl Members {
             };
             members.0.push(Server::new(binary, flags, ports, member)?);
         }
-        for server in &mut members.0 {
-            server.spawn()?;
-        }
-        for server in &mut members.0 {
+        Ok(members)
+    }
+
+    /// Starts all members, and waits until they are ready.
+    pub async fn launch(&mut self) -> Result<(), String> {
+        self.0.iter_mut().try_for_each(Server::spawn)?;
+        for server in &mut self.0 {
             server.ready().await?;
         }
-        Ok(members)
+        Ok(())
     }
 
     pub fn initial_cluster(&self) -> String {

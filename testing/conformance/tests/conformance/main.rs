@@ -29,6 +29,7 @@ mod metrics;
 mod mistakes;
 mod our_tools;
 mod permissions;
+mod raft_group;
 mod raft_snapshots;
 mod random_requests;
 mod replacement;
@@ -67,6 +68,7 @@ fn main() -> ExitCode {
         ("mistakes", mistakes::trials()),
         ("our_tools", our_tools::trials()),
         ("permissions", permissions::trials()),
+        ("raft_group", raft_group::trials()),
         ("raft_snapshots", raft_snapshots::trials()),
         ("damage", damage::trials()),
         ("random_requests", random_requests::trials()),

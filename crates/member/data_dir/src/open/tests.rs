@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 use disk::SimDisk;
 use disk::sim::{Keep, crash_everywhere};
 use initial_cluster::parse_initial_cluster;
-use mvcc::Head;
+use mvcc::{Head, Table};
 use proto::walpb;
 use raftpb::{ConfState, SnapshotMetadata};
 use state_machine::history::{History, Origin};
@@ -191,6 +191,9 @@ fn go_data_dir() -> SimDisk {
     let storage = open(arc).unwrap();
     let mut head = Head::new(storage.recovered.mvcc.clone());
     head.begin().put(b"key", b"value", LeaseId(0));
+    let own = &founder().members[0];
+    let row = serde_json::to_vec(own).unwrap();
+    head.table_put(Table::Members, own.id.to_string().as_bytes(), &row);
     let last = storage.restored.entries.last().unwrap().index;
     let commit = head.seal(last, 1, None);
     storage.store.append(commit);
