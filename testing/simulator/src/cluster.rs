@@ -7,11 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use archive::MemoryBucket;
+use cluster_policy::replacement::Replacement;
 use disk::{Disk, SimDisk};
 use prost::Message as _;
 use proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, RequestHeader};
 use raft_node::{Input, Payload, Proposal};
-use state_machine::replacement::Replacement;
 use store::SyncError;
 
 use crate::Mutant;

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, UNIX_EPOCH};
 
+use cluster_policy::history;
+use cluster_policy::quota::RoomTimer;
 use consensus::Append;
 use data_dir::{DataDir, HistoryFiles, InstallError, Installer, LoadedState, StateOptions, Storage};
 use disk::SimDisk;
@@ -20,8 +22,6 @@ use parking_lot::Mutex;
 use proto::raftpb::{ConfState, Entry, Snapshot, SnapshotMetadata};
 use raft_node::{RaftNode, ReadId};
 use state_machine::Machine;
-use state_machine::history;
-use state_machine::quota::RoomTimer;
 use state_transfer::LoadError;
 use store::Store;
 use types::{ClusterId, MemberId};

@@ -1,11 +1,11 @@
-//! Disks that are lost, and the replacement of their members. [`state_machine::replacement`] decides the
+//! Disks that are lost, and the replacement of their members. [`cluster_policy::replacement`] decides the
 //! steps, as on a real server. Only one disk is lost at a time, and never one without which there would be no
 //! quorum.
 
 use std::time::Duration;
 
+use cluster_policy::replacement::{Limits, Observation, Obstacle, Replacement, Step};
 use disk::{Disk, SimDisk};
-use state_machine::replacement::{Limits, Observation, Obstacle, Replacement, Step};
 use state_machine::{Member, MemberChange};
 use types::MemberId;
 

@@ -2,6 +2,8 @@
 //! learners that have caught up, and clears alarm NOSPACE when all members have room again.
 
 use bytes::Bytes;
+use cluster_policy::promotion::learner_to_promote;
+use cluster_policy::quota::StoreSize;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, InternalRaftRequest,
@@ -9,8 +11,6 @@ use proto::etcdserverpb::{
 };
 use state_machine::MemberChange;
 use state_machine::check::{LEASE_COST_BYTES, put_cost, txn_cost};
-use state_machine::promotion::learner_to_promote;
-use state_machine::quota::StoreSize;
 use types::MemberId;
 
 use crate::clients::{Request, write};

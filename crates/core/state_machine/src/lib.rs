@@ -26,9 +26,7 @@
 //! it, and [`Machine::restore`] reads the tables back.
 //!
 //! Some functions that do not need the log are here too, so that there is only one implementation of them:
-//! checks of a request's form ([`check`]), permissions ([`authorize`]), reads ([`read`]), and what the
-//! leader does by itself about learners that have caught up ([`promotion`]) and stores that fill up ([`quota`]).
-//! [`full_disk`] decides when a disk counts as full.
+//! checks of a request's form ([`check`]), permissions ([`authorize`]) and reads ([`read`]).
 //!
 //! # What is deliberately missing
 //!
@@ -40,22 +38,15 @@ mod alarms;
 pub mod authorize;
 pub mod check;
 mod compare;
-pub mod comparison;
-pub mod full_disk;
-pub mod history;
 mod json;
 pub mod keys;
 mod leases;
 mod machine;
 pub mod membership;
-pub mod promotion;
 mod proposal;
-pub mod quota;
 pub mod read;
-pub mod replacement;
 mod request;
 mod state;
-pub mod state_hash;
 mod txn;
 mod version;
 mod wire;

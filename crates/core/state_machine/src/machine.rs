@@ -53,7 +53,7 @@ pub struct Applied {
     pub revision: i64,
     /// Further actions of the apply loop, besides sending the response.
     pub effect: Effect,
-    /// Hash of the changes that the entry made: see [`state_hash`](crate::state_hash).
+    /// Hash of the changes that the entry made: see `cluster_policy::state_hash`.
     pub digest: u64,
 }
 

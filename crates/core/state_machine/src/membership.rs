@@ -464,14 +464,15 @@ fn parse_row_key(table: Table, key: &Bytes) -> Result<MemberId, RestoreError> {
     Ok(MemberId(id))
 }
 
-pub(crate) mod id_as_number {
+/// Serializes a member ID as a number, as Go does.
+pub mod id_as_number {
     use super::*;
 
-    pub(crate) fn serialize<S: serde::Serializer>(id: &MemberId, to: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: serde::Serializer>(id: &MemberId, to: S) -> Result<S::Ok, S::Error> {
         id.0.serialize(to)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<MemberId, D::Error> {
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<MemberId, D::Error> {
         u64::deserialize(from).map(MemberId)
     }
 }

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use cluster_policy::history::History;
 use disk::Disk;
 use mvcc::Table;
 use state_machine::Member;
-use state_machine::history::History;
 use store::Store;
 use wal::{Damage, OpenError, SnapDir, Wal};
 

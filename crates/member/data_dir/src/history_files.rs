@@ -4,9 +4,9 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cluster_policy::history::{Founding, History};
 use disk::Disk;
 use serde::de::DeserializeOwned;
-use state_machine::history::{Founding, History};
 
 use crate::DataDir;
 

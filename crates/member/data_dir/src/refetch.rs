@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use cluster_policy::history::History;
 use disk::{Disk, Pinned};
 use mvcc::Mvcc;
 use proto::raftpb::{ConfChangeType, Snapshot, SnapshotMetadata};
 use proto::walpb;
 use snapshot_db::v2store;
 use state_machine::Member;
-use state_machine::history::History;
 use state_transfer::{Received, Refusal, decode_state, encode_position};
 use store::Store;
 use thiserror::Error;

@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use cluster_policy::history::History;
 use disk::{Disk, File, Inode, RealDisk};
 use proto::walpb;
-use state_machine::history::History;
 use store::Store;
 use types::{Revision, print};
 use wal::{UnopenedWal, Wal};
@@ -413,13 +413,14 @@ mod tests {
         // These remove no data: a Unix socket, and the note about a replacement that is over.
         let exceptions = [
             ("server/src/listen", "remove_file("),
-            ("server/src/cluster/replacement", "Disk.remove("),
+            ("cluster/src/replacement", "Disk.remove("),
             ("data_dir/src/removal.rs", ""),
         ];
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         for name in [
             "member/data_dir",
             "member/replica",
+            "member/cluster",
             "member/server",
             "tools/etcdutl",
         ] {

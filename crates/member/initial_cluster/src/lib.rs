@@ -8,8 +8,8 @@ mod url;
 
 use std::collections::BTreeMap;
 
+use cluster_policy::history::Identity;
 use state_machine::Member;
-use state_machine::history::Identity;
 use state_machine::membership::{cluster_id, member_id};
 use thiserror::Error;
 use types::{ClusterId, MemberId};

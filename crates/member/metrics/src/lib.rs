@@ -18,8 +18,8 @@ mod text;
 
 use std::time::Duration;
 
+use cluster_policy::replacement::Stamp;
 use proto::etcdserverpb::{AlarmMember, AlarmType};
-use state_machine::replacement::Stamp;
 use state_machine::{Membership, Operations};
 use types::MemberId;
 

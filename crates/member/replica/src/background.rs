@@ -7,9 +7,9 @@ mod quota;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use cluster_policy::history::{History, Identity, Origin, Publication};
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
-use state_machine::history::{History, Identity, Origin, Publication};
 use types::ErrorKind;
 
 use crate::pending::ProposalResult;

@@ -1,4 +1,4 @@
-//! This member's part in [comparisons of contents](state_machine::comparison): the state that the apply loop has kept for the
+//! This member's part in [comparisons of contents](cluster_policy::comparison): the state that the apply loop has kept for the
 //! next one, and the digests of the last ones.
 
 use std::collections::BTreeMap;

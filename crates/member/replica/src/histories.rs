@@ -1,22 +1,22 @@
 //! The history of this member, and those of the members that it is in contact with.
-//! [`state_machine::history`] has the rules.
+//! [`cluster_policy::history`] has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster_policy::history::{History, Identity, Origin, Reaction, Summary};
 use data_dir::HistoryFiles;
 use http::HeaderValue;
 use lease::Lessor;
 use metrics::Metrics;
 use mvcc::Mvcc;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use state_machine::history::{History, Identity, Origin, Reaction, Summary};
 use tokio::sync::Notify;
 use types::{MemberId, Revision};
 
-use crate::id_check::Confirmers;
 use crate::shared_status::SharedStatus;
+use cluster_policy::id_check::Confirmers;
 
 /// A meeting lasts this long after the last request or response. A running member sends several in a second.
 const MEETING_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,8 +13,7 @@
 //! * [`pacer`] makes backups and other long jobs pause while clients write. `disk_pace` tells how fast they may
 //!   use the disk.
 //! * [`prefix_counts`] counts keys, reads and writes by prefix, for operators.
-//! * [`id_check`] decides whether a member may take part in raft under the member ID in its data directory.
-//!   [`histories`] keeps members with another history out.
+//! * [`histories`] keeps members with another history out.
 
 // This crate uses clocks, threads and sockets.
 #![allow(clippy::disallowed_methods)]
@@ -26,7 +25,6 @@ pub mod comparisons;
 mod disk_pace;
 mod gauges;
 pub mod histories;
-pub mod id_check;
 pub mod job_progress;
 pub mod loops;
 mod network_metrics;
@@ -46,4 +44,4 @@ pub mod snapshot_stream;
 mod start;
 
 pub use replica::{Replica, Witness};
-pub use start::{Running, StartError, StartOptions, data_dir_of, start};
+pub use start::{Running, StartError, StartOptions, data_dir_of, start, unconfirmed_member};

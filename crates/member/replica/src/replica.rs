@@ -10,6 +10,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use auth::Identity;
+use cluster_policy::full_disk::DiskSpace;
+use cluster_policy::quota::StoreSize;
+use cluster_policy::state_hash::StateHashes;
 use lease::Lessor;
 use metrics::Metrics;
 use mvcc::Mvcc;
@@ -17,9 +20,6 @@ use parking_lot::Mutex;
 use proto::etcdserverpb::{AlarmMember, ResponseHeader};
 use settings::Config;
 use state_machine::Member;
-use state_machine::full_disk::DiskSpace;
-use state_machine::quota::StoreSize;
-use state_machine::state_hash::StateHashes;
 use types::{ClusterId, ErrorKind, Index, LeaseId, MemberId};
 
 pub use propose::Witness;

@@ -155,7 +155,7 @@ impl SharedStatus {
         self.is_disk_full.store(is_full, Ordering::Relaxed);
     }
 
-    /// See [`state_machine::full_disk`].
+    /// See [`cluster_policy::full_disk`].
     pub fn is_disk_full(&self) -> bool {
         self.is_disk_full.load(Ordering::Relaxed)
     }

@@ -8,14 +8,14 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use auth::Tokens;
+use cluster_policy::history::{Identity, Origin};
+use cluster_policy::state_hash::StateHashes;
 use disk::{Disk, RealDisk, Unsynced};
 use initial_cluster::Bootstrap;
 use mvcc::Head;
 use parking_lot::Mutex;
 use peer::Transport;
 use proto::raftpb::SnapshotMetadata;
-use state_machine::history::{Identity, Origin};
-use state_machine::state_hash::StateHashes;
 use thiserror::Error;
 use tokio::runtime::Handle;
 use types::{ClusterId, MemberId};
@@ -25,7 +25,6 @@ use crate::comparisons::Comparisons;
 use crate::disk_pace::DiskMonitor;
 use crate::gauges::register_gauges;
 use crate::histories::{self, Histories};
-use crate::id_check::UnconfirmedMember;
 use crate::job_progress::JobProgress;
 use crate::loops::apply::{Applier, ApplyLoop, COMMITTED_MAX, Committed};
 use crate::loops::log::{LogLoop, LogWrite, WRITES_MAX};
@@ -46,6 +45,7 @@ use crate::replica::{Inner, Replica};
 use crate::request_ids::{RequestIds, random_seed};
 use crate::shared_status::SharedStatus;
 use crate::snapshot_sender::SnapshotSender;
+use cluster_policy::id_check::{LocalData, Progress, UnconfirmedMember};
 use data_dir::{
     DataDir, HistoryFiles, Installer, LoadStateError, LoadedState, StateOptions, Storage, StorageError,
     count_keys, load_state,
@@ -221,7 +221,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
     }
     let unconfirmed = facts.unconfirmed_data(&config).map(|data| UnconfirmedMember {
         progress: facts.progress(),
-        ..UnconfirmedMember::new(&config, id, cluster_id, data)
+        ..unconfirmed_member(&config, id, cluster_id, data)
     });
     let sources = histories::Sources {
         files,
@@ -509,6 +509,23 @@ fn unix_ms() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |elapsed| elapsed.as_millis() as u64)
+}
+
+/// The member in this configuration, before its log has taken part in raft.
+pub fn unconfirmed_member(
+    config: &Config,
+    id: MemberId,
+    cluster_id: ClusterId,
+    data: LocalData,
+) -> UnconfirmedMember {
+    UnconfirmedMember {
+        id,
+        cluster_id,
+        name: config.name.clone(),
+        peer_urls: config.advertise_peer.iter().map(ToString::to_string).collect(),
+        data,
+        progress: Progress::None,
+    }
 }
 
 /// The data directory in this configuration.

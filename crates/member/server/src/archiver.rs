@@ -12,12 +12,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use archive::{Archive, Archived, Bucket, Error, History, Member, Now, Summary, Upkeep, Uploader};
 use bucket::Location;
+use cluster_policy::history::Origin;
 use parking_lot::{Condvar, Mutex};
 use proto::etcdserverpb::AlarmType;
 use proto::keelson::v1::ArchiveCheck;
 use replica::pacer::Pacer;
 use settings::ArchiveConfig;
-use state_machine::history::Origin;
 use tokio::runtime::Handle;
 use types::MemberId;
 

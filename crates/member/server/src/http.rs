@@ -24,32 +24,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Identity;
-use bytes::Bytes;
-use http::header::{ALLOW, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, ORIGIN, X_CONTENT_TYPE_OPTIONS};
+use http::header::{ALLOW, HeaderMap, HeaderValue, ORIGIN};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use prefix_usage::PrefixUsage;
 use proto::etcdserverpb::AlarmMember;
 use serde::Serialize;
-use types::{ClusterId, ErrorKind, MemberId};
+use types::{ErrorKind, MemberId};
 
 use crate::access::passwords::LoginError;
 use crate::archiver::{self, Archiver};
 use crate::audit::{self, Record};
 use crate::listen::{ClientAddress, TlsClient};
 use crate::node::Node;
-use crate::waiting::CATCHING_UP;
 use crate::{console, insight};
+use cluster::waiting::CATCHING_UP;
 use metrics::{self, Metrics, Text};
 use settings::{Config, VERSION};
 
+pub use cluster::response::HttpResponse;
 pub use debug::{RaftProgress, RaftStatus};
 pub use early::EarlyEndpoints;
-pub use peer_endpoints::{DOWNGRADE_ENABLED, PeerEndpoints};
+pub use peer_endpoints::PeerEndpoints;
 pub use policy::{Caller, Decision, Denial, Distance, Login, decide, warn_about_open_peer_port};
 use request_checks::RequestChecks;
 pub use routes::{ConsoleRoute, KeysRoute, ROUTES, Route};
 
+pub(crate) use cluster::response::{PLAIN, text, typed, with_cluster_id};
 pub(crate) use login::{as_call, refused, refused_with};
 pub(crate) use request_checks::{host, is_same_origin};
 
@@ -149,7 +150,7 @@ impl MemberStatus for Node {
     }
 
     fn notices(&self) -> Vec<String> {
-        crate::cluster::notices(self)
+        cluster::notices(self)
     }
 
     fn probe(&self, linearizable: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {
@@ -211,9 +212,6 @@ impl MemberStatus for Node {
         }
     }
 }
-
-/// A response whose body is in memory: a few bytes, the metrics or a profile.
-pub type HttpResponse = Response<Bytes>;
 
 /// The endpoints of one port. Cheap to clone.
 pub struct HttpEndpoints<M = Node>(Arc<Inner<M>>);
@@ -416,36 +414,6 @@ impl<M: MemberStatus> Inner<M> {
         typed(StatusCode::OK, metrics::CONTENT_TYPE, body)
     }
 }
-
-pub(crate) fn typed(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> HttpResponse {
-    let mut response = Response::new(body.into());
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
-}
-
-/// A text response. The header `nosniff` stops browsers from treating it as another content type.
-pub(crate) fn text(status: StatusCode, body: impl Into<Bytes>) -> HttpResponse {
-    let mut response = typed(status, PLAIN, body);
-    response
-        .headers_mut()
-        .insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    response
-}
-
-/// Adds the cluster ID, which most responses on the peer port have.
-pub(crate) fn with_cluster_id(mut response: HttpResponse, cluster_id: ClusterId) -> HttpResponse {
-    let id = HeaderValue::from_str(&cluster_id.to_string()).expect("hex digits are a header's value");
-    response.headers_mut().insert(CLUSTER_ID, id);
-    response
-}
-
-/// The header with the ID of the cluster.
-pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
-
-const PLAIN: &str = "text/plain; charset=utf-8";
 
 /// 404 with the text of Go's HTTP server.
 pub fn not_found() -> HttpResponse {

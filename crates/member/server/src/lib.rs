@@ -1,5 +1,4 @@
-//! The server around a [`replica`]: it serves clients over gRPC, HTTP and JSON, and sends requests to other
-//! members.
+//! The server around a [`replica`]: it serves clients over gRPC, HTTP and JSON.
 //!
 //! [`run`](fn@run) starts everything, and stops it again. A request from a client takes this way:
 //!
@@ -14,8 +13,6 @@
 //!
 //! | to change | look in |
 //! |---|---|
-//! | the first start of a member: new clusters, joining, discovery | [`bootstrap`] |
-//! | requests to other members: corruption checks, cluster version, forwarding to the leader | [`cluster`] |
 //! | the HTTP paths, and who may see what on which port | [`http::ROUTES`], [`http::decide`] |
 //! | the HTTP endpoints of the peer port | [`http::PeerEndpoints`] |
 //! | authentication: tokens, certificates, passwords, the limit for failed logins | `access` |
@@ -27,7 +24,8 @@
 //! | the times of revisions, and the archive | [`times`], [`archiver`] |
 //! | the files that the process may open | `confine` |
 //!
-//! Raft, the log, watches and background work are in crate [`replica`], the flags in crate `settings`.
+//! Raft, the log, watches and background work are in crate [`replica`], the first start and requests to other members in crate
+//! [`cluster`], the flags in crate `settings`.
 
 // This crate does I/O, so it needs threads, clocks and sockets.
 #![allow(clippy::disallowed_methods)]
@@ -36,11 +34,8 @@ mod access;
 pub mod admission;
 pub mod archiver;
 mod audit;
-pub mod bootstrap;
-pub mod cluster;
 mod confine;
 mod console;
-mod empty_data_dir;
 pub mod http;
 pub mod insight;
 pub mod json;
@@ -51,8 +46,8 @@ mod rpc_metrics;
 mod run;
 pub mod times;
 pub mod traces;
-pub mod waiting;
 
+pub use cluster::bootstrap;
 pub use run::{RunError, check, run};
 
 /// The allocator of each program with a server.

@@ -20,7 +20,7 @@ use crate::http::{RaftProgress, RaftStatus};
 use crate::insight::Insight;
 use crate::rpc::status;
 use crate::times::Times;
-use crate::waiting::Waiting;
+use cluster::waiting::Waiting;
 
 /// This member, for request handlers. Cheap to clone.
 #[derive(Clone)]

@@ -28,7 +28,7 @@ use crate::node::Node;
 use replica::pending::Done;
 
 pub use auth::Auth;
-pub use cluster::{Cluster, promote_here, promote_learner};
+pub use cluster::{Cluster, promote_here};
 pub use election::Election;
 pub use health::Health;
 pub use job_progress::JobProgress;

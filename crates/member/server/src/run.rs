@@ -16,15 +16,7 @@ use crate::access::TokenProvider;
 use crate::access::jwt::JwtError;
 use crate::admission::large_reads::{self, LargeReads};
 use crate::admission::write_coalescing;
-use crate::bootstrap::{self, BootstrapError};
-use crate::cluster::id_check::{IdCheck, STARTING_TIMEOUT, wait_for_stalled_founding};
-use crate::cluster::member_client::MemberClient;
-use crate::cluster::refetch::{self, FetchStore};
-use crate::cluster::{
-    comparison, corruption, damage, full_disk, history, learners, nospace, repair, replacement, versions,
-};
 use crate::confine::confine_if_enabled;
-use crate::empty_data_dir;
 use crate::http::{EarlyEndpoints, HttpEndpoints, PeerEndpoints, Port};
 use crate::listen::{
     self, ConnectionRuntimes, Limits, ListenError, Listeners, PeerRoutes, Ports, Router,
@@ -34,12 +26,20 @@ use crate::node::Node;
 use crate::rpc::Services;
 use crate::rpc_metrics::Telemetry;
 use crate::traces::Tracer;
-use crate::waiting::{CATCHING_UP, OPENING, Waiting};
 use crate::{archiver, insight, times};
+use cluster::bootstrap::{self, BootstrapError};
+use cluster::empty_data_dir;
+use cluster::id_check::{IdCheck, STARTING_TIMEOUT, wait_for_stalled_founding};
+use cluster::member_client::MemberClient;
+use cluster::refetch::{self, FetchStore};
+use cluster::waiting::{CATCHING_UP, OPENING, Waiting};
+use cluster::{
+    comparison, corruption, damage, full_disk, history, learners, nospace, repair, replacement, versions,
+};
+use cluster_policy::id_check::{LocalData, Reason, Refusal};
 use data_dir::{Storage, StorageError};
 use metrics::Metrics;
 use replica::background;
-use replica::id_check::{LocalData, Reason, Refusal};
 use replica::loops::apply::CANNOT_APPLY;
 use replica::prefix_counts::count_prefixes;
 use replica::request_ids::random_seed;
@@ -284,7 +284,7 @@ async fn run_member(
     runtimes.spawn(replica.clone().expire_proposals());
 
     let unconfirmed = running.unconfirmed.clone();
-    let mut id_check = unconfirmed.map(|member| IdCheck::new(node, member));
+    let mut id_check = unconfirmed.map(|member| IdCheck::new(node, &waiting, member));
     if has_data
         && let Some(check) = id_check.as_mut().filter(|check| check.is_of_founder())
         && let Err(refusal) = check.run_once(STARTING_TIMEOUT).await
@@ -333,7 +333,7 @@ async fn run_member(
         };
         let catch_up = async {
             background::publish(replica.clone()).await;
-            replacement::promote(node.clone()).await;
+            replacement::promote(replica.clone(), &waiting).await;
             times::mark_start(node);
             runtimes.spawn_on(0, times::keep(node.clone()));
             if let Some(archiver) = &node.archiver {
@@ -427,17 +427,20 @@ async fn run_member(
 fn spawn_periodic_tasks(runtime: &Handle, node: &Node, client: &MemberClient) {
     let _runtime = runtime.enter();
     let replica = Replica::clone(node);
-    spawn(versions::maintain_cluster_version(node.clone(), client.clone()));
-    spawn(versions::end_downgrade(node.clone(), client.clone()));
-    spawn(corruption::check_periodically(node.clone(), client.clone()));
-    spawn(corruption::check_compactions(node.clone(), client.clone()));
-    spawn(corruption::check_state_hashes(node.clone(), client.clone()));
-    spawn(full_disk::raise_alarm_in_time(node.clone(), client.clone()));
-    spawn(nospace::clear_when_all_have_room(node.clone(), client.clone()));
-    spawn(repair::run(node.clone(), client.clone()));
-    spawn(learners::promote_when_ready(node.clone(), client.clone()));
-    spawn(history::check_other_clusters(node.clone()));
-    spawn(damage::monitor(node.clone()));
+    spawn(versions::maintain_cluster_version(
+        replica.clone(),
+        client.clone(),
+    ));
+    spawn(versions::end_downgrade(replica.clone(), client.clone()));
+    spawn(corruption::check_periodically(replica.clone(), client.clone()));
+    spawn(corruption::check_compactions(replica.clone(), client.clone()));
+    spawn(corruption::check_state_hashes(replica.clone(), client.clone()));
+    spawn(full_disk::raise_alarm_in_time(replica.clone(), client.clone()));
+    spawn(nospace::clear_when_all_have_room(replica.clone(), client.clone()));
+    spawn(repair::run(replica.clone(), client.clone()));
+    spawn(learners::promote_when_ready(replica.clone(), client.clone()));
+    spawn(history::check_other_clusters(replica.clone()));
+    spawn(damage::monitor(replica.clone()));
     spawn(insight::collect(node.clone()));
     if node.archiver.is_some() {
         spawn(archiver::limit_hold(node.clone()));

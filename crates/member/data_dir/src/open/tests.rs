@@ -2,13 +2,13 @@ use std::collections::BTreeSet;
 use std::io::IoSlice;
 use std::time::UNIX_EPOCH;
 
+use cluster_policy::history::{History, Origin};
 use disk::SimDisk;
 use disk::sim::{Keep, crash_everywhere};
 use initial_cluster::parse_initial_cluster;
 use mvcc::{Head, Table};
 use proto::walpb;
 use raftpb::{ConfState, SnapshotMetadata};
-use state_machine::history::{History, Origin};
 use types::LeaseId;
 
 use super::*;

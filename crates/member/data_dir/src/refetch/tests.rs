@@ -2,12 +2,12 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use cluster_policy::history::Origin;
 use disk::SimDisk;
 use disk::sim::{Keep, crash_everywhere};
 use initial_cluster::{Bootstrap, parse_initial_cluster};
 use mvcc::{Head, Table};
 use proto::raftpb::{ConfState, Entry, HardState, Message, MessageType};
-use state_machine::history::Origin;
 use state_transfer::{Source, decode_position};
 use types::LeaseId;
 

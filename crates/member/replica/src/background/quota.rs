@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use state_machine::quota::QuotaWarnings;
+use cluster_policy::quota::QuotaWarnings;
 
 use crate::replica::Replica;
 

@@ -1,14 +1,14 @@
 //! Derives from a member's data the identity with which it starts, and whether others have to confirm its ID.
 
+use cluster_policy::history::{self, Founding, History, Identity, Origin};
 use consensus::Restored;
 use data_dir::founder_count;
 use initial_cluster::has_peer_urls;
 use settings::Config;
 use state_machine::Membership;
-use state_machine::history::{self, Founding, History, Identity, Origin};
 use types::{MemberId, Revision};
 
-use crate::id_check::{LocalData, Progress};
+use cluster_policy::id_check::{LocalData, Progress};
 
 pub struct Facts<'a> {
     pub id: MemberId,

@@ -8,7 +8,7 @@ use metrics::Metrics;
 
 use super::{HttpEndpoints, HttpResponse, Route, health, not_found, text, typed};
 use crate::node::Node;
-use crate::waiting::{CATCHING_UP, Waiting};
+use cluster::waiting::{CATCHING_UP, Waiting};
 
 /// Serves health and metrics until the member has started. It has nothing that is not public. Cheap to clone.
 #[derive(Clone)]

@@ -32,21 +32,18 @@ use types::{ErrorKind, LeaseId, MemberId};
 
 use super::{HttpResponse, not_found, text, typed, with_cluster_id};
 use crate::audit::{MEMBER_PROMOTE, Record, Via};
-use crate::cluster::comparison::{self, CONTENTS_PATH};
-use crate::cluster::corruption::{self, HASH_KV_PATH, STATE_HASH_PATH};
-use crate::cluster::donor::{self, RECORDS_PATH, STATE_PATH};
-use crate::cluster::full_disk::STORE_SIZE_PATH;
-use crate::cluster::id_check::{self, CONTACTS_PATH};
-use crate::cluster::leader_requests;
-use crate::cluster::member_client::is_from_other_history;
-use crate::cluster::nospace;
-use crate::cluster::versions::{self, OLDEST_PATH};
 use crate::listen::NetworkBody;
 use crate::node::Node;
 use crate::rpc::{promote_here, status};
-
-/// The response comes only after this member has heard from a quorum.
-pub const DOWNGRADE_ENABLED: &str = "/downgrade/enabled";
+use cluster::comparison::{self, CONTENTS_PATH};
+use cluster::corruption::{self, HASH_KV_PATH, STATE_HASH_PATH};
+use cluster::donor::{self, RECORDS_PATH, STATE_PATH};
+use cluster::full_disk::STORE_SIZE_PATH;
+use cluster::id_check::{self, CONTACTS_PATH};
+use cluster::leader_requests;
+use cluster::member_client::is_from_other_history;
+use cluster::nospace;
+use cluster::versions::{self, DOWNGRADE_ENABLED, OLDEST_PATH};
 
 /// Maximum size of a request body. Requests contain only a few numbers.
 const REQUEST_BYTES_MAX: usize = 64 << 10;

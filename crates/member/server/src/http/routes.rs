@@ -4,14 +4,13 @@
 //! and who gets what there. A test of crate `etcd` requests every path of the table, and fails for one that it does not
 //! know.
 
-use super::DOWNGRADE_ENABLED;
-use crate::cluster::comparison::CONTENTS_PATH;
-use crate::cluster::corruption::{HASH_KV_PATH, STATE_HASH_PATH};
-use crate::cluster::donor::{RECORDS_PATH, STATE_PATH};
-use crate::cluster::full_disk::STORE_SIZE_PATH;
-use crate::cluster::id_check::CONTACTS_PATH;
-use crate::cluster::versions::OLDEST_PATH;
 use crate::insight::REPORT_PATH;
+use cluster::comparison::CONTENTS_PATH;
+use cluster::corruption::{HASH_KV_PATH, STATE_HASH_PATH};
+use cluster::donor::{RECORDS_PATH, STATE_PATH};
+use cluster::full_disk::STORE_SIZE_PATH;
+use cluster::id_check::CONTACTS_PATH;
+use cluster::versions::{DOWNGRADE_ENABLED, OLDEST_PATH};
 
 /// The handler of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

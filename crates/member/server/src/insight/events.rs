@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use cluster_policy::replacement::Stamp;
 use serde::Serialize;
-use state_machine::replacement::Stamp;
 use types::{MemberId, Term};
 
 use crate::node::Node;

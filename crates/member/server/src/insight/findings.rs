@@ -2,10 +2,10 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use cluster_policy::replacement::Stamp;
 use doctor::{Alarm, Clock, Facts, Gravity, Language, Measurements, Member, Port, Status, Text};
 use proto::etcdserverpb::{self, AlarmType};
 use serde::Serialize;
-use state_machine::replacement::Stamp;
 use types::MemberId;
 
 use super::addresses;

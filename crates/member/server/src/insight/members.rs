@@ -7,8 +7,8 @@ use http::StatusCode;
 use tasks::join_all;
 
 use super::MemberReport;
-use crate::cluster::member_client::MemberClient;
 use crate::node::Node;
+use cluster::member_client::MemberClient;
 
 /// The path on the peer port.
 pub const REPORT_PATH: &str = "/keelson/report";

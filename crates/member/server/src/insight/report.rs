@@ -167,7 +167,7 @@ impl MemberReport {
     }
 
     pub fn of(node: &Node) -> Self {
-        let two_histories = crate::cluster::history::notice(node);
+        let two_histories = cluster::history::notice(node);
         let samples = node.insight.samples.lock();
         let raft = node.status.raft();
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -204,7 +204,7 @@ impl MemberReport {
             leases: node.lessor.lock().len() as u64,
             two_histories,
             archive: node.archiver.as_ref().map(|archiver| archiver.facts()),
-            damage: crate::cluster::damage::notice(node),
+            damage: cluster::damage::notice(node),
         }
     }
 }

@@ -16,7 +16,6 @@ use proto::etcdserverpb::{
     MemberUpdateResponse,
 };
 use state_machine::membership::member_id;
-use state_machine::promotion::is_ready;
 use state_machine::{Member, MemberChange, Outcome};
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, MemberId};
@@ -24,8 +23,9 @@ use types::{ErrorKind, MemberId};
 use super::{status, unexpected_outcome};
 use crate::access;
 use crate::audit;
-use crate::cluster::leader_requests;
 use crate::node::Node;
+use cluster::leader_requests;
+use cluster::learners::promote_learner;
 use settings::Url;
 
 /// Time for which a member must have been connected to count as healthy.
@@ -157,29 +157,6 @@ pub async fn promote_here(
     promote_learner(node, id).await
 }
 
-/// Like [`promote_here`], for this member itself.
-pub async fn promote_learner(node: &Node, id: MemberId) -> Result<Vec<etcdserverpb::Member>, ErrorKind> {
-    let promoted = promote(node, id).await;
-    match promoted {
-        Ok(_) => node.metrics.server_learner_promote_successes.inc(),
-        Err(ErrorKind::NotLeader) => {}
-        Err(error) => node
-            .metrics
-            .server_learner_promote_failures
-            .with(&[leader_requests::promotion_text(error)])
-            .inc(),
-    }
-    promoted
-}
-
-async fn promote(node: &Node, id: MemberId) -> Result<Vec<etcdserverpb::Member>, ErrorKind> {
-    may_promote(node, id).await?;
-    match node.change_members(&MemberChange::Promote(id)).await?.outcome {
-        Outcome::Members(members) => Ok(members),
-        _ => Err(ErrorKind::ProposalDropped),
-    }
-}
-
 async fn change(node: &Node, change: MemberChange) -> Result<Vec<etcdserverpb::Member>, Status> {
     let done = node.change_members(&change).await.map_err(status)?;
     match done.outcome {
@@ -249,30 +226,5 @@ fn healthy(node: &Node) -> usize {
     match Instant::now().checked_sub(HEALTHY_AFTER) {
         Some(since) => node.connected_since(since),
         None => 1,
-    }
-}
-
-async fn may_promote(node: &Node, id: MemberId) -> Result<(), ErrorKind> {
-    let progress = node.progress().await?;
-    let Some(own) = progress.get(&node.id) else {
-        return Err(ErrorKind::NotLeader);
-    };
-    if node.status.replicated().membership.get(id).is_none() {
-        // A follower can acknowledge the addition of a member before the leader has applied it.
-        node.read_barrier().await?;
-    }
-    let replicated = node.status.replicated();
-    match replicated.membership.get(id) {
-        None => return Err(ErrorKind::MemberNotFound),
-        Some(member) if !member.is_learner => return Err(ErrorKind::MemberNotLearner),
-        Some(_) => {}
-    }
-    let learned = progress.get(&id).map_or(0, |learner| learner.matched);
-    if !is_ready(learned, own.matched) {
-        return Err(ErrorKind::LearnerNotReady);
-    }
-    match node.config.strict_reconfig_check {
-        true => replicated.membership.may_promote(),
-        false => Ok(()),
     }
 }

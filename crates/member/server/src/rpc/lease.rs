@@ -23,9 +23,9 @@ use crate::access::{self, Head};
 use crate::admission::fair_pool::{Kind, Requester};
 use crate::admission::write_coalescing;
 use crate::audit;
-use crate::cluster::leader_requests;
 use crate::node::Node;
 use crate::traces;
+use cluster::leader_requests;
 use replica::pending::{Done, ProposalResult};
 
 pub struct Leases(pub Node);

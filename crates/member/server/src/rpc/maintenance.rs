@@ -20,8 +20,8 @@ use types::{ErrorKind, MemberId};
 use super::{blocking, status, unexpected_outcome};
 use crate::access;
 use crate::audit;
-use crate::cluster::{corruption, versions};
 use crate::node::Node;
+use cluster::{corruption, versions};
 use replica::pending::Done;
 use replica::snapshot_stream::{Aborted, send_piece};
 use settings::VERSION;
@@ -98,7 +98,7 @@ impl maintenance_server::Maintenance for Maintenance {
                 .stall()
                 .map(|stall| ErrorKind::from(stall).to_string()),
         );
-        errors.extend(crate::cluster::notices(node));
+        errors.extend(cluster::notices(node));
         errors.extend(replicated.alarms.iter().map(alarm_text));
         let progress = node.received.progress(node.mvcc.current());
         errors.extend(progress.map(|progress| format!("receiving missing changes: {progress}")));

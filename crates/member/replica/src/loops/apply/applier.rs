@@ -6,14 +6,15 @@ use std::time::{Duration, Instant};
 
 use auth::{TokenEffect, Tokens};
 use bytes::Bytes;
+use cluster_policy::state_hash::StateHashes;
+use cluster_policy::{comparison, history};
 use data_dir::{Installer, LoadedState, count_keys};
 use lease::Lessor;
 use metrics::{Histogram, Metrics};
 use mvcc::Head;
 use parking_lot::Mutex;
 use proto::raftpb::{ConfState, Entry, EntryType, Snapshot, SnapshotMetadata};
-use state_machine::state_hash::StateHashes;
-use state_machine::{Applied, Effect, Machine, Outcome, comparison, history};
+use state_machine::{Applied, Effect, Machine, Outcome};
 use store::Store;
 use types::go;
 use types::{ClusterId, Index, MemberId};

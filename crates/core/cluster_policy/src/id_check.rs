@@ -25,11 +25,9 @@
 
 use std::fmt;
 
+use crate::history::{Identity, Origin};
 use state_machine::Member;
-use state_machine::history::{Identity, Origin};
 use types::{ClusterId, MemberId};
-
-use settings::Config;
 
 mod confirmers;
 
@@ -72,19 +70,6 @@ pub struct UnconfirmedMember {
     pub peer_urls: Vec<String>,
     pub data: LocalData,
     pub progress: Progress,
-}
-
-impl UnconfirmedMember {
-    pub fn new(config: &Config, id: MemberId, cluster_id: ClusterId, data: LocalData) -> Self {
-        UnconfirmedMember {
-            id,
-            cluster_id,
-            name: config.name.clone(),
-            peer_urls: config.advertise_peer.iter().map(ToString::to_string).collect(),
-            data,
-            progress: Progress::None,
-        }
-    }
 }
 
 /// Another member's report about its cluster.
@@ -355,7 +340,7 @@ impl std::error::Error for Refusal {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use state_machine::history::History;
+    use crate::history::History;
 
     const CLUSTER: ClusterId = ClusterId(0xc);
     /// The unconfirmed member, with the peer URL `http://c`.

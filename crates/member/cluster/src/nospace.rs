@@ -7,18 +7,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_policy::full_disk::QuorumSpace;
+use cluster_policy::quota::{RoomTimer, StoreSize};
 use http::{Response, StatusCode};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Member};
-use state_machine::full_disk::QuorumSpace;
-use state_machine::quota::{RoomTimer, StoreSize};
 use tasks::join_all;
 use types::{ErrorKind, MemberId, Term};
 
-use super::full_disk::{STORE_SIZE_PATH, ask_voters};
-use super::member_client::MemberClient;
-use crate::http as endpoints;
-use crate::node::Node;
+use crate::full_disk::{STORE_SIZE_PATH, ask_voters};
+use crate::member_client::MemberClient;
+use crate::response;
+use replica::Replica;
 
 /// Interval between two observations, at most. A shorter `--nospace-clear-delay` has ten in its time.
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
@@ -29,8 +29,8 @@ const SIZE_METRIC: &str = "etcd_mvcc_db_total_size_in_bytes";
 const QUOTA_METRIC: &str = "etcd_server_quota_backend_bytes";
 
 /// As the leader, clears the alarm as soon as that is possible.
-pub async fn clear_when_all_have_room(node: Node, client: MemberClient) {
-    let Some(delay) = node.config.nospace_clear_delay else {
+pub async fn clear_when_all_have_room(replica: Replica, client: MemberClient) {
+    let Some(delay) = replica.config.nospace_clear_delay else {
         return;
     };
     let interval = (delay / 10).clamp(INTERVAL_MIN, INTERVAL_MAX);
@@ -39,8 +39,8 @@ pub async fn clear_when_all_have_room(node: Node, client: MemberClient) {
     let mut lacked_disk_space = false;
     loop {
         tasks::next_period(interval).await;
-        let raft = node.status.raft();
-        let alarms = node.alarms();
+        let raft = replica.status.raft();
+        let alarms = replica.alarms();
         // Members of 3.5 forget alarm CORRUPT when NOSPACE is cleared.
         let is_corrupt = alarms
             .iter()
@@ -51,12 +51,12 @@ pub async fn clear_when_all_have_room(node: Node, client: MemberClient) {
             lacked_disk_space = false;
             continue;
         }
-        let stores = store_sizes(&node, &client, &alarms).await;
+        let stores = store_sizes(&replica, &client, &alarms).await;
         report_members_without_room(&stores, &mut reported);
         let is_any_disk_full = stores
             .iter()
             .any(|(_, store)| store.is_some_and(|store| store.is_disk_full));
-        let lacks_disk_space = is_any_disk_full && ask_voters(&node, &client).await != QuorumSpace::Enough;
+        let lacks_disk_space = is_any_disk_full && ask_voters(&replica, &client).await != QuorumSpace::Enough;
         if lacks_disk_space && !lacked_disk_space {
             tracing::info!("alarm NOSPACE stays until a quorum has free disk space");
         }
@@ -66,16 +66,16 @@ pub async fn clear_when_all_have_room(node: Node, client: MemberClient) {
             continue;
         }
         let sizes = stores.iter().map(|(_, store)| *store);
-        if timer.observe(node.now_ms(), delay.as_millis() as u64, sizes) {
+        if timer.observe(replica.now_ms(), delay.as_millis() as u64, sizes) {
             tracing::info!("all members have room again; clearing alarm NOSPACE");
-            if let Err(error) = clear(&node, raft.term, alarms).await {
+            if let Err(error) = clear(&replica, raft.term, alarms).await {
                 tracing::warn!(error = %error, "failed to clear alarm NOSPACE; will try again");
             }
         }
     }
 }
 
-async fn clear(node: &Node, term: Term, alarms: Vec<AlarmMember>) -> Result<(), ErrorKind> {
+async fn clear(replica: &Replica, term: Term, alarms: Vec<AlarmMember>) -> Result<(), ErrorKind> {
     for AlarmMember { member_id, alarm } in alarms {
         let request = AlarmRequest {
             action: AlarmAction::Deactivate.into(),
@@ -86,7 +86,7 @@ async fn clear(node: &Node, term: Term, alarms: Vec<AlarmMember>) -> Result<(), 
             alarm: Some(request),
             ..Default::default()
         };
-        node.propose_as_leader(term, request).await?;
+        replica.propose_as_leader(term, request).await?;
     }
     Ok(())
 }
@@ -121,15 +121,15 @@ fn report_members_without_room(stores: &[(MemberId, Option<StoreSize>)], reporte
 /// The sizes of the members' stores. `None`: the member does not report it. A member that is down is left out, unless
 /// it has raised the alarm. If it comes back without room, it raises its own.
 async fn store_sizes(
-    node: &Node,
+    replica: &Replica,
     client: &MemberClient,
     alarms: &[AlarmMember],
 ) -> Vec<(MemberId, Option<StoreSize>)> {
-    let replicated = node.status.replicated();
+    let replicated = replica.status.replicated();
     let sizes = replicated.members.iter().map(async |member| {
         let id = MemberId(member.id);
-        if id == node.id {
-            return Some((id, Some(node.store_size())));
+        if id == replica.id {
+            return Some((id, Some(replica.store_size())));
         }
         let has_raised = alarms.iter().any(|alarm| alarm.member_id == member.id);
         match client
@@ -169,11 +169,11 @@ fn parse_metrics(text: &str) -> Option<StoreSize> {
 }
 
 /// Serves [`STORE_SIZE_PATH`].
-pub fn store_size(node: &Node) -> Response<Bytes> {
-    let body = serde_json::to_vec(&node.store_size()).expect("numbers are JSON");
-    endpoints::with_cluster_id(
-        endpoints::typed(StatusCode::OK, "application/json", body),
-        node.cluster_id,
+pub fn store_size(replica: &Replica) -> Response<Bytes> {
+    let body = serde_json::to_vec(&replica.store_size()).expect("numbers are JSON");
+    response::with_cluster_id(
+        response::typed(StatusCode::OK, "application/json", body),
+        replica.cluster_id,
     )
 }
 

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use cluster_policy::history::History;
 use data_dir::{Storage, removal};
 use disk::{Disk, RealDisk};
 use replica::{StartError, data_dir_of};
 use settings::Config;
-use state_machine::history::History;
 
 /// Pause between two looks at the directory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

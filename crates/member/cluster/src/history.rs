@@ -1,15 +1,15 @@
 //! Learns the identity of this member's history from the others, and reports members that have another one.
-//! [`state_machine::history`] has the rules.
+//! [`cluster_policy::history`] has the rules.
 
 use std::time::{Duration, Instant};
 
+use cluster_policy::history::{self, History, Identity, Origin, Reaction, Summary};
+use cluster_policy::id_check::PeerReport;
 use replica::background;
 use replica::histories::Meeting;
-use replica::id_check::PeerReport;
-use state_machine::history::{self, History, Identity, Origin, Reaction, Summary};
 
-use super::id_check::{RUNNING_TIMEOUT, ReportQuery};
-use crate::node::Node;
+use crate::id_check::{RUNNING_TIMEOUT, ReportQuery};
+use replica::Replica;
 
 /// The first and the longest pause between two attempts to learn the identity. Beside Go members it may never exist.
 const LEARN_PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -24,11 +24,11 @@ const CHOICES: &str = "Choose one history. Stop the members of the other, move t
     stop all members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data";
 
 /// Runs until this member knows the identity of its history. It must have caught up.
-pub async fn learn_identity(node: &Node) {
+pub async fn learn_identity(replica: &Replica) {
     let mut pause = LEARN_PAUSE_MIN;
-    while node.histories.identity() == Identity::Unknown {
-        ask_members(node).await;
-        pause = match tokio::time::timeout(pause, node.histories.wait_for_entry()).await {
+    while replica.histories.identity() == Identity::Unknown {
+        ask_members(replica).await;
+        pause = match tokio::time::timeout(pause, replica.histories.wait_for_entry()).await {
             Ok(()) => LEARN_PAUSE_MIN,
             Err(_) => (2 * pause).min(LEARN_PAUSE_MAX),
         };
@@ -36,61 +36,62 @@ pub async fn learn_identity(node: &Node) {
 }
 
 /// Adopts the identity that the other members have, or proposes one if none of them has any.
-async fn ask_members(node: &Node) {
-    if node.read_barrier().await.is_err() {
+async fn ask_members(replica: &Replica) {
+    if replica.read_barrier().await.is_err() {
         return;
     }
-    let began = node.histories.begin_asking();
-    let mut others = node.members();
-    others.retain(|member| member.id != node.id);
+    let began = replica.histories.begin_asking();
+    let mut others = replica.members();
+    others.retain(|member| member.id != replica.id);
     let urls: Vec<String> = others
         .iter()
         .flat_map(|member| member.peer_urls.clone())
         .collect();
-    let mut reports = request_reports(node, &urls, true).await;
-    let lists_this = |report: &PeerReport| report.members.iter().any(|member| member.id == node.id);
-    reports.retain(|report| report.is_current && report.cluster_id == node.cluster_id && lists_this(report));
+    let mut reports = request_reports(replica, &urls, true).await;
+    let lists_this = |report: &PeerReport| report.members.iter().any(|member| member.id == replica.id);
+    reports
+        .retain(|report| report.is_current && report.cluster_id == replica.cluster_id && lists_this(report));
     let has_none = |urls: &[String]| {
         let mut reports = reports.iter().filter(|report| urls.contains(&report.url));
         reports.any(|report| report.history == Some(Identity::Unknown))
     };
     if let Some(history) = history::agreed(reports.iter().filter_map(|report| report.history)) {
-        let node = node.clone();
-        let adopt = move || node.peers.reconnect(&node.histories.adopt(history));
+        let replica = replica.clone();
+        let adopt = move || replica.peers.reconnect(&replica.histories.adopt(history));
         // It fails only while the server stops.
         let _ = tasks::run_blocking(adopt).await;
-    } else if others.iter().all(|member| has_none(&member.peer_urls)) && node.histories.found_none(began) {
+    } else if others.iter().all(|member| has_none(&member.peer_urls)) && replica.histories.found_none(began) {
         // After an error, the next attempt proposes it again.
-        let _ = background::propose_publication(node, Some(Origin::Earlier)).await;
+        let _ = background::propose_publication(replica, Some(Origin::Earlier)).await;
     }
 }
 
 /// Asks callers with another cluster ID for their members. If one of these has the name and the peer URLs of this member,
 /// their cluster is another history of this one. Otherwise they only have an outdated address.
-pub async fn check_other_clusters(node: Node) {
+pub async fn check_other_clusters(replica: Replica) {
     let lists_this = |report: &PeerReport| {
         let mut members = report.members.iter();
-        members.any(|member| Some(member.id) == report.owner_of_urls && member.name == node.config.name)
+        members.any(|member| Some(member.id) == report.owner_of_urls && member.name == replica.config.name)
     };
     loop {
-        let caller = node.histories.wait_for_other_cluster().await;
-        match request_reports(&node, &caller.urls, false)
+        let caller = replica.histories.wait_for_other_cluster().await;
+        match request_reports(&replica, &caller.urls, false)
             .await
             .iter()
             .any(lists_this)
         {
-            true => node.histories.meet(caller),
+            true => replica.histories.meet(caller),
             false => tokio::time::sleep(CHECK_INTERVAL).await,
         }
     }
 }
 
-async fn request_reports(node: &Node, urls: &[String], wants_current: bool) -> Vec<PeerReport> {
+async fn request_reports(replica: &Replica, urls: &[String], wants_current: bool) -> Vec<PeerReport> {
     let query = ReportQuery {
-        client: node.peers.client(),
-        peer_urls: &node.config.advertise_peer,
+        client: replica.peers.client(),
+        peer_urls: &replica.config.advertise_peer,
         recorded_urls: &[],
-        process: Some(node.process),
+        process: Some(replica.process),
         timeout: RUNNING_TIMEOUT,
         wants_current,
     };
@@ -99,10 +100,10 @@ async fn request_reports(node: &Node, urls: &[String], wants_current: bool) -> V
 
 /// Logs meetings with other histories, and lets this member continue after them. Returns only if this member has to
 /// yield, with the peer URLs of the members of the other history.
-pub async fn wait_to_yield(node: &Node) -> Vec<String> {
+pub async fn wait_to_yield(replica: &Replica) -> Vec<String> {
     let mut log_at = Instant::now();
     loop {
-        let meetings = node.histories.react();
+        let meetings = replica.histories.react();
         let yields = |meeting: &&Meeting| meeting.reaction == Reaction::Yield;
         if let Some(meeting) = meetings.iter().find(yields) {
             tracing::warn!(
@@ -115,7 +116,7 @@ pub async fn wait_to_yield(node: &Node) -> Vec<String> {
             return yielding.flat_map(|meeting| meeting.other.urls.clone()).collect();
         }
         if meetings.is_empty() {
-            node.histories.wait_for_meeting().await;
+            replica.histories.wait_for_meeting().await;
             continue;
         }
         if log_at <= Instant::now() {
@@ -139,8 +140,8 @@ fn log_meeting(meeting: &Meeting) {
 }
 
 /// Describes a current meeting for `/health` and `endpoint status`, without addresses.
-pub fn notice(node: &Node) -> Option<String> {
-    let meeting = node.histories.meetings().into_iter().next()?;
+pub fn notice(replica: &Replica) -> Option<String> {
+    let meeting = replica.histories.meetings().into_iter().next()?;
     Some(format!(
         "TWO HISTORIES: this member has {}; member {} has {}. {CHOICES}",
         describe(Some(&meeting.own)),

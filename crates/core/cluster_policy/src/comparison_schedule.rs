@@ -1,8 +1,6 @@
-//! When a member requests the next [comparison of contents](super::comparison).
+//! When a member requests the next [comparison of contents](crate::comparison). Times count from the start of the member.
 
 use std::time::Duration;
-
-use tokio::time::Instant;
 
 /// Time from the start to the first comparison, and from one to the next. Each member adds a random part of [`SPREAD`], so
 /// that usually only one of them requests it.
@@ -17,38 +15,38 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 const REQUEST_PAUSE: Duration = Duration::from_secs(2);
 
 pub struct Schedule {
-    due: Instant,
+    due: Duration,
     retry_after: Duration,
 }
 
 impl Schedule {
-    pub fn new(now: Instant, random: u64) -> Self {
+    pub fn new(now: Duration, random: u64) -> Self {
         Self::at(now + FIRST_AFTER + spread(random))
     }
 
-    fn at(due: Instant) -> Self {
+    fn at(due: Duration) -> Self {
         let retry_after = RETRY_AFTER;
         Schedule { due, retry_after }
     }
 
-    pub fn due(&self) -> Instant {
+    pub fn due(&self) -> Duration {
         self.due
     }
 
-    pub fn on_install(&mut self, now: Instant) {
+    pub fn on_install(&mut self, now: Duration) {
         *self = Self::at(now + REQUEST_PAUSE);
     }
 
     /// A request can be lost, so it is repeated until a comparison begins.
-    pub fn on_request(&mut self, now: Instant) {
+    pub fn on_request(&mut self, now: Duration) {
         self.due = now + REQUEST_PAUSE;
     }
 
-    pub fn on_result(&mut self, now: Instant, random: u64) {
+    pub fn on_result(&mut self, now: Duration, random: u64) {
         *self = Self::at(now + INTERVAL + spread(random));
     }
 
-    pub fn on_no_result(&mut self, now: Instant, random: u64) {
+    pub fn on_no_result(&mut self, now: Duration, random: u64) {
         self.due = now + self.retry_after + spread(random).min(self.retry_after);
         self.retry_after = (2 * self.retry_after).min(INTERVAL);
     }
@@ -75,7 +73,7 @@ mod tests {
     #[test]
     fn comparison_is_due_at_least_once_a_day() {
         for random in [0, SPREAD.as_millis() as u64 - 1, u64::MAX] {
-            let start = Instant::now();
+            let start = Duration::ZERO;
             let mut schedule = Schedule::new(start, random);
             let first = schedule.due();
             assert!(first < start + DAY / 12);
@@ -87,7 +85,7 @@ mod tests {
 
     #[test]
     fn comparison_without_a_result_is_repeated_at_doubling_intervals() {
-        let mut schedule = Schedule::new(Instant::now(), 0);
+        let mut schedule = Schedule::new(Duration::ZERO, 0);
         assert_eq!([(); 3].map(|()| fail(&mut schedule, 0)), [60, 120, 240]);
         schedule.on_result(schedule.due(), 0);
         assert_eq!(fail(&mut schedule, 500_000), 120);
@@ -95,7 +93,7 @@ mod tests {
 
     #[test]
     fn comparison_follows_an_installation_despite_earlier_failures() {
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let mut schedule = Schedule::new(now, 0);
         for _ in 0..20 {
             fail(&mut schedule, 0);

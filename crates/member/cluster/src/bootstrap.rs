@@ -11,7 +11,7 @@
 //! because a registered member is expected to start.
 //!
 //! In all cases the member first requests reports from running members, because it may have taken part before
-//! and lost its data. See [`replica::id_check`]. Then it is replaced by a new member, if the flags permit it: see
+//! and lost its data. See [`cluster_policy::id_check`]. Then it is replaced by a new member, if the flags permit it: see
 //! [`replacement`].
 //!
 //! A member that has data takes its IDs from its log, whatever the flags say.
@@ -19,25 +19,25 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use cluster_policy::history::{self, Identity};
+use cluster_policy::id_check::{LocalData, PeerReport, Refusal, UnconfirmedMember, confirm, most_current};
+use cluster_policy::replacement::Stamp;
 use dialer::Dns;
 use discovery::srv::{self, SrvError};
 use initial_cluster::{Bootstrap, has_duplicate_url, same_addresses};
 use proto::etcdserverpb;
-use replica::id_check::{LocalData, PeerReport, Refusal, UnconfirmedMember, confirm, most_current};
 use settings::{
     ClusterState, Config, Discovery, InitialCluster, InitialClusterError, Scheme, Url, UrlError, VERSION,
     parse_initial_cluster, show_cluster,
 };
 use state_machine::Member;
-use state_machine::history::{self, Identity};
-use state_machine::replacement::Stamp;
 use thiserror::Error;
 use types::{ClusterId, MemberId};
 
-use crate::cluster::id_check::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
-use crate::cluster::member_client::MemberClient;
-use crate::cluster::{replacement, versions};
+use crate::id_check::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
+use crate::member_client::MemberClient;
 use crate::waiting::{Reminder, Waiting};
+use crate::{replacement, versions};
 
 pub use discovery::service::JoinError;
 
@@ -113,7 +113,7 @@ impl From<Refusal> for BootstrapError {
 
 /// This member with an empty disk, to be checked by [`confirm`].
 fn unconfirmed(bootstrap: &Bootstrap, config: &Config) -> UnconfirmedMember {
-    UnconfirmedMember::new(config, bootstrap.id, bootstrap.cluster_id, LocalData::Empty)
+    replica::unconfirmed_member(config, bootstrap.id, bootstrap.cluster_id, LocalData::Empty)
 }
 
 /// Removes the members' names. Each founder that uses DNS assigns other names to the others, but all must
@@ -269,7 +269,7 @@ async fn found_cluster(
     }
     let refusal = match refusal {
         Some(refusal) => Some(refusal),
-        // Usually no other member runs yet. `cluster::id_check` requests reports again before this member takes
+        // Usually no other member runs yet. `id_check` requests reports again before this member takes
         // part in raft.
         None => {
             let received = request_reports(config, client, &urls, STARTING_TIMEOUT, false).await;

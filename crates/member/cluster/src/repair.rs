@@ -12,9 +12,9 @@ use store::{Copies, LostChange, Repair};
 use tasks::join_all;
 use types::print;
 
-use super::donor::{RECORDS_PATH, RECORDS_TIMEOUT};
-use super::member_client::MemberClient;
-use crate::node::Node;
+use crate::donor::{RECORDS_PATH, RECORDS_TIMEOUT};
+use crate::member_client::MemberClient;
+use replica::Replica;
 
 /// Interval at which to look for known damage. An entry that needs a damaged value waits this long.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,11 +34,11 @@ struct Attempts {
 }
 
 /// Runs as long as the member does.
-pub async fn run(node: Node, client: MemberClient) {
+pub async fn run(replica: Replica, client: MemberClient) {
     let mut files: HashMap<PathBuf, Attempts> = HashMap::new();
     loop {
         tasks::next_period(CHECK_INTERVAL).await;
-        let damaged = node.store.damaged_files();
+        let damaged = replica.store.damaged_files();
         files.retain(|path, _| damaged.contains(path));
         for path in damaged {
             let attempts = files.entry(path.clone()).or_insert(Attempts {
@@ -49,7 +49,7 @@ pub async fn run(node: Node, client: MemberClient) {
             if attempts.next_at > Instant::now() {
                 continue;
             }
-            if let Err(error) = attempt(&node, &client, &path, &mut attempts.logged_missing).await {
+            if let Err(error) = attempt(&replica, &client, &path, &mut attempts.logged_missing).await {
                 tracing::warn!(path = %path.display(), error, "failed to replace a damaged segment; will try again");
             }
             attempts.pause = (2 * attempts.pause).min(RETRY_PAUSE_MAX);
@@ -59,33 +59,33 @@ pub async fn run(node: Node, client: MemberClient) {
 }
 
 async fn attempt(
-    node: &Node,
+    replica: &Replica,
     client: &MemberClient,
     path: &Path,
     logged_missing: &mut usize,
 ) -> Result<(), String> {
     let file = path.to_owned();
-    let Some(mut repair) = blocking(node, move |node| node.store.begin_repair(&file)).await? else {
+    let Some(mut repair) = blocking(replica, move |replica| replica.store.begin_repair(&file)).await? else {
         return Ok(());
     };
     let damaged = repair.missing();
     for request in record_requests(&damaged) {
-        let offered = fetch_copies(node, client, request).await;
-        let restore = move |node: &Node| {
-            repair.restore(&node.mvcc, &offered);
+        let offered = fetch_copies(replica, client, request).await;
+        let restore = move |replica: &Replica| {
+            repair.restore(&replica.mvcc, &offered);
             repair
         };
-        repair = blocking(node, restore).await?;
+        repair = blocking(replica, restore).await?;
     }
     let missing = repair.missing().len();
     if missing > 0 {
         if std::mem::replace(logged_missing, missing) != missing {
             let path = path.to_owned();
-            blocking(node, move |node| log_lost(node, &repair, &path)).await?;
+            blocking(replica, move |replica| log_lost(replica, &repair, &path)).await?;
         }
         return Ok(());
     }
-    let is_replaced = blocking(node, move |node| repair.finish(&node.store)).await?;
+    let is_replaced = blocking(replica, move |replica| repair.finish(&replica.store)).await?;
     if is_replaced.map_err(|error| error.to_string())? {
         tracing::warn!(
             path = %path.display(),
@@ -98,22 +98,22 @@ async fn attempt(
 }
 
 /// Sends a request to all other members. One that fails offers nothing.
-async fn fetch_copies(node: &Node, client: &MemberClient, request: Bytes) -> Vec<Copies> {
-    let mut others = node.members();
-    others.retain(|member| member.id != node.id);
+async fn fetch_copies(replica: &Replica, client: &MemberClient, request: Bytes) -> Vec<Copies> {
+    let mut others = replica.members();
+    others.retain(|member| member.id != replica.id);
     let requests = others.iter().map(async |member| {
         let response = client.fetch(&member.peer_urls, RECORDS_PATH, request.clone(), RECORDS_TIMEOUT);
         let response = response.await.ok().filter(|it| it.status() == StatusCode::OK)?;
         Some(Copies {
-            is_same_history: node.histories.is_same(response.headers().get(HISTORY_HEADER)),
+            is_same_history: replica.histories.is_same(response.headers().get(HISTORY_HEADER)),
             kvs: decode_records(response.into_body()).ok()?,
         })
     });
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-fn log_lost(node: &Node, repair: &Repair, path: &Path) {
-    let lost = repair.lost(&node.mvcc);
+fn log_lost(replica: &Replica, repair: &Repair, path: &Path) {
+    let lost = repair.lost(&replica.mvcc);
     let describe = |change: &LostChange| {
         let age = if change.is_current { "current" } else { "old" };
         format!(
@@ -134,10 +134,10 @@ fn log_lost(node: &Node, repair: &Repair, path: &Path) {
 }
 
 async fn blocking<T: Send + 'static>(
-    node: &Node,
-    work: impl FnOnce(&Node) -> T + Send + 'static,
+    replica: &Replica,
+    work: impl FnOnce(&Replica) -> T + Send + 'static,
 ) -> Result<T, String> {
-    let node = node.clone();
-    let done = tasks::run_blocking(move || work(&node)).await;
+    let replica = replica.clone();
+    let done = tasks::run_blocking(move || work(&replica)).await;
     done.map_err(|error| error.to_string())
 }

@@ -13,8 +13,8 @@ use snapshot_db::v2store;
 use state_transfer::{Source, decode_position, read_records};
 use tokio::sync::Semaphore;
 
-use crate::http::{self as endpoints, CLUSTER_ID, HttpResponse};
-use crate::node::Node;
+use crate::response::{self, CLUSTER_ID, HttpResponse};
+use replica::Replica;
 
 /// Returns single changes. Members in Go and older releases respond with 404.
 pub const RECORDS_PATH: &str = "/keelson/records";
@@ -31,9 +31,9 @@ static READERS: Semaphore = Semaphore::const_new(2);
 type Refusal = (StatusCode, String);
 
 /// Serves [`RECORDS_PATH`].
-pub async fn records(node: &Node, headers: &HeaderMap, body: Bytes) -> HttpResponse {
-    respond(node, headers, |node| {
-        read_records(&node.store, body).map_err(invalid)
+pub async fn records(replica: &Replica, headers: &HeaderMap, body: Bytes) -> HttpResponse {
+    respond(replica, headers, |replica| {
+        read_records(&replica.store, body).map_err(invalid)
     })
     .await
 }
@@ -41,10 +41,10 @@ pub async fn records(node: &Node, headers: &HeaderMap, body: Bytes) -> HttpRespo
 /// Serves [`STATE_PATH`].
 ///
 /// The state has every acknowledged write. The caller's log may have lost its end too, and its store can no longer show that.
-pub async fn state(node: &Node, headers: &HeaderMap, body: Bytes) -> HttpResponse {
-    let is_same_history = node.histories.is_same(headers.get(HISTORY_HEADER));
-    let is_current = is_same_history && node.read_barrier().await.is_ok();
-    respond(node, headers, move |node| {
+pub async fn state(replica: &Replica, headers: &HeaderMap, body: Bytes) -> HttpResponse {
+    let is_same_history = replica.histories.is_same(headers.get(HISTORY_HEADER));
+    let is_current = is_same_history && replica.read_barrier().await.is_ok();
+    respond(replica, headers, move |replica| {
         if !is_same_history {
             return Err((
                 StatusCode::FORBIDDEN,
@@ -58,11 +58,11 @@ pub async fn state(node: &Node, headers: &HeaderMap, body: Bytes) -> HttpRespons
             ));
         }
         let recipient = decode_position(body).map_err(invalid)?;
-        let finished = node.compactions.finished();
-        let snapshot = node.store.snapshot().map_err(failed)?;
+        let finished = replica.compactions.finished();
+        let snapshot = replica.store.snapshot().map_err(failed)?;
         let message = Message {
             r#type: MessageType::MsgSnap.into(),
-            from: node.id.0,
+            from: replica.id.0,
             snapshot: Some(v2store::raft_snapshot(&snapshot).map_err(failed)?),
             ..Message::default()
         };
@@ -74,45 +74,45 @@ pub async fn state(node: &Node, headers: &HeaderMap, body: Bytes) -> HttpRespons
 }
 
 async fn respond(
-    node: &Node,
+    replica: &Replica,
     headers: &HeaderMap,
-    read: impl FnOnce(&Node) -> Result<Bytes, Refusal> + Send + 'static,
+    read: impl FnOnce(&Replica) -> Result<Bytes, Refusal> + Send + 'static,
 ) -> HttpResponse {
     let body = async {
-        admit(node, headers)?;
+        admit(replica, headers)?;
         let busy = |_| (StatusCode::SERVICE_UNAVAILABLE, "too many requests".to_owned());
-        let (permit, node) = (READERS.try_acquire().map_err(busy)?, node.clone());
+        let (permit, replica) = (READERS.try_acquire().map_err(busy)?, replica.clone());
         let read = tasks::run_blocking(move || {
             let _permit = permit;
-            read(&node)
+            read(&replica)
         });
         read.await.map_err(failed)?
     };
     let response = match body.await {
         Ok(body) => {
             let mut response = Response::new(body);
-            if let Some(history) = node.histories.header() {
+            if let Some(history) = replica.histories.header() {
                 response.headers_mut().insert(HISTORY_HEADER, history);
             }
             response
         }
-        Err((status, reason)) => endpoints::text(status, format!("{reason}\n")),
+        Err((status, reason)) => response::text(status, format!("{reason}\n")),
     };
-    endpoints::with_cluster_id(response, node.cluster_id)
+    response::with_cluster_id(response, replica.cluster_id)
 }
 
-fn admit(node: &Node, headers: &HeaderMap) -> Result<(), Refusal> {
+fn admit(replica: &Replica, headers: &HeaderMap) -> Result<(), Refusal> {
     let cluster_id = headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
-    let replicated = node.status.replicated();
+    let replicated = replica.status.replicated();
     let is_member = peer::sender(headers).is_some_and(|id| replicated.membership.get(id).is_some());
-    if cluster_id != Some(&node.cluster_id.to_string()) || !is_member {
+    if cluster_id != Some(&replica.cluster_id.to_string()) || !is_member {
         return Err((
             StatusCode::FORBIDDEN,
             "the sender is not a member of this cluster".to_owned(),
         ));
     }
     let mut alarms = replicated.alarms.iter();
-    match alarms.any(|it| it.alarm() == AlarmType::Corrupt && it.member_id == node.id.0) {
+    match alarms.any(|it| it.alarm() == AlarmType::Corrupt && it.member_id == replica.id.0) {
         true => Err((StatusCode::CONFLICT, "the data of this member differs".to_owned())),
         false => Ok(()),
     }

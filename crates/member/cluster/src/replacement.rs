@@ -1,4 +1,4 @@
-//! Replaces this member if it has lost its data. [`state_machine::replacement`] decides how.
+//! Replaces this member if it has lost its data. [`cluster_policy::replacement`] decides how.
 //!
 //! The member proposes the changes itself, through the other members. It needs only requests that all members
 //! of etcd 3.5 and later understand: `/members`, `/downgrade/enabled` and proposals in raft messages.
@@ -16,20 +16,20 @@ use std::io::{ErrorKind as IoErrorKind, IoSlice};
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use cluster_policy::history;
+use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal, confirm};
+use cluster_policy::replacement::{INTERVAL, Limits, Observation, Obstacle, Replacement, Stamp, Step};
 use disk::{Disk, RealDisk};
 use initial_cluster::Bootstrap;
 use peer::Proposer;
-use replica::id_check::{LocalData, PeerReport, Reason, Refusal, UnconfirmedMember, confirm};
 use serde::{Deserialize, Serialize};
 use settings::{Config, VERSION};
-use state_machine::history;
-use state_machine::replacement::{INTERVAL, Limits, Observation, Obstacle, Replacement, Stamp, Step};
 use state_machine::{Member, MemberChange};
 use types::{ClusterId, ErrorKind, MemberId};
 
-use super::id_check::{ReportQuery, Reports};
-use crate::node::Node;
+use crate::id_check::{ReportQuery, Reports};
 use crate::waiting::{Reminder, Waiting};
+use replica::Replica;
 
 /// Timeout for each request to another member.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -355,7 +355,7 @@ impl<'a> Driver<'a> {
     /// Takes the ID of a member that was added for this server, unless another process has used it.
     fn join_as(&self, id: MemberId, reports: &[PeerReport]) -> Result<MemberId, Reason> {
         let cluster_id = self.cluster_id.unwrap_or_default();
-        let member = UnconfirmedMember::new(self.config, id, cluster_id, LocalData::Empty);
+        let member = replica::unconfirmed_member(self.config, id, cluster_id, LocalData::Empty);
         let knows = |report: &&PeerReport| report.members.iter().any(|member| member.id == id);
         let reports: Vec<PeerReport> = reports.iter().filter(knows).cloned().collect();
         match confirm(&member, &reports) {
@@ -478,25 +478,25 @@ fn limits(config: &Config) -> Limits {
 
 /// Makes this member a voter once it has caught up, if it replaces one that has lost its data. Clients should
 /// not be served before, because a learner refuses most of their requests.
-pub async fn promote(node: Node) {
-    let Some(replacement) = unfinished(&node) else {
+pub async fn promote(replica: Replica, waiting: &Waiting) {
+    let Some(replacement) = unfinished(&replica) else {
         // If there is a file, an operator has replaced this member in another way, or has put its data back.
-        return Stored::remove(&node.config);
+        return Stored::remove(&replica.config);
     };
     let mut obstacle = None;
     loop {
         // After a read barrier, this member has applied all changes of the membership, and can decide by it.
-        let has_caught_up = node.read_barrier().await.is_ok();
+        let has_caught_up = replica.read_barrier().await.is_ok();
         if has_caught_up {
-            match replacement.next_step(&observe(&node), limits(&node.config)) {
-                Step::Change(change) => match node.change_members(&change).await {
+            match replacement.next_step(&observe(&replica), limits(&replica.config)) {
+                Step::Change(change) => match replica.change_members(&change).await {
                     // The leader was faster.
                     Ok(_) | Err(ErrorKind::MemberNotLearner) => {}
                     Err(error) => tracing::warn!(%error, "this member was not promoted yet"),
                 },
                 Step::Wait(reason) => {
                     if obstacle.replace(reason) != Some(reason) {
-                        node.waiting.set(advice(reason));
+                        waiting.set(advice(reason));
                         tracing::info!(%reason, "waiting before this member may vote and serve clients");
                     }
                 }
@@ -505,24 +505,24 @@ pub async fn promote(node: Node) {
         }
         tokio::time::sleep(STEP_PAUSE).await;
     }
-    Stored::remove(&node.config);
+    Stored::remove(&replica.config);
     let lost = Some(replacement.lost).filter(|id| *id != UNKNOWN_ID);
     tracing::info!(
         "lost-member-id" = lost.map(tracing::field::display),
-        "local-member-id" = %node.id,
+        "local-member-id" = %replica.id,
         "the member that lost its data is replaced"
     );
 }
 
 /// The replacement that has added this member, unless it is known to be complete.
-fn unfinished(node: &Node) -> Option<Replacement> {
-    let stored = Stored::load(&node.config).map(|stored| stored.replacement);
-    if let Some(replacement) = stored.filter(|replacement| replacement.new.id == node.id) {
+fn unfinished(replica: &Replica) -> Option<Replacement> {
+    let stored = Stored::load(&replica.config).map(|stored| stored.replacement);
+    if let Some(replacement) = stored.filter(|replacement| replacement.new.id == replica.id) {
         return Some(replacement);
     }
     // The file is gone if the data was lost again before this member had taken part. So is the lost ID.
-    let replicated = node.status.replicated();
-    let own = replicated.membership.get(node.id)?;
+    let replicated = replica.status.replicated();
+    let own = replicated.membership.get(replica.id)?;
     let stamp = Stamp::of(own)?;
     (own.is_learner && !stamp.stays_learner).then(|| Replacement {
         lost: UNKNOWN_ID,
@@ -534,12 +534,12 @@ fn unfinished(node: &Node) -> Option<Replacement> {
 }
 
 /// The cluster as a member sees it that has caught up.
-fn observe(node: &Node) -> Observation {
-    let replicated = node.status.replicated();
+fn observe(replica: &Replica) -> Observation {
+    let replicated = replica.status.replicated();
     let members: Vec<Member> = replicated.membership.members().cloned().collect();
     let ids = members.iter().map(|member| member.id);
     let since = Instant::now().checked_sub(CONNECTED_FOR);
-    let is_connected = |id: &MemberId| since.is_some_and(|since| node.is_connected_since(*id, since));
+    let is_connected = |id: &MemberId| since.is_some_and(|since| replica.is_connected_since(*id, since));
     Observation {
         responding: ids.filter(is_connected).collect(),
         members,

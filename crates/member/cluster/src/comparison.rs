@@ -1,5 +1,5 @@
 //! Compares everything that this member holds with the others: once a day, and after it has installed a snapshot.
-//! `docs/formats/comparison.md` describes it, and [`state_machine::comparison`] has the rules.
+//! `docs/formats/comparison.md` describes it, and [`cluster_policy::comparison`] has the rules.
 //!
 //! Each member judges only itself. No alarm is raised, so the cluster goes on writing.
 
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_policy::comparison::{self, Verdict, judge};
 use http::StatusCode;
 use peer::HISTORY_HEADER;
 use replica::comparisons::{Digest, Requested};
@@ -14,17 +15,16 @@ use replica::pacer::Pacer;
 use replica::request_ids::random_seed;
 use serde::{Deserialize, Serialize};
 use state_machine::Member;
-use state_machine::comparison::{self, Verdict, judge};
 use state_transfer::{Contents, ContentsError};
 use tasks::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 use types::{Index, MemberId};
 
-use super::comparison_schedule::Schedule;
-use super::member_client::MemberClient;
-use super::refetch::FetchStore;
-use crate::http::{self as endpoints, HttpResponse};
-use crate::node::Node;
+use crate::member_client::MemberClient;
+use crate::refetch::FetchStore;
+use crate::response::{self, HttpResponse};
+use cluster_policy::comparison_schedule::Schedule;
+use replica::Replica;
 
 /// Returns the digests at an entry. Members in Go and older releases respond with 404.
 pub const CONTENTS_PATH: &str = "/keelson/contents";
@@ -76,33 +76,33 @@ enum Outcome {
 }
 
 /// Requests and does comparisons. Returns only if the contents of this member differ from those of a majority.
-pub async fn wait_for_difference(node: &Node, client: &MemberClient) -> FetchStore {
-    let mut schedule = Schedule::new(Instant::now(), random_seed());
+pub async fn wait_for_difference(replica: &Replica, client: &MemberClient) -> FetchStore {
+    let mut schedule = Schedule::new(replica.started.elapsed(), random_seed());
     loop {
         // In this order, so that a comparison that was requested before an installation does not stand for the one after it.
         tokio::select! {
             biased;
-            requested = node.comparisons.next() => match compare(node, client, requested).await {
+            requested = replica.comparisons.next() => match compare(replica, client, requested).await {
                 Outcome::Differs(order) => return order,
-                Outcome::Finished => schedule.on_result(Instant::now(), random_seed()),
-                Outcome::Repeat => schedule.on_no_result(Instant::now(), random_seed()),
+                Outcome::Finished => schedule.on_result(replica.started.elapsed(), random_seed()),
+                Outcome::Repeat => schedule.on_no_result(replica.started.elapsed(), random_seed()),
             },
-            () = node.comparisons.wait_for_install() => schedule.on_install(Instant::now()),
-            () = sleep_until(schedule.due()) => {
+            () = replica.comparisons.wait_for_install() => schedule.on_install(replica.started.elapsed()),
+            () = sleep_until((replica.started + schedule.due()).into()) => {
                 // The barrier keeps a member that lags or has no leader from filling the log with requests.
-                if node.read_barrier().await.is_ok() && !node.comparisons.has_next() {
-                    let _ = node.propose(comparison::request()).await;
+                if replica.read_barrier().await.is_ok() && !replica.comparisons.has_next() {
+                    let _ = replica.propose(comparison::request()).await;
                 }
-                schedule.on_request(Instant::now());
+                schedule.on_request(replica.started.elapsed());
             }
         }
     }
 }
 
-async fn compare(node: &Node, client: &MemberClient, requested: Requested) -> Outcome {
+async fn compare(replica: &Replica, client: &MemberClient, requested: Requested) -> Outcome {
     let index = requested.index;
-    let read = read_contents(node, requested).await;
-    node.comparisons.finish(
+    let read = read_contents(replica, requested).await;
+    replica.comparisons.finish(
         index,
         read.as_ref().map_or(Digest::Unavailable, |it| Digest::Done(*it)),
     );
@@ -122,11 +122,11 @@ async fn compare(node: &Node, client: &MemberClient, requested: Requested) -> Ou
     let (own, mut pause) = (Digests::from(own), POLL_PAUSE_MIN);
     let deadline = Instant::now() + POLL_TIMEOUT;
     loop {
-        let mut voters = node.members();
+        let mut voters = replica.members();
         voters.retain(|member| !member.is_learner);
-        let requests = voters.iter().map(async |member| match member.id == node.id {
+        let requests = voters.iter().map(async |member| match member.id == replica.id {
             true => Reply::Done(own),
-            false => request_digests(node, client, member, index).await,
+            false => request_digests(replica, client, member, index).await,
         });
         let replies = join_all(requests).await;
         let digests = voters
@@ -138,7 +138,7 @@ async fn compare(node: &Node, client: &MemberClient, requested: Requested) -> Ou
             });
         let digests: Vec<(MemberId, Digests)> = digests.collect();
         let is_confirmed = digests.iter().filter(|(_, it)| *it == own).count() > voters.len() / 2;
-        let may_wait = !is_confirmed && !node.comparisons.has_next() && Instant::now() < deadline;
+        let may_wait = !is_confirmed && !replica.comparisons.has_next() && Instant::now() < deadline;
         match judge(&own, &digests, voters.len()) {
             Verdict::Wrong(majority) => {
                 voters.retain(|member| majority.contains(&member.id));
@@ -164,7 +164,7 @@ async fn compare(node: &Node, client: &MemberClient, requested: Requested) -> Ou
                 return Outcome::Repeat;
             }
             Verdict::Right => {
-                match digests.iter().filter(|(id, _)| *id != node.id).count() {
+                match digests.iter().filter(|(id, _)| *id != replica.id).count() {
                     0 => tracing::info!(
                         "applied-index" = index,
                         "found no member to compare the contents with"
@@ -187,25 +187,25 @@ async fn compare(node: &Node, client: &MemberClient, requested: Requested) -> Ou
     }
 }
 
-async fn read_contents(node: &Node, requested: Requested) -> Result<Contents, ContentsError> {
+async fn read_contents(replica: &Replica, requested: Requested) -> Result<Contents, ContentsError> {
     let snapshot = requested.snapshot.ok_or(ContentsError::Compacted)?;
-    let (node, is_awaited) = (node.clone(), Arc::new(()));
+    let (replica, is_awaited) = (replica.clone(), Arc::new(()));
     let awaited = Arc::downgrade(&is_awaited);
     let read = tasks::run_blocking(move || {
-        let pacer = Pacer::new(&node.status);
-        Contents::of(&snapshot, &node.mvcc, &|| {
+        let pacer = Pacer::new(&replica.status);
+        Contents::of(&snapshot, &replica.mvcc, &|| {
             pacer.pause();
             std::thread::sleep(STEP_PAUSE);
             // The snapshot keeps rewritten segments from being freed.
             let takes_space =
-                node.store.removed_files().bytes_in_use() > 0 && node.store.is_disk_nearly_full();
+                replica.store.removed_files().bytes_in_use() > 0 && replica.store.is_disk_nearly_full();
             awaited.strong_count() > 0 && !takes_space
         })
     });
     read.await.unwrap_or(Err(ContentsError::Interrupted))
 }
 
-async fn request_digests(node: &Node, client: &MemberClient, member: &Member, index: Index) -> Reply {
+async fn request_digests(replica: &Replica, client: &MemberClient, member: &Member, index: Index) -> Reply {
     let body = Bytes::from(index.to_string());
     let response = client
         .fetch(&member.peer_urls, CONTENTS_PATH, body, RESPONSE_TIMEOUT)
@@ -213,7 +213,7 @@ async fn request_digests(node: &Node, client: &MemberClient, member: &Member, in
     let Ok(response) = response else {
         return Reply::Unavailable;
     };
-    if !node.histories.is_same(response.headers().get(HISTORY_HEADER)) {
+    if !replica.histories.is_same(response.headers().get(HISTORY_HEADER)) {
         return Reply::Absent;
     }
     match response.status() {
@@ -224,21 +224,21 @@ async fn request_digests(node: &Node, client: &MemberClient, member: &Member, in
 }
 
 /// Serves [`CONTENTS_PATH`]. The body is the index of the entry, as decimal text.
-pub fn contents(node: &Node, body: &[u8]) -> HttpResponse {
+pub fn contents(replica: &Replica, body: &[u8]) -> HttpResponse {
     let Some(index) = std::str::from_utf8(body).ok().and_then(|text| text.parse().ok()) else {
-        return endpoints::text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
+        return response::text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
     };
-    let may_follow = node.status.applied() < index;
-    let mut response = match node.comparisons.digest(index) {
+    let may_follow = replica.status.applied() < index;
+    let mut response = match replica.comparisons.digest(index) {
         Digest::Done(contents) => {
             let body = serde_json::to_vec(&Digests::from(contents)).expect("numbers are JSON");
-            endpoints::typed(StatusCode::OK, "application/json", body)
+            response::typed(StatusCode::OK, "application/json", body)
         }
-        Digest::Unavailable if !may_follow => endpoints::text(StatusCode::GONE, "no digest at this entry\n"),
-        Digest::Unavailable | Digest::Pending => endpoints::text(StatusCode::ACCEPTED, "not yet\n"),
+        Digest::Unavailable if !may_follow => response::text(StatusCode::GONE, "no digest at this entry\n"),
+        Digest::Unavailable | Digest::Pending => response::text(StatusCode::ACCEPTED, "not yet\n"),
     };
-    if let Some(history) = node.histories.header() {
+    if let Some(history) = replica.histories.header() {
         response.headers_mut().insert(HISTORY_HEADER, history);
     }
-    endpoints::with_cluster_id(response, node.cluster_id)
+    response::with_cluster_id(response, replica.cluster_id)
 }

@@ -1,4 +1,4 @@
-//! Requests other members' reports for [`replica::id_check`], which decides whether this member may use its
+//! Requests other members' reports for [`cluster_policy::id_check`], which decides whether this member may use its
 //! ID.
 //!
 //! * `GET /members` returns the members. All releases of etcd have it. The list may be outdated, because a
@@ -14,20 +14,21 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use cluster_policy::history::Identity;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::{Method, Request, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 use state_machine::Member;
-use state_machine::history::Identity;
 use types::{ClusterId, MemberId};
 
 use crate::bootstrap::other_peer_urls;
-use crate::http::{self as endpoints, CLUSTER_ID, DOWNGRADE_ENABLED};
-use crate::node::Node;
-use crate::waiting::{CATCHING_UP, Reminder};
+use crate::response::{self, CLUSTER_ID};
+use crate::versions::DOWNGRADE_ENABLED;
+use crate::waiting::{CATCHING_UP, Reminder, Waiting};
+use cluster_policy::id_check::{LocalData, PeerReport, Progress, Refusal, UnconfirmedMember, confirm};
 use initial_cluster::{Url, has_peer_urls, peer_urls};
-use replica::id_check::{LocalData, PeerReport, Progress, Refusal, UnconfirmedMember, confirm};
+use replica::Replica;
 
 /// Returns the `Contacts` of a member. Members in Go respond with 404.
 pub const CONTACTS_PATH: &str = "/keelson/contacts";
@@ -174,42 +175,44 @@ fn owner(members: &[Member], urls: &[Url]) -> Option<MemberId> {
 }
 
 /// Serves [`CONTACTS_PATH`].
-pub fn contacts(node: &Node) -> Response<Bytes> {
-    let replicated = node.status.replicated();
+pub fn contacts(replica: &Replica) -> Response<Bytes> {
+    let replicated = replica.status.replicated();
     let members = replicated.members.iter().map(|member| member.id);
     let contacts = Contacts {
-        process: node.process,
-        promised_by: node.peers.promised_by().iter().map(|id| id.0).collect(),
+        process: replica.process,
+        promised_by: replica.peers.promised_by().iter().map(|id| id.0).collect(),
         connected: members
-            .filter(|id| node.peers.active_since(MemberId(*id)).is_some())
+            .filter(|id| replica.peers.active_since(MemberId(*id)).is_some())
             .collect(),
-        history: Some(node.histories.identity()),
-        has_replayed: Some(node.status.applied() >= node.commit_at_start),
+        history: Some(replica.histories.identity()),
+        has_replayed: Some(replica.status.applied() >= replica.commit_at_start),
     };
     let body = serde_json::to_vec(&contacts).expect("numbers are JSON");
-    endpoints::with_cluster_id(
-        endpoints::typed(StatusCode::OK, "application/json", body),
-        node.cluster_id,
+    response::with_cluster_id(
+        response::typed(StatusCode::OK, "application/json", body),
+        replica.cluster_id,
     )
 }
 
 /// The check of a running member's ID.
 pub struct IdCheck<'a> {
-    node: &'a Node,
+    replica: &'a Replica,
+    waiting: &'a Waiting,
     member: UnconfirmedMember,
     /// The peer URLs of the other members. A late founder learns of members that were added from the reports.
     pub urls: BTreeSet<String>,
 }
 
 impl<'a> IdCheck<'a> {
-    pub fn new(node: &'a Node, member: UnconfirmedMember) -> Self {
+    pub fn new(replica: &'a Replica, waiting: &'a Waiting, member: UnconfirmedMember) -> Self {
         // A member that had joined founders may not have received the entries that add them.
         let urls = match (member.data, member.progress) {
-            (LocalData::Empty, Progress::MayHaveVoted) => other_peer_urls(&node.config),
+            (LocalData::Empty, Progress::MayHaveVoted) => other_peer_urls(&replica.config),
             _ => Vec::new(),
         };
         IdCheck {
-            node,
+            replica,
+            waiting,
             member,
             urls: urls.into_iter().collect(),
         }
@@ -222,14 +225,14 @@ impl<'a> IdCheck<'a> {
 
     /// Repeats the check until this member takes part in raft with all others. Returns only if it is refused.
     pub async fn wait_for_refusal(&mut self) -> Refusal {
-        let (node, mut reminder) = (self.node, Reminder::new(Instant::now()));
-        while !node.peers.takes_part() || node.histories.identity().is_founding() {
+        let (replica, mut reminder) = (self.replica, Reminder::new(Instant::now()));
+        while !replica.peers.takes_part() || replica.histories.identity().is_founding() {
             if let Err(refusal) = self.run_once(RUNNING_TIMEOUT).await {
                 return refusal;
             }
-            if !node.peers.takes_part() && reminder.is_due(Instant::now()) {
+            if !replica.peers.takes_part() && reminder.is_due(Instant::now()) {
                 let received = self.request_reports(RUNNING_TIMEOUT).await;
-                log_delay(&self.member, node.histories.identity(), &received);
+                log_delay(&self.member, replica.histories.identity(), &received);
             }
             tokio::time::sleep(ROUND_PAUSE).await;
         }
@@ -238,32 +241,32 @@ impl<'a> IdCheck<'a> {
 
     /// Requests reports once. This member takes part in raft as soon as one of them confirms it.
     pub async fn run_once(&mut self, timeout: Duration) -> Result<(), Refusal> {
-        let senders = self.node.histories.confirmers().senders();
+        let senders = self.replica.histories.confirmers().senders();
         let mut reports = self.request_reports(timeout).await.reports;
-        let (node, member) = (self.node, &self.member);
-        if member.progress != Progress::None && !node.histories.identity().is_founding() {
+        let (replica, member) = (self.replica, &self.member);
+        if member.progress != Progress::None && !replica.histories.identity().is_founding() {
             // Its own log has given it an identity, which keeps other histories out from now on.
             self.take_part();
             return Ok(());
         }
-        if node.peers.takes_part() {
+        if replica.peers.takes_part() {
             // A member whose messages are accepted may report the votes of this process, so only the others count.
-            let is_founding = node.histories.identity().is_founding();
-            let is_unsettled = |id| is_founding && !node.histories.confirmers().is_final(id);
+            let is_founding = replica.histories.identity().is_founding();
+            let is_unsettled = |id| is_founding && !replica.histories.confirmers().is_final(id);
             reports.retain(|report| report.reporter().is_none_or(is_unsettled));
         }
         // Any member may report the publication of this process, which looks like that of an earlier one.
-        if node.may_have_published.load(Ordering::SeqCst) {
-            node.histories.confirmers().make_all_final();
+        if replica.may_have_published.load(Ordering::SeqCst) {
+            replica.histories.confirmers().make_all_final();
         } else {
             confirm(member, &reports)?;
         }
         for other in reports.iter().filter(|it| it.cluster_id != member.cluster_id) {
-            let transport = node.peers.transport();
+            let transport = replica.peers.transport();
             transport.introduce(&other.url, STARTING_TIMEOUT).await;
         }
         // A member of another history can refuse this one, but not confirm it. Nor can one that is replaying its log.
-        let own = node.histories.identity();
+        let own = replica.histories.identity();
         reports.retain(|report| !report.history.is_some_and(|other| other.differs_from(own)));
         if member.data != LocalData::UrlsChanged {
             reports.retain(|report| report.has_replayed != Some(false));
@@ -272,37 +275,38 @@ impl<'a> IdCheck<'a> {
         for report in reports.iter().filter(|it| confirms(slice::from_ref(it))) {
             if let Some(id) = report.reporter() {
                 let has_replayed = report.has_replayed == Some(true) || senders.contains(&id);
-                node.histories.confirmers().add(id, has_replayed);
+                replica.histories.confirmers().add(id, has_replayed);
             }
         }
         if confirms(&reports) {
             self.take_part();
-        } else if !node.peers.takes_part() {
-            node.waiting.set(cure(member));
+        } else if !replica.peers.takes_part() {
+            self.waiting.set(cure(member));
         }
         Ok(())
     }
 
     fn take_part(&self) {
-        if !self.node.peers.takes_part() {
-            self.node.waiting.set(CATCHING_UP);
-            self.node.take_part();
+        if !self.replica.peers.takes_part() {
+            self.waiting.set(CATCHING_UP);
+            self.replica.take_part();
         }
     }
 
     async fn request_reports(&mut self, timeout: Duration) -> Reports {
-        let (node, member) = (self.node, &self.member);
-        let (own, others): (Vec<_>, Vec<_>) = node.members().into_iter().partition(|it| it.id == member.id);
+        let (replica, member) = (self.replica, &self.member);
+        let (own, others): (Vec<_>, Vec<_>) =
+            replica.members().into_iter().partition(|it| it.id == member.id);
         self.urls
             .extend(others.into_iter().flat_map(|other| other.peer_urls));
         let has_moved = member.data == LocalData::UrlsChanged;
         let recorded = own.first().filter(|_| has_moved);
         let recorded_urls = recorded.map_or(&[][..], |recorded| &recorded.peer_urls);
         let query = ReportQuery {
-            client: node.peers.client(),
-            peer_urls: &node.config.advertise_peer,
+            client: replica.peers.client(),
+            peer_urls: &replica.config.advertise_peer,
             recorded_urls,
-            process: Some(node.process),
+            process: Some(replica.process),
             timeout,
             // In a cluster of two there is no quorum without this member, so no report can be up to date.
             wants_current: has_moved && self.urls.len() > 1,
@@ -322,14 +326,14 @@ impl<'a> IdCheck<'a> {
 
 /// Returns if this member has proposed its publication as a founder, and then has no leader for long. The members that
 /// confirmed its ID may be gone, and the reports of others can be judged only against its log, which a restart does.
-pub async fn wait_for_stalled_founding(node: &Node) {
-    while node.histories.identity().is_founding() {
-        let leaderless = node.status.wait_leaderless(node.request_timeout());
-        let is_leaderless = tokio::time::timeout(2 * node.request_timeout(), leaderless)
+pub async fn wait_for_stalled_founding(replica: &Replica) {
+    while replica.histories.identity().is_founding() {
+        let leaderless = replica.status.wait_leaderless(replica.request_timeout());
+        let is_leaderless = tokio::time::timeout(2 * replica.request_timeout(), leaderless)
             .await
             .is_ok();
-        let has_published = node.may_have_published.load(Ordering::SeqCst);
-        if is_leaderless && has_published && node.histories.identity().is_founding() {
+        let has_published = replica.may_have_published.load(Ordering::SeqCst);
+        if is_leaderless && has_published && replica.histories.identity().is_founding() {
             tracing::info!(
                 "the founding of the cluster has stalled; restarting to check this member's ID again"
             );

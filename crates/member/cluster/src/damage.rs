@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use consensus::Progress;
 use types::MemberId;
 
-use crate::node::Node;
+use replica::Replica;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -20,24 +20,24 @@ const NOTICE: &str = "DAMAGED STORE: this member has found damaged records, and 
     another member of Keelson has provided them. If this remains, its log names the keys and the cure";
 
 /// Describes the damage for `/health` and `endpoint status`.
-pub fn notice(node: &Node) -> Option<String> {
-    node.store.has_known_damage().then(|| NOTICE.to_owned())
+pub fn notice(replica: &Replica) -> Option<String> {
+    replica.store.has_known_damage().then(|| NOTICE.to_owned())
 }
 
 /// Keeps the metric up to date, and transfers the leadership while the store is damaged.
-pub async fn monitor(node: Node) {
+pub async fn monitor(replica: Replica) {
     let (mut transfer_at, mut pause) = (Instant::now(), CHECK_INTERVAL);
     let mut was_damaged = false;
     loop {
         tasks::next_period(CHECK_INTERVAL).await;
-        let is_damaged = node.store.has_known_damage();
-        node.metrics.store_damaged.set(is_damaged.into());
+        let is_damaged = replica.store.has_known_damage();
+        replica.metrics.store_damaged.set(is_damaged.into());
         // Most repairs take less time than a change of the leader is worth.
         let stays_damaged = std::mem::replace(&mut was_damaged, is_damaged) && is_damaged;
         if !stays_damaged || Instant::now() < transfer_at {
             continue;
         }
-        let Some(to) = successor(node.id, &node.progress().await.unwrap_or_default()) else {
+        let Some(to) = successor(replica.id, &replica.progress().await.unwrap_or_default()) else {
             continue;
         };
         tracing::warn!(
@@ -45,7 +45,7 @@ pub async fn monitor(node: Node) {
             "the store of this member is damaged; transferring the leadership"
         );
         // After a failure, this member still leads and tries again.
-        let _ = node.transfer_leader(to).await;
+        let _ = replica.transfer_leader(to).await;
         pause = (2 * pause).min(TRANSFER_PAUSE_MAX);
         transfer_at = Instant::now() + pause;
     }

@@ -10,18 +10,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use cluster_policy::history::Identity;
+use cluster_policy::id_check::PeerReport;
 use data_dir::{DamagedLog, Fetched, Fetching, Refetch, StorageError};
 use disk::{Disk, RealDisk};
 use http::StatusCode;
 use replica::data_dir_of;
-use replica::id_check::PeerReport;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use settings::Config;
-use state_machine::history::Identity;
 
-use super::donor::{STATE_PATH, STATE_TIMEOUT};
-use super::id_check::{RUNNING_TIMEOUT, ReportQuery};
-use super::member_client::MemberClient;
+use crate::donor::{STATE_PATH, STATE_TIMEOUT};
+use crate::id_check::{RUNNING_TIMEOUT, ReportQuery};
+use crate::member_client::MemberClient;
 use crate::waiting::Waiting;
 
 /// Time without progress after which the member ends. Other members that were started with it respond by then.

@@ -1,20 +1,20 @@
 //! Raises alarm NOSPACE before full disks stop a quorum. etcd only looks at its quota.
 //!
 //! Each member measures its own disk. When that is full, it asks the other voters about theirs. The alarm is the same log
-//! entry as for the quota, so members in Go understand it. [`state_machine::full_disk`] decides, and
+//! entry as for the quota, so members in Go understand it. [`cluster_policy::full_disk`] decides, and
 //! [`nospace`](super::nospace) clears the alarm.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_policy::full_disk::{DiskSpace, FullDiskDetector, QuorumSpace, quorum_space};
+use cluster_policy::quota::StoreSize;
 use http::StatusCode;
 use proto::etcdserverpb::AlarmType;
-use state_machine::full_disk::{DiskSpace, FullDiskDetector, QuorumSpace, quorum_space};
-use state_machine::quota::StoreSize;
 use tasks::{join_all, run_blocking};
 
-use super::member_client::MemberClient;
-use crate::node::Node;
+use crate::member_client::MemberClient;
+use replica::Replica;
 
 /// Returns the size of a member's store. Members in Go respond with 404.
 pub const STORE_SIZE_PATH: &str = "/keelson/storesize";
@@ -24,22 +24,22 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The next measurement comes before writes at this rate can fill the disk.
 const FILL_BYTES_PER_SECOND: f64 = 2e9;
 
-pub async fn raise_alarm_in_time(node: Node, client: MemberClient) {
-    if !node.config.raises_alarm_if_disks_are_full {
+pub async fn raise_alarm_in_time(replica: Replica, client: MemberClient) {
+    if !replica.config.raises_alarm_if_disks_are_full {
         return;
     }
     let mut detector = FullDiskDetector::default();
     loop {
-        let measured = node.clone();
+        let measured = replica.clone();
         let Ok(space) = run_blocking(move || measured.disk_space()).await else {
             return;
         };
         let nospace = i32::from(AlarmType::Nospace);
-        let has_alarm = node.alarms().iter().any(|alarm| alarm.alarm == nospace);
-        let is_full = detector.observe(node.now_ms(), space, has_alarm);
-        node.status.set_disk_full(is_full);
-        if is_full && !has_alarm && ask_voters(&node, &client).await == QuorumSpace::Lacking {
-            raise_alarm(&node, space).await;
+        let has_alarm = replica.alarms().iter().any(|alarm| alarm.alarm == nospace);
+        let is_full = detector.observe(replica.now_ms(), space, has_alarm);
+        replica.status.set_disk_full(is_full);
+        if is_full && !has_alarm && ask_voters(&replica, &client).await == QuorumSpace::Lacking {
+            raise_alarm(&replica, space).await;
         }
         // There is no need to ask the others often: each of them asks as soon as its own disk is full.
         tasks::next_period(if is_full { INTERVAL_MAX } else { interval(space) }).await;
@@ -51,24 +51,24 @@ fn interval(space: DiskSpace) -> Duration {
     Duration::from_secs_f64(left as f64 / FILL_BYTES_PER_SECOND).clamp(INTERVAL_MIN, INTERVAL_MAX)
 }
 
-async fn raise_alarm(node: &Node, space: DiskSpace) {
+async fn raise_alarm(replica: &Replica, space: DiskSpace) {
     tracing::warn!(
         "database-size-bytes" = space.store_bytes,
         "free-disk-bytes" = space.free_bytes,
         "free-log-bytes" = space.appendable_bytes,
         "the disk is full and no quorum has free space, raising alarm NOSPACE"
     );
-    if let Err(error) = node.raise_nospace_alarm().await {
+    if let Err(error) = replica.raise_nospace_alarm().await {
         tracing::warn!(error = %error, "failed to raise alarm NOSPACE; will try again");
     }
 }
 
 /// Asks all voters whether their disks have space.
-pub async fn ask_voters(node: &Node, client: &MemberClient) -> QuorumSpace {
-    let replicated = node.status.replicated();
+pub async fn ask_voters(replica: &Replica, client: &MemberClient) -> QuorumSpace {
+    let replicated = replica.status.replicated();
     let voters = replicated.members.iter().filter(|member| !member.is_learner);
-    let spaces = voters.map(async |member| match member.id == node.id.0 {
-        true => Some(!node.status.is_disk_full()),
+    let spaces = voters.map(async |member| match member.id == replica.id.0 {
+        true => Some(!replica.status.is_disk_full()),
         false => {
             let response = client.get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new());
             has_space(response.await.ok())

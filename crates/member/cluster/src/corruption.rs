@@ -5,7 +5,7 @@
 //! | initial | before a restarted member serves clients, with gate `InitialCorruptCheck` | `HashKV` at this member's revision |
 //! | periodic | every `--corrupt-check-time`, on the leader | `HashKV` at the leader's revision |
 //! | compaction | every `--compact-hash-check-time`, on the leader, with gate `CompactHashCheck` | the hashes that members computed at compactions |
-//! | rolling | every two seconds, on the leader | hashes of the changes that entries made, see [`state_machine::state_hash`] |
+//! | rolling | every two seconds, on the leader | hashes of the changes that entries made, see [`cluster_policy::state_hash`] |
 //!
 //! The first three are etcd's, and include members in Go. The last one only works between Keelson members,
 //! and costs next to nothing.
@@ -18,19 +18,19 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use cluster_policy::state_hash::{Mark, Verdict, Window, compare_members};
 use http::header::USER_AGENT;
 use http::{HeaderMap, Response, StatusCode};
 use mvcc::{HashKv, RangeError};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Member};
 use serde::{Deserialize, Serialize};
-use state_machine::state_hash::{Mark, Verdict, Window, compare_members};
 use tasks::join_all;
 use types::{ErrorKind, Index, MemberId};
 
-use super::member_client::MemberClient;
-use crate::http as endpoints;
-use crate::node::Node;
+use crate::member_client::MemberClient;
+use crate::response;
+use replica::Replica;
 use settings::Gate;
 
 /// Returns marks of the rolling hash. Members in Go respond with 404.
@@ -81,19 +81,19 @@ fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
 ///
 /// Only some Keelson members of a cluster may have the [row of `--bump-revision`](mvcc::BUMP_ROW), so they compare their
 /// hashes without it. Unlike members in Go, no release of Keelson sends a `User-Agent`.
-pub async fn hash_kv(node: &Node, headers: &HeaderMap, body: &[u8]) -> Response<Bytes> {
-    let cluster = headers.get(endpoints::CLUSTER_ID).and_then(|id| id.to_str().ok());
-    if cluster.is_some_and(|cluster| cluster != node.cluster_id.to_string()) {
-        return endpoints::text(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch\n");
+pub async fn hash_kv(replica: &Replica, headers: &HeaderMap, body: &[u8]) -> Response<Bytes> {
+    let cluster = headers.get(response::CLUSTER_ID).and_then(|id| id.to_str().ok());
+    if cluster.is_some_and(|cluster| cluster != replica.cluster_id.to_string()) {
+        return response::text(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch\n");
     }
     let Ok(request) = serde_json::from_slice::<HashRequest>(body) else {
-        return endpoints::text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
+        return response::text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
     };
-    match own_hash(node, request.revision).await {
+    match own_hash(replica, request.revision).await {
         Ok(hash) => {
             let response = HashResponse {
                 header: HashHeader {
-                    revision: node.mvcc.current(),
+                    revision: replica.mvcc.current(),
                 },
                 hash: match headers.contains_key(USER_AGENT) {
                     true => hash.hash,
@@ -103,12 +103,12 @@ pub async fn hash_kv(node: &Node, headers: &HeaderMap, body: &[u8]) -> Response<
                 hash_revision: hash.revision,
             };
             let body = serde_json::to_vec(&response).expect("numbers are JSON");
-            endpoints::with_cluster_id(
-                endpoints::typed(StatusCode::OK, "application/json", body),
-                node.cluster_id,
+            response::with_cluster_id(
+                response::typed(StatusCode::OK, "application/json", body),
+                replica.cluster_id,
             )
         }
-        Err(error) => endpoints::text(StatusCode::BAD_REQUEST, format!("{}\n", hash_error(&error))),
+        Err(error) => response::text(StatusCode::BAD_REQUEST, format!("{}\n", hash_error(&error))),
     }
 }
 
@@ -122,11 +122,12 @@ fn hash_error(error: &RangeError) -> String {
 }
 
 /// This member's hash of all keys at `revision`. 0 stands for the current one.
-pub async fn own_hash(node: &Node, revision: i64) -> Result<HashKv, RangeError> {
+pub async fn own_hash(replica: &Replica, revision: i64) -> Result<HashKv, RangeError> {
     let began = Instant::now();
-    let mvcc = node.mvcc.clone();
+    let mvcc = replica.mvcc.clone();
     let hash = tasks::run_blocking(move || mvcc.hash_kv(revision)).await;
-    node.metrics
+    replica
+        .metrics
         .mvcc_hash_rev_duration_seconds
         .observe_duration(began.elapsed());
     hash.unwrap_or_else(|error| Err(mvcc::ReadError::Damaged(error.to_string()).into()))
@@ -134,13 +135,13 @@ pub async fn own_hash(node: &Node, revision: i64) -> Result<HashKv, RangeError> 
 
 /// Requests the hashes of all other members.
 async fn peer_hashes(
-    node: &Node,
+    replica: &Replica,
     client: &MemberClient,
     revision: i64,
 ) -> Vec<(MemberId, Option<HashResponse>)> {
     let request = serde_json::to_vec(&HashRequest { revision }).expect("a number is JSON");
     let request = Bytes::from(request);
-    let members = other_members(node);
+    let members = other_members(replica);
     let requests = members.iter().map(async |member| {
         let response = client.get(&member.peer_ur_ls, HASH_KV_PATH, request.clone()).await;
         let response = response.and_then(|(status, body)| match status {
@@ -156,9 +157,9 @@ async fn peer_hashes(
     join_all(requests).await
 }
 
-fn other_members(node: &Node) -> Vec<Member> {
-    let mut members = node.status.replicated().members.clone();
-    members.retain(|member| member.id != node.id.0);
+fn other_members(replica: &Replica) -> Vec<Member> {
+    let mut members = replica.status.replicated().members.clone();
+    members.retain(|member| member.id != replica.id.0);
     members
 }
 
@@ -182,29 +183,29 @@ fn comparable_hashes(
 
 /// Runs the initial check of a restarted member. Fails if its data differs from that of others, unless a
 /// quorum has the same data.
-pub async fn check_at_start(node: &Node, client: &MemberClient) -> Result<(), String> {
-    tracing::info!("local-member-id" = %node.id, "starting initial corruption check");
-    let own = own_hash(node, 0).await;
-    let own = own.map_err(|error| format!("{} failed to fetch hash ({error})", node.id))?;
-    let peers = peer_hashes(node, client, own.revision).await;
-    let inconsistent = match compare_members(&comparable_hashes((node.id, own), &peers), peers.len() + 1) {
+pub async fn check_at_start(replica: &Replica, client: &MemberClient) -> Result<(), String> {
+    tracing::info!("local-member-id" = %replica.id, "starting initial corruption check");
+    let own = own_hash(replica, 0).await;
+    let own = own.map_err(|error| format!("{} failed to fetch hash ({error})", replica.id))?;
+    let peers = peer_hashes(replica, client, own.revision).await;
+    let inconsistent = match compare_members(&comparable_hashes((replica.id, own), &peers), peers.len() + 1) {
         Verdict::Equal => false,
         Verdict::Undecided => true,
         Verdict::Wrong(wrong) => {
             tracing::warn!(members = %list(&wrong), revision = own.revision, "found different hash values");
-            wrong.contains(&node.id)
+            wrong.contains(&replica.id)
         }
     };
     if inconsistent {
-        return Err(format!("{} found data inconsistency with peers", node.id));
+        return Err(format!("{} found data inconsistency with peers", replica.id));
     }
-    tracing::info!("local-member-id" = %node.id, "initial corruption checking passed; no corruption");
+    tracing::info!("local-member-id" = %replica.id, "initial corruption checking passed; no corruption");
     Ok(())
 }
 
 /// Runs the periodic check, if it is enabled.
-pub async fn check_periodically(node: Node, client: MemberClient) {
-    let Some(interval) = node
+pub async fn check_periodically(replica: Replica, client: MemberClient) {
+    let Some(interval) = replica
         .config
         .corrupt_check_interval
         .filter(|interval| !interval.is_zero())
@@ -214,8 +215,8 @@ pub async fn check_periodically(node: Node, client: MemberClient) {
     loop {
         tokio::time::sleep(interval).await;
         let mut undecided = 0;
-        while node.status.raft().leads {
-            match compare_with_peers(&node, &client, undecided).await {
+        while replica.status.raft().leads {
+            match compare_with_peers(&replica, &client, undecided).await {
                 Ok(true) => break,
                 Ok(false) => {
                     undecided += 1;
@@ -238,19 +239,23 @@ fn is_undecided(verdict: &Verdict, known: usize, members: usize, undecided: u32)
 
 /// Runs one round of the periodic check. Returns false if the result is not clear yet and another round is
 /// needed. `undecided` is the number of such rounds before this one.
-async fn compare_with_peers(node: &Node, client: &MemberClient, undecided: u32) -> Result<bool, String> {
-    let own = own_hash(node, 0).await.map_err(|error| error.to_string())?;
-    let peers = peer_hashes(node, client, own.revision).await;
+async fn compare_with_peers(
+    replica: &Replica,
+    client: &MemberClient,
+    undecided: u32,
+) -> Result<bool, String> {
+    let own = own_hash(replica, 0).await.map_err(|error| error.to_string())?;
+    let peers = peer_hashes(replica, client, own.revision).await;
     // After this barrier, this member has applied everything that the others had when they responded.
-    node.read_barrier().await.map_err(|error| error.to_string())?;
-    let (revision, compacted) = (node.mvcc.current(), node.mvcc.compacted());
+    replica.read_barrier().await.map_err(|error| error.to_string())?;
+    let (revision, compacted) = (replica.mvcc.current(), replica.mvcc.compacted());
     let ahead = peers.iter().filter(|(_, response)| {
         let beyond = |response: &HashResponse| {
             response.header.revision > revision || response.compact_revision > compacted
         };
         response.as_ref().is_some_and(beyond)
     });
-    let mut positions = vec![(node.id, false)];
+    let mut positions = vec![(replica.id, false)];
     positions.extend(
         peers
             .iter()
@@ -263,7 +268,7 @@ async fn compare_with_peers(node: &Node, client: &MemberClient, undecided: u32) 
             .filter(|(member, _)| member == id)
             .for_each(|(_, ahead)| *ahead = true);
     }
-    let hashes = comparable_hashes((node.id, own), &peers);
+    let hashes = comparable_hashes((replica.id, own), &peers);
     let members = peers.len() + 1;
     let (ahead, differ) = (
         compare_members(&positions, members),
@@ -274,8 +279,8 @@ async fn compare_with_peers(node: &Node, client: &MemberClient, undecided: u32) 
     {
         return Ok(false);
     }
-    raise_alarm(node, "a member is ahead of its leader", ahead).await;
-    raise_alarm(node, "found hash mismatch", differ).await;
+    raise_alarm(replica, "a member is ahead of its leader", ahead).await;
+    raise_alarm(replica, "found hash mismatch", differ).await;
     tracing::info!(
         "number-of-peers-checked" = hashes.len() - 1,
         "finished peer corruption check"
@@ -284,22 +289,22 @@ async fn compare_with_peers(node: &Node, client: &MemberClient, undecided: u32) 
 }
 
 /// Runs the compaction check, if its gate is enabled.
-pub async fn check_compactions(node: Node, client: MemberClient) {
-    if !node.config.gates.enabled(Gate::CompactHashCheck) {
+pub async fn check_compactions(replica: Replica, client: MemberClient) {
+    if !replica.config.gates.enabled(Gate::CompactHashCheck) {
         return;
     }
     let (mut checked, mut undecided) = (0, 0);
     loop {
-        tokio::time::sleep(node.config.compact_hash_check_interval).await;
-        if !node.status.raft().leads {
+        tokio::time::sleep(replica.config.compact_hash_check_interval).await;
+        if !replica.status.raft().leads {
             continue;
         }
-        let hashes = node.mvcc.compaction_hashes();
+        let hashes = replica.mvcc.compaction_hashes();
         let mut compared = 0;
         for own in hashes.into_iter().take_while(|hash| hash.revision > checked) {
             compared += 1;
-            let peers = peer_hashes(&node, &client, own.revision).await;
-            let hashes = comparable_hashes((node.id, own), &peers);
+            let peers = peer_hashes(&replica, &client, own.revision).await;
+            let hashes = comparable_hashes((replica.id, own), &peers);
             let verdict = compare_members(&hashes, peers.len() + 1);
             if is_undecided(&verdict, hashes.len(), peers.len() + 1, undecided) {
                 undecided += 1;
@@ -307,7 +312,7 @@ pub async fn check_compactions(node: Node, client: MemberClient) {
             }
             undecided = 0;
             let differs = verdict != Verdict::Equal;
-            raise_alarm(&node, "Detected compaction hash mismatch", verdict).await;
+            raise_alarm(&replica, "Detected compaction hash mismatch", verdict).await;
             if differs || hashes.len() == peers.len() + 1 {
                 checked = own.revision;
                 break;
@@ -321,7 +326,7 @@ pub async fn check_compactions(node: Node, client: MemberClient) {
 }
 
 /// Raises alarm CORRUPT for the members that are wrong, unless it is already raised for them.
-async fn raise_alarm(node: &Node, what: &str, verdict: Verdict) {
+async fn raise_alarm(replica: &Replica, what: &str, verdict: Verdict) {
     let (wrong, cure) = match verdict {
         Verdict::Equal => return,
         Verdict::Wrong(wrong) => (
@@ -339,7 +344,7 @@ async fn raise_alarm(node: &Node, what: &str, verdict: Verdict) {
             member_id: member.0,
             alarm,
         };
-        if node.alarms().contains(&raised) {
+        if replica.alarms().contains(&raised) {
             continue;
         }
         tracing::error!(
@@ -356,7 +361,7 @@ async fn raise_alarm(node: &Node, what: &str, verdict: Verdict) {
             alarm: Some(request),
             ..Default::default()
         };
-        if let Err(error) = node.propose(request).await {
+        if let Err(error) = replica.propose(request).await {
             tracing::warn!(error = %error, "failed to raise alarm CORRUPT");
         }
     }
@@ -371,15 +376,15 @@ fn list(members: &[MemberId]) -> String {
 }
 
 /// Serves [`STATE_HASH_PATH`]. The body is the first index to return, as decimal text.
-pub fn state_hash(node: &Node, body: &[u8]) -> Response<Bytes> {
+pub fn state_hash(replica: &Replica, body: &[u8]) -> Response<Bytes> {
     let Some(from) = std::str::from_utf8(body).ok().and_then(|text| text.parse().ok()) else {
-        return endpoints::text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
+        return response::text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
     };
-    let marks = node.state_hashes.lock().marks(from);
+    let marks = replica.state_hashes.lock().marks(from);
     let body = serde_json::to_vec(&marks).expect("numbers are JSON");
-    endpoints::with_cluster_id(
-        endpoints::typed(StatusCode::OK, "application/json", body),
-        node.cluster_id,
+    response::with_cluster_id(
+        response::typed(StatusCode::OK, "application/json", body),
+        replica.cluster_id,
     )
 }
 
@@ -393,23 +398,23 @@ struct Peer {
 }
 
 /// Runs the rolling check.
-pub async fn check_state_hashes(node: Node, client: MemberClient) {
+pub async fn check_state_hashes(replica: Replica, client: MemberClient) {
     let mut peers: HashMap<MemberId, Peer> = HashMap::new();
     let mut undecided = 0;
     loop {
         tokio::time::sleep(ROLLING_INTERVAL).await;
-        if !node.status.raft().leads {
+        if !replica.status.raft().leads {
             peers.clear();
             continue;
         }
-        let marks = peer_marks(&node, &client, &mut peers).await;
-        let Some(window) = first_difference(&node, &marks) else {
+        let marks = peer_marks(&replica, &client, &mut peers).await;
+        let Some(window) = first_difference(&replica, &marks) else {
             undecided = 0;
-            record_compared(&node, &mut peers, &marks);
+            record_compared(&replica, &mut peers, &marks);
             continue;
         };
-        let members = node.status.replicated().members.len();
-        let sums = window_sums(&node, &client, window).await;
+        let members = replica.status.replicated().members.len();
+        let sums = window_sums(&replica, &client, window).await;
         let verdict = match compare_members(&sums, members) {
             // The member that differs no longer has the marks of this window.
             Verdict::Equal => Verdict::Undecided,
@@ -425,19 +430,19 @@ pub async fn check_state_hashes(node: Node, client: MemberClient) {
             upto = window.upto,
             "members applied these entries differently"
         );
-        raise_alarm(&node, "the state hashes of members differ", verdict).await;
+        raise_alarm(&replica, "the state hashes of members differ", verdict).await;
         undecided = 0;
         // If the proposal has failed, the next round finds the difference again.
-        if node.alarms().iter().any(|it| it.alarm() == AlarmType::Corrupt) {
-            record_compared(&node, &mut peers, &marks);
+        if replica.alarms().iter().any(|it| it.alarm() == AlarmType::Corrupt) {
+            record_compared(&replica, &mut peers, &marks);
         }
     }
 }
 
 type Marks = Vec<(MemberId, Vec<Mark>)>;
 
-async fn peer_marks(node: &Node, client: &MemberClient, peers: &mut HashMap<MemberId, Peer>) -> Marks {
-    let members = other_members(node);
+async fn peer_marks(replica: &Replica, client: &MemberClient, peers: &mut HashMap<MemberId, Peer>) -> Marks {
+    let members = other_members(replica);
     peers.retain(|id, _| members.iter().any(|member| member.id == id.0));
     let mut due = Vec::new();
     for member in &members {
@@ -480,8 +485,8 @@ async fn fetch_marks(client: &MemberClient, member: &Member, from: Index) -> Mar
     }
 }
 
-fn first_difference(node: &Node, marks: &Marks) -> Option<Window> {
-    let state_hashes = node.state_hashes.lock();
+fn first_difference(replica: &Replica, marks: &Marks) -> Option<Window> {
+    let state_hashes = replica.state_hashes.lock();
     let windows = marks
         .iter()
         .filter_map(|(_, theirs)| state_hashes.compare(theirs)?.1);
@@ -490,8 +495,8 @@ fn first_difference(node: &Node, marks: &Marks) -> Option<Window> {
 
 /// The hashes of the entries in a window, from all members that still have the marks at both ends. The marks
 /// are requested again, because the responses in `peer_marks` may contain marks at different indexes.
-async fn window_sums(node: &Node, client: &MemberClient, window: Window) -> Vec<(MemberId, u64)> {
-    let members = other_members(node);
+async fn window_sums(replica: &Replica, client: &MemberClient, window: Window) -> Vec<(MemberId, u64)> {
+    let members = other_members(replica);
     let requests = members.iter().map(async |member| {
         let at = async |index| match fetch_marks(client, member, index).await {
             MarksResponse::Marks(marks) => marks.into_iter().find(|mark| mark.index == index),
@@ -502,10 +507,10 @@ async fn window_sums(node: &Node, client: &MemberClient, window: Window) -> Vec<
     });
     let theirs = join_all(requests).await;
     let own = {
-        let state_hashes = node.state_hashes.lock();
+        let state_hashes = replica.state_hashes.lock();
         sum_between(state_hashes.mark(window.after), state_hashes.mark(window.upto))
     };
-    let own = own.map(|sum| (node.id, sum));
+    let own = own.map(|sum| (replica.id, sum));
     own.into_iter().chain(theirs.into_iter().flatten()).collect()
 }
 
@@ -513,8 +518,8 @@ fn sum_between(after: Option<Mark>, upto: Option<Mark>) -> Option<u64> {
     Some(upto?.sum.wrapping_sub(after?.sum))
 }
 
-fn record_compared(node: &Node, peers: &mut HashMap<MemberId, Peer>, marks: &Marks) {
-    let state_hashes = node.state_hashes.lock();
+fn record_compared(replica: &Replica, peers: &mut HashMap<MemberId, Peer>, marks: &Marks) {
+    let state_hashes = replica.state_hashes.lock();
     for (id, theirs) in marks {
         if let Some((last, _)) = state_hashes.compare(theirs) {
             peers.entry(*id).or_default().compared = last;
@@ -523,8 +528,12 @@ fn record_compared(node: &Node, peers: &mut HashMap<MemberId, Peer>, marks: &Mar
 }
 
 /// Logs the cure for an alarm CORRUPT that was raised before this process started.
-pub fn warn_about_alarm(node: &Node) {
-    for alarm in node.alarms().iter().filter(|it| it.alarm() == AlarmType::Corrupt) {
+pub fn warn_about_alarm(replica: &Replica) {
+    for alarm in replica
+        .alarms()
+        .iter()
+        .filter(|it| it.alarm() == AlarmType::Corrupt)
+    {
         tracing::error!(
             "corrupt-member-id" = %MemberId(alarm.member_id),
             cure = "replace that member if the cluster still has it, then run `etcdctl alarm disarm`",

@@ -11,7 +11,7 @@ use proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use serde::{Deserialize, Serialize};
 use types::Arena;
 
-use crate::Proposable;
+use state_machine::Proposable;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {

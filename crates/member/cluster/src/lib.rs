@@ -8,20 +8,24 @@
 //! * [`replacement`] has this member replaced by a new one if it has lost its data.
 //! * [`versions`] maintains the cluster version, and lowers it for a downgrade.
 //! * [`corruption`] compares hashes of the members, and raises alarm CORRUPT. [`comparison`] compares their whole
-//!   contents, and has this member fetch the state if it differs. [`comparison_schedule`] says when.
+//!   contents, and has this member fetch the state if it differs.
 //! * [`damage`] reports a damaged store, [`repair`] repairs it while the member runs, and [`refetch`] replaces files from
 //!   which it cannot start. [`donor`] serves both on the other members.
 //! * [`learners`] promotes learners that have caught up, if that was requested when they were added.
 //! * [`full_disk`] raises alarm NOSPACE before full disks stop a quorum.
 //! * [`nospace`] clears alarm NOSPACE when all members have room again.
 //!
-//! The other end of these requests is [`PeerEndpoints`](crate::http::PeerEndpoints).
+//! The other end of these requests is `PeerEndpoints` in crate `server`.
 
+// This crate uses clocks and sockets.
+#![allow(clippy::disallowed_methods)]
+
+pub mod bootstrap;
 pub mod comparison;
-pub mod comparison_schedule;
 pub mod corruption;
 pub mod damage;
 pub mod donor;
+pub mod empty_data_dir;
 pub mod full_disk;
 pub mod history;
 pub mod id_check;
@@ -32,12 +36,14 @@ pub mod nospace;
 pub mod refetch;
 pub mod repair;
 pub mod replacement;
+pub mod response;
 pub mod versions;
+pub mod waiting;
 
 /// The texts about another history and about damage, for `/health` and `endpoint status`.
-pub fn notices(node: &crate::node::Node) -> Vec<String> {
-    history::notice(node)
+pub fn notices(replica: &replica::Replica) -> Vec<String> {
+    history::notice(replica)
         .into_iter()
-        .chain(damage::notice(node))
+        .chain(damage::notice(replica))
         .collect()
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_policy::history::{History, Identity, Summary};
 use http::{HeaderMap, Request, Response, StatusCode};
 use peer::{Client, HISTORY_HEADER, HISTORY_MISMATCH, SERVER_FROM};
 use replica::Replica;
-use state_machine::history::{History, Identity, Summary};
 use types::{ClusterId, MemberId};
 
-use crate::http::CLUSTER_ID;
+use crate::response::CLUSTER_ID;
 
 /// Maximum size of a response. The largest one is the list of members.
 pub const RESPONSE_BYTES_MAX: usize = 1 << 20;

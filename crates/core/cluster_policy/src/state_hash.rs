@@ -1,6 +1,6 @@
 //! The rolling state hash, which detects at run time that members have applied entries differently.
 //!
-//! The digest of an entry ([`Applied::digest`](crate::Applied)) is a hash of its changes to keys, leases,
+//! The digest of an entry ([`Applied::digest`](state_machine::Applied)) is a hash of its changes to keys, leases,
 //! users and alarms. [`StateHashes`] are running sums of the digests. They may begin at any entry: the
 //! difference between two sums is a hash of the entries between them. All members that applied these entries
 //! have the same difference, regardless of batches, restarts, and the snapshots they began with.

@@ -6,7 +6,7 @@
 
 use types::{Index, MemberId};
 
-use crate::Membership;
+use state_machine::Membership;
 
 /// A learner can be promoted once it has this percentage of the leader's log. The value is etcd's.
 const READY_PERCENT: u64 = 90;

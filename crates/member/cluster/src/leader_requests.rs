@@ -21,7 +21,7 @@ use types::{ErrorKind, LeaseId, MemberId};
 
 use replica::background::lease_checkpoints;
 
-use crate::node::Node;
+use replica::Replica;
 
 /// Pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -42,11 +42,11 @@ enum AttemptError {
 ///
 /// # Errors
 /// `LeaseNotFound`, `TimeoutWaitAppliedIndex` if the leader lags, or `Timeout` if no leader has responded.
-pub async fn renew(node: &Node, id: LeaseId) -> Result<i64, ErrorKind> {
+pub async fn renew(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
     retry(node, || try_renew(node, id)).await
 }
 
-async fn try_renew(node: &Node, id: LeaseId) -> Result<i64, AttemptError> {
+async fn try_renew(node: &Replica, id: LeaseId) -> Result<i64, AttemptError> {
     if node.status.raft().leads {
         return renew_here(node, id).await.map_err(|error| match error {
             ErrorKind::LeaseNotFound | ErrorKind::TimeoutWaitAppliedIndex => AttemptError::Final(error),
@@ -62,7 +62,7 @@ async fn try_renew(node: &Node, id: LeaseId) -> Result<i64, AttemptError> {
 ///
 /// # Errors
 /// `NotPrimary` if it no longer is, `LeaseNotFound`, `TimeoutWaitAppliedIndex`.
-pub async fn renew_here(node: &Node, id: LeaseId) -> Result<i64, ErrorKind> {
+pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
     ensure_leadership(node).await?;
     loop {
         let applied = node.status.applied();
@@ -99,7 +99,7 @@ pub async fn renew_here(node: &Node, id: LeaseId) -> Result<i64, ErrorKind> {
 /// # Errors
 /// `TimeoutWaitAppliedIndex` if the leader lags, or `Timeout` if no leader has responded.
 pub async fn time_to_live(
-    node: &Node,
+    node: &Replica,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, ErrorKind> {
     match retry(node, || try_time_to_live(node, request)).await {
@@ -113,7 +113,7 @@ pub async fn time_to_live(
 }
 
 async fn try_time_to_live(
-    node: &Node,
+    node: &Replica,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, AttemptError> {
     if node.status.raft().leads {
@@ -139,7 +139,7 @@ async fn try_time_to_live(
 /// # Errors
 /// `NotPrimary` if it no longer is, `LeaseNotFound`, `TimeoutWaitAppliedIndex`.
 pub async fn time_to_live_here(
-    node: &Node,
+    node: &Replica,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, ErrorKind> {
     ensure_leadership(node).await?;
@@ -166,11 +166,11 @@ pub async fn time_to_live_here(
 ///
 /// # Errors
 /// Those of the leader, or `Timeout` if no leader has responded.
-pub async fn promote(node: &Node, token: Option<&str>, id: MemberId) -> Result<Vec<Member>, ErrorKind> {
+pub async fn promote(node: &Replica, token: Option<&str>, id: MemberId) -> Result<Vec<Member>, ErrorKind> {
     retry(node, || try_promote(node, token, id)).await
 }
 
-async fn try_promote(node: &Node, token: Option<&str>, id: MemberId) -> Result<Vec<Member>, AttemptError> {
+async fn try_promote(node: &Replica, token: Option<&str>, id: MemberId) -> Result<Vec<Member>, AttemptError> {
     let path = format!("/members/promote/{}", id.0);
     let (status, body) = post_to_leader(node, &path, token, Bytes::new()).await?;
     if status == StatusCode::OK {
@@ -200,7 +200,7 @@ pub fn promotion_text(error: ErrorKind) -> &'static str {
 }
 
 /// Repeats an attempt until it has a result or the request times out.
-async fn retry<T, F>(node: &Node, attempt: impl Fn() -> F) -> Result<T, ErrorKind>
+async fn retry<T, F>(node: &Replica, attempt: impl Fn() -> F) -> Result<T, ErrorKind>
 where
     F: Future<Output = Result<T, AttemptError>>,
 {
@@ -218,7 +218,7 @@ where
 }
 
 /// Checks with a quorum that this member is the leader, and that its clock counts for leases.
-async fn ensure_leadership(node: &Node) -> Result<(), ErrorKind> {
+async fn ensure_leadership(node: &Replica) -> Result<(), ErrorKind> {
     node.read_barrier().await.map_err(|_| ErrorKind::NotPrimary)?;
     match node.status.raft().leads && node.lessor.lock().is_primary() {
         true => Ok(()),
@@ -227,7 +227,7 @@ async fn ensure_leadership(node: &Node) -> Result<(), ErrorKind> {
 }
 
 /// Waits until all committed entries are applied.
-async fn catch_up(node: &Node) -> Result<(), ErrorKind> {
+async fn catch_up(node: &Replica) -> Result<(), ErrorKind> {
     let caught_up = node.status.wait_applied(node.status.raft().committed);
     let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await;
     caught_up.map_err(|_| ErrorKind::TimeoutWaitAppliedIndex)
@@ -235,7 +235,7 @@ async fn catch_up(node: &Node) -> Result<(), ErrorKind> {
 
 /// Sends a request about leases to the leader.
 async fn post_lease_request<T: Message + Default>(
-    node: &Node,
+    node: &Replica,
     path: &str,
     request: &impl Message,
 ) -> Result<T, AttemptError> {
@@ -250,7 +250,7 @@ async fn post_lease_request<T: Message + Default>(
 
 /// Sends a POST request to the leader. Tries its peer URLs in order until one returns a response.
 async fn post_to_leader(
-    node: &Node,
+    node: &Replica,
     path: &str,
     token: Option<&str>,
     body: Bytes,
@@ -292,8 +292,6 @@ mod tests {
     use settings::Config;
 
     use super::*;
-    use crate::access::TokenProvider;
-    use crate::admission::large_reads::LargeReads;
     use crate::bootstrap;
     use crate::waiting::Waiting;
 
@@ -346,15 +344,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert!((1..600).contains(&left()));
-        let tokens = TokenProvider::new(&replica.config).unwrap();
-        let node = Node::new(
-            replica.clone(),
-            tokens,
-            LargeReads::start(1).unwrap(),
-            Waiting::default(),
-            None,
-        );
-        assert_eq!(renew_here(&node, LEASE).await, Ok(600));
+        assert_eq!(renew_here(replica, LEASE).await, Ok(600));
         assert_eq!(left(), 0);
         running.stop();
     }

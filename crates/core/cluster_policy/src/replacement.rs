@@ -27,8 +27,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use types::MemberId;
 
-use crate::membership::member_id;
-use crate::{Member, MemberChange};
+use state_machine::membership::member_id;
+use state_machine::{Member, MemberChange};
 
 /// By default, a cluster replaces one member in this time. Losses in quick succession rather come from a mistake,
 /// such as a wrong data directory in a rollout, and each replacement makes the real data of a member useless.
@@ -38,7 +38,7 @@ pub const INTERVAL: Duration = Duration::from_secs(3600);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replacement {
     /// The ID whose data is lost.
-    #[serde(with = "crate::membership::id_as_number")]
+    #[serde(with = "state_machine::membership::id_as_number")]
     pub lost: MemberId,
     /// The member in its place, with the same peer URLs. It stays a learner only if the lost one was a
     /// learner.

@@ -25,9 +25,9 @@ use state_machine::Version;
 use tasks::join_all;
 use types::{ErrorKind, MemberId, Term};
 
-use super::member_client::MemberClient;
-use crate::http as endpoints;
-use crate::node::Node;
+use crate::member_client::MemberClient;
+use crate::response;
+use replica::Replica;
 use settings::VERSION;
 
 /// Interval at which the leader checks the version.
@@ -35,6 +35,9 @@ const INTERVAL: Duration = Duration::from_secs(4);
 
 /// Returns the oldest cluster version that a member supports. Members in Go respond with 404.
 pub const OLDEST_PATH: &str = "/keelson/oldest";
+
+/// The response comes only after this member has heard from a quorum.
+pub const DOWNGRADE_ENABLED: &str = "/downgrade/enabled";
 
 /// The response to `GET /version`.
 #[derive(Debug, Deserialize)]
@@ -52,27 +55,31 @@ impl MemberVersions {
 }
 
 /// While this member is the leader, updates the cluster version.
-pub async fn maintain_cluster_version(node: Node, client: MemberClient) {
+pub async fn maintain_cluster_version(replica: Replica, client: MemberClient) {
     loop {
-        let (raft, known) = (node.status.raft(), node.status.replicated());
+        let (raft, known) = (replica.status.raft(), replica.status.replicated());
         if raft.leads
-            && let Err(ErrorKind::Stopped) = update_cluster_version(&node, &client, raft.term).await
+            && let Err(ErrorKind::Stopped) = update_cluster_version(&replica, &client, raft.term).await
         {
             return;
         }
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
-            () = node.status.leader_change(raft.leader) => {}
-            () = node.status.members_change(&known.members) => {}
-            () = node.status.downgrade_change(known.versions.downgrade()) => {}
+            () = replica.status.leader_change(raft.leader) => {}
+            () = replica.status.members_change(&known.members) => {}
+            () = replica.status.downgrade_change(known.versions.downgrade()) => {}
         }
     }
 }
 
-async fn update_cluster_version(node: &Node, client: &MemberClient, term: Term) -> Result<(), ErrorKind> {
-    let servers = server_versions(node, client).await;
+async fn update_cluster_version(
+    replica: &Replica,
+    client: &MemberClient,
+    term: Term,
+) -> Result<(), ErrorKind> {
+    let servers = server_versions(replica, client).await;
     // Read this after the responses, which may have taken long.
-    let versions = node.status.replicated().versions.clone();
+    let versions = replica.status.replicated().versions.clone();
     let version = match versions.next(servers) {
         Ok(Some(version)) => version,
         Ok(None) => return Ok(()),
@@ -102,7 +109,7 @@ async fn update_cluster_version(node: &Node, client: &MemberClient, term: Term) 
         ..Default::default()
     };
     // A later leader may have decided otherwise since, so the request must not be forwarded to it.
-    let outcome = node.propose_as_leader(term, request).await.map(|_| ());
+    let outcome = replica.propose_as_leader(term, request).await.map(|_| ());
     match &outcome {
         Ok(()) => tracing::info!(
             "cluster-version" = version.major_minor(),
@@ -114,21 +121,24 @@ async fn update_cluster_version(node: &Node, client: &MemberClient, term: Term) 
 }
 
 /// While this member is the leader, ends a downgrade when all members run the target's release.
-pub async fn end_downgrade(node: Node, client: MemberClient) {
-    let interval = node.config.downgrade_check_interval;
+pub async fn end_downgrade(replica: Replica, client: MemberClient) {
+    let interval = replica.config.downgrade_check_interval;
     if interval.is_zero() {
         return;
     }
     loop {
         tasks::next_period(interval).await;
-        let (raft, versions) = (node.status.raft(), node.status.replicated().versions.clone());
+        let (raft, versions) = (
+            replica.status.raft(),
+            replica.status.replicated().versions.clone(),
+        );
         if !raft.leads || !versions.downgrade().enabled {
             continue;
         }
-        if versions.is_downgraded(server_versions(&node, &client).await) {
+        if versions.is_downgraded(server_versions(&replica, &client).await) {
             let target = &versions.downgrade().target_version;
             tracing::info!("cluster-version" = target, "the cluster has been downgraded");
-            if let Err(error) = node.propose_as_leader(raft.term, set_downgrade(None)).await {
+            if let Err(error) = replica.propose_as_leader(raft.term, set_downgrade(None)).await {
                 tracing::warn!(error = %error, "failed to cancel downgrade");
             }
         }
@@ -136,11 +146,11 @@ pub async fn end_downgrade(node: Node, client: MemberClient) {
 }
 
 /// The release of each member. `None` if a member does not respond.
-async fn server_versions(node: &Node, client: &MemberClient) -> Vec<Option<Version>> {
+async fn server_versions(replica: &Replica, client: &MemberClient) -> Vec<Option<Version>> {
     let own = Version::parse(VERSION);
-    let replicated = node.status.replicated();
+    let replicated = replica.status.replicated();
     let versions = replicated.members.iter().map(async |member| {
-        if member.id == node.id.0 {
+        if member.id == replica.id.0 {
             return own;
         }
         let server = Version::parse(&fetch_versions(client, member).await?.etcdserver);
@@ -173,12 +183,15 @@ async fn fetch_versions(client: &MemberClient, member: &Member) -> Option<Member
 
 /// Fails if another member is too old to understand the entries that this one writes to the log, because it
 /// would stop when it reads them. Sends no requests if the cluster version already excludes that.
-pub async fn check_other_members(node: &Node, client: &MemberClient) -> Result<(), String> {
-    let replicated = node.status.replicated();
+pub async fn check_other_members(replica: &Replica, client: &MemberClient) -> Result<(), String> {
+    let replicated = replica.status.replicated();
     if replicated.versions.version() >= Some(state_machine::OLDEST) {
         return Ok(());
     }
-    let others = replicated.members.iter().filter(|member| member.id != node.id.0);
+    let others = replicated
+        .members
+        .iter()
+        .filter(|member| member.id != replica.id.0);
     let versions = others.map(async |member| (MemberId(member.id), fetch_versions(client, member).await));
     for (id, versions) in join_all(versions).await {
         if let Some(versions) = versions.filter(MemberVersions::is_too_old) {
@@ -237,7 +250,7 @@ fn are_supported(clusters: &[Version], downgrading: bool) -> bool {
 async fn is_downgrading(client: &MemberClient, members: &[Member]) -> bool {
     for member in members {
         match client
-            .get(&member.peer_ur_ls, endpoints::DOWNGRADE_ENABLED, Bytes::new())
+            .get(&member.peer_ur_ls, DOWNGRADE_ENABLED, Bytes::new())
             .await
         {
             Ok((StatusCode::OK, body)) if body == "true" => return true,
@@ -249,32 +262,35 @@ async fn is_downgrading(client: &MemberClient, members: &[Member]) -> bool {
 }
 
 /// Serves `GET /downgrade/enabled` on the peer port.
-pub async fn downgrade_enabled(node: &Node) -> Response<Bytes> {
-    let answer = match node.read_barrier().await {
+pub async fn downgrade_enabled(replica: &Replica) -> Response<Bytes> {
+    let answer = match replica.read_barrier().await {
         Ok(()) => {
-            let enabled = node.status.replicated().versions.downgrade().enabled;
-            endpoints::typed(StatusCode::OK, "text/plain", enabled.to_string())
+            let enabled = replica.status.replicated().versions.downgrade().enabled;
+            response::typed(StatusCode::OK, "text/plain", enabled.to_string())
         }
-        Err(error) => endpoints::text(
+        Err(error) => response::text(
             StatusCode::INTERNAL_SERVER_ERROR,
             format!("failed linearized read: {}\n", error.text()),
         ),
     };
-    endpoints::with_cluster_id(answer, node.cluster_id)
+    response::with_cluster_id(answer, replica.cluster_id)
 }
 
 /// Serves [`OLDEST_PATH`].
-pub fn oldest(node: &Node) -> Response<Bytes> {
-    let answer = endpoints::typed(StatusCode::OK, "text/plain", state_machine::OLDEST.to_string());
-    endpoints::with_cluster_id(answer, node.cluster_id)
+pub fn oldest(replica: &Replica) -> Response<Bytes> {
+    let answer = response::typed(StatusCode::OK, "text/plain", state_machine::OLDEST.to_string());
+    response::with_cluster_id(answer, replica.cluster_id)
 }
 
 /// Whether all members support the cluster version `target`. Members in Go support their own version and the
 /// one below it.
-async fn all_support(node: &Node, target: Version) -> bool {
-    let client = MemberClient::of(node);
-    let replicated = node.status.replicated();
-    let others = replicated.members.iter().filter(|member| member.id != node.id.0);
+async fn all_support(replica: &Replica, target: Version) -> bool {
+    let client = MemberClient::of(replica);
+    let replicated = replica.status.replicated();
+    let others = replicated
+        .members
+        .iter()
+        .filter(|member| member.id != replica.id.0);
     let oldest = others.map(|member| oldest_supported(&client, member));
     let supports = |oldest: Option<Version>| oldest.is_some_and(|oldest| oldest <= target);
     join_all(oldest).await.into_iter().all(supports)
@@ -293,38 +309,39 @@ async fn oldest_supported(client: &MemberClient, member: &Member) -> Option<Vers
 
 /// Carries out a `Downgrade` request. Returns the cluster version from before the request, because the leader
 /// may change it before the response is sent.
-pub async fn downgrade(node: &Node, action: i32, version: &str) -> Result<String, ErrorKind> {
+pub async fn downgrade(replica: &Replica, action: i32, version: &str) -> Result<String, ErrorKind> {
     let action = DowngradeAction::try_from(action).map_err(|_| ErrorKind::UnknownMethod)?;
     let target = match action {
-        DowngradeAction::Validate | DowngradeAction::Enable => Some(check_downgrade(node, version).await?),
+        DowngradeAction::Validate | DowngradeAction::Enable => Some(check_downgrade(replica, version).await?),
         DowngradeAction::Cancel => {
-            node.read_barrier().await?;
+            replica.read_barrier().await?;
             None
         }
     };
-    let versions = node.status.replicated().versions.clone();
+    let versions = replica.status.replicated().versions.clone();
     let found = versions.version().ok_or(ErrorKind::ClusterVersionUnavailable)?;
     match action {
-        DowngradeAction::Enable => node.propose(set_downgrade(target)).await.map(drop)?,
+        DowngradeAction::Enable => replica.propose(set_downgrade(target)).await.map(drop)?,
         // Canceling succeeds without a downgrade, too.
         DowngradeAction::Cancel if versions.downgrade().enabled => {
-            node.propose(set_downgrade(None)).await.map(drop)?
+            replica.propose(set_downgrade(None)).await.map(drop)?
         }
         DowngradeAction::Cancel | DowngradeAction::Validate => {}
     }
     Ok(found.major_minor())
 }
 
-async fn check_downgrade(node: &Node, version: &str) -> Result<Version, ErrorKind> {
+async fn check_downgrade(replica: &Replica, version: &str) -> Result<Version, ErrorKind> {
     let target = parse_target(version).ok_or(ErrorKind::WrongDowngradeVersionFormat)?;
-    if node.status.replicated().versions.version().is_none() {
+    if replica.status.replicated().versions.version().is_none() {
         return Err(ErrorKind::ClusterVersionUnavailable);
     }
     // The decision must not be based on outdated versions.
-    node.read_barrier().await?;
-    let versions = node.status.replicated().versions.clone();
+    replica.read_barrier().await?;
+    let versions = replica.status.replicated().versions.clone();
     match versions.check_downgrade(target) {
-        Err(ErrorKind::DowngradeInProcess) if versions.is_at_target() && all_support(node, target).await => {}
+        Err(ErrorKind::DowngradeInProcess)
+            if versions.is_at_target() && all_support(replica, target).await => {}
         checked => checked?,
     }
     Ok(target)

@@ -1,0 +1,23 @@
+//! What members decide by themselves about their cluster. Each decision is a function of facts that crate `cluster` or
+//! crate `replica` has collected, so tests can try all cases.
+//!
+//! | module | decides |
+//! |---|---|
+//! | [`id_check`] | whether a member may take part in raft under its ID |
+//! | [`history`] | which history a member has, and what it does when it meets another one |
+//! | [`replacement`] | the steps by which a member without data gets a new ID |
+//! | [`promotion`] | when a learner becomes a voter |
+//! | [`state_hash`], [`comparison`], [`comparison_schedule`] | whether the members have the same data, and when that is checked |
+//! | [`quota`], [`full_disk`] | when alarm NOSPACE is raised and cleared |
+//!
+//! None of this affects how a log entry is applied.
+
+pub mod comparison;
+pub mod comparison_schedule;
+pub mod full_disk;
+pub mod history;
+pub mod id_check;
+pub mod promotion;
+pub mod quota;
+pub mod replacement;
+pub mod state_hash;

@@ -1,0 +1,136 @@
+//! Promotes learners that have caught up, if that was requested when they were added.
+//!
+//! The request is a part of the learner's record, which all Keelson members store. So any of them continues
+//! when the leader changes. Members in Go drop it. While one of these leads, the others ask it to promote the
+//! learner, as they do for `etcdctl member promote`; with authentication enabled, it refuses.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster_policy::promotion::{is_ready, learner_to_promote};
+use http::StatusCode;
+use proto::etcdserverpb;
+use state_machine::{MemberChange, Outcome};
+use types::{ErrorKind, MemberId};
+
+use crate::full_disk::STORE_SIZE_PATH;
+use crate::leader_requests;
+use crate::member_client::MemberClient;
+use replica::Replica;
+
+/// Pause between two looks at the learners.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Pause between two requests to a leader in Go.
+const GO_LEADER_INTERVAL: Duration = Duration::from_secs(5);
+
+pub async fn promote_when_ready(replica: Replica, client: MemberClient) {
+    loop {
+        tasks::next_period(INTERVAL).await;
+        let replicated = replica.status.replicated();
+        let mut learners = replicated
+            .membership
+            .members()
+            .filter(|member| member.promote_when_ready);
+        let Some(learner) = learners.next().map(|learner| learner.id) else {
+            continue;
+        };
+        let promoted = match replica.status.raft().leads {
+            true => promote_next(&replica).await,
+            false if is_led_by_go(&replica, &client).await => {
+                let promoted = leader_requests::promote(&replica, None, learner).await;
+                tokio::time::sleep(GO_LEADER_INTERVAL).await;
+                promoted.map(|_| Some(learner))
+            }
+            false => Ok(None),
+        };
+        match promoted {
+            Ok(Some(learner)) => {
+                tracing::info!("member-id" = %learner, "promoted a learner that has caught up");
+            }
+            Ok(None) | Err(ErrorKind::LearnerNotReady | ErrorKind::NotLeader) => {}
+            // Another member was faster.
+            Err(ErrorKind::MemberNotLearner | ErrorKind::MemberNotFound) => {}
+            Err(error) => tracing::warn!(error = %error, "failed to promote a learner; will try again"),
+        }
+    }
+}
+
+/// As the leader, promotes a learner that has caught up.
+async fn promote_next(replica: &Replica) -> Result<Option<MemberId>, ErrorKind> {
+    let progress = replica.progress().await?;
+    let Some(own) = progress.get(&replica.id) else {
+        return Err(ErrorKind::NotLeader);
+    };
+    let matched = |id| {
+        let progress = progress.get(&id).filter(|progress| progress.recently_active)?;
+        Some(progress.matched)
+    };
+    let replicated = replica.status.replicated();
+    let Some(learner) = learner_to_promote(&replicated.membership, own.matched, matched) else {
+        return Ok(None);
+    };
+    promote_learner(replica, learner).await.map(|_| Some(learner))
+}
+
+async fn is_led_by_go(replica: &Replica, client: &MemberClient) -> bool {
+    let replicated = replica.status.replicated();
+    let Some(leader) = replica.leader().and_then(|id| replicated.membership.get(id)) else {
+        return false;
+    };
+    let response = client.get(&leader.peer_urls, STORE_SIZE_PATH, Bytes::new()).await;
+    matches!(response, Ok((StatusCode::NOT_FOUND, _)))
+}
+
+/// Promotes a learner. Works only on the leader.
+///
+/// # Errors
+/// `NotLeader` on other members, `MemberNotFound`, `MemberNotLearner`, `LearnerNotReady`, `NotEnoughStarted`.
+pub async fn promote_learner(
+    replica: &Replica,
+    id: MemberId,
+) -> Result<Vec<etcdserverpb::Member>, ErrorKind> {
+    let promoted = promote(replica, id).await;
+    match promoted {
+        Ok(_) => replica.metrics.server_learner_promote_successes.inc(),
+        Err(ErrorKind::NotLeader) => {}
+        Err(error) => replica
+            .metrics
+            .server_learner_promote_failures
+            .with(&[leader_requests::promotion_text(error)])
+            .inc(),
+    }
+    promoted
+}
+
+async fn promote(replica: &Replica, id: MemberId) -> Result<Vec<etcdserverpb::Member>, ErrorKind> {
+    may_promote(replica, id).await?;
+    match replica.change_members(&MemberChange::Promote(id)).await?.outcome {
+        Outcome::Members(members) => Ok(members),
+        _ => Err(ErrorKind::ProposalDropped),
+    }
+}
+
+async fn may_promote(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
+    let progress = replica.progress().await?;
+    let Some(own) = progress.get(&replica.id) else {
+        return Err(ErrorKind::NotLeader);
+    };
+    if replica.status.replicated().membership.get(id).is_none() {
+        // A follower can acknowledge the addition of a member before the leader has applied it.
+        replica.read_barrier().await?;
+    }
+    let replicated = replica.status.replicated();
+    match replicated.membership.get(id) {
+        None => return Err(ErrorKind::MemberNotFound),
+        Some(member) if !member.is_learner => return Err(ErrorKind::MemberNotLearner),
+        Some(_) => {}
+    }
+    let learned = progress.get(&id).map_or(0, |learner| learner.matched);
+    if !is_ready(learned, own.matched) {
+        return Err(ErrorKind::LearnerNotReady);
+    }
+    match replica.config.strict_reconfig_check {
+        true => replicated.membership.may_promote(),
+        false => Ok(()),
+    }
+}
