@@ -104,7 +104,7 @@ impl Cluster {
                     kvs: read_records(&donor.data.store, request.clone())
                         .and_then(decode_records)
                         .expect("requests and responses are intact"),
-                    is_same_history: true,
+                    is_same_lineage: true,
                 };
                 let offered: Vec<Copies> = self.donors(id).map(copies).collect();
                 repair.restore(&process.data.mvcc, &offered);

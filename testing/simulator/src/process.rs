@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, UNIX_EPOCH};
 
-use cluster_policy::history;
+use cluster_policy::lineage;
 use cluster_policy::quota::RoomTimer;
 use consensus::Append;
-use data_dir::{DataDir, HistoryFiles, InstallError, Installer, LoadedState, StateOptions, Storage};
+use data_dir::{DataDir, InstallError, Installer, LineageFiles, LoadedState, StateOptions, Storage};
 use disk::SimDisk;
 use initial_cluster::Bootstrap;
 use lease::Lessor;
@@ -40,10 +40,10 @@ pub fn data_dir() -> DataDir {
     DataDir::new(Path::new("/data"), None)
 }
 
-const HISTORY: history::History = history::History {
+const LINEAGE: lineage::Lineage = lineage::Lineage {
     id: 1,
     founded_secs: 0,
-    origin: history::Origin::Nothing,
+    origin: lineage::Origin::Nothing,
 };
 
 /// Learners that a cluster may have.
@@ -228,7 +228,7 @@ impl Start<'_> {
             cluster_id: ClusterId(1),
             members: self.first.to_vec(),
             is_new_cluster: !self.first.is_empty(),
-            history: history::Identity::Unknown,
+            lineage: lineage::Identity::Unknown,
         }
     }
 }
@@ -268,9 +268,9 @@ impl Process {
         if start.plan.archive.is_some() {
             store.hold(0, 0);
         }
-        let files = HistoryFiles::new(disk.clone(), &dir);
+        let files = LineageFiles::new(disk.clone(), &dir);
         if files.of_store().is_none() {
-            files.save(&HISTORY).map_err(failed("saving the identity"))?;
+            files.save(&LINEAGE).map_err(failed("saving the identity"))?;
         }
         let snapshot = restored.snapshot.clone();
         let found = Mirror::found(

@@ -80,7 +80,7 @@ pub fn receive(
         match receive_changes(&installer.received, &mut source.lock(), message, store, parts_max) {
             Ok(arrival) => return Ok(arrival),
             Err(Refusal::NeedsDatabase(_)) => {}
-            Err(error @ Refusal::OtherHistory(_)) => return Err(ProcessError::Other(error.to_string())),
+            Err(error @ Refusal::OtherLineage(_)) => return Err(ProcessError::Other(error.to_string())),
             Err(Refusal::Failed(reason)) => return Err(failed("receiving changes")(reason)),
         }
     }

@@ -16,7 +16,7 @@
 //! In all other cases, the log has what the member has promised, and it asks nobody.
 //!
 //! Several members without data confirm each other. So a founder goes on asking, and accepts messages only from the members
-//! that have confirmed it ([`Confirmers`]), until its history has an identity. If it is restarted before, it asks anew
+//! that have confirmed it ([`Confirmers`]), until its lineage has an identity. If it is restarted before, it asks anew
 //! ([`Progress`]).
 //!
 //! Reports of other members may be outdated, and those of Go members have less information. The reasons to
@@ -25,7 +25,7 @@
 
 use std::fmt;
 
-use crate::history::{Identity, Origin};
+use crate::lineage::{Identity, Origin};
 use state_machine::Member;
 use types::{ClusterId, MemberId};
 
@@ -52,10 +52,10 @@ pub enum LocalData {
 pub enum Progress {
     /// The log has not taken part in raft.
     None,
-    /// The log has no entry with a history. So the entries that others have applied were committed without this member,
+    /// The log has no entry with a lineage. So the entries that others have applied were committed without this member,
     /// and they can replace it.
     MayHaveVoted,
-    /// The log's first entry with a history has this ID.
+    /// The log's first entry with a lineage has this ID.
     Proposed(u64),
 }
 
@@ -84,8 +84,8 @@ pub struct PeerReport {
     pub promised_by: Vec<MemberId>,
     /// Members that are connected to the reporting member. Go members do not report this.
     pub connected: Vec<MemberId>,
-    /// The identity of the reporting member's history. Go members and older releases do not report this.
-    pub history: Option<Identity>,
+    /// The identity of the reporting member's lineage. Go members and older releases do not report this.
+    pub lineage: Option<Identity>,
     /// Whether the reporting member has applied the committed entries that its log had at its start. Go members and
     /// older releases do not report this.
     pub has_replayed: Option<bool>,
@@ -208,7 +208,7 @@ impl PeerReport {
 
     /// Whether the part that `own` has taken according to this report can be that of a log with this `progress`.
     fn may_be_about(&self, progress: Progress, own: &Member) -> bool {
-        match (progress, self.history.and_then(Identity::history)) {
+        match (progress, self.lineage.and_then(Identity::lineage)) {
             (Progress::None, _) | (Progress::MayHaveVoted, Some(_)) => false,
             (Progress::MayHaveVoted, None) => !has_published(own),
             (Progress::Proposed(proposed), reported) => reported.is_none_or(|it| it.id == proposed),
@@ -217,7 +217,7 @@ impl PeerReport {
 
     /// Whether the reporting cluster has run or was restored, and has a member with these peer URLs and no other name.
     fn expects(&self, member: &UnconfirmedMember) -> bool {
-        let origin = self.history.and_then(Identity::origin);
+        let origin = self.lineage.and_then(Identity::origin);
         let exists = self.members.iter().any(has_published) || matches!(origin, Some(Origin::Backup { .. }));
         let here = self.owner_of_urls.and_then(|id| self.find(id));
         exists && here.is_some_and(|here| here.name.is_empty() || here.name == member.name)
@@ -340,7 +340,7 @@ impl std::error::Error for Refusal {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::History;
+    use crate::lineage::Lineage;
 
     const CLUSTER: ClusterId = ClusterId(0xc);
     /// The unconfirmed member, with the peer URL `http://c`.
@@ -408,12 +408,12 @@ mod tests {
 
     #[test]
     fn id_check_of_a_restarted_founder_accepts_only_reports_about_its_own_log() {
-        let history = |id| History {
+        let lineage = |id| Lineage {
             id,
             founded_secs: 0,
             origin: Origin::Nothing,
         };
-        let known = |id| Some(Identity::Known(history(id)));
+        let known = |id| Some(Identity::Known(lineage(id)));
         let founding = Some(Identity::Founding(Origin::Nothing));
         for (progress, reported, has_published, is_confirmed) in [
             (Progress::None, founding, false, false),
@@ -426,7 +426,7 @@ mod tests {
             (Progress::Proposed(1), None, true, true),
         ] {
             let report = PeerReport {
-                history: reported,
+                lineage: reported,
                 promised_by: vec![C],
                 ..report(vec![member(3, "http://c", has_published)])
             };

@@ -4,7 +4,7 @@
 //! | module | decides |
 //! |---|---|
 //! | [`id_check`] | whether a member may take part in raft under its ID |
-//! | [`history`] | which history a member has, and what it does when it meets another one |
+//! | [`lineage`] | which lineage a member has, and what it does when it meets another one |
 //! | [`replacement`] | the steps by which a member without data gets a new ID |
 //! | [`promotion`] | when a learner becomes a voter |
 //! | [`state_hash`], [`comparison`], [`comparison_schedule`] | whether the members have the same data, and when that is checked |
@@ -15,8 +15,8 @@
 pub mod comparison;
 pub mod comparison_schedule;
 pub mod full_disk;
-pub mod history;
 pub mod id_check;
+pub mod lineage;
 pub mod promotion;
 pub mod quota;
 pub mod replacement;

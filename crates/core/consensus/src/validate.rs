@@ -31,7 +31,7 @@ pub enum StepError {
     #[error("message refers to index {index}, the log ends at {last}")]
     BeyondLog { index: u64, last: u64 },
     /// The leader's log has a different entry at an index that is committed here. Either the leader's side
-    /// has lost acknowledged writes, or the two logs have different histories.
+    /// has lost acknowledged writes, or the two logs have different lineages.
     #[error("entry {index} was committed here in term {ours}, but has term {theirs} in the leader's log")]
     Contradiction {
         index: u64,

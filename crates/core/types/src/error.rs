@@ -153,8 +153,8 @@ pub enum ErrorKind {
     /// This member's log and its leader's contradict each other, so it follows no leader. Other members can
     /// respond.
     LogsContradict,
-    /// This member has met one with another history, and its own may have been founded by mistake.
-    TwoHistories,
+    /// This member is the only voter of its lineage, and has met another one that counts it as a member.
+    TwoLineages,
     /// A watcher needs a change whose record is damaged. Other members can respond.
     HistoryUnreadable,
     /// For health checks: a write to this member's raft log does not end.
@@ -343,7 +343,7 @@ impl ErrorKind {
                 Code::Unavailable,
                 "etcdserver: the log of this member contradicts that of its leader",
             ),
-            TwoHistories => (
+            TwoLineages => (
                 Code::Unavailable,
                 "etcdserver: another member has a different history of this cluster",
             ),

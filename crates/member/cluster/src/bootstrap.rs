@@ -19,8 +19,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use cluster_policy::history::{self, Identity};
 use cluster_policy::id_check::{LocalData, PeerReport, Refusal, UnconfirmedMember, confirm, most_current};
+use cluster_policy::lineage::{self, Identity};
 use cluster_policy::replacement::Stamp;
 use dialer::Dns;
 use discovery::srv::{self, SrvError};
@@ -372,7 +372,7 @@ fn find_by_own_urls(reports: &[PeerReport]) -> Option<Bootstrap> {
             cluster_id: report.cluster_id,
             members: report.members,
             is_new_cluster: false,
-            history: Identity::Unknown,
+            lineage: Identity::Unknown,
         })
     })
 }
@@ -393,7 +393,7 @@ async fn join_as(
             let own = reports
                 .iter()
                 .filter(|report| report.cluster_id == bootstrap.cluster_id);
-            bootstrap.history = history::inherited(own.filter_map(|report| report.history));
+            bootstrap.lineage = lineage::inherited(own.filter_map(|report| report.lineage));
         }
         Err(refusal) => bootstrap = replacement::replace(config, client, waiting, urls, refusal).await?,
     }
@@ -458,7 +458,7 @@ fn match_members(
         cluster_id,
         members,
         is_new_cluster: false,
-        history: Identity::Unknown,
+        lineage: Identity::Unknown,
     })
 }
 

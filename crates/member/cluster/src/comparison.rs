@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_policy::comparison::{self, Verdict, judge};
 use http::StatusCode;
-use peer::HISTORY_HEADER;
+use peer::LINEAGE_HEADER;
 use replica::comparisons::{Digest, Requested};
 use replica::pacer::Pacer;
 use replica::request_ids::random_seed;
@@ -213,7 +213,7 @@ async fn request_digests(replica: &Replica, client: &MemberClient, member: &Memb
     let Ok(response) = response else {
         return Reply::Unavailable;
     };
-    if !replica.histories.is_same(response.headers().get(HISTORY_HEADER)) {
+    if !replica.lineages.is_same(response.headers().get(LINEAGE_HEADER)) {
         return Reply::Absent;
     }
     match response.status() {
@@ -237,8 +237,8 @@ pub fn contents(replica: &Replica, body: &[u8]) -> HttpResponse {
         Digest::Unavailable if !may_follow => response::text(StatusCode::GONE, "no digest at this entry\n"),
         Digest::Unavailable | Digest::Pending => response::text(StatusCode::ACCEPTED, "not yet\n"),
     };
-    if let Some(history) = replica.histories.header() {
-        response.headers_mut().insert(HISTORY_HEADER, history);
+    if let Some(lineage) = replica.lineages.header() {
+        response.headers_mut().insert(LINEAGE_HEADER, lineage);
     }
     response::with_cluster_id(response, replica.cluster_id)
 }

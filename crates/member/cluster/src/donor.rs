@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Response, StatusCode};
-use peer::HISTORY_HEADER;
+use peer::LINEAGE_HEADER;
 use proto::etcdserverpb::AlarmType;
 use proto::raftpb::{Message, MessageType};
 use snapshot_db::v2store;
@@ -42,10 +42,10 @@ pub async fn records(replica: &Replica, headers: &HeaderMap, body: Bytes) -> Htt
 ///
 /// The state has every acknowledged write. The caller's log may have lost its end too, and its store can no longer show that.
 pub async fn state(replica: &Replica, headers: &HeaderMap, body: Bytes) -> HttpResponse {
-    let is_same_history = replica.histories.is_same(headers.get(HISTORY_HEADER));
-    let is_current = is_same_history && replica.read_barrier().await.is_ok();
+    let is_same_lineage = replica.lineages.is_same(headers.get(LINEAGE_HEADER));
+    let is_current = is_same_lineage && replica.read_barrier().await.is_ok();
     respond(replica, headers, move |replica| {
-        if !is_same_history {
+        if !is_same_lineage {
             return Err((
                 StatusCode::FORBIDDEN,
                 "the history is not known to be the same".to_owned(),
@@ -91,8 +91,8 @@ async fn respond(
     let response = match body.await {
         Ok(body) => {
             let mut response = Response::new(body);
-            if let Some(history) = replica.histories.header() {
-                response.headers_mut().insert(HISTORY_HEADER, history);
+            if let Some(lineage) = replica.lineages.header() {
+                response.headers_mut().insert(LINEAGE_HEADER, lineage);
             }
             response
         }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use cluster_policy::history::History;
+use cluster_policy::lineage::Lineage;
 use data_dir::{Storage, removal};
 use disk::{Disk, RealDisk};
 use replica::{StartError, data_dir_of};
@@ -41,13 +41,13 @@ pub fn discard_unused(config: &Config) -> Result<(), StartError> {
     )?)
 }
 
-/// Moves the data of a history aside that was never written to. Returns an error if there is other data.
-pub fn give_up(config: &Config, history: Option<History>) -> Result<(), StartError> {
+/// Moves the data of a lineage aside that was never written to. Returns an error if there is other data.
+pub fn give_up(config: &Config, lineage: Option<Lineage>) -> Result<(), StartError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     Ok(removal::give_up(
         &disk,
         &data_dir_of(config),
-        history,
+        lineage,
         SystemTime::now(),
     )?)
 }

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cluster_policy::history::Identity;
+use cluster_policy::lineage::Identity;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::{Method, Request, Response, StatusCode};
@@ -68,7 +68,8 @@ struct Contacts {
     #[serde(default)]
     connected: Vec<u64>,
     /// `None` in older releases.
-    history: Option<Identity>,
+    #[serde(rename = "history")]
+    lineage: Option<Identity>,
     /// See [`PeerReport::has_replayed`].
     has_replayed: Option<bool>,
 }
@@ -148,7 +149,7 @@ impl ReportQuery<'_> {
             members,
             promised_by: to_ids(contacts.promised_by),
             connected: to_ids(contacts.connected),
-            history: contacts.history,
+            lineage: contacts.lineage,
             has_replayed: contacts.has_replayed,
             url: url.to_owned(),
             is_current,
@@ -184,7 +185,7 @@ pub fn contacts(replica: &Replica) -> Response<Bytes> {
         connected: members
             .filter(|id| replica.peers.active_since(MemberId(*id)).is_some())
             .collect(),
-        history: Some(replica.histories.identity()),
+        lineage: Some(replica.lineages.identity()),
         has_replayed: Some(replica.status.applied() >= replica.commit_at_start),
     };
     let body = serde_json::to_vec(&contacts).expect("numbers are JSON");
@@ -226,13 +227,13 @@ impl<'a> IdCheck<'a> {
     /// Repeats the check until this member takes part in raft with all others. Returns only if it is refused.
     pub async fn wait_for_refusal(&mut self) -> Refusal {
         let (replica, mut reminder) = (self.replica, Reminder::new(Instant::now()));
-        while !replica.peers.takes_part() || replica.histories.identity().is_founding() {
+        while !replica.peers.takes_part() || replica.lineages.identity().is_founding() {
             if let Err(refusal) = self.run_once(RUNNING_TIMEOUT).await {
                 return refusal;
             }
             if !replica.peers.takes_part() && reminder.is_due(Instant::now()) {
                 let received = self.request_reports(RUNNING_TIMEOUT).await;
-                log_delay(&self.member, replica.histories.identity(), &received);
+                log_delay(&self.member, replica.lineages.identity(), &received);
             }
             tokio::time::sleep(ROUND_PAUSE).await;
         }
@@ -241,23 +242,23 @@ impl<'a> IdCheck<'a> {
 
     /// Requests reports once. This member takes part in raft as soon as one of them confirms it.
     pub async fn run_once(&mut self, timeout: Duration) -> Result<(), Refusal> {
-        let senders = self.replica.histories.confirmers().senders();
+        let senders = self.replica.lineages.confirmers().senders();
         let mut reports = self.request_reports(timeout).await.reports;
         let (replica, member) = (self.replica, &self.member);
-        if member.progress != Progress::None && !replica.histories.identity().is_founding() {
-            // Its own log has given it an identity, which keeps other histories out from now on.
+        if member.progress != Progress::None && !replica.lineages.identity().is_founding() {
+            // Its own log has given it an identity, which keeps other lineages out from now on.
             self.take_part();
             return Ok(());
         }
         if replica.peers.takes_part() {
             // A member whose messages are accepted may report the votes of this process, so only the others count.
-            let is_founding = replica.histories.identity().is_founding();
-            let is_unsettled = |id| is_founding && !replica.histories.confirmers().is_final(id);
+            let is_founding = replica.lineages.identity().is_founding();
+            let is_unsettled = |id| is_founding && !replica.lineages.confirmers().is_final(id);
             reports.retain(|report| report.reporter().is_none_or(is_unsettled));
         }
         // Any member may report the publication of this process, which looks like that of an earlier one.
         if replica.may_have_published.load(Ordering::SeqCst) {
-            replica.histories.confirmers().make_all_final();
+            replica.lineages.confirmers().make_all_final();
         } else {
             confirm(member, &reports)?;
         }
@@ -265,9 +266,9 @@ impl<'a> IdCheck<'a> {
             let transport = replica.peers.transport();
             transport.introduce(&other.url, STARTING_TIMEOUT).await;
         }
-        // A member of another history can refuse this one, but not confirm it. Nor can one that is replaying its log.
-        let own = replica.histories.identity();
-        reports.retain(|report| !report.history.is_some_and(|other| other.differs_from(own)));
+        // A member of another lineage can refuse this one, but not confirm it. Nor can one that is replaying its log.
+        let own = replica.lineages.identity();
+        reports.retain(|report| !report.lineage.is_some_and(|other| other.differs_from(own)));
         if member.data != LocalData::UrlsChanged {
             reports.retain(|report| report.has_replayed != Some(false));
         }
@@ -275,7 +276,7 @@ impl<'a> IdCheck<'a> {
         for report in reports.iter().filter(|it| confirms(slice::from_ref(it))) {
             if let Some(id) = report.reporter() {
                 let has_replayed = report.has_replayed == Some(true) || senders.contains(&id);
-                replica.histories.confirmers().add(id, has_replayed);
+                replica.lineages.confirmers().add(id, has_replayed);
             }
         }
         if confirms(&reports) {
@@ -327,13 +328,13 @@ impl<'a> IdCheck<'a> {
 /// Returns if this member has proposed its publication as a founder, and then has no leader for long. The members that
 /// confirmed its ID may be gone, and the reports of others can be judged only against its log, which a restart does.
 pub async fn wait_for_stalled_founding(replica: &Replica) {
-    while replica.histories.identity().is_founding() {
+    while replica.lineages.identity().is_founding() {
         let leaderless = replica.status.wait_leaderless(replica.request_timeout());
         let is_leaderless = tokio::time::timeout(2 * replica.request_timeout(), leaderless)
             .await
             .is_ok();
         let has_published = replica.may_have_published.load(Ordering::SeqCst);
-        if is_leaderless && has_published && replica.histories.identity().is_founding() {
+        if is_leaderless && has_published && replica.lineages.identity().is_founding() {
             tracing::info!(
                 "the founding of the cluster has stalled; restarting to check this member's ID again"
             );
@@ -352,8 +353,8 @@ fn cure(member: &UnconfirmedMember) -> &'static str {
 
 /// Logs why this member is not confirmed yet.
 fn log_delay(member: &UnconfirmedMember, own: Identity, received: &Reports) {
-    let mut histories = received.reports.iter().filter_map(|report| report.history);
-    let has_other_origin = histories.any(|other| other.is_founding() && other.differs_from(own));
+    let mut lineages = received.reports.iter().filter_map(|report| report.lineage);
+    let has_other_origin = lineages.any(|other| other.is_founding() && other.differs_from(own));
     let is_other = |report: &&PeerReport| report.cluster_id != member.cluster_id;
     match received.reports.iter().find(is_other) {
         Some(other) => tracing::error!(

@@ -273,7 +273,7 @@ async fn post_to_leader(
             .call(url, request, node.request_timeout(), RESPONSE_BYTES_MAX)
             .await
         {
-            Ok(response) if response.body().starts_with(peer::HISTORY_MISMATCH.as_bytes()) => {}
+            Ok(response) if response.body().starts_with(peer::LINEAGE_MISMATCH.as_bytes()) => {}
             Ok(response) => return Ok((response.status(), response.into_body())),
             Err(error) => tracing::debug!(url, error = %error, "the leader did not respond"),
         }

@@ -4,7 +4,7 @@
 //! * [`leader_requests`] has operations that only the leader can carry out. Other members send them to the
 //!   leader.
 //! * [`id_check`] checks with other members whether this one may use its ID, before it takes part in raft.
-//! * [`history`] learns the identity of the cluster's history, and reports members that have another one.
+//! * [`lineage`] learns the identity of the cluster's lineage, and reports members that have another one.
 //! * [`replacement`] has this member replaced by a new one if it has lost its data.
 //! * [`versions`] maintains the cluster version, and lowers it for a downgrade.
 //! * [`corruption`] compares hashes of the members, and raises alarm CORRUPT. [`comparison`] compares their whole
@@ -27,10 +27,10 @@ pub mod damage;
 pub mod donor;
 pub mod empty_data_dir;
 pub mod full_disk;
-pub mod history;
 pub mod id_check;
 pub mod leader_requests;
 pub mod learners;
+pub mod lineage;
 pub mod member_client;
 pub mod nospace;
 pub mod refetch;
@@ -40,9 +40,9 @@ pub mod response;
 pub mod versions;
 pub mod waiting;
 
-/// The texts about another history and about damage, for `/health` and `endpoint status`.
+/// The texts about another lineage and about damage, for `/health` and `endpoint status`.
 pub fn notices(replica: &replica::Replica) -> Vec<String> {
-    history::notice(replica)
+    lineage::notice(replica)
         .into_iter()
         .chain(damage::notice(replica))
         .collect()

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_policy::history::{History, Identity, Summary};
+use cluster_policy::lineage::{Identity, Lineage, Summary};
 use http::{HeaderMap, Request, Response, StatusCode};
-use peer::{Client, HISTORY_HEADER, HISTORY_MISMATCH, SERVER_FROM};
+use peer::{Client, LINEAGE_HEADER, LINEAGE_MISMATCH, SERVER_FROM};
 use replica::Replica;
 use types::{ClusterId, MemberId};
 
@@ -32,7 +32,7 @@ pub struct MemberClient {
 enum Sender {
     WithoutData,
     Running(Replica),
-    Stopped(MemberId, History),
+    Stopped(MemberId, Lineage),
 }
 
 impl MemberClient {
@@ -44,7 +44,7 @@ impl MemberClient {
         }
     }
 
-    /// The client of a running member. Members of another history refuse its requests.
+    /// The client of a running member. Members of another lineage refuse its requests.
     pub fn of(replica: &Replica) -> Self {
         MemberClient {
             sender: Sender::Running(replica.clone()),
@@ -53,9 +53,9 @@ impl MemberClient {
     }
 
     /// The client of a member that has a log, but cannot start.
-    pub fn of_stopped(cluster_id: ClusterId, id: MemberId, history: History, client: Client) -> Self {
+    pub fn of_stopped(cluster_id: ClusterId, id: MemberId, lineage: Lineage, client: Client) -> Self {
         MemberClient {
-            sender: Sender::Stopped(id, history),
+            sender: Sender::Stopped(id, lineage),
             ..MemberClient::new(cluster_id, client)
         }
     }
@@ -101,13 +101,13 @@ impl MemberClient {
             match &self.sender {
                 Sender::WithoutData => {}
                 Sender::Running(sender) => identify(sender, request.headers_mut()),
-                Sender::Stopped(id, history) => identify_stopped(*id, *history, request.headers_mut()),
+                Sender::Stopped(id, lineage) => identify_stopped(*id, *lineage, request.headers_mut()),
             }
             match self.client.call(url, request, timeout, bytes_max).await {
                 Ok(response) if self.is_of_other_cluster(&response) => {
                     failure = format!("the server at {url} belongs to another cluster");
                 }
-                Ok(response) if response.body().starts_with(HISTORY_MISMATCH.as_bytes()) => {
+                Ok(response) if response.body().starts_with(LINEAGE_MISMATCH.as_bytes()) => {
                     failure = format!("the server at {url} has another history");
                 }
                 Ok(response) => return Ok(response),
@@ -124,40 +124,40 @@ impl MemberClient {
     }
 }
 
-/// Adds the headers by which a member recognizes a request from another history.
+/// Adds the headers by which a member recognizes a request from another lineage.
 pub fn identify(sender: &Replica, headers: &mut HeaderMap) {
-    if let (Some(history), Ok(id)) = (sender.histories.header(), sender.id.to_string().try_into()) {
-        headers.insert(HISTORY_HEADER, history);
+    if let (Some(lineage), Ok(id)) = (sender.lineages.header(), sender.id.to_string().try_into()) {
+        headers.insert(LINEAGE_HEADER, lineage);
         headers.insert(SERVER_FROM, id);
     }
 }
 
 /// Like [`identify`]. Only the identity is known without a store.
-fn identify_stopped(id: MemberId, history: History, headers: &mut HeaderMap) {
+fn identify_stopped(id: MemberId, lineage: Lineage, headers: &mut HeaderMap) {
     let summary = Summary {
-        identity: Identity::Known(history),
+        identity: Identity::Known(lineage),
         revision: 0,
         keys: 0,
         is_written: true,
         restored_secs: None,
     };
     let summary = serde_json::to_string(&summary).unwrap_or_default();
-    if let (Ok(history), Ok(id)) = (summary.try_into(), id.to_string().try_into()) {
-        headers.insert(HISTORY_HEADER, history);
+    if let (Ok(lineage), Ok(id)) = (summary.try_into(), id.to_string().try_into()) {
+        headers.insert(LINEAGE_HEADER, lineage);
         headers.insert(SERVER_FROM, id);
     }
 }
 
-/// Whether a request comes from another history. That can have the same identity: after `--force-new-cluster`, the removed
+/// Whether a request comes from another lineage. That can have the same identity: after `--force-new-cluster`, the removed
 /// members go on for a while, and an old copy of a member's data can lack members, or contradict the leader's log.
-pub fn is_from_other_history(receiver: &Replica, headers: &HeaderMap) -> bool {
-    let (status, histories) = (&receiver.status, &receiver.histories);
+pub fn is_from_other_lineage(receiver: &Replica, headers: &HeaderMap) -> bool {
+    let (status, lineages) = (&receiver.status, &receiver.lineages);
     let has_diverged = |id| {
         status.replicated().membership.is_removed(id)
-            || histories.is_stranger(id)
+            || lineages.is_stranger(id)
             || status.raft().contradicted
     };
-    histories.is_other(headers.get(HISTORY_HEADER)) || peer::sender(headers).is_some_and(has_diverged)
+    lineages.is_other(headers.get(LINEAGE_HEADER)) || peer::sender(headers).is_some_and(has_diverged)
 }
 
 #[cfg(test)]

@@ -3,15 +3,15 @@
 //! * If the log is intact, the store is replaced by the state of another member ([`data_dir::Refetch`]).
 //! * If it is damaged, the data is moved aside so that the member can be replaced ([`data_dir::DamagedLog`]).
 //!
-//! Both need another member of the same history. Without one, the member's data stays as it is.
+//! Both need another member of the same lineage. Without one, the member's data stays as it is.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_policy::history::Identity;
 use cluster_policy::id_check::PeerReport;
+use cluster_policy::lineage::Identity;
 use data_dir::{DamagedLog, Fetched, Fetching, Refetch, StorageError};
 use disk::{Disk, RealDisk};
 use http::StatusCode;
@@ -105,7 +105,7 @@ pub async fn fetch_store(
         "cannot use the store; fetching the state of another member"
     );
     waiting.set(FETCHING);
-    let client = MemberClient::of_stopped(refetch.cluster_id, refetch.id, refetch.history, client.clone());
+    let client = MemberClient::of_stopped(refetch.cluster_id, refetch.id, refetch.lineage, client.clone());
     let fetching = refetch.begin().map_err(failed)?;
     match receive_state(&fetching, &client, &mut donors).await {
         Ok(snapshot) => {
@@ -202,7 +202,7 @@ pub async fn give_up_log(
     let can_replace = |report: &PeerReport| {
         let mut members = report.members.iter();
         report.is_current
-            && report.history == Some(Identity::Known(log.history))
+            && report.lineage == Some(Identity::Known(log.lineage))
             && members.any(|member| Some(member.id) == report.owner_of_urls && !member.client_urls.is_empty())
     };
     let query = ReportQuery {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::StatusCode;
-use peer::HISTORY_HEADER;
+use peer::LINEAGE_HEADER;
 use state_transfer::{decode_records, record_requests};
 use store::{Copies, LostChange, Repair};
 use tasks::join_all;
@@ -105,7 +105,7 @@ async fn fetch_copies(replica: &Replica, client: &MemberClient, request: Bytes) 
         let response = client.fetch(&member.peer_urls, RECORDS_PATH, request.clone(), RECORDS_TIMEOUT);
         let response = response.await.ok().filter(|it| it.status() == StatusCode::OK)?;
         Some(Copies {
-            is_same_history: replica.histories.is_same(response.headers().get(HISTORY_HEADER)),
+            is_same_lineage: replica.lineages.is_same(response.headers().get(LINEAGE_HEADER)),
             kvs: decode_records(response.into_body()).ok()?,
         })
     });

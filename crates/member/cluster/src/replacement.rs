@@ -16,8 +16,8 @@ use std::io::{ErrorKind as IoErrorKind, IoSlice};
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use cluster_policy::history;
 use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal, confirm};
+use cluster_policy::lineage;
 use cluster_policy::replacement::{INTERVAL, Limits, Observation, Obstacle, Replacement, Stamp, Step};
 use disk::{Disk, RealDisk};
 use initial_cluster::Bootstrap;
@@ -221,12 +221,12 @@ impl<'a> Driver<'a> {
         loop {
             let received = self.query(&self.urls, true).await;
             let reports = &received.reports;
-            // With two histories, it is not known which one has lost this member.
-            let histories = || reports.iter().filter_map(|report| report.history);
-            let has_two_histories = histories().any(|one| histories().any(|other| one.differs_from(other)));
+            // With two lineages, it is not known which one has lost this member.
+            let lineages = || reports.iter().filter_map(|report| report.lineage);
+            let has_two_lineages = lineages().any(|one| lineages().any(|other| one.differs_from(other)));
             match reports
                 .iter()
-                .find(|report| self.is_usable(report) && !has_two_histories)
+                .find(|report| self.is_usable(report) && !has_two_lineages)
             {
                 Some(current) => {
                     let current = current.clone();
@@ -236,7 +236,7 @@ impl<'a> Driver<'a> {
                             cluster_id: current.cluster_id,
                             members: current.members,
                             is_new_cluster: false,
-                            history: history::inherited(current.history),
+                            lineage: lineage::inherited(current.lineage),
                         });
                     }
                 }

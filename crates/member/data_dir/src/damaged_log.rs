@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use cluster_policy::history::History;
+use cluster_policy::lineage::Lineage;
 use disk::Disk;
 use mvcc::Table;
 use state_machine::Member;
@@ -14,28 +14,28 @@ use store::Store;
 use wal::{Damage, OpenError, SnapDir, Wal};
 
 use crate::survey::ReadLog;
-use crate::{DataDir, HistoryFiles, StorageError, removal};
+use crate::{DataDir, LineageFiles, StorageError, removal};
 
 pub struct DamagedLog {
-    pub history: History,
+    pub lineage: Lineage,
     /// The peer URLs of all members in the store. Those in the flags may belong to members that `--force-new-cluster`
-    /// has removed, and that continue another history with the same identity.
+    /// has removed, and that continue another lineage with the same identity.
     pub peer_urls: Vec<String>,
 }
 
 impl DamagedLog {
     /// Returns `None` unless bytes of the log or of the snapshot file that it needs have changed, the store can be read, and
-    /// the history has an identity. Files that are missing or do not belong together may be an operator's unfinished work.
+    /// the lineage has an identity. Files that are missing or do not belong together may be an operator's unfinished work.
     pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir) -> Option<DamagedLog> {
-        let history = HistoryFiles::new(disk.clone(), dir).of_both()?;
+        let lineage = LineageFiles::new(disk.clone(), dir).of_both()?;
         let peer_urls = is_damaged(disk, dir).then(|| peer_urls(disk, dir))??;
-        Some(DamagedLog { history, peer_urls })
+        Some(DamagedLog { lineage, peer_urls })
     }
 
     /// Moves the member's data aside, unless it has been exchanged since [`of`](Self::of).
     pub fn give_up(self, disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> Result<(), StorageError> {
-        let history = HistoryFiles::new(disk.clone(), dir).of_both();
-        match history == Some(self.history) && is_damaged(disk, dir) {
+        let lineage = LineageFiles::new(disk.clone(), dir).of_both();
+        match lineage == Some(self.lineage) && is_damaged(disk, dir) {
             true => removal::set_damaged_member_aside(&**disk, dir, now),
             false => Err(StorageError::DataAppeared(dir.path.clone())),
         }

@@ -59,7 +59,7 @@ pub enum StorageError {
     #[error("the raft log in {0} has no member ID; it is damaged, or not the log of a member")]
     NoMetadata(PathBuf),
     #[error("cannot store the identity of the cluster's history: {0}")]
-    History(std::io::Error),
+    Lineage(std::io::Error),
     #[error("cannot read the snapshot files: {0}")]
     Snapshots(std::io::Error),
     #[error(transparent)]

@@ -5,8 +5,8 @@
 //! copied over another. A state is used only if nothing speaks against its belonging to the log. The table is in
 //! `docs/formats/data-directory.md`.
 //!
-//! Index and term do not identify a history: two clusters with the same flags soon both have an entry 9 of term 2. So
-//! two states are also compared by their keys. A single state of another history passes as the log's own only if one of
+//! Index and term do not identify a lineage: two clusters with the same flags soon both have an entry 9 of term 2. So
+//! two states are also compared by their keys. A single state of another lineage passes as the log's own only if one of
 //! the two has no identity.
 
 use std::collections::BTreeSet;
@@ -33,8 +33,8 @@ pub struct Log {
     pub terms: Vec<Term>,
     /// The IDs of this member, and of all that the snapshot and the entries name.
     pub members: BTreeSet<u64>,
-    /// The identity of its history, if it has one.
-    pub history: Option<u64>,
+    /// The identity of its lineage, if it has one.
+    pub lineage: Option<u64>,
     /// Whether the state at `start` has arrived from the leader, and can be installed.
     pub has_received_start: bool,
     /// Whether the cluster was restored from a backup, whose keys are in no entry.
@@ -50,8 +50,8 @@ pub struct State {
     pub term: Option<Term>,
     /// The IDs of the members. Empty if they are not known for certain.
     pub members: BTreeSet<u64>,
-    /// The identity of its history. A database has none.
-    pub history: Option<u64>,
+    /// The identity of its lineage. A database has none.
+    pub lineage: Option<u64>,
     /// Whether it has neither keys nor an applied entry.
     pub is_blank: bool,
 }
@@ -135,8 +135,8 @@ impl Log {
 
     pub fn continues(&self, state: &State) -> Result<(), Misfit> {
         if state
-            .history
-            .zip(self.history)
+            .lineage
+            .zip(self.lineage)
             .is_some_and(|(own, logs)| own != logs)
         {
             return Err(Misfit::Foreign);
@@ -167,7 +167,7 @@ mod tests {
             start: 10,
             terms: vec![2; 11],
             members: [1, 2].into(),
-            history: Some(7),
+            lineage: Some(7),
             ..Log::default()
         }
     }
@@ -218,9 +218,9 @@ mod tests {
                 ..state
             })
         };
-        let of_history = |id| {
+        let of_lineage = |id| {
             at(15, 2).map(|state| State {
-                history: Some(id),
+                lineage: Some(id),
                 ..state
             })
         };
@@ -232,8 +232,8 @@ mod tests {
             (at(21, 2), Err(Ahead)),
             (at(15, 3), Err(Foreign)),
             (without_term, Ok(())),
-            (of_history(7), Ok(())),
-            (of_history(8), Err(Foreign)),
+            (of_lineage(7), Ok(())),
+            (of_lineage(8), Err(Foreign)),
             (of_members(2), Ok(())),
             (of_members(3), Err(Foreign)),
         ] {

@@ -27,7 +27,7 @@ use crate::judge::{Facts, Plan, State};
 use crate::removal::{self, IMPORTED};
 use crate::survey::{ReadLog, Survey};
 use crate::{
-    BOOTSTRAP_TERM, DataDir, HistoryFiles, RESTORED_VOTE, StorageError, exists, go_data, raft_group,
+    BOOTSTRAP_TERM, DataDir, LineageFiles, RESTORED_VOTE, StorageError, exists, go_data, raft_group,
 };
 
 /// Size of a log segment, as in etcd. It is small in tests, because the simulated disk is in memory.
@@ -219,9 +219,9 @@ impl Storage {
             .all(|state| state.is_blank)
         {
             // The store will be the result of this log.
-            let files = HistoryFiles::new(disk.clone(), dir);
-            let saved = files.of_log().map(|history| files.save(&history));
-            saved.transpose().map_err(StorageError::History)?;
+            let files = LineageFiles::new(disk.clone(), dir);
+            let saved = files.of_log().map(|lineage| files.save(&lineage));
+            saved.transpose().map_err(StorageError::Lineage)?;
         }
         let database = move_database(&*disk, dir, &facts, plan, now)?;
         let restored = Restored {

@@ -1,6 +1,6 @@
-//! Compares the keys of two copies, to find out whether they can be states of one history.
+//! Compares the keys of two copies, to find out whether they can be states of one lineage.
 //!
-//! In one history, a revision is the same change in every copy that has it, and a copy lacks a change below its own
+//! In one lineage, a revision is the same change in every copy that has it, and a copy lacks a change below its own
 //! revision only after a compaction. A later entry never has a lower revision.
 
 use std::cmp::Ordering;
@@ -10,12 +10,12 @@ use proto::storepb::Commit;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overlap {
-    /// There is no change that both have, and nothing speaks against one history.
+    /// There is no change that both have, and nothing speaks against one lineage.
     #[default]
     Nothing,
-    /// Some changes are in both, and nothing speaks against one history.
+    /// Some changes are in both, and nothing speaks against one lineage.
     Shared,
-    /// They are of different histories.
+    /// They are of different lineages.
     Contradiction,
 }
 
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn overlap_finds_copies_that_one_history_cannot_have() {
+    fn overlap_finds_copies_that_one_lineage_cannot_have() {
         for (left, right, expected) in [
             ((5, -1, "ab"), (9, -1, "abcd"), Overlap::Shared),
             ((5, -1, "ax"), (9, -1, "abcd"), Overlap::Contradiction),

@@ -1,6 +1,6 @@
 //! Replaces a store that cannot be used by the state of another member. The member keeps its log, and so its ID.
 //!
-//! A store is the result of committed entries, so that of any member of the same history will do. The new one is built in
+//! A store is the result of committed entries, so that of any member of the same lineage will do. The new one is built in
 //! `member/kv.fetched`. Then the log records its position if it does not have that entry, as for a snapshot from the
 //! leader. Only then is the old store moved aside, and the new one renamed. After a crash at any step, the next start finds
 //! a store that the log continues, or one that is damaged, behind or missing, and begins again.
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use cluster_policy::history::History;
+use cluster_policy::lineage::Lineage;
 use disk::{Disk, Pinned};
 use mvcc::Mvcc;
 use proto::raftpb::{ConfChangeType, Snapshot, SnapshotMetadata};
@@ -24,13 +24,13 @@ use types::{ClusterId, Index, MemberId};
 use wal::SnapDir;
 
 use crate::survey::ReadLog;
-use crate::{DataDir, HistoryFiles, InstallError, Options, StorageError, exists, removal};
+use crate::{DataDir, InstallError, LineageFiles, Options, StorageError, exists, removal};
 
 /// A directory whose store is to be replaced. Its log is locked, and nothing is changed yet.
 pub struct Refetch {
     pub id: MemberId,
     pub cluster_id: ClusterId,
-    pub history: History,
+    pub lineage: Lineage,
     disk: Arc<dyn Disk>,
     dir: DataDir,
     log: ReadLog,
@@ -67,7 +67,7 @@ pub enum FetchError {
 }
 
 impl Refetch {
-    /// Reads the log. Returns `None` if nothing would show that another member has the same history, or if the directory
+    /// Reads the log. Returns `None` if nothing would show that another member has the same lineage, or if the directory
     /// may be an operator's unfinished work: it has a database of Go etcd, or no store at all.
     pub fn of(disk: Arc<dyn Disk>, dir: &DataDir) -> Result<Option<Refetch>, StorageError> {
         let pinned = Arc::new(Pinned::new(disk));
@@ -78,13 +78,13 @@ impl Refetch {
         let log = ReadLog::of(&disk, dir)?;
         let has_database = exists(&*disk, &dir.database())?;
         let has_store = exists(&*disk, &dir.store())? || exists(&*disk, &dir.fetched_store())?;
-        let history = HistoryFiles::new(disk.clone(), dir).of_both();
-        Ok(history
+        let lineage = LineageFiles::new(disk.clone(), dir).of_both();
+        Ok(lineage
             .filter(|_| has_store && !has_database)
-            .map(|history| Refetch {
+            .map(|lineage| Refetch {
                 id: log.id,
                 cluster_id: log.cluster_id,
-                history,
+                lineage,
                 disk,
                 dir: dir.clone(),
                 log,
@@ -92,7 +92,7 @@ impl Refetch {
     }
 
     /// The peer URLs of the other members at the end of the log. Removed ones must not be asked: after
-    /// `--force-new-cluster`, they may continue another history with the same identity.
+    /// `--force-new-cluster`, they may continue another lineage with the same identity.
     pub fn peer_urls(&self) -> Vec<String> {
         let earlier = v2store::members(self.log.snapshot.data.as_deref().unwrap_or_default());
         let mut urls: BTreeMap<u64, Vec<String>> =
@@ -150,7 +150,7 @@ impl Refetch {
 }
 
 impl Fetching {
-    /// The next request, for any member of the same history.
+    /// The next request, for any member of the same lineage.
     pub fn request(&self) -> Result<Bytes, FetchError> {
         let position = self.received.handle(&self.store, Bytes::new())?.position;
         Ok(encode_position(position))
@@ -197,11 +197,11 @@ impl Fetching {
             disk,
             dir,
             log,
-            history,
+            lineage,
             ..
         } = self.of;
-        let files = HistoryFiles::with_store(disk.clone(), &dir, &dir.fetched_store());
-        files.save(&history).map_err(StorageError::History)?;
+        let files = LineageFiles::with_store(disk.clone(), &dir, &dir.fetched_store());
+        files.save(&lineage).map_err(StorageError::Lineage)?;
         let (mut wal, _) = log.wal.open(Options::default().of_log())?;
         if !has_entry {
             let snaps = SnapDir::open(disk.clone(), &dir.snapshots());

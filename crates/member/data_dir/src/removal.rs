@@ -6,7 +6,7 @@
 //!
 //! Only three kinds of data are removed: the log and store of a founder that has never taken part ([`discard_unused`]), an
 //! unfinished copy of another member's state, and directories that this process has created ([`NewDir`]). Log, store and
-//! state transfer replace their own files by newer ones of the same history. They do so through [`disk::Pinned`]. The store
+//! state transfer replace their own files by newer ones of the same lineage. They do so through [`disk::Pinned`]. The store
 //! moves a segment aside instead if it is damaged.
 
 use std::io;
@@ -15,14 +15,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use cluster_policy::history::History;
+use cluster_policy::lineage::Lineage;
 use disk::{Disk, File, Inode, RealDisk};
 use proto::walpb;
 use store::Store;
 use types::{Revision, print};
 use wal::{UnopenedWal, Wal};
 
-use crate::{BOOTSTRAP_TERM, DataDir, HistoryFiles, StorageError, exists, history_files};
+use crate::{BOOTSTRAP_TERM, DataDir, LineageFiles, StorageError, exists, lineage_files};
 
 /// Precedes the time in the name of what was moved aside.
 const MARK: &str = ".set-aside.";
@@ -157,21 +157,21 @@ pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> R
     Ok(())
 }
 
-/// Moves the data of a stopped member aside whose history was never written to, so that it can join another one.
+/// Moves the data of a stopped member aside whose lineage was never written to, so that it can join another one.
 ///
 /// # Errors
-/// [`StorageError::DataAppeared`] if the directory has keys, or is not of this `history`.
+/// [`StorageError::DataAppeared`] if the directory has keys, or is not of this `lineage`.
 pub fn give_up(
     disk: &Arc<dyn Disk>,
     dir: &DataDir,
-    history: Option<History>,
+    lineage: Option<Lineage>,
     now: SystemTime,
 ) -> Result<(), StorageError> {
     const REASON: &str = "this member has given up the empty cluster that it had founded";
     let is_own = || -> Result<bool, StorageError> {
         let commit = Store::last_commit(&**disk, &dir.store())?.unwrap_or_default();
         let has_keys = commit.revision > Revision::FIRST || exists(&**disk, &dir.database())?;
-        Ok(!has_keys && HistoryFiles::new(disk.clone(), dir).of_store() == history)
+        Ok(!has_keys && LineageFiles::new(disk.clone(), dir).of_store() == lineage)
     };
     if !is_own().map_err(StorageError::unchecked(dir))? {
         return Err(StorageError::DataAppeared(dir.path.clone()));
@@ -244,7 +244,7 @@ fn move_store_and_log(
         names.reverse();
     }
     let segments = names.iter().filter(|name| name.ends_with(".wal"));
-    for name in segments.chain(names.iter().filter(|name| *name == history_files::NAME)) {
+    for name in segments.chain(names.iter().filter(|name| *name == lineage_files::NAME)) {
         move_to_free_name(disk, &log.join(name), &moved_log.join(name))?;
     }
     Ok([moved_store, moved_log])
@@ -253,7 +253,7 @@ fn move_store_and_log(
 /// Prepares a directory without a log for a new one. That would take the identity of an earlier log for its own, and
 /// remove the databases that an earlier member has received as its own leftovers.
 pub(crate) fn clear_for_new_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result<(), StorageError> {
-    let identity = dir.wal().join(history_files::NAME);
+    let identity = dir.wal().join(lineage_files::NAME);
     if exists(disk, &identity)? {
         let removed = disk.remove(&identity).and_then(|()| disk.sync_dir(&dir.wal()));
         removed.map_err(StorageError::at(&identity))?;

@@ -28,7 +28,7 @@ use crate::recover::{Copy, Mark};
 use crate::removal::{NewDir, is_kept_copy};
 use crate::restore::{RestoreError, check_hash};
 use crate::{
-    DataDir, HistoryFiles, LoadStateError, LoadedState, Options, StateOptions, Storage, StorageError,
+    DataDir, LineageFiles, LoadStateError, LoadedState, Options, StateOptions, Storage, StorageError,
     count_keys, load_state,
 };
 
@@ -215,7 +215,7 @@ fn read_member(member: &Path, scratch: &Path, now: SystemTime) -> Result<Backup,
     };
     let open = || Storage::open(disk, &dir, options, None, now);
     let storage = tracing::subscriber::with_default(NoSubscriber::default(), open);
-    let history = HistoryFiles::new(Arc::new(RealDisk), &dir).of_store();
+    let history = LineageFiles::new(Arc::new(RealDisk), &dir).of_store();
     let history = history.map(|history| history.id);
     let storage = match storage {
         Ok(storage) => storage,

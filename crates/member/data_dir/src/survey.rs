@@ -17,7 +17,7 @@ use wal::{SnapDir, UnopenedWal, Wal};
 use crate::error::{Found, StorageError};
 use crate::judge::{Facts, Log, Misfit, Plan, Refusal, State, judge};
 use crate::overlap::{self, Overlap};
-use crate::{BOOTSTRAP_TERM, DataDir, HistoryFiles, Options, exists, raft_group};
+use crate::{BOOTSTRAP_TERM, DataDir, LineageFiles, Options, exists, raft_group};
 
 /// A data directory that is read. Its log and its store are locked.
 pub struct Survey {
@@ -45,7 +45,7 @@ impl Survey {
             log: log.as_ref().map(|log| log.facts(disk, dir)).transpose()?,
             store: store
                 .as_ref()
-                .map(|store| store_state(store, &HistoryFiles::new(disk.clone(), dir))),
+                .map(|store| store_state(store, &LineageFiles::new(disk.clone(), dir))),
             database: database_state(&**disk, &dir.database())?,
             overlap: Overlap::Nothing,
         };
@@ -178,9 +178,9 @@ impl ReadLog {
                 .chain(changed)
                 .chain([self.id.0])
                 .collect(),
-            history: HistoryFiles::new(disk.clone(), dir)
+            lineage: LineageFiles::new(disk.clone(), dir)
                 .of_log()
-                .map(|history| history.id),
+                .map(|lineage| lineage.id),
             has_received_start: has_changes.map_err(StorageError::Snapshots)? || has_database,
             is_restored: self.recorded.iter().any(is_of_restore),
         })
@@ -199,13 +199,13 @@ fn ids(conf_state: Option<&raftpb::ConfState>) -> impl Iterator<Item = u64> {
     all.copied()
 }
 
-fn store_state(store: &UnopenedStore, files: &HistoryFiles) -> State {
+fn store_state(store: &UnopenedStore, files: &LineageFiles) -> State {
     let commit = store.commit();
     State {
         index: commit.applied_index,
         term: Some(commit.term).filter(|term| *term != 0),
         members: ids(commit.conf_state.as_ref()).collect(),
-        history: files.of_store().map(|history| history.id),
+        lineage: files.of_store().map(|lineage| lineage.id),
         is_blank: commit.applied_index == 0 && commit.revision <= Revision::FIRST,
     }
 }

@@ -7,7 +7,7 @@ mod quota;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use cluster_policy::history::{History, Identity, Origin, Publication};
+use cluster_policy::lineage::{Identity, Lineage, Origin, Publication};
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use types::ErrorKind;
@@ -34,7 +34,7 @@ const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
 /// has applied everything that was committed before.
 pub async fn publish(replica: Replica) {
     failpoint::hit_async("beforePublishing").await;
-    if replica.histories.is_founding_alone() {
+    if replica.lineages.is_founding_alone() {
         tokio::time::sleep(LONE_FOUNDER_DELAY).await;
     }
     replica.status.wait_leader().await;
@@ -47,7 +47,7 @@ pub async fn publish(replica: Replica) {
         })
     };
     loop {
-        let published = match replica.histories.identity() {
+        let published = match replica.lineages.identity() {
             Identity::Founding(origin) => propose_publication(&replica, Some(origin)).await.map(|_| true),
             _ if is_known() => replica.read_barrier().await.map(|()| is_known()),
             _ => propose_publication(&replica, None).await.map(|_| true),
@@ -57,7 +57,7 @@ pub async fn publish(replica: Replica) {
             Ok(false) | Err(ErrorKind::LeaderChanged) => {}
             Err(ErrorKind::Stopped) => return,
             // The meeting is logged elsewhere.
-            Err(ErrorKind::TwoHistories) => tokio::time::sleep(PUBLISH_PAUSE).await,
+            Err(ErrorKind::TwoLineages) => tokio::time::sleep(PUBLISH_PAUSE).await,
             Err(error) => {
                 tracing::warn!(error = %error, "failed to publish local member to cluster through raft");
                 tokio::time::sleep(PUBLISH_PAUSE).await;
@@ -73,7 +73,7 @@ pub async fn publish(replica: Replica) {
 }
 
 /// Proposes the name and the client URLs of this member. With an origin, it also proposes a new identity for the
-/// history.
+/// lineage.
 pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> ProposalResult {
     let set = ClusterMemberAttrSetRequest {
         member_id: replica.id.0,
@@ -85,7 +85,7 @@ pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> P
             cluster_member_attr_set: Some(set),
             ..Default::default()
         },
-        history: origin.map(|origin| History {
+        lineage: origin.map(|origin| Lineage {
             id: random_seed(),
             founded_secs: now.as_secs(),
             origin,

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use types::{MemberId, Revision};
 
 use crate::compactions::Compactions;
-use crate::histories::Histories;
+use crate::lineages::Lineages;
 use crate::outgoing_transfers::{Content, OutgoingTransfers};
 
 /// A snapshot of the store is used for this long. Segments that are rewritten meanwhile occupy the disk until
@@ -29,7 +29,7 @@ pub async fn send(
     compactions: &Compactions,
     transport: &Transport,
     transfers: &OutgoingTransfers,
-    histories: &Histories,
+    lineages: &Lineages,
     message: &Message,
 ) -> Result<(), ChangesError> {
     let to = MemberId(message.to);
@@ -40,7 +40,7 @@ pub async fn send(
         accepts_compression,
     } = exchange(&sender, Bytes::new()).await?;
     tracing::info!("remote-peer-id" = %to, "from-revision" = position.main, "sending changes instead of a database");
-    let compares = position.main > Revision::FIRST + 1 && histories.needs_comparison(to);
+    let compares = position.main > Revision::FIRST + 1 && lineages.needs_comparison(to);
     let (transfer, mut bytes) = (transfers.begin(to, Content::Changes), 0);
     loop {
         let finished = compactions.finished();

@@ -13,7 +13,7 @@
 //! * [`pacer`] makes backups and other long jobs pause while clients write. `disk_pace` tells how fast they may
 //!   use the disk.
 //! * [`prefix_counts`] counts keys, reads and writes by prefix, for operators.
-//! * [`histories`] keeps members with another history out.
+//! * [`lineages`] keeps members with another lineage out.
 
 // This crate uses clocks, threads and sockets.
 #![allow(clippy::disallowed_methods)]
@@ -24,8 +24,8 @@ pub mod compactions;
 pub mod comparisons;
 mod disk_pace;
 mod gauges;
-pub mod histories;
 pub mod job_progress;
+pub mod lineages;
 pub mod loops;
 mod network_metrics;
 pub mod outgoing_transfers;

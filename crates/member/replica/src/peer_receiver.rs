@@ -15,14 +15,14 @@ use state_transfer::{Handled, Progress, Received, Refusal, encode_position};
 use store::Store;
 use types::MemberId;
 
-use crate::histories::{Contact, Histories};
+use crate::lineages::{Contact, Lineages};
 use crate::loops::raft::{Command, RaftLoop};
 use crate::shared_status::SharedStatus;
 
 /// Receives messages from other members.
 pub struct PeerReceiver {
     status: Arc<SharedStatus>,
-    histories: Arc<Histories>,
+    lineages: Arc<Lineages>,
     disk: Arc<dyn Disk>,
     /// The directory for databases that other members send.
     snapshot_dir: PathBuf,
@@ -39,7 +39,7 @@ pub struct PeerReceiver {
 impl PeerReceiver {
     pub fn new(
         status: Arc<SharedStatus>,
-        histories: Arc<Histories>,
+        lineages: Arc<Lineages>,
         disk: Arc<dyn Disk>,
         snapshot_dir: PathBuf,
         received: Arc<Received>,
@@ -47,7 +47,7 @@ impl PeerReceiver {
     ) -> Self {
         PeerReceiver {
             status,
-            histories,
+            lineages,
             disk,
             snapshot_dir,
             received,
@@ -74,7 +74,7 @@ impl PeerReceiver {
     }
 
     fn submit_message(&self, message: Message) -> Result<(), Refused> {
-        match self.histories.accepts_message(MemberId(message.from)) {
+        match self.lineages.accepts_message(MemberId(message.from)) {
             true => self.submit(Command::Message(Box::new(message))),
             false => Err(Refused),
         }
@@ -161,8 +161,8 @@ impl Incoming for PeerReceiver {
                 );
                 ChangesError::NeedsDatabase(reason)
             }
-            Refusal::OtherHistory(id) => {
-                self.histories.refuse(id);
+            Refusal::OtherLineage(id) => {
+                self.lineages.refuse(id);
                 ChangesError::Failed(refusal.to_string())
             }
             Refusal::Failed(reason) => {
@@ -186,17 +186,17 @@ impl Incoming for PeerReceiver {
         })
     }
 
-    fn history(&self) -> Option<HeaderValue> {
-        self.histories.header()
+    fn lineage(&self) -> Option<HeaderValue> {
+        self.lineages.header()
     }
 
-    fn admits(&self, id: MemberId, urls: Vec<String>, history: Option<&HeaderValue>) -> bool {
-        self.histories.admit(id, urls, history)
+    fn admits(&self, id: MemberId, urls: Vec<String>, lineage: Option<&HeaderValue>) -> bool {
+        self.lineages.admit(id, urls, lineage)
     }
 
-    fn other_cluster(&self, id: MemberId, urls: Vec<String>, history: Option<&HeaderValue>) {
-        self.histories
-            .record_other_cluster(Contact::new(id, urls, history));
+    fn other_cluster(&self, id: MemberId, urls: Vec<String>, lineage: Option<&HeaderValue>) {
+        self.lineages
+            .record_other_cluster(Contact::new(id, urls, lineage));
     }
 
     fn is_removed(&self, id: MemberId) -> bool {

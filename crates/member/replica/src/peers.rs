@@ -135,7 +135,7 @@ impl Peers {
         }
     }
 
-    /// Closes the connections to these members, so that their histories are compared again.
+    /// Closes the connections to these members, so that their lineages are compared again.
     pub fn reconnect(&self, ids: &[MemberId]) {
         let known = self.known.lock();
         for id in ids {

@@ -26,8 +26,8 @@ pub use propose::Witness;
 
 use crate::compactions::Compactions;
 use crate::comparisons::Comparisons;
-use crate::histories::Histories;
 use crate::job_progress::JobProgress;
+use crate::lineages::Lineages;
 use crate::loops::raft::{Command, RaftLoop};
 use crate::loops::watch::WatchHandle;
 use crate::outgoing_transfers::OutgoingTransfers;
@@ -64,7 +64,7 @@ pub struct Inner {
     /// For proposals and other commands to raft.
     pub raft: Arc<RaftLoop>,
     pub peers: Arc<Peers>,
-    pub histories: Arc<Histories>,
+    pub lineages: Arc<Lineages>,
     /// The members that the cluster reported, if this process has joined it.
     pub joined_members: Vec<Member>,
     pub watches: WatchHandle,

@@ -164,7 +164,7 @@ impl SharedStatus {
         self.is_halted.store(is_halted, Ordering::SeqCst);
     }
 
-    /// Whether this member refuses writes and linearizable reads because it has met another history.
+    /// Whether this member refuses writes and linearizable reads because it has met another lineage.
     pub fn is_halted(&self) -> bool {
         self.is_halted.load(Ordering::SeqCst)
     }

@@ -19,7 +19,7 @@ use types::MemberId;
 
 use crate::changes_sender;
 use crate::compactions::Compactions;
-use crate::histories::Histories;
+use crate::lineages::Lineages;
 use crate::outgoing_transfers::{Content, OutgoingTransfers};
 use crate::snapshot_stream::{Aborted, send_piece};
 
@@ -57,7 +57,7 @@ pub struct SnapshotSender {
     compactions: Arc<Compactions>,
     permits: Arc<Semaphore>,
     transfers: OutgoingTransfers,
-    histories: Arc<Histories>,
+    lineages: Arc<Lineages>,
 }
 
 impl SnapshotSender {
@@ -65,14 +65,14 @@ impl SnapshotSender {
         store: Arc<Store>,
         compactions: Arc<Compactions>,
         transfers: OutgoingTransfers,
-        histories: Arc<Histories>,
+        lineages: Arc<Lineages>,
     ) -> Self {
         SnapshotSender {
             store,
             compactions,
             permits: Arc::new(Semaphore::new(SENDING_MAX)),
             transfers,
-            histories,
+            lineages,
         }
     }
 
@@ -89,7 +89,7 @@ impl SnapshotSender {
             &self.compactions,
             transport,
             &self.transfers,
-            &self.histories,
+            &self.lineages,
             &message,
         )
         .await;

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use auth::Tokens;
-use cluster_policy::history::{Identity, Origin};
+use cluster_policy::lineage::{Identity, Origin};
 use cluster_policy::state_hash::StateHashes;
 use disk::{Disk, RealDisk, Unsynced};
 use initial_cluster::Bootstrap;
@@ -24,8 +24,8 @@ use crate::compactions::Compactions;
 use crate::comparisons::Comparisons;
 use crate::disk_pace::DiskMonitor;
 use crate::gauges::register_gauges;
-use crate::histories::{self, Histories};
 use crate::job_progress::JobProgress;
+use crate::lineages::{self, Lineages};
 use crate::loops::apply::{Applier, ApplyLoop, COMMITTED_MAX, Committed};
 use crate::loops::log::{LogLoop, LogWrite, WRITES_MAX};
 use crate::loops::maintenance::{MAINTENANCE_TASKS_MAX, MaintenanceLoop, MaintenanceTask, disk_usage};
@@ -47,7 +47,7 @@ use crate::shared_status::SharedStatus;
 use crate::snapshot_sender::SnapshotSender;
 use cluster_policy::id_check::{LocalData, Progress, UnconfirmedMember};
 use data_dir::{
-    DataDir, HistoryFiles, Installer, LoadStateError, LoadedState, StateOptions, Storage, StorageError,
+    DataDir, Installer, LineageFiles, LoadStateError, LoadedState, StateOptions, Storage, StorageError,
     count_keys, load_state,
 };
 use metrics::Metrics;
@@ -200,10 +200,10 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
     let keys = count_keys(&mvcc).map_err(LoadStateError::from)?;
     metrics.debugging_mvcc_keys_total.set(keys);
 
-    let files = HistoryFiles::new(disk.clone(), &dir);
-    let joined = bootstrap.as_ref().map(|it| it.history);
-    if let Some(history) = joined.and_then(Identity::history) {
-        files.save(&history).map_err(StorageError::History)?;
+    let files = LineageFiles::new(disk.clone(), &dir);
+    let joined = bootstrap.as_ref().map(|it| it.lineage);
+    if let Some(lineage) = joined.and_then(Identity::lineage) {
+        files.save(&lineage).map_err(StorageError::Lineage)?;
     }
     let facts = identity::Facts {
         id,
@@ -215,33 +215,33 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         recorded: files.founding(),
         joined,
     };
-    let (history, founding) = (facts.identity(), facts.founding());
+    let (lineage, founding) = (facts.identity(), facts.founding());
     if facts.stored.is_none() {
-        files.save_founding(founding).map_err(StorageError::History)?;
+        files.save_founding(founding).map_err(StorageError::Lineage)?;
     }
     let unconfirmed = facts.unconfirmed_data(&config).map(|data| UnconfirmedMember {
         progress: facts.progress(),
         ..unconfirmed_member(&config, id, cluster_id, data)
     });
-    let sources = histories::Sources {
+    let sources = lineages::Sources {
         files,
         status: status.clone(),
         mvcc: mvcc.clone(),
         lessor: lessor.clone(),
         metrics: metrics.clone(),
         founds_alone: founding.is_some_and(|it| it.founders == 1),
-        began_empty: history.is_founding() || restored.entries.is_empty() && commit.applied_index == 0,
-        restored_secs: match history {
+        began_empty: lineage.is_founding() || restored.entries.is_empty() && commit.applied_index == 0,
+        restored_secs: match lineage {
             Identity::Founding(Origin::Backup { .. }) => written_secs(&dir, &restored.snapshot),
             _ => None,
         },
     };
-    let histories = Arc::new(Histories::new(history, sources));
+    let lineages = Arc::new(Lineages::new(lineage, sources));
 
     let snap_dir = dir.snapshots();
     let receiver = Arc::new(PeerReceiver::new(
         status.clone(),
-        histories.clone(),
+        lineages.clone(),
         disk.clone(),
         snap_dir.clone(),
         received.clone(),
@@ -258,7 +258,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         store.clone(),
         compactions.clone(),
         transfers.clone(),
-        histories.clone(),
+        lineages.clone(),
     );
     let peers = Arc::new(Peers::new(
         id,
@@ -312,7 +312,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         watches: watches.clone(),
         raft: raft.clone(),
         peers: peers.clone(),
-        histories: histories.clone(),
+        lineages: lineages.clone(),
         maintenance: maintenance.clone(),
         compactions: compactions.clone(),
         installer: Installer {
@@ -396,7 +396,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         pending,
         raft,
         peers,
-        histories,
+        lineages,
         joined_members: bootstrap
             .filter(|it| !it.is_new_cluster)
             .map_or_else(Vec::new, |it| it.members),

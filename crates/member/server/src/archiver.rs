@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use archive::{Archive, Archived, Bucket, Error, History, Member, Now, Summary, Upkeep, Uploader};
 use bucket::Location;
-use cluster_policy::history::Origin;
+use cluster_policy::lineage::Origin;
 use parking_lot::{Condvar, Mutex};
 use proto::etcdserverpb::AlarmType;
 use proto::keelson::v1::ArchiveCheck;
@@ -270,7 +270,7 @@ impl Archiver {
             ));
         }
         let (history, pacer, calls) = (
-            node.histories.identity().history(),
+            node.lineages.identity().lineage(),
             Pacer::new(&node.status),
             std::cell::Cell::new(0u8),
         );

@@ -34,7 +34,7 @@ use cluster::member_client::MemberClient;
 use cluster::refetch::{self, FetchStore};
 use cluster::waiting::{CATCHING_UP, OPENING, Waiting};
 use cluster::{
-    comparison, corruption, damage, full_disk, history, learners, nospace, repair, replacement, versions,
+    comparison, corruption, damage, full_disk, learners, lineage, nospace, repair, replacement, versions,
 };
 use cluster_policy::id_check::{LocalData, Reason, Refusal};
 use data_dir::{Storage, StorageError};
@@ -353,7 +353,7 @@ async fn run_member(
         tracing::info!("ready to serve client requests");
         serve_clients();
         ready.take().into_iter().for_each(|ready| ready());
-        history::learn_identity(node).await;
+        lineage::learn_identity(node).await;
         std::future::pending::<()>().await
     };
     let refused = async {
@@ -374,7 +374,7 @@ async fn run_member(
             refusal = Some(refused);
             None
         }
-        urls = history::wait_to_yield(node) => {
+        urls = lineage::wait_to_yield(node) => {
             yielded_to = Some(urls);
             None
         }
@@ -407,9 +407,9 @@ async fn run_member(
         return end_refused(&config, refusal, &check.urls, node);
     }
     if let Some(urls) = yielded_to {
-        let own = node.histories.summary();
+        let own = node.lineages.summary();
         if !own.is_written {
-            empty_data_dir::give_up(&config, own.identity.history())?;
+            empty_data_dir::give_up(&config, own.identity.lineage())?;
         }
         return Ok(End::Restart(Restart::Yielded(urls)));
     }
@@ -439,7 +439,7 @@ fn spawn_periodic_tasks(runtime: &Handle, node: &Node, client: &MemberClient) {
     spawn(nospace::clear_when_all_have_room(replica.clone(), client.clone()));
     spawn(repair::run(replica.clone(), client.clone()));
     spawn(learners::promote_when_ready(replica.clone(), client.clone()));
-    spawn(history::check_other_clusters(replica.clone()));
+    spawn(lineage::check_other_clusters(replica.clone()));
     spawn(damage::monitor(replica.clone()));
     spawn(insight::collect(node.clone()));
     if node.archiver.is_some() {
@@ -488,7 +488,7 @@ fn end_refused(
     };
     // It may have held an election with other founders that have lost their data.
     match node.status.raft().term > data_dir::BOOTSTRAP_TERM {
-        true => empty_data_dir::give_up(config, node.histories.identity().history())?,
+        true => empty_data_dir::give_up(config, node.lineages.identity().lineage())?,
         false => empty_data_dir::discard_unused(config)?,
     }
     Ok(End::Restart(restart))

@@ -16,8 +16,8 @@ pub(crate) const RAFT_TO: &str = "x-raft-to";
 pub const SERVER_FROM: &str = "x-server-from";
 const MIN_CLUSTER_VERSION: &str = "x-min-cluster-version";
 const PEER_URLS: &str = "x-peerurls";
-/// Describes the history of the sender. Members in Go ignore it.
-pub const HISTORY_HEADER: &str = "x-keelson-history";
+/// Describes the lineage of the sender. Members in Go ignore it.
+pub const LINEAGE_HEADER: &str = "x-keelson-history";
 
 /// The oldest version that can be in a cluster with this one.
 const OLDEST: Version = Version(3, 0);
@@ -27,8 +27,8 @@ const UNVERSIONED: Version = Version(2, 0);
 
 pub(crate) const INCOMPATIBLE_VERSION: &str = "incompatible version";
 pub(crate) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
-/// The text of status 412 for a member with another history.
-pub const HISTORY_MISMATCH: &str = "this member has another history";
+/// The text of status 412 for a member with another lineage.
+pub const LINEAGE_MISMATCH: &str = "this member has another history";
 
 /// The limit for the URLs that are taken from a request.
 const SENDER_URLS_MAX: usize = 16;

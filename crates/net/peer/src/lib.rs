@@ -29,7 +29,7 @@
 //! A member may be unknown to this one because it has just joined the cluster. Its stream requests are
 //! refused, but from then on messages for it are posted to the URLs that its requests contain.
 //!
-//! Members of Keelson also compare their histories in each request and response: see [`Incoming::admits`].
+//! Members of Keelson also compare their lineages in each request and response: see [`Incoming::admits`].
 //!
 //! A refused connection means that the peer's host is up, but no process listens there. If that happens after
 //! all of a peer's streams have ended, [`Incoming::peer_lost`] is called. Silence never causes this.
@@ -66,7 +66,7 @@ use types::{ClusterId, MemberId};
 
 pub use changes::{ChangesError, ChangesReceived, ChangesSender};
 pub use client::{CallError, Client, Connector, Socket};
-pub use handshake::{HISTORY_HEADER, HISTORY_MISMATCH, SERVER_FROM, sender};
+pub use handshake::{LINEAGE_HEADER, LINEAGE_MISMATCH, SERVER_FROM, sender};
 pub use outbox::{QUEUE_BYTES, QUEUE_MESSAGES, URGENT_MESSAGES};
 pub use proposal::Proposer;
 pub use serve::ResponseBody;
@@ -130,18 +130,18 @@ pub trait Incoming: Send + Sync + 'static {
             "only databases are supported".to_owned(),
         ))
     }
-    /// The value of [`HISTORY_HEADER`] for this member's requests and responses.
-    fn history(&self) -> Option<HeaderValue> {
+    /// The value of [`LINEAGE_HEADER`] for this member's requests and responses.
+    fn lineage(&self) -> Option<HeaderValue> {
         None
     }
-    /// Whether this member may exchange messages with one that has sent a request or a response. `history` is its
-    /// [`HISTORY_HEADER`].
-    fn admits(&self, _id: MemberId, _urls: Vec<String>, _history: Option<&HeaderValue>) -> bool {
+    /// Whether this member may exchange messages with one that has sent a request or a response. `lineage` is its
+    /// [`LINEAGE_HEADER`].
+    fn admits(&self, _id: MemberId, _urls: Vec<String>, _lineage: Option<&HeaderValue>) -> bool {
         true
     }
     /// A request was refused because its sender has another cluster ID. The arguments are those of
     /// [`admits`](Self::admits).
-    fn other_cluster(&self, _id: MemberId, _urls: Vec<String>, _history: Option<&HeaderValue>) {}
+    fn other_cluster(&self, _id: MemberId, _urls: Vec<String>, _lineage: Option<&HeaderValue>) {}
     /// Whether that member was removed from the cluster.
     fn is_removed(&self, id: MemberId) -> bool;
     /// A message to that member was lost.

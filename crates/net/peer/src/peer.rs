@@ -17,7 +17,7 @@ use types::MemberId;
 
 use crate::client::{CallError, Client};
 use crate::codec::Codec;
-use crate::handshake::{self, CLUSTER_ID, HISTORY_HEADER};
+use crate::handshake::{self, CLUSTER_ID, LINEAGE_HEADER};
 use crate::outbox::{Outbox, Pushed, is_urgent};
 use crate::{Config, Incoming, PeerMetrics};
 
@@ -50,13 +50,13 @@ impl Shared {
     /// The headers for a request that is sent now.
     pub fn headers(&self) -> HeaderMap {
         let mut headers = self.request_headers.clone();
-        self.add_history(&mut headers);
+        self.add_lineage(&mut headers);
         headers
     }
 
-    pub fn add_history(&self, headers: &mut HeaderMap) {
-        if let Some(history) = self.incoming.history() {
-            headers.insert(HISTORY_HEADER, history);
+    pub fn add_lineage(&self, headers: &mut HeaderMap) {
+        if let Some(lineage) = self.incoming.lineage() {
+            headers.insert(LINEAGE_HEADER, lineage);
         }
     }
 

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::STREAM_TIMEOUT;
 use crate::client::{CallError, full_body};
 use crate::codec::{Codec, Decoder};
-use crate::handshake::{HISTORY_HEADER, RAFT_TO};
+use crate::handshake::{LINEAGE_HEADER, RAFT_TO};
 use crate::peer::Peer;
 use crate::serve::{self, Rejection};
 
@@ -119,8 +119,8 @@ async fn open_stream(peer: &Arc<Peer>, codec: Codec, url: &str) -> Result<Incomi
         .map_err(|_| CallError::TimedOut)??;
     let (head, body) = response.into_parts();
     // Only a member of the same cluster sends the header.
-    if let history @ Some(_) = head.headers.get(HISTORY_HEADER)
-        && !shared.incoming.admits(peer.id, peer.urls(), history)
+    if let lineage @ Some(_) = head.headers.get(LINEAGE_HEADER)
+        && !shared.incoming.admits(peer.id, peer.urls(), lineage)
     {
         return Err(ConnectError::Other("the peer has another history".to_owned()));
     }

@@ -21,7 +21,7 @@ use types::MemberId;
 use crate::changes::{CHANGES_PATH, ChangesError};
 use crate::codec::{Codec, MAX_MESSAGE_BYTES, ReceiveBuffer};
 use crate::handshake::{
-    self, CLUSTER_ID, CLUSTER_MISMATCH, HISTORY_HEADER, HISTORY_MISMATCH, RAFT_TO, SERVER_VERSION,
+    self, CLUSTER_ID, CLUSTER_MISMATCH, LINEAGE_HEADER, LINEAGE_MISMATCH, RAFT_TO, SERVER_VERSION,
 };
 use crate::outbox::Stream;
 use crate::peer::Shared;
@@ -174,16 +174,16 @@ impl Transport {
         let logged = &self.shared.logged_refusals;
         let checked = handshake::check(&self.shared.config, &head.headers, logged);
         if let (Err(CLUSTER_MISMATCH), Some(id)) = (checked, handshake::sender(&head.headers)) {
-            let (urls, history) = (
+            let (urls, lineage) = (
                 handshake::sender_urls(&head.headers),
-                head.headers.get(HISTORY_HEADER),
+                head.headers.get(LINEAGE_HEADER),
             );
-            self.shared.incoming.other_cluster(id, urls, history);
+            self.shared.incoming.other_cluster(id, urls, lineage);
         }
         let mut response = match checked {
             Err(reason) => error_response(StatusCode::PRECONDITION_FAILED, reason),
             Ok(()) if !self.admits_sender(&head) => {
-                error_response(StatusCode::PRECONDITION_FAILED, HISTORY_MISMATCH)
+                error_response(StatusCode::PRECONDITION_FAILED, LINEAGE_MISMATCH)
             }
             Ok(()) => match path {
                 "/raft" => self.handle_message(&head, body).await,
@@ -194,7 +194,7 @@ impl Transport {
         };
         self.add_identity_headers(&mut response);
         if checked.is_ok() {
-            self.shared.add_history(response.headers_mut());
+            self.shared.add_lineage(response.headers_mut());
         }
         response
     }
@@ -204,7 +204,7 @@ impl Transport {
             let urls = handshake::sender_urls(&head.headers);
             self.shared
                 .incoming
-                .admits(id, urls, head.headers.get(HISTORY_HEADER))
+                .admits(id, urls, head.headers.get(LINEAGE_HEADER))
         })
     }
 

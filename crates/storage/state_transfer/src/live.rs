@@ -35,7 +35,7 @@ impl LiveList {
     }
 }
 
-/// A checksum of revisions, kinds and lengths. It detects that two members have different histories.
+/// A checksum of revisions, kinds and lengths. It detects that two members have different lineages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Checksum(pub u64);
 

@@ -28,9 +28,9 @@ pub enum Refusal {
     /// The state can't be completed from changes, so the member needs a whole database.
     #[error("{0}")]
     NeedsDatabase(String),
-    /// This member's changes differ from those of the sender, which may have another history. They must be kept.
+    /// This member's changes differ from those of the sender, which may have another lineage. They must be kept.
     #[error("this member's data differs from that of member {0}")]
-    OtherHistory(MemberId),
+    OtherLineage(MemberId),
     /// The sender may try again.
     #[error("{0}")]
     Failed(String),
@@ -179,7 +179,7 @@ impl Received {
                 if let Err(error) = self.check_state(store, &end) {
                     self.discard().map_err(failed)?;
                     return Err(match error {
-                        CheckError::Different => Refusal::OtherHistory(MemberId(end.message.from)),
+                        CheckError::Different => Refusal::OtherLineage(MemberId(end.message.from)),
                         error => Refusal::NeedsDatabase(error.to_string()),
                     });
                 }
@@ -236,7 +236,7 @@ impl Received {
         }
     }
 
-    /// Removes everything, because the history of the cluster may be another one from now on.
+    /// Removes everything, because the lineage of the cluster may be another one from now on.
     pub fn remove_all(&self) -> io::Result<()> {
         disk::remove_dir_if_exists(&*self.disk, &self.dir).map_err(error_at(&self.dir))
     }

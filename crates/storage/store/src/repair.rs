@@ -51,7 +51,7 @@ pub struct Repair {
 pub struct Copies {
     pub kvs: BTreeMap<Revision, Bytes>,
     /// Whether that member is known to have the same history.
-    pub is_same_history: bool,
+    pub is_same_lineage: bool,
 }
 
 /// A change that cannot be read.
@@ -245,7 +245,7 @@ fn is_proven(location: &RecordLocation, kv: &Bytes, compressor: Option<&mut Comp
 
 /// The copy that members of the same history offer, unless they differ.
 fn agreed_copy(offered: &[Copies], rev: Revision) -> Option<&Bytes> {
-    let trusted = offered.iter().filter(|copies| copies.is_same_history);
+    let trusted = offered.iter().filter(|copies| copies.is_same_lineage);
     let mut kvs = trusted.filter_map(|copies| copies.kvs.get(&rev));
     kvs.next().filter(|first| kvs.all(|kv| kv == *first))
 }

@@ -23,7 +23,7 @@ use testkit::tools::Tools;
 use testkit::{eventually, http};
 use tonic::{Code, Status};
 
-use crate::histories::wait_for_health;
+use crate::lineages::wait_for_health;
 
 const VICTIMS: [&str; 2] = ["victim/0", "victim/1"];
 

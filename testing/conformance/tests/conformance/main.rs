@@ -21,8 +21,8 @@ mod discovery;
 mod etcdctl;
 mod etcdutl;
 mod full_disk;
-mod histories;
 mod jwt;
+mod lineages;
 mod locks;
 mod lost_data;
 mod metrics;
@@ -59,7 +59,7 @@ fn main() -> ExitCode {
         ("etcdctl", etcdctl::trials()),
         ("etcdutl", etcdutl::trials()),
         ("full_disk", full_disk::trials()),
-        ("histories", histories::trials()),
+        ("lineages", lineages::trials()),
         ("json_gateway", script::trials::of_directory("gateway")),
         ("jwt", jwt::trials()),
         ("locks", locks::trials()),

@@ -14,7 +14,7 @@ use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
-use crate::histories::wait_for_health;
+use crate::lineages::wait_for_health;
 use crate::lost_data::{LAST, Members, binaries};
 
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";

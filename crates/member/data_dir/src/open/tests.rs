@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 use std::io::IoSlice;
 use std::time::UNIX_EPOCH;
 
-use cluster_policy::history::{History, Origin};
+use cluster_policy::lineage::{Lineage, Origin};
 use disk::SimDisk;
 use disk::sim::{Keep, crash_everywhere};
 use initial_cluster::parse_initial_cluster;
@@ -599,12 +599,12 @@ fn discarding_a_new_member_leaves_data_that_has_appeared() {
 }
 
 #[test]
-fn giving_up_an_empty_history_survives_power_loss_at_every_step() {
+fn giving_up_an_empty_lineage_survives_power_loss_at_every_step() {
     let (start, _) = used("", 3, 0);
     let own = identify(&start, 1);
-    let give_up = |disk: &SimDisk, history| {
+    let give_up = |disk: &SimDisk, lineage| {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        removal::give_up(&disk, &dir(), history, UNIX_EPOCH)
+        removal::give_up(&disk, &dir(), lineage, UNIX_EPOCH)
     };
     for other in [&start, &used("real", 3, 3).0] {
         assert!(matches!(give_up(other, None), Err(StorageError::DataAppeared(_))));
@@ -619,9 +619,9 @@ fn giving_up_an_empty_history_survives_power_loss_at_every_step() {
             let storage = open(Arc::new(disk)).unwrap();
             let is_new = founder_count(&storage.restored).is_some();
             assert!(is_new || !done);
-            let history = HistoryFiles::new(storage.disk, &dir()).of_store();
+            let lineage = LineageFiles::new(storage.disk, &dir()).of_store();
             assert_eq!(
-                history,
+                lineage,
                 own.filter(|_| !is_new),
                 "the identity stays with the log"
             );
@@ -629,17 +629,17 @@ fn giving_up_an_empty_history_survives_power_loss_at_every_step() {
     );
 }
 
-/// Gives the directory the identity of a history.
-fn identify(disk: &SimDisk, id: u64) -> Option<History> {
-    let history = History {
+/// Gives the directory the identity of a lineage.
+fn identify(disk: &SimDisk, id: u64) -> Option<Lineage> {
+    let lineage = Lineage {
         id,
         founded_secs: 0,
         origin: Origin::Nothing,
     };
-    HistoryFiles::new(Arc::new(disk.clone()), &dir())
-        .save(&history)
+    LineageFiles::new(Arc::new(disk.clone()), &dir())
+        .save(&lineage)
         .unwrap();
-    Some(history)
+    Some(lineage)
 }
 
 fn discard(disk: Arc<dyn Disk>) -> Result<(), StorageError> {

@@ -2,7 +2,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use cluster_policy::history::Origin;
+use cluster_policy::lineage::Origin;
 use disk::SimDisk;
 use disk::sim::{Keep, crash_everywhere};
 use initial_cluster::{Bootstrap, parse_initial_cluster};
@@ -14,7 +14,7 @@ use types::LeaseId;
 use super::*;
 use crate::{DamagedLog, Storage};
 
-const HISTORY: History = History {
+const LINEAGE: Lineage = Lineage {
     id: 7,
     founded_secs: 0,
     origin: Origin::Nothing,
@@ -82,7 +82,7 @@ fn member() -> SimDisk {
     };
     storage.store.append(head.seal(10, 3, Some(conf_state)));
     storage.store.close().unwrap();
-    HistoryFiles::new(shared, &dir()).save(&HISTORY).unwrap();
+    LineageFiles::new(shared, &dir()).save(&LINEAGE).unwrap();
     disk.sync_all();
     disk.after_crash(Keep::None)
 }
@@ -161,8 +161,8 @@ fn refetch_replaces_a_store_with_any_damaged_file_and_keeps_the_log() {
                 (state.1, vote)
             );
             assert_eq!(
-                HistoryFiles::new(Arc::new(disk.clone()), &dir()).of_store(),
-                Some(HISTORY)
+                LineageFiles::new(Arc::new(disk.clone()), &dir()).of_store(),
+                Some(LINEAGE)
             );
             let [aside] = &removal::list_set_aside(&disk, &dir())[..] else {
                 panic!("one store is moved aside");

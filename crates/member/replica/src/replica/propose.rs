@@ -247,7 +247,7 @@ impl Replica {
         began: Instant,
     ) -> Result<PendingProposal<'_>, ErrorKind> {
         if self.status.is_halted() {
-            return Err(ErrorKind::TwoHistories);
+            return Err(ErrorKind::TwoLineages);
         }
         if self.status.raft().contradicted {
             // The other members would apply the entry, but this member would never learn the result.

@@ -17,7 +17,7 @@ impl Replica {
     /// Waits until a read on this member sees every write that was acknowledged before the call.
     pub async fn read_barrier(&self) -> Result<(), ErrorKind> {
         if self.status.is_halted() {
-            return Err(ErrorKind::TwoHistories);
+            return Err(ErrorKind::TwoLineages);
         }
         if self.status.has_every_acknowledged_write() {
             return Ok(());

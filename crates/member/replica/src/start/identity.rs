@@ -1,6 +1,6 @@
 //! Derives from a member's data the identity with which it starts, and whether others have to confirm its ID.
 
-use cluster_policy::history::{self, Founding, History, Identity, Origin};
+use cluster_policy::lineage::{self, Founding, Identity, Lineage, Origin};
 use consensus::Restored;
 use data_dir::founder_count;
 use initial_cluster::has_peer_urls;
@@ -17,7 +17,7 @@ pub struct Facts<'a> {
     pub revision: i64,
     pub keys: i64,
     /// The identity in the store's file.
-    pub stored: Option<History>,
+    pub stored: Option<Lineage>,
     /// The record of an earlier process that was founding.
     pub recorded: Option<Founding>,
     /// The identity of the members that this one has joined, if it had no data.
@@ -27,13 +27,13 @@ pub struct Facts<'a> {
 impl Facts<'_> {
     pub fn identity(&self) -> Identity {
         match (self.stored, self.founding()) {
-            (Some(history), _) => Identity::Known(history),
+            (Some(lineage), _) => Identity::Known(lineage),
             (None, Some(founding)) => Identity::Founding(founding.origin),
             (None, None) => Identity::Unknown,
         }
     }
 
-    /// `None` if the history has an identity, or may have one that this member has missed.
+    /// `None` if the lineage has an identity, or may have one that this member has missed.
     pub fn founding(&self) -> Option<Founding> {
         let (origin, founders) = match (self.stored, founder_count(self.restored), self.joined) {
             (Some(_), ..) => return None,
@@ -57,7 +57,7 @@ impl Facts<'_> {
     }
 
     /// Whether the record still holds. A later snapshot may stand for the entry with the identity. Writes or the member's
-    /// own publication show that Go members or an older release have served this history.
+    /// own publication show that Go members or an older release have served this lineage.
     fn is_unfinished(&self, founding: &Founding) -> bool {
         let (snapshot_index, revision) = match founding.origin {
             Origin::Backup { revision, .. } => (founding.founders, revision),
@@ -96,7 +96,7 @@ impl Facts<'_> {
             return Progress::None;
         }
         let mut entries = self.restored.entries.iter();
-        let proposed = entries.find_map(|entry| history::of_entry(entry.data.clone()?));
-        proposed.map_or(Progress::MayHaveVoted, |history| Progress::Proposed(history.id))
+        let proposed = entries.find_map(|entry| lineage::of_entry(entry.data.clone()?));
+        proposed.map_or(Progress::MayHaveVoted, |lineage| Progress::Proposed(lineage.id))
     }
 }

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `/members` | GET | the members, for a member that joins |
 //! | `/downgrade/enabled` | GET | whether a downgrade is enabled, so that a member of an older version may join |
-//! | `/members/hashkv` | GET, with a body | the hash of the key-value history at a revision |
+//! | `/members/hashkv` | GET, with a body | the hash of the key-value lineage at a revision |
 //! | `/keelson/oldest` | GET | the oldest cluster version that this member supports |
 //! | `/keelson/contacts` | GET | the members whose votes and acknowledgements this member has received, and the connected ones |
 //! | `/keelson/storesize` | GET | the size of this member's store, its quota, and whether its disk is full |
@@ -41,7 +41,7 @@ use cluster::donor::{self, RECORDS_PATH, STATE_PATH};
 use cluster::full_disk::STORE_SIZE_PATH;
 use cluster::id_check::{self, CONTACTS_PATH};
 use cluster::leader_requests;
-use cluster::member_client::is_from_other_history;
+use cluster::member_client::is_from_other_lineage;
 use cluster::nospace;
 use cluster::versions::{self, DOWNGRADE_ENABLED, OLDEST_PATH};
 
@@ -54,8 +54,8 @@ pub struct PeerEndpoints(pub Node);
 
 impl PeerEndpoints {
     pub(crate) async fn respond(&self, request: Request<NetworkBody>) -> HttpResponse {
-        if is_from_other_history(&self.0, request.headers()) {
-            return text(StatusCode::PRECONDITION_FAILED, peer::HISTORY_MISMATCH);
+        if is_from_other_lineage(&self.0, request.headers()) {
+            return text(StatusCode::PRECONDITION_FAILED, peer::LINEAGE_MISMATCH);
         }
         let (request, body) = request.into_parts();
         let body = read_body(body, self.0.config.peer_read_timeout);

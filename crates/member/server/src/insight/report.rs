@@ -167,7 +167,7 @@ impl MemberReport {
     }
 
     pub fn of(node: &Node) -> Self {
-        let two_histories = cluster::history::notice(node);
+        let two_histories = cluster::lineage::notice(node);
         let samples = node.insight.samples.lock();
         let raft = node.status.raft();
         let now = SystemTime::now().duration_since(UNIX_EPOCH);

@@ -275,7 +275,7 @@ fn send_backup(
         sent = send_piece(&node.store, pieces, Ok(piece));
         sent.is_ok()
     };
-    let history = node.histories.identity().history().map(|history| history.id);
+    let history = node.lineages.identity().lineage().map(|history| history.id);
     snapshot_db::backup(snapshot, finished, history, send)
         .map_err(|error| Status::unknown(error.to_string()))?;
     match sent {

@@ -262,7 +262,7 @@ fn member_whose_changes_differ_keeps_them_without_a_comparison_of_contents() {
     leader.apply_until(150);
     send_parts(&leader, &follower, usize::MAX);
     let refused = send_end(&leader, &follower);
-    assert!(matches!(refused, Err(Refusal::OtherHistory(_))));
+    assert!(matches!(refused, Err(Refusal::OtherLineage(_))));
 }
 
 #[test]
@@ -278,7 +278,7 @@ fn member_with_another_history_keeps_its_data() {
         send_parts(&leader, &follower, usize::MAX);
         let end = leader.source().end_with_contents(leader.snapshot_message());
         match (number, follower.handle(end.unwrap())) {
-            (0, Ok(_)) | (1.., Err(Refusal::OtherHistory(_))) => {}
+            (0, Ok(_)) | (1.., Err(Refusal::OtherLineage(_))) => {}
             other => panic!("{other:?}"),
         }
     }

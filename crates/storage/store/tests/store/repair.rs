@@ -72,10 +72,10 @@ fn read(store: &Store, rev: Revision) -> Result<Bytes, ReadError> {
 }
 
 /// The copies that a donor with these changes returns.
-fn copies<'a>(changes: impl IntoIterator<Item = &'a Change>, is_same_history: bool) -> Copies {
+fn copies<'a>(changes: impl IntoIterator<Item = &'a Change>, is_same_lineage: bool) -> Copies {
     Copies {
         kvs: changes.into_iter().map(|it| (it.rev, it.kv.clone())).collect(),
-        is_same_history,
+        is_same_lineage,
     }
 }
 
@@ -89,10 +89,10 @@ fn verify(fixture: &Fixture) {
 }
 
 /// Begins the repair, and offers the changes that a member has after its compaction.
-fn restore(fixture: &Fixture, path: &Path, is_same_history: bool) -> Repair {
+fn restore(fixture: &Fixture, path: &Path, is_same_lineage: bool) -> Repair {
     let mut repair = fixture.store.begin_repair(path).unwrap();
     let retained = fixture.model.retained(&fixture.commit());
-    repair.restore(&fixture.mvcc, &[copies(retained, is_same_history)]);
+    repair.restore(&fixture.mvcc, &[copies(retained, is_same_lineage)]);
     repair
 }
 
@@ -164,7 +164,7 @@ fn repair_accepts_only_verified_copies() {
         }
     };
     let other_value = changed(|kv| kv.value = b"<9876543210 abcdefghijklmnopqrstuvwxyz>");
-    let offer = |change: &Change, is_same_history| copies([change], is_same_history);
+    let offer = |change: &Change, is_same_lineage| copies([change], is_same_lineage);
     for (is_wiped, offered, is_accepted) in [
         (false, vec![], false),
         (false, vec![offer(&other_value, false)], false),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use auth::{TokenEffect, Tokens};
 use bytes::Bytes;
 use cluster_policy::state_hash::StateHashes;
-use cluster_policy::{comparison, history};
+use cluster_policy::{comparison, lineage};
 use data_dir::{Installer, LoadedState, count_keys};
 use lease::Lessor;
 use metrics::{Histogram, Metrics};
@@ -22,7 +22,7 @@ use types::{ClusterId, Index, MemberId};
 use super::{CANNOT_APPLY, Committed};
 use crate::compactions::Compactions;
 use crate::comparisons::{Comparisons, Requested};
-use crate::histories::Histories;
+use crate::lineages::Lineages;
 use crate::loops::Failure;
 use crate::loops::maintenance::MaintenanceTask;
 use crate::loops::raft::{Command, RaftLoop};
@@ -62,7 +62,7 @@ pub struct Applier {
     pub watches: WatchHandle,
     pub raft: Arc<RaftLoop>,
     pub peers: Arc<Peers>,
-    pub histories: Arc<Histories>,
+    pub lineages: Arc<Lineages>,
     pub maintenance: Arc<Queue<MaintenanceTask>>,
     pub compactions: Arc<Compactions>,
     pub installer: Installer,
@@ -126,7 +126,7 @@ impl Applier {
         self.metrics.server_snapshot_apply_in_progress_total.set(1);
         failpoint::hit("raftBeforeApplySnap");
         failpoint::hit("applyBeforeOpenSnapshot");
-        self.peers.reconnect(&self.histories.skip_entries());
+        self.peers.reconnect(&self.lineages.skip_entries());
         let LoadedState {
             machine,
             lessor,
@@ -289,8 +289,8 @@ impl Applier {
             // Some permissions depend on the cluster version.
             Effect::ClusterVersion => self.publish_auth(),
             Effect::Published(_) => {
-                if let Some(history) = entry.data.clone().and_then(history::of_entry) {
-                    self.peers.reconnect(&self.histories.apply_entry(history));
+                if let Some(lineage) = entry.data.clone().and_then(lineage::of_entry) {
+                    self.peers.reconnect(&self.lineages.apply_entry(lineage));
                 }
             }
             _ => {}

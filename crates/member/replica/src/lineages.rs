@@ -1,12 +1,12 @@
-//! The history of this member, and those of the members that it is in contact with.
-//! [`cluster_policy::history`] has the rules.
+//! The lineage of this member, and those of the members that it is in contact with.
+//! [`cluster_policy::lineage`] has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_policy::history::{History, Identity, Origin, Reaction, Summary};
-use data_dir::HistoryFiles;
+use cluster_policy::lineage::{Identity, Lineage, Origin, Reaction, Summary};
+use data_dir::LineageFiles;
 use http::HeaderValue;
 use lease::Lessor;
 use metrics::Metrics;
@@ -24,7 +24,7 @@ const MEETING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit for remembered contacts. Beyond it, the one that was silent longest is forgotten.
 const CONTACTS_MAX: usize = 64;
 
-pub struct Histories {
+pub struct Lineages {
     sources: Sources,
     state: Mutex<State>,
     met: Notify,
@@ -32,9 +32,9 @@ pub struct Histories {
     called_by_other_cluster: Notify,
 }
 
-/// The parts of a member that describe its history.
+/// The parts of a member that describe its lineage.
 pub struct Sources {
-    pub files: HistoryFiles,
+    pub files: LineageFiles,
     pub status: Arc<SharedStatus>,
     pub mvcc: Arc<Mvcc>,
     pub lessor: Arc<Mutex<Lessor>>,
@@ -49,7 +49,7 @@ pub struct Sources {
 
 struct State {
     identity: Identity,
-    /// The number of applied entries with a history, and of snapshots, which may stand for such entries.
+    /// The number of applied entries with a lineage, and of snapshots, which may stand for such entries.
     entries: u64,
     /// See [`Identity::after_entry`].
     has_asked: bool,
@@ -75,7 +75,7 @@ pub struct Contact {
 }
 
 impl Contact {
-    /// `header` is the value of [`peer::HISTORY_HEADER`].
+    /// `header` is the value of [`peer::LINEAGE_HEADER`].
     pub fn new(id: MemberId, urls: Vec<String>, header: Option<&HeaderValue>) -> Self {
         Contact {
             id,
@@ -87,7 +87,7 @@ impl Contact {
     }
 }
 
-/// A contact with a member that has another history.
+/// A contact with a member that has another lineage.
 #[derive(Clone, Debug)]
 pub struct Meeting {
     pub own: Summary,
@@ -95,7 +95,7 @@ pub struct Meeting {
     pub reaction: Reaction,
 }
 
-impl Histories {
+impl Lineages {
     pub fn new(identity: Identity, sources: Sources) -> Self {
         let state = State {
             identity,
@@ -106,7 +106,7 @@ impl Histories {
             confirmers: Confirmers::default(),
             other_cluster: None,
         };
-        Histories {
+        Lineages {
             sources,
             state: Mutex::new(state),
             met: Notify::new(),
@@ -157,28 +157,28 @@ impl Histories {
         }
     }
 
-    /// The value of [`peer::HISTORY_HEADER`].
+    /// The value of [`peer::LINEAGE_HEADER`].
     pub fn header(&self) -> Option<HeaderValue> {
         HeaderValue::try_from(serde_json::to_string(&self.summary()).ok()?).ok()
     }
 
-    /// Whether this value of [`peer::HISTORY_HEADER`] comes from another history.
+    /// Whether this value of [`peer::LINEAGE_HEADER`] comes from another lineage.
     pub fn is_other(&self, header: Option<&HeaderValue>) -> bool {
         parse(header).is_some_and(|other| other.identity.differs_from(self.identity()))
     }
 
-    /// Whether this value of [`peer::HISTORY_HEADER`] shows the same identity as this member has.
+    /// Whether this value of [`peer::LINEAGE_HEADER`] shows the same identity as this member has.
     pub fn is_same(&self, header: Option<&HeaderValue>) -> bool {
-        let own = self.identity().history();
-        let other = parse(header).and_then(|other| other.identity.history());
+        let own = self.identity().lineage();
+        let other = parse(header).and_then(|other| other.identity.lineage());
         own.zip(other).is_some_and(|(own, other)| own.id == other.id)
     }
 
-    /// Handles a log entry with a history. Like [`adopt`](Self::adopt), if the entry counts.
-    pub fn apply_entry(&self, history: History) -> Vec<MemberId> {
+    /// Handles a log entry with a lineage. Like [`adopt`](Self::adopt), if the entry counts.
+    pub fn apply_entry(&self, lineage: Lineage) -> Vec<MemberId> {
         let others = self.update(|state| {
             state.entries += 1;
-            self.complete_from_leader(state.identity.after_entry(history, state.has_asked), state)
+            self.complete_from_leader(state.identity.after_entry(lineage, state.has_asked), state)
         });
         self.entry_applied.notify_one();
         others
@@ -193,21 +193,21 @@ impl Histories {
     }
 
     /// Replaces an unknown identity by the leader's, if this member began without data. Otherwise it would have the
-    /// leader's data without an identity until it can ask the others, and could pass them to another history.
+    /// leader's data without an identity until it can ask the others, and could pass them to another lineage.
     fn complete_from_leader(&self, identity: Identity, state: &State) -> Identity {
         let leader = self.sources.status.raft().leader;
-        match leader.and_then(|id| state.contacts.get(&id)?.summary?.identity.history()) {
-            Some(history) if identity == Identity::Unknown && self.sources.began_empty => {
-                Identity::Known(history)
+        match leader.and_then(|id| state.contacts.get(&id)?.summary?.identity.lineage()) {
+            Some(lineage) if identity == Identity::Unknown && self.sources.began_empty => {
+                Identity::Known(lineage)
             }
             _ => identity,
         }
     }
 
-    /// Takes the identity that the other members have, and waits until it is stored. Returns the members whose history
+    /// Takes the identity that the other members have, and waits until it is stored. Returns the members whose lineage
     /// turns out to be another one. Their connections have to be closed.
-    pub fn adopt(&self, history: History) -> Vec<MemberId> {
-        self.update(|state| Identity::Known(state.identity.history().unwrap_or(history)))
+    pub fn adopt(&self, lineage: Lineage) -> Vec<MemberId> {
+        self.update(|state| Identity::Known(state.identity.lineage().unwrap_or(lineage)))
     }
 
     /// Begins to ask the other members for their identities. The result is for [`found_none`](Self::found_none).
@@ -224,7 +224,7 @@ impl Histories {
         is_current
     }
 
-    /// Waits until an entry with a history is applied.
+    /// Waits until an entry with a lineage is applied.
     pub async fn wait_for_entry(&self) {
         self.entry_applied.notified().await;
     }
@@ -247,9 +247,9 @@ impl Histories {
             .map(|contact| contact.id)
             .collect();
         drop(state);
-        if let Some(history) = identity.history() {
-            let id = format!("{:016x}", history.id);
-            match self.sources.files.save(&history) {
+        if let Some(lineage) = identity.lineage() {
+            let id = format!("{:016x}", lineage.id);
+            match self.sources.files.save(&lineage) {
                 Ok(()) => tracing::info!("history-id" = id, "stored the identity of the cluster's history"),
                 Err(error) => tracing::warn!(
                     "history-id" = id,
@@ -261,9 +261,9 @@ impl Histories {
         others
     }
 
-    /// Records a request or a response of another member. Returns whether it may have the same history.
+    /// Records a request or a response of another member. Returns whether it may have the same lineage.
     pub fn admit(&self, id: MemberId, urls: Vec<String>, header: Option<&HeaderValue>) -> bool {
-        // A server that proposes its replacement has no URLs and no history.
+        // A server that proposes its replacement has no URLs and no lineage.
         urls.is_empty() && header.is_none() || self.record(Contact::new(id, urls, header))
     }
 
@@ -291,7 +291,7 @@ impl Histories {
         }
     }
 
-    /// Treats a member with another cluster ID as one with another history of this cluster.
+    /// Treats a member with another cluster ID as one with another lineage of this cluster.
     pub fn meet(&self, contact: Contact) {
         self.record(Contact {
             is_of_other_cluster: true,
@@ -299,9 +299,9 @@ impl Histories {
         });
     }
 
-    /// Returns whether the contact may have the same history.
+    /// Returns whether the contact may have the same lineage.
     fn record(&self, contact: Contact) -> bool {
-        let has_other_history = self.has_other_history(&contact);
+        let has_other_lineage = self.has_other_lineage(&contact);
         let mut state = self.state.lock();
         state.contacts.insert(contact.id, contact);
         if state.contacts.len() > CONTACTS_MAX
@@ -314,14 +314,14 @@ impl Histories {
             state.contacts.remove(&silent);
         }
         drop(state);
-        if has_other_history {
+        if has_other_lineage {
             self.react();
             self.met.notify_one();
         }
-        !has_other_history
+        !has_other_lineage
     }
 
-    /// Treats a member as one with another history until this process ends.
+    /// Treats a member as one with another lineage until this process ends.
     pub fn refuse(&self, id: MemberId) {
         let mut state = self.state.lock();
         if state.contacts.contains_key(&id) && state.refused.len() < CONTACTS_MAX {
@@ -333,7 +333,7 @@ impl Histories {
     pub fn needs_comparison(&self, id: MemberId) -> bool {
         let state = self.state.lock();
         let summary = state.contacts.get(&id).and_then(|contact| contact.summary);
-        summary.is_some_and(|other| state.identity.history().is_none() || other.identity != state.identity)
+        summary.is_some_and(|other| state.identity.lineage().is_none() || other.identity != state.identity)
     }
 
     /// Whether this member is the only voter, and has never heard of that one.
@@ -344,7 +344,7 @@ impl Histories {
         }
     }
 
-    fn has_other_history(&self, contact: &Contact) -> bool {
+    fn has_other_lineage(&self, contact: &Contact) -> bool {
         let is_refused = self.state.lock().refused.contains(&contact.id);
         self.is_stranger(contact.id)
             || is_refused
@@ -354,10 +354,10 @@ impl Histories {
                 .is_some_and(|other| other.identity.differs_from(self.identity()))
     }
 
-    /// The members with another history that this one is in contact with.
+    /// The members with another lineage that this one is in contact with.
     pub fn meetings(&self) -> Vec<Meeting> {
         let mut contacts: Vec<Contact> = self.state.lock().contacts.values().cloned().collect();
-        contacts.retain(|contact| contact.at.elapsed() < MEETING_TIMEOUT && self.has_other_history(contact));
+        contacts.retain(|contact| contact.at.elapsed() < MEETING_TIMEOUT && self.has_other_lineage(contact));
         let own = self.summary();
         let meeting = |other: Contact| Meeting {
             own,
@@ -381,7 +381,7 @@ impl Histories {
         meetings
     }
 
-    /// Waits until a member with another history has been refused.
+    /// Waits until a member with another lineage has been refused.
     pub async fn wait_for_meeting(&self) {
         self.met.notified().await;
     }

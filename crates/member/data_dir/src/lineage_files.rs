@@ -1,10 +1,10 @@
-//! The files with the identity of a member's history: one beside the store, and one beside the log.
+//! The files with the identity of a member's lineage: one beside the store, and one beside the log.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster_policy::history::{Founding, History};
+use cluster_policy::lineage::{Founding, Lineage};
 use disk::Disk;
 use serde::de::DeserializeOwned;
 
@@ -13,36 +13,36 @@ use crate::DataDir;
 pub(crate) const NAME: &str = "HISTORY";
 
 #[derive(Clone)]
-pub struct HistoryFiles {
+pub struct LineageFiles {
     disk: Arc<dyn Disk>,
     of_store: PathBuf,
     of_log: PathBuf,
 }
 
-impl HistoryFiles {
+impl LineageFiles {
     pub fn new(disk: Arc<dyn Disk>, dir: &DataDir) -> Self {
-        HistoryFiles::with_store(disk, dir, &dir.store())
+        LineageFiles::with_store(disk, dir, &dir.store())
     }
 
     /// For a store that is not in its place yet.
     pub(crate) fn with_store(disk: Arc<dyn Disk>, dir: &DataDir, store: &Path) -> Self {
-        HistoryFiles {
+        LineageFiles {
             disk,
             of_store: store.join(NAME),
             of_log: dir.wal().join(NAME),
         }
     }
 
-    pub fn of_store(&self) -> Option<History> {
+    pub fn of_store(&self) -> Option<Lineage> {
         read(&*self.disk, &self.of_store)
     }
 
-    /// The store's file has this until the history gets its identity.
+    /// The store's file has this until the lineage gets its identity.
     pub fn founding(&self) -> Option<Founding> {
         read(&*self.disk, &self.of_store)
     }
 
-    /// Records that this member founds a history, or with `None` that it does not. It must have no identity.
+    /// Records that this member founds a lineage, or with `None` that it does not. It must have no identity.
     pub fn save_founding(&self, founding: Option<Founding>) -> io::Result<()> {
         if self.founding() == founding {
             return Ok(());
@@ -52,12 +52,12 @@ impl HistoryFiles {
     }
 
     /// It may be left from an earlier log, if Go's files were copied over the directory.
-    pub fn of_log(&self) -> Option<History> {
+    pub fn of_log(&self) -> Option<Lineage> {
         read(&*self.disk, &self.of_log)
     }
 
     /// The identity that either file has, unless the other has a different one.
-    pub(crate) fn of_both(&self) -> Option<History> {
+    pub(crate) fn of_both(&self) -> Option<Lineage> {
         match (self.of_log(), self.of_store()) {
             (Some(log), Some(store)) => (log.id == store.id).then_some(store),
             (log, store) => log.or(store),
@@ -65,8 +65,8 @@ impl HistoryFiles {
     }
 
     /// The log's file comes first: after a crash in between, the store has none, so the two never differ.
-    pub fn save(&self, history: &History) -> io::Result<()> {
-        let json = serde_json::to_vec(history)?;
+    pub fn save(&self, lineage: &Lineage) -> io::Result<()> {
+        let json = serde_json::to_vec(lineage)?;
         for path in [&self.of_log, &self.of_store] {
             disk::replace_file(&*self.disk, path, &[IoSlice::new(&json)])?;
         }
