@@ -37,6 +37,10 @@ pub struct ArchiveStatusResponse {
     pub last_check: ::core::option::Option<ArchiveCheck>,
     #[prost(string, repeated, tag = "10")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "11")]
+    pub public_key: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "12")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ArchiveSpan {

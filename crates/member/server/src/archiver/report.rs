@@ -96,6 +96,7 @@ impl Archiver {
             lag_secs,
             last_check: summary.last_check,
             problems,
+            ..Default::default()
         }
     }
 }
