@@ -1,9 +1,17 @@
-//! Times as people type and read them. A time without an offset is in the zone of this machine, or in that of `TZ`.
+//! Times as people type and read them, and as `date`, Go, kubectl and logs print them.
+//!
+//! A time without an offset is in the zone of this machine, or in that of `TZ`. A text with two possible meanings is refused,
+//! and so is a time in a zone whose rules this machine does not have.
+
+mod absolute;
+mod relative;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use jiff::tz::{AmbiguousOffset, TimeZone};
-use jiff::{Timestamp, civil};
+use jiff::Timestamp;
+use jiff::tz::{Offset, TimeZone};
+
+use absolute::Parts;
 
 const FORMS: &str = "write 2026-12-26T14:05:00Z, '2026-12-26 14:05', 14:05 or '10m ago'";
 const DAY_SECS: u64 = 24 * 3600;
@@ -14,15 +22,28 @@ pub fn secs(time: SystemTime) -> i64 {
         .map_or(0, |since| since.as_secs() as i64)
 }
 
-/// Returns seconds since 1970. A time of day is the last one that has passed.
+/// [`Zone::parse`] in the local zone.
 pub fn parse(text: &str, now: SystemTime) -> Result<i64, String> {
-    parse_in(text.trim(), secs(now), &TimeZone::system())
-        .map_err(|why| format!("invalid time {text:?}: {why}"))
+    Zone::local().parse(text, secs(now))
 }
 
-/// The local time with its offset, in a form that [`parse`] accepts.
+/// [`Zone::format`] in the local zone.
 pub fn format(secs: i64) -> String {
-    format_in(secs, &TimeZone::system())
+    Zone::local().format(secs)
+}
+
+/// For example `3 hours ago`, rounded down.
+pub fn age(secs: i64, now: i64) -> String {
+    let age = now.saturating_sub(secs).max(0);
+    let units = [(DAY_SECS as i64, "day"), (3600, "hour"), (60, "minute")];
+    let unit = units.into_iter().find(|(length, _)| age >= 2 * length);
+    let (length, unit) = unit.unwrap_or((1, "second"));
+    format!("{} {unit}{} ago", age / length, if age == 1 { "" } else { "s" })
+}
+
+/// Whether a text has the form of a time, even one that [`parse`] refuses because of its zone.
+pub fn is_time(text: &str) -> bool {
+    relative::parse(text).is_some() || Parts::parse(text).is_some()
 }
 
 /// Parses a duration in Go's syntax, which may begin with days: `7d`, `1d12h`.
@@ -35,109 +56,133 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs(u64::from(days) * DAY_SECS) + rest)
 }
 
-fn format_in(secs: i64, zone: &TimeZone) -> String {
-    match Timestamp::from_second(secs) {
-        Ok(time) => time
-            .to_zoned(zone.clone())
-            .strftime("%Y-%m-%dT%H:%M:%S%:z")
-            .to_string(),
-        Err(_) => format!("{secs} s after 1970"),
+/// The zone of times that name none. The error is the name of one whose rules are not known.
+#[derive(Clone, Debug)]
+pub struct Zone(Result<TimeZone, String>);
+
+impl Zone {
+    pub fn local() -> Zone {
+        Zone(TimeZone::try_system().or_else(|_| match std::env::var_os("TZ") {
+            Some(name) => named(&name.to_string_lossy()),
+            None => Ok(TimeZone::UTC),
+        }))
+    }
+
+    /// `None` if no zone has this offset.
+    pub fn east_of_utc(secs: i32) -> Option<Zone> {
+        Some(Zone(Ok(TimeZone::fixed(Offset::from_seconds(secs).ok()?))))
+    }
+
+    /// Returns seconds since 1970. A time without its date or its year is the last one that has passed.
+    pub fn parse(&self, text: &str, now: i64) -> Result<i64, String> {
+        let secs = match relative::parse(text) {
+            Some(ago) => Ok(now.saturating_sub_unsigned(ago.as_secs())),
+            None => absolute::parse(text.trim(), now, self),
+        };
+        let secs = secs.and_then(|secs| (secs > 0).then_some(secs).ok_or("it is before 1970".to_owned()));
+        secs.map_err(|why| format!("invalid time {text:?}: {why}"))
+    }
+
+    /// The time with its offset, in a form that [`parse`] accepts. It is in UTC if the zone is not known.
+    pub fn format(&self, secs: i64) -> String {
+        match Timestamp::from_second(secs) {
+            Ok(time) => time
+                .to_zoned(self.0.clone().unwrap_or(TimeZone::UTC))
+                .strftime("%Y-%m-%dT%H:%M:%S%:z")
+                .to_string(),
+            Err(_) => format!("{secs} s after 1970"),
+        }
     }
 }
 
-fn parse_in(text: &str, now: i64, zone: &TimeZone) -> Result<i64, String> {
-    let secs = if let Some(ago) = text.strip_suffix("ago") {
-        let ago = parse_ago(ago).ok_or(FORMS)?;
-        now.saturating_sub_unsigned(ago.as_secs())
-    } else if let Ok(time) = with_bare_offset(text).parse::<Timestamp>() {
-        time.as_second()
-    } else if text.contains('-') {
-        local(text.parse().map_err(|_| FORMS)?, zone)?
-    } else {
-        last_passed(time_of_day(text).ok_or(FORMS)?, now, zone)?
-    };
-    (secs > 0).then_some(secs).ok_or("it is before 1970".to_owned())
-}
-
-/// Accepts `10m` as well as `10 minutes` and `2 days`.
-fn parse_ago(text: &str) -> Option<Duration> {
-    let mut text = text.replace(' ', "");
-    for (word, unit) in [
-        ("second", "s"),
-        ("sec", "s"),
-        ("minute", "m"),
-        ("min", "m"),
-        ("hour", "h"),
-        ("day", "d"),
-    ] {
-        text = text.replace(&format!("{word}s"), unit).replace(word, unit);
+/// UTC needs no file with its rules.
+fn named(name: &str) -> Result<TimeZone, String> {
+    if ["UTC", "GMT", "Etc/UTC", "Etc/GMT"].contains(&name.trim_start_matches(':')) {
+        return Ok(TimeZone::UTC);
     }
-    parse_duration(&text).ok()
-}
-
-/// Joins a zone that follows a space to the time, as in the output of `date`.
-fn with_bare_offset(text: &str) -> String {
-    text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-")
-}
-
-/// A number alone is more likely a revision than an hour.
-fn time_of_day(text: &str) -> Option<civil::Time> {
-    let is_plain = text.contains(':') && text.chars().all(|it| it.is_ascii_digit() || it == ':');
-    let zero = if text.find(':') == Some(1) { "0" } else { "" };
-    format!("{zero}{text}").parse().ok().filter(|_| is_plain)
-}
-
-fn last_passed(time: civil::Time, now: i64, zone: &TimeZone) -> Result<i64, String> {
-    let now = zone.to_datetime(Timestamp::from_second(now).map_err(|error| error.to_string())?);
-    let day = match time <= now.time() {
-        true => now.date(),
-        false => now.date().yesterday().map_err(|error| error.to_string())?,
-    };
-    local(day.to_datetime(time), zone)
-}
-
-fn local(time: civil::DateTime, zone: &TimeZone) -> Result<i64, String> {
-    let time = zone.to_ambiguous_timestamp(time);
-    match time.offset() {
-        AmbiguousOffset::Unambiguous { .. } => time
-            .compatible()
-            .map(Timestamp::as_second)
-            .map_err(|error| error.to_string()),
-        _ => Err("the clocks were changed at that time; add the offset, such as +01:00".to_owned()),
-    }
+    TimeZone::get(name).map_err(|_| name.to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// 2026-12-26T14:10:00+01:00.
+    /// Saturday, 2026-12-26T14:10:00+01:00.
     const NOW: i64 = 1_798_290_600;
+    const DAY: i64 = DAY_SECS as i64;
 
-    fn zone() -> TimeZone {
-        TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap()
+    fn zone() -> Zone {
+        Zone(Ok(TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap()))
     }
 
     #[test]
     fn time_is_parsed_as_people_type_it() {
-        assert_eq!(format_in(NOW, &zone()), "2026-12-26T14:10:00+01:00");
+        assert_eq!(zone().format(NOW), "2026-12-26T14:10:00+01:00");
         for (text, ago) in [
-            ("2026-12-26T14:05:00+01:00", 300),
-            ("2026-12-26T13:05:00.9Z", 300),
-            ("2026-12-26 13:05 UTC", 300),
-            ("2026-12-26 08:05:00 -0500", 300),
             ("2026-12-26 14:05", 300),
             ("2026-12-26", 51_000),
             ("14:05", 300),
             ("14:09:59", 1),
             ("9:10", 18_000),
             ("14:11", 86_340),
+            ("13:05 UTC", 300),
+            ("15:05+02:00", 300),
+            ("2:05 pm", 300),
+            ("2pm", 600),
+            ("12:10 AM", 50_400),
+            ("yesterday 14:10", DAY),
+            ("today 14:05", 300),
+            ("26.12.2026 14:05", 300),
+            ("now", 0),
+            ("10m", 600),
             ("10m ago", 600),
             ("10 minutes ago", 600),
+            ("3 Seconds Ago", 3),
+            ("an hour ago", 3600),
+            ("1 hour 30 min ago", 5400),
+            ("1.5h ago", 5400),
             ("1d1h ago", 90_000),
+            ("1 week ago", 7 * DAY),
+            ("Dec 27 14:10:00", 364 * DAY),
         ] {
-            assert_eq!(parse_in(text, NOW, &zone()), Ok(NOW - ago), "{text}");
+            assert_eq!(zone().parse(text, NOW), Ok(NOW - ago), "{text}");
         }
+    }
+
+    #[test]
+    fn time_is_parsed_as_programs_print_it() {
+        for text in [
+            "2026-12-26T14:05:00+01:00",
+            "2026-12-26T13:05:00.9Z",
+            "20261226T130500Z",
+            "2026-12-26T21:05:00.123+0800",
+            "2026-12-26T13:05:00[UTC]",
+            "2026-12-26 13:05 UTC",
+            "2026-12-26 08:05:00 -0500",
+            "2026-12-26 14:05:00,123",
+            "2026-12-26 21:05:00.123456 +0800 CST m=+0.000012",
+            "2026-12-26 16:05:00 +0300 +03",
+            "2026/12/26 14:05:00",
+            "Sat Dec 26 14:05:00 CET 2026",
+            "Sat Dec 26 01:05:00 PM UTC 2026",
+            "Sat 26 Dec 2026 02:05:00 PM CET",
+            "Sat, 26 Dec 2026 13:05:00 +0000",
+            "Sat, 26 Dec 2026 13:05:00 GMT",
+            "Sat Dec 26 2026 14:05:00 GMT+0100",
+            "Dec 26, 2026 14:05:00",
+            "Dec 26 14:05:00",
+            "I1226 14:05:00.123456",
+            "[26/Dec/2026:13:05:00 +0000]",
+            "1798290300",
+            "@1798290300",
+            "1798290300.25",
+            "1798290300250",
+        ] {
+            assert_eq!(zone().parse(text, NOW), Ok(NOW - 300), "{text}");
+        }
+        let [summer, winter] =
+            ["CEST", "CET"].map(|name| zone().parse(&format!("2026-10-25 02:30 {name}"), NOW));
+        assert_eq!(winter.unwrap() - summer.unwrap(), 3600);
     }
 
     #[test]
@@ -147,14 +192,48 @@ mod tests {
             "14",
             "1405",
             "25:00",
-            "14:05+02:00",
-            "10m",
+            "13:00 pm",
             "ago",
+            "yesterday",
+            "1 month ago",
+            "01/02/2026",
+            "14:05 CST",
+            "14:05 CEST",
+            "14:05 15:05",
+            "Fri Dec 26 14:05:00 2026",
             "2026-10-25 02:30",
             "2026-03-29 02:30",
+            "2026-12-26T14:05:00[Europe/Berlinn]",
+            "2026-12-26T14:05:00+01:00[UTC]",
+            "2026-12-26 14:05 +0100 UTC",
             "99999d ago",
+            "1e99h ago",
+            "十二:05",
+            "-",
         ] {
-            assert!(parse_in(text, NOW, &zone()).is_err(), "{text}");
+            assert!(zone().parse(text, NOW).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn time_in_an_unknown_zone_needs_its_offset() {
+        let unknown = Zone(named("Asia/Taipeh"));
+        assert!(unknown.parse("14:05", NOW).unwrap_err().contains("Asia/Taipeh"));
+        for text in ["5m ago", "21:05 +08:00", "2026-12-26T13:05:00Z"] {
+            assert_eq!(unknown.parse(text, NOW), Ok(NOW - 300), "{text}");
+        }
+    }
+
+    #[test]
+    fn age_is_rounded_down_to_a_unit_that_it_has_twice() {
+        let ages = [1, 119, 150, 7200, 3 * DAY].map(|ago| age(NOW - ago, NOW));
+        let expected = [
+            "1 second ago",
+            "119 seconds ago",
+            "2 minutes ago",
+            "2 hours ago",
+            "3 days ago",
+        ];
+        assert_eq!(ages, expected);
     }
 }
