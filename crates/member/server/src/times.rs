@@ -1,17 +1,19 @@
 //! Notes the revision of this member at the start of each second, and keeps these marks across restarts.
 //!
-//! Marks are taken only while the member is known to be caught up. Their file is never synced: a crash loses the last
-//! ones, which leaves the times of some revisions unknown, but none wrong. `docs/formats/times.md` describes it.
+//! Each mark needs a read barrier of its own. Only that shows that the member is caught up: a follower with a slow disk, or
+//! one that is cut off, does not know the leader's commit index. The file is never synced: a crash loses the last
+//! marks, which leaves the times of some revisions unknown, but none wrong. `docs/formats/times.md` describes it.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use disk::{Disk, File, RealDisk};
 use parking_lot::Mutex;
 use settings::Config;
 use timeline::file::{FILE_NAME, RECORD_BYTES, decode, encode};
 use timeline::{Mark, Timeline};
+use types::ErrorKind;
 
 use crate::node::Node;
 
@@ -124,23 +126,12 @@ pub fn mark_stop(node: &Node) {
 /// Adds a mark each second, and never returns.
 pub async fn keep(node: Node) {
     let since_1970 = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let delay = |time: Duration| Duration::from_nanos(time.subsec_nanos().into());
-    // The leadership under which this member has been caught up without an interruption, and its last tick.
-    let (mut current_under, mut ticked) = (None, Instant::now());
     loop {
         tokio::time::sleep(SECOND - delay(since_1970())).await;
-        let raft = node.status.raft();
-        let leadership = raft.leader.map(|leader| (leader, raft.leader_since_ms));
-        let was_paused = std::mem::replace(&mut ticked, Instant::now()).elapsed() > SECOND + DELAY_MAX;
-        let is_installing = node.metrics.server_snapshot_apply_in_progress_total.get() > 0;
-        if was_paused || is_installing || leadership != current_under {
-            current_under = None;
-            if leadership.is_some() && node.read_barrier().await.is_ok() {
-                (current_under, ticked) = (leadership, Instant::now());
-            }
-        }
-        let now = since_1970();
-        if current_under.is_some() && delay(now) <= DELAY_MAX && add_mark(&node, now.as_secs() as i64) {
+        if node.status.raft().leader.is_some()
+            && let Some(secs) = confirmed_second(node.read_barrier(), since_1970).await
+            && add_mark(&node, secs)
+        {
             let node = node.clone();
             // It fails only while the server stops.
             let _ = tasks::run_blocking(move || node.times.save()).await;
@@ -148,9 +139,55 @@ pub async fn keep(node: Node) {
     }
 }
 
+/// Returns the second that has just begun, if the barrier passes soon enough for the state to be that of its start.
+async fn confirmed_second(
+    barrier: impl Future<Output = Result<(), ErrorKind>>,
+    since_1970: impl Fn() -> Duration,
+) -> Option<i64> {
+    let began = since_1970();
+    let left = DELAY_MAX.checked_sub(delay(began))?;
+    tokio::time::timeout(left, barrier).await.ok()?.ok()?;
+    // A process that was paused finds the barrier passed, however late it is.
+    (since_1970().checked_sub(began)? <= left).then_some(began.as_secs() as i64)
+}
+
+/// The time since the start of the second.
+fn delay(time: Duration) -> Duration {
+    Duration::from_nanos(time.subsec_nanos().into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn time_is_recorded_only_with_a_timely_read_barrier() {
+        let second = async |began_ms, ended_ms, result: Option<Result<(), ErrorKind>>| {
+            let clock = std::cell::Cell::new(began_ms);
+            let barrier = async {
+                clock.set(ended_ms);
+                match result {
+                    Some(result) => result,
+                    None => std::future::pending().await,
+                }
+            };
+            confirmed_second(barrier, || Duration::from_millis(clock.get())).await
+        };
+        assert_eq!(second(7001, 7020, Some(Ok(()))).await, Some(7));
+        assert_eq!(second(7001, 7020, None).await, None, "the member lags");
+        assert_eq!(second(7001, 7020, Some(Err(ErrorKind::Timeout))).await, None);
+        assert_eq!(second(7600, 7601, Some(Ok(()))).await, None, "the timer was late");
+        assert_eq!(
+            second(7001, 9001, Some(Ok(()))).await,
+            None,
+            "the process was paused"
+        );
+        assert_eq!(
+            second(7001, 3001, Some(Ok(()))).await,
+            None,
+            "the clock was set back"
+        );
+    }
 
     #[test]
     fn times_survive_a_restart_also_after_the_clock_was_set_back() {
