@@ -1,8 +1,8 @@
 //! Outputs of the log: standard output and error, files, and systemd's journal.
 
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
@@ -153,7 +153,7 @@ impl Destination {
             Destination::Journal => Output::Journal(
                 Journal::connect(SOCKET.as_ref()).map_err(|error| format!("can't find journal ({error})"))?,
             ),
-            Destination::File(path) => Output::Stream(Box::new(open(path)?)),
+            Destination::File(path) => Output::File(open(path)?),
             Destination::Rotated(path, rotation) => Output::Rotated(
                 Rotated::open(path.into(), rotation.clone())
                     .map_err(|error| format!("open {path}: {error}"))?,
@@ -197,14 +197,38 @@ fn may_write(path: &Path, creates_directories: bool) -> io::Result<()> {
 /// An open output.
 pub enum Output {
     Stream(Box<dyn Write + Send>),
+    File(File),
     Rotated(Rotated),
     Journal(Journal),
 }
 
 impl Output {
+    /// Opens the destination again if its path no longer leads to the open file. If that fails, a file that was moved stays
+    /// in use. The error means that the file was removed, so that nobody could read its lines.
+    pub(crate) fn follow(&mut self, destination: &Destination, mode: u32) -> io::Result<()> {
+        let (open, path) = match (&*self, destination) {
+            (Output::File(file), Destination::File(path)) => (file.metadata()?, path),
+            (Output::Rotated(rotated), Destination::Rotated(path, _)) => (rotated.file().metadata()?, path),
+            _ => return Ok(()),
+        };
+        let is_open = |found: std::fs::Metadata| (found.dev(), found.ino()) == (open.dev(), open.ino());
+        if !open.is_file() || Path::new(path).metadata().is_ok_and(is_open) {
+            return Ok(());
+        }
+        match destination.open(mode) {
+            Ok(output) => *self = output,
+            Err(error) if open.nlink() == 0 => {
+                return Err(io::Error::other(format!("it was removed; {error}")));
+            }
+            Err(_) => {}
+        }
+        Ok(())
+    }
+
     pub fn write_line(&mut self, severity: Severity, line: &str) -> io::Result<()> {
         match self {
             Output::Stream(stream) => stream.write_all(line.as_bytes()),
+            Output::File(file) => file.write_all(line.as_bytes()),
             Output::Rotated(file) => file.write_line(line.as_bytes()),
             Output::Journal(journal) => journal
                 .send(severity, line)

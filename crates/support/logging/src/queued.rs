@@ -19,6 +19,7 @@ const QUEUE_BYTES_MAX: usize = 16 << 20;
 const FILE_MODE: u32 = 0o600;
 
 pub struct QueuedLog {
+    destination: Destination,
     queue: Mutex<Queue>,
     added: Condvar,
     emptied: Condvar,
@@ -39,10 +40,10 @@ struct Queue {
 impl QueuedLog {
     /// Opens the output. Lines wait until [`start`](Self::start) is called.
     pub fn open(destination: &Destination) -> Result<Arc<Self>, String> {
-        destination.open(FILE_MODE).map(QueuedLog::to)
+        Ok(QueuedLog::to(destination.clone(), destination.open(FILE_MODE)?))
     }
 
-    fn to(output: Output) -> Arc<Self> {
+    fn to(destination: Destination, output: Output) -> Arc<Self> {
         let queue = Queue {
             output: Some(output),
             lines: Vec::new(),
@@ -50,6 +51,7 @@ impl QueuedLog {
             overflow: 0,
         };
         Arc::new(QueuedLog {
+            destination,
             queue: Mutex::new(queue),
             added: Condvar::new(),
             emptied: Condvar::new(),
@@ -123,8 +125,12 @@ impl Writer {
     fn run(mut self) {
         loop {
             let (lines, overflow) = self.next_batch();
+            let has_file = match self.output.follow(&self.log.destination, FILE_MODE) {
+                Ok(()) => true,
+                failed => self.note(failed).is_ok(),
+            };
             for line in &lines {
-                if self.report_gap().and_then(|()| self.write(line)).is_ok() {
+                if has_file && self.report_gap().and_then(|()| self.write(line)).is_ok() {
                     self.log.written.fetch_add(1, Relaxed);
                 } else {
                     self.gap += 1;
@@ -137,8 +143,10 @@ impl Writer {
                     "dropped lines of the audit log, because its output is too slow"
                 );
                 self.gap += overflow;
-                // After a failure, it is repeated before the next line.
-                let _ = self.report_gap();
+                if has_file {
+                    // After a failure, it is repeated before the next line.
+                    let _ = self.report_gap();
+                }
             }
             self.log.queue().bytes -= lines.iter().map(String::len).sum::<usize>();
             self.log.emptied.notify_all();
@@ -167,6 +175,11 @@ impl Writer {
 
     fn write(&mut self, line: &str) -> io::Result<()> {
         let written = self.output.write_line(Severity::Info, line);
+        self.note(written)
+    }
+
+    /// Logs the first of a run of failures.
+    fn note(&mut self, written: io::Result<()>) -> io::Result<()> {
         if let (Err(error), false) = (&written, self.has_failed) {
             tracing::error!(error = %error, "cannot write the audit log; its lines are dropped");
         }
@@ -203,7 +216,10 @@ mod tests {
     impl File {
         fn with_room(room: usize) -> (File, Arc<QueuedLog>) {
             let file = File(Arc::new(Mutex::new((String::new(), room))));
-            (file.clone(), QueuedLog::to(Output::Stream(Box::new(file))))
+            (
+                file.clone(),
+                QueuedLog::to(Destination::Stdout, Output::Stream(Box::new(file))),
+            )
         }
 
         /// The lines, with only the number of one that reports a gap.
@@ -229,6 +245,30 @@ mod tests {
         log.flush(LONG);
         assert_eq!(file.lines(), ["aaaaaaaa", "bbbbbbbb", "3", "next"]);
         assert_eq!((log.written(), log.dropped()), (3, 3));
+    }
+
+    #[test]
+    fn audit_log_follows_its_path_and_counts_lines_that_have_no_file() {
+        let top = tempfile::tempdir().unwrap();
+        let [directory, path, moved] = ["logs", "logs/audit", "moved"].map(|name| top.path().join(name));
+        std::fs::create_dir(&directory).unwrap();
+        let log = QueuedLog::open(&Destination::File(path.display().to_string())).unwrap();
+        log.start().unwrap();
+        let add = |line: &str| {
+            log.add(format!("{line}\n"));
+            log.flush(LONG);
+        };
+        let read = |path| std::fs::read_to_string(path).unwrap();
+        add("first");
+        std::fs::rename(&path, &moved).unwrap();
+        add("second");
+        assert_eq!([read(&moved), read(&path)], ["first\n", "second\n"]);
+        std::fs::remove_dir_all(&directory).unwrap();
+        add("lost");
+        assert_eq!((log.written(), log.dropped()), (2, 1));
+        std::fs::create_dir(&directory).unwrap();
+        add("last");
+        assert!(read(&path).ends_with("\"dropped\":1}\nlast\n"));
     }
 
     #[test]

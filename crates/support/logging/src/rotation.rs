@@ -159,6 +159,10 @@ impl Rotated {
         })
     }
 
+    pub fn file(&self) -> &File {
+        &self.file
+    }
+
     /// Writes a line, to a new file if the current one would get too long.
     pub fn write_line(&mut self, line: &[u8]) -> io::Result<()> {
         if self.length > 0 && self.length + line.len() as u64 > self.max_bytes {
