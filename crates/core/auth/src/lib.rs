@@ -267,6 +267,10 @@ impl Auth {
         }
     }
 
+    pub fn has_user(&self, name: &[u8]) -> bool {
+        self.account(name).is_some()
+    }
+
     /// Checks the invariants.
     pub fn check(&self) -> Result<(), String> {
         let root = self.account(ROOT.as_bytes());

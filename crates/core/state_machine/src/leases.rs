@@ -5,7 +5,7 @@
 //! version, so that table and lessor always agree; etcd stores them from 3.6 on.
 
 use bytes::Bytes;
-use lease::{Lease, Lessor};
+use lease::{AttachedKey, Lease, Lessor};
 use mvcc::{Head, Table};
 use prost::Message;
 use proto::etcdserverpb::{LeaseCheckpointRequest, LeaseGrantRequest};
@@ -52,15 +52,19 @@ pub(crate) fn grant(
 }
 
 /// Revokes the lease and deletes its keys, in order and in one revision.
-pub(crate) fn revoke(head: &mut Head, lessor: &mut Lessor, id: LeaseId) -> Result<(), ErrorKind> {
+pub(crate) fn revoke(
+    head: &mut Head,
+    lessor: &mut Lessor,
+    id: LeaseId,
+) -> Result<Vec<AttachedKey>, ErrorKind> {
     let keys = lessor.revoke(id)?;
     let mut txn = head.begin();
-    for key in keys {
-        txn.delete_range(&KeyRange::One(Bytes::copy_from_slice(&key)));
+    for key in &keys {
+        txn.delete_range(&KeyRange::One(Bytes::copy_from_slice(key)));
     }
     txn.finish();
     head.table_delete(Table::Lease, &id.0.to_be_bytes());
-    Ok(())
+    Ok(keys)
 }
 
 pub(crate) fn checkpoint(head: &mut Head, lessor: &mut Lessor, request: &LeaseCheckpointRequest) {

@@ -6,7 +6,7 @@ use std::thread;
 
 use auth::{Auth, Identity, Row, TokenEffect};
 use bytes::Bytes;
-use lease::{Lease, Lessor};
+use lease::{AttachedKey, Lease, Lessor};
 use mvcc::{Head, Table};
 use parking_lot::Mutex;
 use prost::Message;
@@ -66,6 +66,8 @@ pub enum Outcome {
     DeleteRange(raw::DeleteRangeResponse),
     Txn(raw::TxnResponse),
     LeaseGrant(Lease),
+    /// The keys that were deleted with the lease.
+    LeaseRevoke(Vec<AttachedKey>),
     /// The alarms that were listed or changed.
     Alarm(Vec<AlarmMember>),
     /// All members after the change.
@@ -324,8 +326,7 @@ impl Machine {
                 Outcome::LeaseGrant(leases::grant(head, &mut lessor.lock(), &request, now_ms)?)
             }
             Request::LeaseRevoke(request) => {
-                leases::revoke(head, &mut lessor.lock(), LeaseId(request.id))?;
-                Outcome::Done
+                Outcome::LeaseRevoke(leases::revoke(head, &mut lessor.lock(), LeaseId(request.id))?)
             }
             Request::LeaseCheckpoint(request) => {
                 leases::checkpoint(head, &mut lessor.lock(), &request);

@@ -29,11 +29,13 @@ use http::{Extensions, HeaderMap, StatusCode};
 use logging::QueuedLog;
 use metrics::Text;
 use parking_lot::Mutex;
+use proto::etcdserverpb::LeaseRevokeRequest;
 use replica::Witness;
 use replica::pending::ProposalResult;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Status};
+use types::LeaseId;
 
 use crate::access::{self, Head};
 use crate::listen::{ClientAddress, TlsClient};
@@ -57,6 +59,8 @@ pub enum Via {
     Http,
     /// Another member has forwarded the call.
     Peer,
+    /// There was no call: the member has acted by itself.
+    Member,
 }
 
 /// The record of one call. Clones refer to the same one.
@@ -134,6 +138,22 @@ impl Record {
         Record::begin(node, path, via, &request.headers, &request.extensions)
     }
 
+    /// Begins the record of what this member does by itself. `None` without an audit log.
+    pub fn of_member(node: &Node, method: &'static str) -> Option<Self> {
+        node.audit_log.as_ref()?;
+        Some(Record(Arc::new(Shared {
+            node: node.clone(),
+            began: SystemTime::now(),
+            method,
+            kind: Kind::Single,
+            via: Via::Member,
+            address: None,
+            certificate: None,
+            credential: None,
+            state: Mutex::default(),
+        })))
+    }
+
     pub fn describe(&self, request: &impl Subject) {
         request.describe(&mut self.0.state.lock().details);
     }
@@ -207,7 +227,7 @@ impl Drop for Shared {
 }
 
 impl Shared {
-    fn line(&self, state: State) -> String {
+    fn line(&self, mut state: State) -> String {
         let mut line = Line::default();
         let since_epoch = self.began.duration_since(UNIX_EPOCH).unwrap_or_default();
         line.add("time", logging::timestamp(since_epoch));
@@ -223,6 +243,9 @@ impl Shared {
         line.add("address", address.unwrap_or_default());
         line.add("via", format!("{:?}", self.via).to_lowercase());
         line.add("method", self.method);
+        state
+            .details
+            .name_login(|name| self.node.status.auth().has_user(name));
         state.details.write(&mut line);
         let response = state.response.unwrap_or_else(|| Status::cancelled(""));
         let is_abandoned = matches!(response.code(), Code::Cancelled | Code::DeadlineExceeded);
@@ -284,12 +307,18 @@ pub fn set_wrapped(head: &Head) {
     }
 }
 
-/// Adds the keys that the revocation of a lease is about to delete.
-pub fn describe_keys_of(head: &Head, lease: types::LeaseId) {
-    if let Some(record) = record(head) {
-        let lessor = record.0.node.lessor.lock();
-        let keys = lessor.keys(lease).map(|key| &key[..]);
-        record.0.state.lock().details.add_leased(keys);
+/// Returns a function that writes the line for the expiry of a lease.
+pub fn expiries(node: Node) -> impl Fn(LeaseId, &ProposalResult) + Sync {
+    move |lease, result| {
+        if let Some(record) = Record::of_member(&node, "LeaseExpire") {
+            record.describe(&LeaseRevokeRequest { id: lease.0 });
+            record.completed(result);
+            record.end(
+                &result
+                    .as_ref()
+                    .map_or_else(|error| status(*error), |_| Status::ok("")),
+            );
+        }
     }
 }
 

@@ -446,7 +446,10 @@ fn spawn_periodic_tasks(runtime: &Handle, node: &Node, client: &MemberClient) {
         spawn(archiver::limit_hold(node.clone()));
     }
     spawn(count_prefixes(replica.clone()));
-    spawn(background::expire_leases(replica.clone()));
+    spawn(background::expire_leases(
+        replica.clone(),
+        crate::audit::expiries(node.clone()),
+    ));
     spawn(background::checkpoint_leases(replica.clone()));
     spawn(background::compact(replica.clone()));
     spawn(background::warn_before_full(replica.clone()));

@@ -11,9 +11,13 @@ use conformance::command::etcdctl;
 use conformance::grpc_client::channel;
 use conformance::trial::{self, Trial};
 use grpc::etcdserverpb::kv_client::KvClient;
+use grpc::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Operation;
-use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest,
+};
 use serde_json::{Value, json};
 use testkit::certificates::{self, Authority, Template};
 use testkit::ports::Ports;
@@ -37,6 +41,8 @@ pub fn trials() -> Vec<Trial> {
         new("has_the_executed_branches_of_nested_transactions", nested),
         new("has_refused_calls_with_their_user", refused),
         new("has_the_result_of_a_call_whose_client_has_left", abandoned),
+        new("has_the_keys_that_the_end_of_a_lease_has_deleted", ended_leases),
+        new("has_no_password_that_was_typed_as_a_name", mistyped_login),
         new("has_certificate_names", certificate_names),
         new("keeps_keys_as_text_in_bounded_lines", unusual_keys),
         new("has_calls_of_the_gateway_and_its_websockets", http_calls::gateway),
@@ -154,6 +160,67 @@ fn put(key: impl Into<Bytes>) -> PutRequest {
 /// The field `keys` of a line about puts.
 fn puts(keys: &[&str]) -> Value {
     keys.iter().map(|key| json!({"op": "put", "key": key})).collect()
+}
+
+async fn ended_leases(tools: &Tools) -> Result<(), String> {
+    let (server, log) = start(tools, &["--unsafe-no-fsync"]).await?;
+    let mut kv = KvClient::new(channel(server.address()));
+    let mut leases = LeaseClient::new(channel(server.address()));
+    let leased = |key, lease| PutRequest { lease, ..put(key) };
+    let deletion = |key| json!([{"op": "delete", "key": key}]);
+    for id in 1..=50 {
+        leases
+            .lease_grant(LeaseGrantRequest { ttl: 600, id })
+            .await
+            .map_err(text)?;
+        kv.put(leased("raced", id)).await.map_err(text)?;
+        let delete = DeleteRangeRequest {
+            key: "raced".into(),
+            ..Default::default()
+        };
+        let (deleted, revoked) = tokio::join!(
+            kv.delete_range(delete),
+            leases.lease_revoke(LeaseRevokeRequest { id })
+        );
+        revoked.map_err(text)?;
+        let (keys, revision) = match deleted.map_err(text)?.into_inner().deleted {
+            0 => (deletion("raced"), json!(2 * id + 1)),
+            _ => (json!([]), Value::Null),
+        };
+        let lease = format!("{id:016x}");
+        log.has(json!({"method": "LeaseRevoke", "lease": lease, "keys": keys, "revision": revision}))
+            .await?;
+    }
+    // On a busy machine, the lease may end before the put.
+    let put = eventually("a key has a short lease", async || {
+        let granted = leases
+            .clone()
+            .lease_grant(LeaseGrantRequest { ttl: 1, id: 0 })
+            .await;
+        kv.clone()
+            .put(leased("expires", granted.map_err(text)?.into_inner().id))
+            .await
+            .map_err(text)
+    });
+    let revision = put.await?.into_inner().header.unwrap_or_default().revision + 1;
+    let line = json!({"method": "LeaseExpire", "via": "member", "keys": deletion("expires"), "revision": revision, "result": "OK"});
+    log.has(line).await.map(drop)
+}
+
+async fn mistyped_login(tools: &Tools) -> Result<(), String> {
+    let (server, log) = start(tools, &[]).await?;
+    enable_auth(tools, &server).await?;
+    let login = json!({"name": format!("ann:{SECRET}"), "password": "x"}).to_string();
+    http::request(server.address(), "POST", "/v3/auth/authenticate", &login)
+        .await
+        .map_err(text)?;
+    log.has(json!({"method": "Authenticate", "name": null, "result": "InvalidArgument"}))
+        .await?;
+    check(
+        !server.has_logged(SECRET),
+        "no password in the log",
+        server.log_end(),
+    )
 }
 
 async fn commands(tools: &Tools) -> Result<(), String> {

@@ -86,7 +86,8 @@ fn lease_revoke_deletes_keys_in_order_and_in_one_revision() {
         replica.put(put_with_lease(key, 7)).unwrap();
     }
     replica.put(put("d", "")).unwrap();
-    assert_eq!(replica.revoke(7), Ok(Outcome::Done));
+    let keys = ["a", "b", "c"].map(|key| key.as_bytes().into());
+    assert_eq!(replica.revoke(7), Ok(Outcome::LeaseRevoke(keys.into())));
     let deleted = replica.history().into_iter().filter(|change| change.tombstone);
     let deleted: Vec<_> = deleted
         .map(|change| (change.rev.main, change.rev.sub, change.kv))

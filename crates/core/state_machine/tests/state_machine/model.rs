@@ -404,8 +404,8 @@ fn client_request() -> impl Strategy<Value = ClientRequest> {
     ]
 }
 
-fn done(answer: RequestResult) -> Result<(), ErrorKind> {
-    answer.map(|outcome| assert_eq!(outcome, Outcome::Done))
+fn revoked(answer: RequestResult) -> Result<(), ErrorKind> {
+    answer.map(|outcome| assert!(matches!(outcome, Outcome::LeaseRevoke(_))))
 }
 
 proptest! {
@@ -452,7 +452,7 @@ proptest! {
                 ClientRequest::Grant { id, ttl } => {
                     prop_assert_eq!(replica.grant(id, ttl), model.grant(id, ttl));
                 }
-                ClientRequest::Revoke { id } => prop_assert_eq!(done(replica.revoke(id)), model.revoke(id)),
+                ClientRequest::Revoke { id } => prop_assert_eq!(revoked(replica.revoke(id)), model.revoke(id)),
             }
             prop_assert_eq!(replica.head.revision(), model.revision);
             let stored = read_all(&replica);

@@ -6,6 +6,7 @@ use proto::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointR
 use settings::Gate;
 use types::{ErrorKind, LeaseId, Term};
 
+use crate::pending::ProposalResult;
 use crate::replica::Replica;
 
 /// Interval at which the leader looks for expired leases.
@@ -18,8 +19,8 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Number of leases that are examined for one log entry with checkpoints.
 const CHECKPOINTS_PER_ENTRY: usize = 1000;
 
-/// As the leader, revokes expired leases.
-pub async fn expire_leases(replica: Replica) {
+/// As the leader, revokes expired leases. `report` gets each revocation that has taken effect, or may have.
+pub async fn expire_leases(replica: Replica, report: impl Fn(LeaseId, &ProposalResult) + Sync) {
     loop {
         tasks::next_period(EXPIRY_INTERVAL).await;
         let term = replica.status.raft().term;
@@ -28,25 +29,27 @@ pub async fn expire_leases(replica: Replica) {
             .lock()
             .expired(replica.now_ms(), EXPIRED_PER_INTERVAL);
         for leases in expired.chunks(REVOKES_IN_FLIGHT) {
-            let revokes = leases.iter().map(|lease| revoke(&replica, term, *lease));
+            let revokes = leases.iter().map(|lease| revoke(&replica, term, *lease, &report));
             tasks::join_all(revokes).await;
         }
     }
 }
 
 /// Revokes a lease that has expired according to the leader of `term`.
-async fn revoke(replica: &Replica, term: Term, lease: LeaseId) {
+async fn revoke(replica: &Replica, term: Term, lease: LeaseId, report: &impl Fn(LeaseId, &ProposalResult)) {
     let request = InternalRaftRequest {
         lease_revoke: Some(LeaseRevokeRequest { id: lease.0 }),
         ..Default::default()
     };
-    match replica.propose_as_leader(term, request).await {
+    let result = replica.propose_as_leader(term, request).await;
+    match &result {
         Ok(_) => replica.metrics.debugging_server_lease_expired_total.inc(),
         // The client has revoked the lease, another member leads, or this one stops. After any other error,
         // the lessor returns the lease again.
-        Err(ErrorKind::LeaseNotFound | ErrorKind::NotPrimary | ErrorKind::Stopped) => {}
+        Err(ErrorKind::LeaseNotFound | ErrorKind::NotPrimary | ErrorKind::Stopped) => return,
         Err(error) => tracing::warn!("lease-id" = %lease, error = %error, "failed to revoke lease"),
     }
+    report(lease, &result);
 }
 
 /// As the leader, records how much time long leases have left. The next leader continues from there.

@@ -42,8 +42,8 @@ pub struct Details {
     /// A transaction without a result yet.
     txn: Option<TxnRequest>,
     succeeded: Option<bool>,
-    /// Whether `keys` are those of a lease that is revoked.
-    are_keys_leased: bool,
+    /// The name in a login, which may be a password that was typed in the wrong place.
+    login: Option<String>,
     /// The revision that the call has created.
     revision: Option<i64>,
 }
@@ -83,12 +83,11 @@ impl Details {
         }
     }
 
-    pub(super) fn add_leased<'a>(&mut self, mut keys: impl Iterator<Item = &'a [u8]>) {
-        for key in keys.by_ref().take(LEASED_KEYS_MAX) {
-            self.key("delete", &Bytes::copy_from_slice(key), &Bytes::new());
-            self.are_keys_leased = true;
+    /// Shows the name of a login if it is that of a user.
+    pub(super) fn name_login(&mut self, is_user: impl FnOnce(&[u8]) -> bool) {
+        if let Some(name) = self.login.take().filter(|name| is_user(name.as_bytes())) {
+            self.name("name", name);
         }
-        self.keys_left_out = keys.count();
     }
 
     /// Adds the effect of a proposal.
@@ -101,7 +100,14 @@ impl Details {
                 self.lease(lease.id.0);
                 false
             }
-            _ => self.are_keys_leased,
+            Outcome::LeaseRevoke(keys) => {
+                for key in keys.iter().take(LEASED_KEYS_MAX) {
+                    self.key("delete", &Bytes::copy_from_slice(key), &Bytes::new());
+                }
+                self.keys_left_out = keys.len().saturating_sub(LEASED_KEYS_MAX);
+                !keys.is_empty()
+            }
+            _ => false,
         };
         if has_changed_keys {
             self.revision.get_or_insert(done.revision);
@@ -280,7 +286,7 @@ subjects! {
 
     AuthEnableRequest: |_, _| {};
     AuthDisableRequest: |_, _| {};
-    AuthenticateRequest: |login, details| details.name("name", &login.name);
+    AuthenticateRequest: |login, details| details.login = Some(login.name.clone());
     AuthUserAddRequest: |user, details| details.name("name", &user.name);
     AuthUserDeleteRequest: |user, details| details.name("name", &user.name);
     AuthUserChangePasswordRequest: |user, details| details.name("name", &user.name);

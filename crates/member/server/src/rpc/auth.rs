@@ -175,7 +175,9 @@ impl Auth {
                 Err(error) => {
                     let hint = (password.len() > BYTES_MAX)
                         .then_some("this password is longer than 72 bytes; if etcd before 3.5.7 set it, its first 72 bytes are the password");
-                    tracing::warn!(user = name, error = %error, cure = hint, "invalid authentication was requested");
+                    // A client may have taken all of `name:password` for the name.
+                    let user = name.split_inclusive(':').next().unwrap_or_default();
+                    tracing::warn!(user, error = %error, cure = hint, "invalid authentication was requested");
                     return Err(error.status());
                 }
             };

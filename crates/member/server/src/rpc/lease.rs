@@ -80,7 +80,6 @@ impl lease_server::Lease for Leases {
         let requester = || Requester::new(Kind::LeaseRevoke, &identity, &head, None);
         let _write = node.writes.begin(true, requester).await.map_err(status)?;
         let mut span = traces::begin_span(&head, "lease_revoke", || [("id", Value::IntValue(request.id))]);
-        audit::describe_keys_of(&head, LeaseId(request.id));
         let revoke = InternalRaftRequest {
             lease_revoke: Some(request),
             ..Default::default()
