@@ -54,6 +54,11 @@ impl Tokens {
         }
     }
 
+    /// Whether a new token replaces the one that was unused for longest.
+    pub fn is_full(&self) -> bool {
+        self.tokens.len() >= TOKENS_MAX
+    }
+
     /// The user of a token, whose lifetime is extended.
     pub fn resolve(&mut self, token: &str, now_ms: u64) -> Option<&Bytes> {
         self.expire(now_ms);

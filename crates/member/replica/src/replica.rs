@@ -224,8 +224,19 @@ impl Replica {
     fn submit(&self, command: Command) -> Result<(), ErrorKind> {
         match self.raft.submit(command) {
             Ok(()) => Ok(()),
-            Err(Refused::Full) => Err(ErrorKind::TooManyRequests),
+            Err(Refused::Full) => Err(backlog_is_full()),
             Err(Refused::Closed) => Err(ErrorKind::Stopped),
         }
     }
+}
+
+pub(crate) static BACKLOG: logging::Limit = logging::Limit::new(
+    "proposals not yet applied",
+    "check the disk with `etcdctl doctor`, and find the busiest clients with `etcdctl top`",
+);
+
+/// Logs that raft has more requests than it can take, and returns the error for the next one.
+fn backlog_is_full() -> ErrorKind {
+    BACKLOG.reached(None);
+    ErrorKind::TooManyRequests
 }

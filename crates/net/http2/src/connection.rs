@@ -355,7 +355,7 @@ impl Connection {
         let Some(head) = fields.request else {
             return self.reject(id, ErrorCode::Protocol);
         };
-        if self.streams.len() >= self.settings.streams_max as usize {
+        if self.has_streams_max() {
             return self.reject(id, ErrorCode::RefusedStream);
         }
         let expected = head.content_length;
@@ -710,6 +710,11 @@ impl Connection {
     /// Whether the client has opened a stream.
     pub fn is_used(&self) -> bool {
         self.last_stream > 0
+    }
+
+    /// Whether the client has to wait until a stream ends before it can open another.
+    pub fn has_streams_max(&self) -> bool {
+        self.streams.len() >= self.settings.streams_max as usize
     }
 
     /// Sends a ping, which every client has to return.

@@ -16,11 +16,13 @@ mod timed_socket;
 mod traffic;
 
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http2::ConnectionError;
+use logging::Limit;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
@@ -82,7 +84,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LimitedSocket<S> {
 
     /// Sends the reason to the client if possible, and returns the error that ends the connection.
     fn end(&mut self, context: &mut Context<'_>, error: ConnectionError) -> io::Error {
-        tracing::debug!(reason = error.reason, "ended a connection");
+        log_end(error, None);
         if let Some(goaway_frame) = self.traffic.goaway_frame(error) {
             let _ = Pin::new(&mut self.socket).poll_write(context, &goaway_frame);
             let _ = Pin::new(&mut self.socket).poll_flush(context);
@@ -170,6 +172,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedSocket<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.socket).poll_shutdown(context)
+    }
+}
+
+static FRAMES: Limit = Limit::new(
+    "HTTP/2 frames without content",
+    "have the client ping and cancel less often; --log-level=debug shows the kind of frames",
+);
+
+/// Logs that a connection is ended because its client has violated the protocol or a limit.
+pub fn log_end(error: ConnectionError, client: Option<IpAddr>) {
+    tracing::debug!(reason = error.reason, "ended a connection");
+    if error.code == http2::ErrorCode::EnhanceYourCalm {
+        FRAMES.reached(client);
     }
 }
 

@@ -5,8 +5,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use logging::Limit;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
+
+static BLOCKED_SOCKET: Limit = Limit::new(
+    "a socket that accepts no data",
+    "check the network, and whether the client hangs",
+);
 
 /// A socket whose writes fail when it has accepted nothing for a time.
 pub struct TimedSocket<S> {
@@ -37,7 +43,7 @@ impl<S> TimedSocket<S> {
         }
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(self.timeout)));
         timer.as_mut().poll(context).map(|()| {
-            tracing::debug!("closed a connection: the client does not read");
+            BLOCKED_SOCKET.reached(None);
             Err(io::ErrorKind::TimedOut.into())
         })
     }

@@ -20,6 +20,7 @@
 
 pub mod fields;
 mod journal;
+mod limit;
 mod line;
 mod log;
 mod options;
@@ -28,6 +29,7 @@ mod queued;
 mod rotation;
 mod severity;
 
+pub use limit::Limit;
 pub use line::{Line, source_location, timestamp};
 pub use log::{Log, Plan};
 pub use options::Options;

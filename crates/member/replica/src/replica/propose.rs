@@ -207,7 +207,7 @@ impl Replica {
             true => raft_node::URGENT_BACKLOG_MAX,
         };
         if self.status.raft().committed > self.status.applied() + backlog_max {
-            return Err(ErrorKind::TooManyRequests);
+            return Err(super::backlog_is_full());
         }
         let (kind, data) = (proposal.kind, &proposal.data);
         let submitted = match data.len() > proposal.bytes_max {

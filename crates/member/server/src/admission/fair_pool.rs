@@ -9,6 +9,7 @@ use std::time::Duration;
 use auth::Identity;
 use bytes::Bytes;
 use fair_queue::{FairQueue, WaitId};
+use logging::Limit;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use types::ErrorKind;
@@ -80,6 +81,24 @@ impl Requester {
         let caller = Caller::new(identity, head, client);
         Requester { caller, kind }
     }
+
+    /// Logs that its request found no place, or has waited too long. Returns the error for it.
+    fn refusal(&self) -> ErrorKind {
+        const CURE: &str = "find the busiest clients with `etcdctl top`, and have them send less at once";
+        static PASSWORDS: Limit = Limit::new(
+            "password hashing",
+            "have clients keep their tokens, or lower --bcrypt-cost",
+        );
+        static WRITES: Limit = Limit::new("writes in progress on a member", CURE);
+        static READS: Limit = Limit::new("memory of responses", CURE);
+        let limit = match self.kind {
+            Kind::Password => &PASSWORDS,
+            kind if kind.is_write() => &WRITES,
+            _ => &READS,
+        };
+        limit.reached(None);
+        ErrorKind::TooManyRequests
+    }
 }
 
 /// Sent when a request has its units, and dropped if it is refused.
@@ -135,7 +154,7 @@ impl FairPool {
             Ok(()) => return Ok(permit),
             Err(oneshot::error::TryRecvError::Closed) => {
                 permit.forget();
-                return Err(ErrorKind::TooManyRequests);
+                return Err(requester.refusal());
             }
             Err(oneshot::error::TryRecvError::Empty) => {}
         }
@@ -149,7 +168,7 @@ impl FairPool {
                 Ok(Ok(())) => return waiting.permit.take().ok_or(ErrorKind::Stopped),
                 Err(_) if self.waits_for_own_requests && self.queue.lock().holds_units(&requester.caller) => {
                 }
-                _ => return Err(ErrorKind::TooManyRequests),
+                _ => return Err(requester.refusal()),
             }
         }
     }

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::address_limit::{AddressLimit, AddressPermit};
 use super::client_load::{ClientLoad, ClientLoads};
-use super::limits::Limits;
+use super::limits::{self, Limits};
 use super::router::{GrpcService, Router};
 use super::runtimes::ConnectionRuntimes;
 use super::secure::{Security, TlsAcceptor};
@@ -260,6 +260,9 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
         F: Future<Output = io::Result<T>>,
     {
         loop {
+            if self.connection_limit.permits.available_permits() == 0 {
+                limits::CONNECTIONS.reached(None);
+            }
             let accepted = async {
                 let permit = Arc::clone(&self.connection_limit.permits)
                     .acquire_owned()
@@ -347,7 +350,7 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
                     serve_connection(socket, client, router, &limits, guard).await;
                 }
                 Ok(Err(error)) => log_rejection(port, from, &error),
-                Err(_) => tracing::debug!("a TLS handshake took too long"),
+                Err(_) => limits::HANDSHAKE.reached(from.map(|from| from.ip())),
             }
         };
         match port {

@@ -149,7 +149,7 @@ where
 
     /// Ends the connection, and sends the reason to the client.
     async fn close(&mut self, error: ConnectionError) {
-        tracing::debug!(reason = error.reason, "ended a connection");
+        http2_limits::log_end(error, self.calls.address());
         self.calls.http2.fail(error);
         self.finish().await;
     }

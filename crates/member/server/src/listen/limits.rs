@@ -5,6 +5,7 @@ use std::time::Duration;
 use http2_limits::FrameLimits;
 use hyper::server::conn::http1::Builder;
 use hyper_util::rt::TokioTimer;
+use logging::Limit;
 
 use settings::Config;
 
@@ -42,6 +43,32 @@ const HEADERS_BYTES_MAX: u32 = 64 << 10;
 /// of the largest requests, so that a single stream can use a fast network fully.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
+
+pub(super) static CONNECTIONS: Limit = Limit::new(
+    "connections",
+    "new ones wait; close unused ones, or raise the limit of open files (LimitNOFILE)",
+);
+pub(super) static HANDSHAKE: Limit = Limit::new(
+    "TLS handshake",
+    "check the network, and the load of client and server",
+);
+pub(super) static FIRST_REQUEST: Limit = Limit::new(
+    "first request of a connection",
+    "none is needed if the client connects again when it has a request, as gRPC clients do",
+);
+pub(super) static STREAMS: Limit = Limit::new(
+    "streams of a connection",
+    "further calls of this client wait; close unused watchers, or raise --max-concurrent-streams (0 is no limit)",
+);
+pub(super) static HEADERS: Limit = Limit::new("request headers", "send a shorter token, or less metadata");
+pub(super) static STALLED_REQUEST: Limit = Limit::new(
+    "a request that makes no progress",
+    "check the network, and whether the client hangs",
+);
+pub(super) static STALLED_RESPONSE: Limit = Limit::new(
+    "a response over HTTP/2 that its client does not read",
+    "have the client read on; save a backup to a file before a slow program gets it",
+);
 
 impl Limits {
     pub fn new(config: &Config) -> Self {

@@ -4,6 +4,7 @@
 //! nothing for long although the link is busy. Therefore the requests of a connection count their progress together.
 
 use std::error::Error;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -57,8 +58,9 @@ impl Uploads {
     }
 }
 
-/// The error for a stalled request. It was not executed, so a client may repeat it.
-pub fn stalled() -> Status {
+/// Logs a stalled request, and returns its error. It was not executed, so a client may repeat it.
+pub fn stalled(client: Option<IpAddr>) -> Status {
+    super::limits::STALLED_REQUEST.reached(client);
     Status::deadline_exceeded("the rest of the request did not arrive in time")
 }
 
@@ -113,7 +115,7 @@ impl Body for RequestBody {
             self.uploads.received(frame.data_ref().map_or(0, Bytes::len));
         }
         match frame.is_pending() && !self.may_pause && self.has_stalled(context) {
-            true => Poll::Ready(Some(Err(stalled().into()))),
+            true => Poll::Ready(Some(Err(stalled(None).into()))),
             false => frame,
         }
     }

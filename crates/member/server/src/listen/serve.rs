@@ -19,7 +19,7 @@ use super::client_load::CountedSocket;
 use super::connection::{Client, ClientAddress, CloseReason, ConnectionGuard};
 use super::detect::{ReadAgain, detect_http2};
 use super::http2_connection::Http2Connection;
-use super::limits::Limits;
+use super::limits::{FIRST_REQUEST, Limits};
 use super::network_body::NetworkBody;
 use super::request_body::Uploads;
 use super::router::{GrpcService, ResponseBody, Router};
@@ -53,9 +53,10 @@ pub(super) async fn serve_connection<G: GrpcService, M: MemberStatus>(
         detected = timeout_at(deadline, detect_http2(&mut socket)) => detected,
         _ = guard.must_close() => return,
     };
-    // Otherwise, the client has sent too little, or has disconnected.
-    let Ok(Ok((is_http2, read))) = detected else {
-        return;
+    let (is_http2, read) = match detected {
+        Ok(Ok(detected)) => detected,
+        Ok(Err(_disconnected)) => return,
+        Err(_) => return FIRST_REQUEST.reached(client.address.map(|address| address.0)),
     };
     if is_http2 {
         // gRPC clients connect before they have a call, and may keep spare connections.
@@ -106,7 +107,7 @@ async fn serve_http2<G: GrpcService, M: MemberStatus>(
             CloseReason::ServerStops => limits.shutdown_timeout,
             CloseReason::Revoked => return log_revoked(address),
         },
-        () = no_request(has_request, deadline.map(|deadline| deadline - close_timeout)) => close_timeout,
+        () = no_request(has_request, address, deadline.map(|deadline| deadline - close_timeout)) => close_timeout,
     };
     let _ = timeout(remaining_time, connection.shut_down()).await;
 }
@@ -134,18 +135,18 @@ async fn serve_http1(
             CloseReason::ServerStops => limits.shutdown_timeout,
             CloseReason::Revoked => return log_revoked(address),
         },
-        () = no_request(&has_request, Some(deadline - close_timeout)) => close_timeout,
+        () = no_request(&has_request, address, Some(deadline - close_timeout)) => close_timeout,
     };
     connection.as_mut().graceful_shutdown();
     let _ = timeout(remaining_time, connection).await;
 }
 
 /// Returns at the deadline for the first request, if there was none.
-async fn no_request(has_request: &AtomicBool, deadline: Option<Instant>) {
+async fn no_request(has_request: &AtomicBool, address: Option<ClientAddress>, deadline: Option<Instant>) {
     if let Some(deadline) = deadline {
         sleep_until(deadline).await;
         if !has_request.load(Relaxed) {
-            return;
+            return FIRST_REQUEST.reached(address.map(|address| address.0));
         }
     }
     pending().await

@@ -1,6 +1,7 @@
 //! Publishes what was applied: new revisions, users and roles, and the state of the cluster.
 
 use auth::TokenEffect;
+use logging::Limit;
 use proto::etcdserverpb::AlarmType;
 use state_machine::Effect;
 use types::{Index, Term};
@@ -34,7 +35,15 @@ impl Applier {
     pub(super) fn publish_auth_change(&self, tokens: TokenEffect) {
         let now_ms = self.started.elapsed().as_millis() as u64;
         if let Some(stored) = &self.tokens {
-            stored.lock().apply(tokens, now_ms);
+            static TOKENS: Limit = Limit::new(
+                "tokens",
+                "have clients keep their tokens, or lower --auth-token-ttl",
+            );
+            let mut stored = stored.lock();
+            stored.apply(tokens, now_ms);
+            if stored.is_full() {
+                TOKENS.reached(None);
+            }
         }
         let auth = self.machine.auth();
         match (self.status.auth_enabled(), auth.is_enabled()) {

@@ -28,6 +28,7 @@ use crate::loops::watch::{Request, WatchHandle};
 use crate::peers::Peers;
 use crate::pending::PendingRequests;
 use crate::queue::Queue;
+use crate::replica::BACKLOG;
 use crate::shared_status::{RaftStatus, SharedStatus};
 
 /// If a tick is delayed by more than this many tick intervals, the missed ticks are skipped. The time during
@@ -296,6 +297,13 @@ impl Driver {
             }
         }
         if !effects.refused.is_empty() {
+            if effects
+                .refused
+                .iter()
+                .any(|(_, error)| *error == ErrorKind::TooManyRequests)
+            {
+                BACKLOG.reached(None);
+            }
             self.outputs
                 .metrics
                 .server_proposals_failed_total

@@ -9,6 +9,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -32,6 +33,7 @@ use crate::audit::{Record, Via};
 use crate::http::MemberStatus;
 use crate::listen::connection::Client;
 use crate::listen::drain_on_drop::DRAIN_BYTES_MAX;
+use crate::listen::limits;
 use crate::listen::network_body::{BodySender, NetworkBody};
 use crate::listen::request_body::{RequestBody, Uploads, stalled};
 use crate::listen::router::{CallBody, GrpcService, ResponseBody, ResponseFuture, Router, may_pause};
@@ -145,6 +147,10 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         }
     }
 
+    pub fn address(&self) -> Option<IpAddr> {
+        self.client.address.map(|address| address.0)
+    }
+
     /// Handles the whole frames at the beginning of `input`, and removes them from it. `now` is the time since the
     /// connection began.
     pub fn receive(&mut self, input: &mut &[u8], now: Duration) -> Result<(), ConnectionError> {
@@ -173,7 +179,11 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         if let Some(load) = &self.client.load {
             load.count_request();
         }
+        if self.http2.has_streams_max() {
+            limits::STREAMS.reached(self.address());
+        }
         if head.is_too_large {
+            limits::HEADERS.reached(self.address());
             return self.refuse(stream, StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
         }
         let services = self.router.grpc_services();
@@ -621,7 +631,7 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
             match (&slot.state, slot.deadline == Some(deadline)) {
                 (State::Discarding(_), _) => self.free(call),
                 (_, true) => self.end_with_error(call, &grpc_encoding::deadline_exceeded()),
-                (_, false) => self.end_with_error(call, &stalled()),
+                (_, false) => self.end_with_error(call, &stalled(self.address())),
             }
         }
     }
@@ -630,10 +640,7 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
     pub fn reset_stalled(&mut self) {
         let calls = self.http2.reset_stalled();
         if !calls.is_empty() {
-            tracing::info!(
-                streams = calls.len(),
-                "reset streams whose client has stopped reading"
-            );
+            limits::STALLED_RESPONSE.reached(self.address());
         }
         calls.into_iter().flatten().for_each(|call| self.free(call));
     }
