@@ -13,7 +13,7 @@
 //! token.
 //!
 //! Watchers follow these keys from the first revision. When a stream ends, its watcher continues at another
-//! member, from the next revision. In the end, all watchers must have seen every revision once and in order.
+//! member, after the revision in the last header. In the end, all watchers must have seen every revision once and in order.
 //! The calls of the clients are checked against this history.
 
 use std::collections::{BTreeMap, HashMap};
@@ -582,6 +582,11 @@ fn add_events(
             return Err(format!("a watcher is told of revision {latest} twice"));
         }
     }
-    seen.store(latest, Ordering::Relaxed);
+    // The header of the response to a create has the store's revision.
+    let header = response.header.filter(|_| !response.created);
+    seen.store(
+        latest.max(header.map_or(0, |header| header.revision)),
+        Ordering::Relaxed,
+    );
     Ok(())
 }

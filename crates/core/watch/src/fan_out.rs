@@ -34,7 +34,9 @@ pub(crate) struct FannedOut {
     pub unreadable: Vec<StreamId>,
 }
 
-/// Delivers `events` to the watchers in `index`.
+/// Delivers `events` to the watchers in `index`. They are all changes up to the revision of `header`.
+///
+/// Clients resume after the revision in a header, so that of each response ends before the events of the next one.
 pub(crate) fn fan_out(
     index: &mut Index,
     watchers: &mut Slab<Watcher>,
@@ -45,6 +47,10 @@ pub(crate) fn fan_out(
 ) -> FannedOut {
     let (mut queued, mut refused, mut unreadable) = (0, Vec::new(), Vec::new());
     for range in responses(events, limits.response_bytes) {
+        let revision = events
+            .get(range.end)
+            .map_or(header.revision, |next| next.revision - 1);
+        let header = ResponseHeader { revision, ..header };
         let mut bodies = Bodies::new(&events[range], prev);
         let first_refused = refused.len();
         for hits in bodies.hits(index).chunk_by(|a, b| a.group == b.group) {
@@ -54,12 +60,13 @@ pub(crate) fn fan_out(
                 let Some(body) = memo.body(&mut bodies, hits, watcher) else {
                     continue;
                 };
-                let first_revision = body.first_revision;
+                let (first_revision, last_revision) = (body.first_revision, body.last_revision);
                 if body.events.is_err() {
                     unreadable.push(watcher.stream());
                 }
                 if watcher.send(header, body, limits) {
                     watcher.is_quiet = false;
+                    watcher.resume_revision = last_revision + 1;
                     queued += 1;
                 } else {
                     watcher.next_revision = first_revision;
@@ -129,6 +136,7 @@ struct Body {
     events: Result<Bytes, Unreadable>,
     count: u32,
     first_revision: i64,
+    last_revision: i64,
 }
 
 /// An event that concerns a group; ordered by group, then by event.
@@ -178,6 +186,7 @@ impl<'a, 'p> Bodies<'a, 'p> {
             .filter(|&event| concerns(&self.events[event]))
             .collect();
         let first_revision = self.events[*list.first()?].revision;
+        let last_revision = self.events[*list.last()?].revision;
         let count = list.len() as u32;
         let with_prev = watcher.options.prev_kv;
         let events = match list[..] {
@@ -188,6 +197,7 @@ impl<'a, 'p> Bodies<'a, 'p> {
             events,
             count,
             first_revision,
+            last_revision,
         })
     }
 

@@ -3,7 +3,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_varint, encode_key, encode_varint};
 use prost::{DecodeError, Message};
-use proto::etcdserverpb::WatchResponse;
+use proto::etcdserverpb::{ResponseHeader, WatchResponse};
+use types::Revision;
 
 use crate::event::EVENTS;
 
@@ -61,7 +62,7 @@ impl Frame {
     }
 
     /// Splits the response into pieces of less than `max_bytes`, each with at least one event. All but the
-    /// last are marked as incomplete.
+    /// last are marked as incomplete, and their headers end before the revision of the next event.
     pub(crate) fn fragments(self, max_bytes: usize) -> Vec<Frame> {
         if self.encoded_len() < max_bytes {
             return vec![self];
@@ -76,7 +77,17 @@ impl Frame {
         let (mut end, mut count) = (0, 0);
         while let Some(len) = entry_len(&rest[end..]) {
             if count > 0 && end + len >= room {
-                frames.push(Frame::new(head.clone(), rest.split_to(end), count));
+                let events = rest.split_to(end);
+                let revision = first_revision(rest.slice(..len)) - 1;
+                let header = head.header.map(|header| ResponseHeader { revision, ..header });
+                frames.push(Frame::new(
+                    WatchResponse {
+                        header,
+                        ..head.clone()
+                    },
+                    events,
+                    count,
+                ));
                 (end, count) = (0, 0);
             }
             end += len;
@@ -92,6 +103,14 @@ impl Frame {
         ));
         frames
     }
+}
+
+/// The revision of the first of these encoded events. If that is damaged, it is the first revision of all, so that no
+/// header passes it.
+fn first_revision(events: Bytes) -> i64 {
+    let response = WatchResponse::decode(events).unwrap_or_default();
+    let kv = response.events.first().and_then(|event| event.kv.as_ref());
+    kv.map_or(Revision::FIRST, |kv| kv.mod_revision)
 }
 
 /// Length of the first entry in `events`, tag and length included.
@@ -142,7 +161,6 @@ impl Message for Frame {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use proto::etcdserverpb::ResponseHeader;
     use proto::mvccpb::{Event, KeyValue};
 
     use super::*;
@@ -151,6 +169,7 @@ mod tests {
         let event = |&size: &usize| Event {
             kv: Some(KeyValue {
                 key: "k".into(),
+                mod_revision: 9,
                 value: vec![b'v'; size].into(),
                 ..Default::default()
             }),
@@ -196,7 +215,8 @@ mod tests {
             for (count, piece) in &pieces {
                 prop_assert_eq!(*count, piece.events.len());
                 prop_assert!(piece.events.len() < 2 || piece.encoded_len() < max_bytes);
-                prop_assert_eq!((&piece.header, piece.watch_id), (&plain.header, plain.watch_id));
+                let revision = if piece.fragment { 8 } else { 9 };
+                prop_assert_eq!((piece.header.unwrap().revision, piece.watch_id), (revision, plain.watch_id));
             }
             // No piece could have taken the first event of the next one as well.
             for pair in pieces.windows(2) {

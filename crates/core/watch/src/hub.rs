@@ -35,6 +35,8 @@ pub struct Hub {
     ready: Ready,
     /// The next progress tick of every stream.
     ticks: BTreeSet<(u64, StreamId)>,
+    /// The watchers that were created with a start beyond the store's next revision, by that start.
+    future: BTreeSet<(i64, usize)>,
 }
 
 /// Identifies this member in response headers.
@@ -111,6 +113,8 @@ pub struct Metrics {
     pub pending_events: u64,
     /// Events taken out of outboxes so far.
     pub sent_events: u64,
+    /// The latest start of a watcher, if it is beyond the next revision.
+    pub future_start: Option<i64>,
 }
 
 impl Hub {
@@ -137,6 +141,7 @@ impl Hub {
             index: Index::default(),
             ready: Ready::default(),
             ticks: BTreeSet::new(),
+            future: BTreeSet::new(),
         }
     }
 
@@ -156,12 +161,14 @@ impl Hub {
     }
 
     pub fn metrics(&self) -> Metrics {
+        let latest_start = self.future.last().map(|&(start, _)| start);
         Metrics {
             streams: self.streams.len(),
             watchers: self.watchers.len(),
             slow_watchers: self.watchers.len() - self.index.len(),
             pending_events: self.opener.signals().pending_events(),
             sent_events: self.opener.signals().sent_events(),
+            future_start: latest_start.filter(|start| *start > self.revision() + 1),
         }
     }
 
@@ -223,6 +230,7 @@ impl Hub {
             options: request.event_options(),
             next_revision,
             progress_from,
+            resume_revision: next_revision,
             is_synced: false,
             place: Place::default(),
             is_quiet: true,
@@ -230,6 +238,9 @@ impl Hub {
         to.watchers.insert(id, key);
         if request.progress_notify {
             to.notified.insert(key);
+        }
+        if next_revision > now + 1 {
+            self.future.insert((progress_from, key));
         }
         self.place(key);
     }
@@ -287,6 +298,15 @@ impl Hub {
         }
     }
 
+    /// Records that the client sends no more requests. Its watchers continue, and the stream ends with the last one:
+    /// some clients never close a stream in another way, and a connection has only so many.
+    pub fn half_close(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.is_half_closed = true;
+            stream.close_if_unused();
+        }
+    }
+
     /// Ends a stream and all its watchers. If there is an error, the client receives it.
     pub fn end_stream(&mut self, stream: StreamId, error: Option<ErrorKind>) {
         let Some(mut stream) = self.streams.remove(&stream) else {
@@ -299,7 +319,7 @@ impl Hub {
             if self.watchers[key].is_synced {
                 remove_from_index(&mut self.index, &mut self.watchers, key);
             }
-            self.watchers.remove(key);
+            self.remove_watcher(key);
         }
     }
 }
@@ -356,9 +376,23 @@ impl Hub {
     /// Records that the store was compacted at `revision`. Watchers that still need something below it are
     /// cancelled: at once, or when their stream has room again.
     pub fn compacted(&mut self, revision: i64) {
-        self.compacted = self.compacted.max(revision);
+        if revision > self.compacted {
+            self.compacted = revision;
+            self.notify_of_compaction();
+        }
         while let Some(stream) = self.ready.below(self.compacted) {
             self.cancel_all_compacted(stream);
+        }
+    }
+
+    /// Sends a progress notification to the watchers that want them, and that could no longer resume from the last
+    /// revision that they know.
+    fn notify_of_compaction(&mut self) {
+        for &key in self.streams.values().flat_map(|stream| &stream.notified) {
+            let watcher = &mut self.watchers[key];
+            if watcher.resume_revision < self.compacted {
+                watcher.notify_progress(self.header);
+            }
         }
     }
 
@@ -373,10 +407,8 @@ impl Hub {
             self.ticks.insert((stream.next_tick_ms, id));
             for &key in &stream.notified {
                 let watcher = &mut self.watchers[key];
-                let was_quiet = std::mem::replace(&mut watcher.is_quiet, true);
-                let has_started = watcher.progress_from <= self.header.revision;
-                if was_quiet && has_started && watcher.is_synced {
-                    let _dropped_when_full = stream.outbox.push([progress(self.header, watcher.id)]);
+                if std::mem::replace(&mut watcher.is_quiet, true) {
+                    watcher.notify_progress(self.header);
                 }
             }
         }
@@ -442,7 +474,10 @@ impl Hub {
             &mut index,
             &mut self.watchers,
             &history.events[..end],
-            self.header,
+            ResponseHeader {
+                revision: reached,
+                ..self.header
+            },
             &self.options.limits,
             prev_kv,
         );
@@ -528,7 +563,7 @@ impl Hub {
     /// Cancels a watcher because its next revision is compacted. It must not be in the index or in `behind`.
     /// As in etcd, the response has no revision and no reason.
     fn cancel_compacted(&mut self, key: usize) {
-        let watcher = self.watchers.remove(key);
+        let watcher = self.remove_watcher(key);
         watcher.outbox.push_unbounded(Frame::control(WatchResponse {
             header: Some(ResponseHeader {
                 revision: 0,
@@ -543,6 +578,7 @@ impl Hub {
             stream.watchers.remove(&watcher.id);
             stream.notified.remove(&key);
             stream.lost.insert(watcher.id);
+            stream.close_if_unused();
         }
     }
 
@@ -562,16 +598,32 @@ impl Hub {
         }
     }
 
+    fn remove_watcher(&mut self, key: usize) -> Watcher {
+        let watcher = self.watchers.remove(key);
+        self.future.remove(&(watcher.progress_from, key));
+        watcher
+    }
+
     /// Removes a watcher that its stream no longer lists.
     fn drop_watcher(&mut self, key: usize) {
         if self.watchers[key].is_synced {
             remove_from_index(&mut self.index, &mut self.watchers, key);
         }
-        let watcher = self.watchers.remove(key);
+        let watcher = self.remove_watcher(key);
         if let Some(stream) = self.streams.get_mut(&watcher.stream()) {
             stream.notified.remove(&key);
             stream.behind.remove(&(watcher.next_revision, key));
             stream.rank(&mut self.ready);
+        }
+    }
+}
+
+impl Watcher {
+    /// Reports that it has all events up to the hub's revision, if it has. Nothing is sent to a full outbox.
+    fn notify_progress(&mut self, header: ResponseHeader) {
+        let has_started = self.progress_from <= header.revision;
+        if has_started && self.is_synced && self.outbox.push([progress(header, self.id)]) {
+            self.resume_revision = header.revision + 1;
         }
     }
 }
@@ -668,6 +720,10 @@ impl Hub {
             .filter(|(_, watcher)| watcher.is_synced)
             .count();
         ensure(listed == self.watchers.len(), "every watcher belongs to a stream")?;
+        ensure(
+            self.future.iter().all(|&(_, key)| self.watchers.contains(key)),
+            "watchers with a start in the future exist",
+        )?;
         ensure(
             synced == self.index.len(),
             "the index contains exactly the synced watchers",

@@ -85,7 +85,8 @@
 //! * resumable: a watcher may start at any revision that is not compacted. If its next revision is compacted,
 //!   it is cancelled with the compact revision, and never served with a gap;
 //! * whole: a stream ends with an error rather than skip a damaged change or previous value;
-//! * bookmarkable: a progress response is queued after all events up to its revision.
+//! * bookmarkable: a response with events or progress is queued after all other events up to the revision in its
+//!   header, so a client may resume after that. Only the response to a create has the store's revision, as in etcd.
 //!
 //! # Deliberately missing
 //!
@@ -115,6 +116,7 @@ pub use limits::Limits;
 pub use outbox::{Frames, Opener, Outbox, StreamId};
 pub use request::Create;
 pub use runtime_waker::RuntimeWaker;
+pub use stream::TOO_MANY_WATCHERS;
 
 /// Locks a mutex even if it is poisoned: a panic cannot leave the data in this crate's mutexes inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -166,7 +166,7 @@ enum End {
     Gone,
     /// The reader gets this error next, and then the end of the stream.
     Error(ErrorKind),
-    /// The reader gets the end of the stream next.
+    /// The reader gets the end of the stream after the queued responses.
     Done,
 }
 
@@ -251,6 +251,15 @@ impl Outbox {
             drop(queue);
             self.wake(wakers.into_iter().flatten());
         }
+    }
+
+    /// Ends the stream without an error, after the queued responses.
+    pub(crate) fn close(&self) {
+        let mut queue = lock(&self.0.queue);
+        queue.end.get_or_insert(End::Done);
+        let reader = queue.reader.take();
+        drop(queue);
+        self.wake(reader);
     }
 
     /// Wakes tasks of the stream's runtime, from the hub's thread.

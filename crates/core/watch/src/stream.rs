@@ -10,6 +10,9 @@ use crate::ready::{Extent, Ready};
 use crate::request::EventOptions;
 use crate::{Create, Outbox, StreamId};
 
+/// The reason for refusing a watcher beyond the limit of its stream. A reason has no code, so it is recognized by its text.
+pub const TOO_MANY_WATCHERS: &str = "keelson: too many watchers on this stream; open another";
+
 #[derive(Debug)]
 pub(crate) struct Stream {
     pub outbox: Outbox,
@@ -29,6 +32,8 @@ pub(crate) struct Stream {
     /// An upper bound for the `progress_from` of all watchers.
     pub progress_from: i64,
     pub next_tick_ms: u64,
+    /// Whether the client has ended its side, so that no watcher can be added.
+    pub is_half_closed: bool,
 }
 
 #[derive(Debug)]
@@ -45,6 +50,8 @@ pub(crate) struct Watcher {
     /// The first revision for which the client may be sent a progress response: the watcher's start, or the
     /// store's revision when it was created.
     pub progress_from: i64,
+    /// The revision from which the client would watch again after a broken connection.
+    pub resume_revision: i64,
     pub is_synced: bool,
     /// Its position in the index, if synced.
     pub place: Place,
@@ -71,14 +78,14 @@ impl Stream {
             notified: BTreeSet::new(),
             progress_from: 0,
             next_tick_ms,
+            is_half_closed: false,
         }
     }
 
     /// Returns the id for a new watcher, or the reason for refusing it.
     pub fn admit(&mut self, request: &Create, watchers_max: usize) -> Result<i64, &'static str> {
         if self.watchers.len() + self.lost.len() >= watchers_max {
-            // A cancel reason has no code, so clients recognize it by this text.
-            return Err("keelson: too many watchers on this stream; open another");
+            return Err(TOO_MANY_WATCHERS);
         }
         if request.start_revision < 0 {
             return Err(ErrorKind::Compacted.text());
@@ -98,6 +105,13 @@ impl Stream {
             return Err("mvcc: duplicate watch ID provided on the WatchStream");
         }
         Ok(request.watch_id)
+    }
+
+    /// Ends the stream if it has no watcher, and can get none. The hub forgets it when its reader is gone.
+    pub fn close_if_unused(&self) {
+        if self.is_half_closed && self.watchers.is_empty() {
+            self.outbox.close();
+        }
     }
 
     fn is_taken(&self, id: i64) -> bool {

@@ -492,7 +492,7 @@ impl WatcherState {
             None => part,
             Some(mut fragments) => {
                 fragments.events.extend(part.events);
-                fragments.fragment = part.fragment;
+                (fragments.header, fragments.fragment) = (part.header, part.fragment);
                 fragments
             }
         };
@@ -605,6 +605,10 @@ mod tests {
         let (ready, _created) = oneshot::channel();
         let mut entry = WatcherState::new(WatchCreateRequest::default(), events, ready);
         let part = |mod_revision, fragment| WatchResponse {
+            header: Some(proto::etcdserverpb::ResponseHeader {
+                revision: mod_revision,
+                ..Default::default()
+            }),
             fragment,
             events: vec![Event {
                 kv: Some(KeyValue {
@@ -619,6 +623,7 @@ mod tests {
         assert_eq!(entry.join(part(2, true)), None);
         let whole = entry.join(part(3, false)).unwrap();
         assert_eq!((whole.events.len(), whole.fragment), (3, false));
+        assert_eq!(whole.header.unwrap().revision, 3);
         assert_eq!(entry.join(part(4, false)).unwrap().events.len(), 1);
     }
 }

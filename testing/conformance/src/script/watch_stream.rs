@@ -94,8 +94,8 @@ impl WatchStream {
         }
     }
 
-    /// Takes the events out of a response. None may be newer than the revision in the header. The events of
-    /// one revision have to be in one response, or in fragments.
+    /// Takes the events out of a response. The events of one revision have to be in one response, or in
+    /// fragments. No complete revision may be newer than the header's.
     fn take_events(&mut self, response: WatchResponse) -> Result<(), ScriptError> {
         let revisions = || {
             response
@@ -108,7 +108,7 @@ impl WatchStream {
         };
         let header = response.header.as_ref().map_or(0, |header| header.revision);
         let complete = self.complete.entry(response.watch_id).or_default();
-        if header < last || first <= *complete || !revisions().is_sorted() {
+        if header + i64::from(response.fragment) < last || first <= *complete || !revisions().is_sorted() {
             return Err(format!(
                 "events of revisions {first} to {last} come after {complete} with header {header}"
             )

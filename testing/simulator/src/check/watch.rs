@@ -90,6 +90,15 @@ impl Watched {
                 .any(|(at, key)| self.wants(model, *at, key));
             assert!(!torn, "only a part of the events at revision {revision} was sent");
         }
+        // Like many clients, it resumes after the revision in the header.
+        let next = self.next.unwrap_or(next);
+        let missing = self.missing(model, next, header.revision);
+        assert_eq!(
+            missing, None,
+            "a header with revision {} skips it",
+            header.revision
+        );
+        self.next = Some(next.max(header.revision + 1));
     }
 
     fn check_event(&self, model: &Model, event: &proto::mvccpb::Event) {

@@ -262,7 +262,7 @@ impl<'a> Expected<'a> {
                 .expect("no event that did not happen");
             assert_eq!((event.r#type(), &event.kv), (expected.r#type(), &expected.kv));
             self.check_prev(event);
-            assert!(revision(event) <= response.header.unwrap().revision);
+            assert!(response.fragment || revision(event) <= response.header.unwrap().revision);
             self.received += 1;
         }
         let last = response.events.last().map(revision);
@@ -291,7 +291,7 @@ impl<'a> Expected<'a> {
         );
         assert!(
             self.next().is_none_or(|next| next > revision),
-            "progress ahead of an event"
+            "a header is ahead of an event"
         );
     }
 }
@@ -342,9 +342,9 @@ fn replay<'a>(client: &Client, requested: &'a [Create], store: &'a Store) -> BTr
                 .expect("events only between creation and cancellation");
             if response.events.is_empty() {
                 assert!(watcher.create.progress_notify);
-                watcher.check_bookmark(header);
             }
             watcher.check_response(response);
+            watcher.check_bookmark(header);
         }
     }
     alive

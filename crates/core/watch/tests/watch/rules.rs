@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use types::ErrorKind;
-use watch::{Create, Limits, Metrics, Options, RuntimeWaker};
+use watch::{Create, Frames, Limits, Metrics, Options, RuntimeWaker};
 
 use crate::world::{
     PROGRESS_INTERVAL_MS, WakeCount, World, delete, describe, from, one, put, small_limits, span,
@@ -550,8 +550,8 @@ fn watch_response_is_split_between_revisions() {
     assert_eq!(
         w.read()[1..],
         [
-            "#0@5: PUT a=1@2 PUT b=1@2 PUT c=1@2 PUT d=1@2",
-            "#0@5: PUT a=2@3 PUT a=3@4",
+            "#0@2: PUT a=1@2 PUT b=1@2 PUT c=1@2 PUT d=1@2",
+            "#0@4: PUT a=2@3 PUT a=3@4",
             "#0@5: PUT a=4@5 PUT b=4@5",
         ]
     );
@@ -652,8 +652,8 @@ fn large_response_is_fragmented_if_requested() {
     assert_eq!(
         pieces[2..],
         [
-            "#0@2: PUT a=1@2 PUT b=2@2 ...".to_owned(),
-            format!("#0@2: PUT c={long}@2 PUT d=4@2 ..."),
+            "#0@1: PUT a=1@2 PUT b=2@2 ...".to_owned(),
+            format!("#0@1: PUT c={long}@2 PUT d=4@2 ..."),
             format!("#0@2: PUT e={}@2", "y".repeat(200)),
             format!(
                 "#1@2: PUT a=1@2 PUT b=2@2 PUT c={long}@2 PUT d=4@2 PUT e={}@2",
@@ -1220,5 +1220,118 @@ fn metrics_count_pending_and_sent_events() {
             sent_events: 3,
             ..expected
         }
+    );
+}
+
+// Clients that resume after the revision in a header.
+
+#[test]
+fn watch_header_ends_with_the_history_that_was_read() {
+    let mut w = with_limits(Limits {
+        catch_up_revisions: 2,
+        ..Limits::default()
+    });
+    for key in ["k", "other", "k", "other"] {
+        w.commit(&[put(key, "v")]);
+    }
+    w.create(0, from(one("k"), 2));
+    w.catch_up();
+    assert_eq!(w.read(), ["#0@5: created", "#0@3: PUT k=v@2", "#0@5: PUT k=v@4"]);
+}
+
+#[test]
+fn compaction_notifies_watchers_that_could_not_resume() {
+    let mut w = world();
+    for (key, progress_notify) in [("quiet", true), ("quiet", false), ("k", true)] {
+        w.create(
+            0,
+            Create {
+                progress_notify,
+                ..one(key)
+            },
+        );
+    }
+    for _ in 0..3 {
+        w.commit(&[put("k", "v")]);
+    }
+    w.read();
+    w.compact(2);
+    assert_eq!(w.read(), [""; 0], "all can resume from 2");
+    w.compact(3);
+    assert_eq!(w.read(), ["#0@4:"]);
+    w.compact(4);
+    assert_eq!(w.read(), [""; 0], "it knows revision 4");
+}
+
+#[test]
+fn watcher_with_a_start_in_the_future_is_reported_until_then() {
+    let mut w = world();
+    for start in [2, 3, 9] {
+        w.create(0, from(one("k"), start));
+    }
+    assert_eq!(w.hub.metrics().future_start, Some(9));
+    w.cancel(0, 2);
+    assert_eq!(w.hub.metrics().future_start, Some(3));
+    w.commit(&[put("k", "v")]);
+    assert_eq!(w.hub.metrics().future_start, None);
+}
+
+// Clients that end their side of a stream.
+
+/// All responses that a stream has queued, and whether it ends after them.
+fn drain(frames: &mut Frames) -> (Vec<String>, bool) {
+    let mut responses = Vec::new();
+    loop {
+        match frames.poll_next(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Some(frame)) => responses.push(describe(&frame.unwrap().into_response().unwrap())),
+            end => return (responses, end.is_ready()),
+        }
+    }
+}
+
+#[test]
+fn half_closed_stream_ends_after_the_response_to_its_last_cancellation() {
+    let mut w = World::new(Limits::default());
+    let (outbox, mut frames) = w.hub.opener().open();
+    let stream = outbox.id();
+    w.hub.open(outbox, 0);
+    w.hub.create(stream, one("k"), 1);
+    w.hub.cancel(stream, 0);
+    assert_eq!(
+        drain(&mut frames),
+        (vec!["#0@1: created".into(), "#0@1: canceled".into()], false)
+    );
+    w.hub.create(stream, one("k"), 1);
+    w.hub.cancel(stream, 1);
+    w.hub.half_close(stream);
+    assert_eq!(
+        drain(&mut frames),
+        (vec!["#1@1: created".into(), "#1@1: canceled".into()], true)
+    );
+    drop(frames);
+    w.collect();
+    assert_eq!(w.hub.metrics().streams, 0);
+}
+
+#[test]
+fn half_closed_stream_lasts_as_long_as_its_watcher() {
+    let mut w = World::new(Limits::default());
+    let (outbox, mut frames) = w.hub.opener().open();
+    let stream = outbox.id();
+    w.hub.open(outbox, 0);
+    w.hub.create(stream, one("k"), 1);
+    w.hub.half_close(stream);
+    w.commit(&[put("k", "v")]);
+    assert_eq!(
+        drain(&mut frames),
+        (vec!["#0@1: created".into(), "#0@2: PUT k=v@2".into()], false)
+    );
+    w.apply(&[put("k", "v")]);
+    w.apply(&[put("k", "v")]);
+    w.overflow();
+    w.compact(4);
+    assert_eq!(
+        drain(&mut frames),
+        (vec!["#0@0: canceled compact=4".into()], true)
     );
 }

@@ -47,6 +47,8 @@ pub enum Request {
     Cancel(StreamId, i64),
     /// Send a progress notification.
     Progress(StreamId),
+    /// The client has sent its last request.
+    HalfClose(StreamId),
     /// End a stream with an error.
     End(StreamId, ErrorKind),
     /// The changes up to this revision were published.
@@ -316,6 +318,7 @@ impl WatchLoop {
             Request::Refuse(stream, error) => self.hub.refuse(stream, error),
             Request::Cancel(stream, watch_id) => self.hub.cancel(stream, watch_id),
             Request::Progress(stream) => self.hub.progress(stream),
+            Request::HalfClose(stream) => self.hub.half_close(stream),
             Request::End(stream, error) => self.hub.end_stream(stream, Some(error)),
             Request::Published(revision, changes) => {
                 let bytes = changes.iter().map(|change| change.kv.len()).sum();

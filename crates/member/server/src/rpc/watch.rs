@@ -3,6 +3,7 @@
 //! A task passes the client's requests to the watch loop, one at a time. The watch loop puts the responses
 //! into the stream's outbox, from which they are sent.
 
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -15,14 +16,20 @@ use tokio::sync::oneshot;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 use types::ErrorKind;
-use watch::{Create, Frame, Frames};
+use watch::{Create, Frame, Frames, TOO_MANY_WATCHERS};
 
 use super::require_leader::RequireLeader;
 use super::{count_failure, status};
 use crate::access::{self, Head};
 use crate::node::Node;
+use logging::Limit;
 use metrics::Metrics;
 use replica::loops::watch::{self as watch_loop, OpenStream, StreamGuard};
+
+static WATCHERS: Limit = Limit::new(
+    "watchers of a stream",
+    "cancel unused watchers, or use several streams",
+);
 
 pub struct Watches(pub Node);
 
@@ -64,9 +71,12 @@ async fn forward_requests(
     head: Head,
     mut requests: Streaming<WatchRequest>,
 ) -> Result<(), Status> {
+    // One check for each stream, so that a client cannot start any number of tasks.
+    let mut has_checked_start = false;
     loop {
         let request = requests.message().await;
         let Some(request) = request.inspect_err(|error| count_failure(&node, "watch", error))? else {
+            stream.send(watch_loop::Request::HalfClose(stream.id));
             return Ok(());
         };
         if !stream.outbox.room().await {
@@ -75,7 +85,13 @@ async fn forward_requests(
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let create = Create::from(create);
-                stream.send(match may_watch(&node, &head, &create).await {
+                let permitted = may_watch(&node, &head, &create).await;
+                if permitted.is_ok() && !has_checked_start && is_in_future(&node, create.start_revision) {
+                    has_checked_start = true;
+                    let address = access::address(&head);
+                    tasks::spawn(warn_of_future_start(node.clone(), create.start_revision, address));
+                }
+                stream.send(match permitted {
                     Ok(()) => watch_loop::Request::Create(stream.id, create, node.mvcc.current()),
                     Err(error) => watch_loop::Request::Refuse(stream.id, error),
                 });
@@ -86,6 +102,23 @@ async fn forward_requests(
             Some(RequestUnion::ProgressRequest(_)) => stream.send(watch_loop::Request::Progress(stream.id)),
             None => {}
         }
+    }
+}
+
+fn is_in_future(node: &Node, start_revision: i64) -> bool {
+    start_revision > node.mvcc.current() + 1
+}
+
+/// Logs a watcher that skips the next changes, unless this member only lags behind the revision that its client has seen.
+async fn warn_of_future_start(node: Node, start_revision: i64, address: Option<IpAddr>) {
+    if node.read_barrier().await.is_ok() && is_in_future(&node, start_revision) {
+        tracing::warn!(
+            "start-revision" = start_revision,
+            "current-revision" = node.mvcc.current(),
+            "remote-addr" = address.map(|address| address.to_string()),
+            cure = "it gets no event until then. If the cluster was restored without --bump-revision, restart its clients",
+            "a watcher starts at a future revision"
+        );
     }
 }
 
@@ -161,6 +194,9 @@ impl Stream for ResponseStream {
         }
         if let Poll::Ready(Some(Ok(frame))) = &frame {
             failpoint::hit("beforeSendWatchResponse");
+            if frame.head().cancel_reason == TOO_MANY_WATCHERS {
+                WATCHERS.reached(None);
+            }
             self.sending = Some(Sending::new(frame));
         }
         frame.map(|frame| frame.map(|frame| frame.map_err(status)))

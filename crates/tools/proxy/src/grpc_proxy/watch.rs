@@ -20,6 +20,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use client::{Client, Error, Watcher};
 use grpc::etcdserverpb::watch_server::Watch;
+use logging::Limit;
 use parking_lot::Mutex;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -41,6 +42,10 @@ const LAG_MAX: usize = 128;
 const UNREAD_RESPONSES_MAX: usize = 64;
 /// The limit for watchers on one stream.
 const WATCHERS_MAX: usize = 64 << 10;
+static WATCHERS: Limit = Limit::new(
+    "watchers of a stream",
+    "cancel unused watchers, or use several streams",
+);
 /// The limit for pending progress requests of one stream. Further ones are dropped, since clients repeat
 /// them.
 const PROGRESS_MAX: usize = 16;
@@ -158,7 +163,7 @@ impl Watchers {
             let union = match request {
                 Some(Ok(request)) => request.request_union,
                 // A client that has closed only its side of the stream still receives events.
-                None => return responses.closed().await,
+                None => return self.wait_until_unused().await,
                 Some(Err(status)) => return drop(responses.send(Err(status)).await),
             };
             let response = match union {
@@ -178,10 +183,21 @@ impl Watchers {
         }
     }
 
+    /// Waits until the last watcher has ended, or the client is gone.
+    async fn wait_until_unused(mut self) {
+        for running in self.watchers.values_mut() {
+            tokio::select! {
+                _ = &mut running.task => {}
+                () = self.responses.closed() => return,
+            }
+        }
+    }
+
     /// Creates a watcher. Its events are sent only after the response to the request.
     async fn create(&mut self, mut create: WatchCreateRequest) -> Option<Result<WatchResponse, Status>> {
         self.watchers.retain(|_, running| !running.task.is_finished());
         if self.watchers.len() >= WATCHERS_MAX {
+            WATCHERS.reached(None);
             return Some(Ok(refused("etcdserver: too many requests".into())));
         }
         let Some(id) = self.id(create.watch_id) else {
@@ -580,6 +596,10 @@ impl Follower {
         };
         if is_wanted {
             response.watch_id = self.id;
+            // With a long backlog, etcd names a revision up to which events are still to come.
+            if let Some(header) = &mut response.header {
+                header.revision = seen;
+            }
             self.responses.send(Ok(response)).await?;
         }
         self.next = self.next.max(seen + 1);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::{Client, Config, Error, User};
 use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{CompactionRequest, WatchCreateRequest};
+use proto::etcdserverpb::{CompactionRequest, WatchCancelRequest, WatchCreateRequest};
 use testkit::ports::Ports;
 use testkit::server::Server;
 use testkit::tools::ours;
@@ -117,5 +117,48 @@ async fn watch_stream_ends_with_an_error_after_a_request_that_is_too_large() {
             matches!(error.code(), Code::ResourceExhausted | Code::OutOfRange),
             "{error}"
         );
+    }
+}
+
+#[tokio::test]
+async fn grpc_proxy_ends_a_half_closed_stream_with_its_last_watcher() {
+    let server = Server::start(ours(), &[]).await.unwrap();
+    let client = start(config(&server)).await;
+    let create = || watch_request(RequestUnion::CreateRequest(watch("a")));
+
+    let (requests, mut responses) = watch_stream(&client).await;
+    let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 });
+    for request in [create(), watch_request(cancel)] {
+        requests.send(request).await.unwrap();
+    }
+    drop(requests);
+    assert!(responses.message().await.unwrap().unwrap().created);
+    assert!(responses.message().await.unwrap().unwrap().canceled);
+    assert_eq!(heard(responses.message()).await.unwrap(), None);
+
+    let (requests, mut responses) = watch_stream(&client).await;
+    requests.send(create()).await.unwrap();
+    drop(requests);
+    assert!(responses.message().await.unwrap().unwrap().created);
+    client.put(put("a", "1")).await.unwrap();
+    assert_eq!(responses.message().await.unwrap().unwrap().events.len(), 1);
+}
+
+#[tokio::test]
+async fn grpc_proxy_watch_header_has_the_revision_of_the_last_event() {
+    let server = Server::start(ours(), &[]).await.unwrap();
+    let client = start(config(&server)).await;
+    for _ in 2..=21 {
+        client.put(put("a", &"v".repeat(10_000))).await.unwrap();
+    }
+    let from_start = WatchCreateRequest {
+        start_revision: 2,
+        ..watch("a")
+    };
+    let (mut watcher, mut seen) = (client.watch(from_start).await.unwrap(), 1);
+    while seen < 21 {
+        let response = watcher.next().await.unwrap().unwrap();
+        seen += response.events.len() as i64;
+        assert_eq!(response.header.unwrap().revision, seen);
     }
 }
