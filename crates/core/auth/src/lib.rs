@@ -180,6 +180,11 @@ impl Auth {
         self.revision
     }
 
+    /// The stored hash of a user's password, even while authentication is disabled.
+    pub fn password_hash(&self, user: &str) -> Option<Bytes> {
+        Some(self.account(user.as_bytes())?.user.password.clone())
+    }
+
     /// The identity of a user at the current auth revision.
     pub fn identity(&self, user: impl AsRef<[u8]>) -> Identity {
         Identity {

@@ -19,6 +19,7 @@
 //! | which requests wait under load, and for what | [`admission`] |
 //! | TLS, connection limits and timeouts | [`listen`] |
 //! | what operators see of the load | [`insight`] |
+//! | the user `root` of a new cluster | `first_user` |
 //! | the audit log | `audit` |
 //! | the console in the browser | `console` |
 //! | the times of revisions, and the archive | [`times`], [`archiver`] |
@@ -36,6 +37,7 @@ pub mod archiver;
 mod audit;
 mod confine;
 mod console;
+mod first_user;
 pub mod http;
 pub mod insight;
 pub mod json;

@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use cluster_policy::lineage::{Identity, Origin};
 use consensus::{Progress, Role};
 use logging::QueuedLog;
 use mvcc::RangeError;
@@ -38,6 +39,8 @@ pub struct Inner {
     pub archiver: Option<Archiver>,
     pub waiting: Waiting,
     pub audit_log: Option<Arc<QueuedLog>>,
+    /// Whether this member started before it had seen its cluster founded, and without a backup.
+    pub is_founder: bool,
 }
 
 impl Deref for Node {
@@ -71,6 +74,7 @@ impl Node {
         Node(Arc::new(Inner {
             times: Times::open(&replica.config),
             archiver: replica.config.archive.clone().map(Archiver::new),
+            is_founder: replica.lineages.identity() == Identity::Founding(Origin::Nothing),
             replica,
             tokens,
             passwords,

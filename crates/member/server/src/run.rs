@@ -334,6 +334,7 @@ async fn run_member(
         let catch_up = async {
             background::publish(replica.clone()).await;
             replacement::promote(replica.clone(), &waiting).await;
+            crate::first_user::create(node).await;
             times::mark_start(node);
             runtimes.spawn_on(0, times::keep(node.clone()));
             if let Some(archiver) = &node.archiver {

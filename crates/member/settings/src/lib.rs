@@ -48,6 +48,16 @@ pub enum AuthToken {
     None,
 }
 
+/// A password, which `Debug` does not show.
+#[derive(Clone)]
+pub struct Password(pub String);
+
+impl std::fmt::Debug for Password {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Password(..)")
+    }
+}
+
 /// The options in `--auth-token=jwt,…`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtOptions {
@@ -166,6 +176,10 @@ pub struct Config {
     /// Minimum length of a new password in characters.
     pub password_chars_min: usize,
     pub bcrypt_cost: u32,
+    /// The password of the user `root` that this member creates if it founds a cluster.
+    pub root_password: Option<Password>,
+    /// Whether a script around the server creates that user instead.
+    pub leaves_root_to_script: bool,
 
     pub auto_compaction: AutoCompaction,
     pub archive: Option<ArchiveConfig>,
@@ -258,6 +272,8 @@ impl Default for Config {
             auth_token_ttl: Duration::from_secs(300),
             password_chars_min: 0,
             bcrypt_cost: BCRYPT_COST_DEFAULT,
+            root_password: None,
+            leaves_root_to_script: false,
             auto_compaction: AutoCompaction::Off,
             archive: None,
             watch_progress_interval: Duration::from_secs(600),

@@ -1,4 +1,4 @@
-//! Single HTTP requests without TLS to a server on this machine: health checks, the first user, and the demo's metrics.
+//! Single HTTP requests without TLS to a server on this machine: health checks, and the demo's metrics.
 //!
 //! The functions block, and must not be called on a thread that runs async tasks.
 
@@ -9,10 +9,10 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper::header::HOST;
-use hyper::{Method, Request, Version};
+use hyper::{Request, Version};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
@@ -49,11 +49,7 @@ pub fn address(url: &str) -> Option<String> {
 }
 
 pub fn get(address: &str, path: &str) -> io::Result<Response> {
-    block_on(request(address, Method::GET, path, String::new()))
-}
-
-pub fn post(address: &str, path: &str, body: String) -> io::Result<Response> {
-    block_on(request(address, Method::POST, path, body))
+    block_on(request(address, path))
 }
 
 /// Checks that a server accepts connections.
@@ -61,16 +57,13 @@ pub fn probe(address: &str) -> io::Result<()> {
     block_on(connect(address)).map(drop)
 }
 
-async fn request(address: &str, method: Method, path: &str, body: String) -> io::Result<Response> {
+async fn request(address: &str, path: &str) -> io::Result<Response> {
     // With HTTP/1.0, the server closes the connection after the response.
     let request = Request::builder()
         .version(Version::HTTP_10)
-        .method(method)
         .uri(path)
         .header(HOST, address);
-    let request = request
-        .body(Full::new(Bytes::from(body)))
-        .map_err(io::Error::other)?;
+    let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
     let socket = TokioIo::new(connect(address).await?);
     let (mut sender, connection) = http1::handshake(socket).await.map_err(io::Error::other)?;
     // Its errors also reach the sender. It ends with the runtime.

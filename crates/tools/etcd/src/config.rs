@@ -162,6 +162,8 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         // The caller sets these: they are part of the log's settings.
         rotated_log_files: Vec::new(),
         audit_log: None,
+        root_password: None,
+        leaves_root_to_script: false,
         fsync: !flags.unsafe_no_fsync,
         max_txn_ops: flags.max_txn_ops as usize,
         max_request_bytes: flags.max_request_bytes as usize,

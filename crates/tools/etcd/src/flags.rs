@@ -34,7 +34,7 @@ pub use help::{USAGE, help};
 pub use table::{FLAGS, Flag, Flags, Support};
 pub use value::{Kind, parse_time, without_url_extras};
 
-use crate::first_user::{PASSWORD, PASSWORD_FILE};
+use crate::root_password::{PASSWORD, PASSWORD_FILE};
 use file::Setting;
 use past::Replacement;
 use types::text;

@@ -10,11 +10,11 @@
 
 mod check;
 mod config;
-mod first_user;
 mod flags;
 mod healthcheck;
 mod host_names;
 mod proxies;
+mod root_password;
 mod systemd;
 
 use std::fs;
@@ -31,13 +31,12 @@ use rustix::thread::disable_transparent_huge_pages;
 use server::RunError;
 use server::bootstrap::BootstrapError;
 use server::bootstrap::JoinError;
-use settings::{Config, Discovery, GIT_SHA, KEELSON_VERSION, RUNTIME, VERSION, go_arch};
+use settings::{Config, Discovery, GIT_SHA, KEELSON_VERSION, Password, RUNTIME, VERSION, go_arch};
 use signal_hook::low_level::emulate_default_handler;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info, warn};
 
 use config::Invalid;
-use first_user::FirstUser;
 use flags::{Invocation, Note, OutputFormat, Refusal, Settings, USAGE};
 use systemd::Systemd;
 
@@ -154,7 +153,7 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> ExitCode {
     plan.advise();
     let _ = stdout().write_all(check::show(settings, &config, output_format).as_bytes());
     let server = || server::check(&config).map_err(|error| config::explain_start_error(settings, &error));
-    match first_user(settings, &config)
+    match check_start(settings, &config)
         .and_then(|_| server())
         .and_then(|()| plan.check())
     {
@@ -163,9 +162,8 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> ExitCode {
     }
 }
 
-/// Returns the user to create, if one is configured. Fails if the settings do not allow a start; some of them
-/// matter only to a member without data.
-fn first_user(settings: &Settings, config: &Config) -> Result<Option<FirstUser>, String> {
+/// Checks the settings that matter only to a member without data. Returns the root password, if one is configured.
+fn check_start(settings: &Settings, config: &Config) -> Result<Option<Password>, String> {
     let has_data = has_data(config);
     match config::listed_members(&settings.flags) {
         Ok(_) => {}
@@ -174,7 +172,7 @@ fn first_user(settings: &Settings, config: &Config) -> Result<Option<FirstUser>,
     }
     match settings.bootstrap_problem() {
         Some(problem) if !has_data => Err(problem),
-        _ => FirstUser::from_environment(config, has_data).map_err(|problem| problem.to_string()),
+        _ => root_password::from_environment(config, has_data).map_err(|problem| problem.to_string()),
     }
 }
 
@@ -217,10 +215,11 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
     };
     config.rotated_log_files = plan.rotated_files();
     config.audit_log = plan.audit_log();
-    let first_user = match first_user(settings, &config) {
-        Ok(first_user) => first_user,
+    config.root_password = match check_start(settings, &config) {
+        Ok(password) => password,
         Err(problem) => return failed_to_verify(&problem),
     };
+    config.leaves_root_to_script = root_password::is_for_script();
     config::advise(settings, &config);
     if !has_data(&config) {
         host_names::wait_until_known(&config);
@@ -230,7 +229,7 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
         .enable_all()
         .build()
         .map_err(RunError::Threads)
-        .and_then(|runtime| tasks::block_on(&runtime, run(config, first_user)));
+        .and_then(|runtime| tasks::block_on(&runtime, run(config)));
     match ended {
         Ok(None) => ExitCode::SUCCESS,
         Ok(Some(signal)) => end_by_signal(signal),
@@ -262,7 +261,7 @@ fn report_start_failure(error: &RunError, settings: &Settings, discovery: Option
 }
 
 /// Runs the server until it ends by itself or a signal stops it. Returns that signal, if there was one.
-async fn run(config: Config, first_user: Option<FirstUser>) -> Result<Option<SignalKind>, RunError> {
+async fn run(config: Config) -> Result<Option<SignalKind>, RunError> {
     let systemd = Systemd::new(|name| std::env::var(name).ok(), std::process::id());
     tasks::spawn(systemd.clone().notify_watchdog());
     let mut caught = None;
@@ -271,19 +270,8 @@ async fn run(config: Config, first_user: Option<FirstUser>) -> Result<Option<Sig
         info!(signal = name, "received signal; shutting down");
         systemd.stopping();
         caught = Some(kind);
-        // A second signal ends the process at once.
-        tasks::spawn(async {
-            let (kind, _) = stop_signal().await;
-            end_by_signal(kind);
-        });
     };
-    let ready = || {
-        systemd.ready();
-        if let Some(first_user) = first_user {
-            first_user.create_in_background();
-        }
-    };
-    server::run(config, ready, stop).await?;
+    server::run(config, || systemd.ready(), stop).await?;
     Ok(caught)
 }
 

@@ -4,6 +4,7 @@ mod calls;
 mod command_line;
 mod demo;
 mod discovery;
+mod first_user;
 mod logs;
 mod routes;
 mod settings;

@@ -1,0 +1,131 @@
+//! Creates the user `root` with [`Config::root_password`](settings::Config::root_password) and enables authentication, as
+//! a part of founding a cluster. The member serves no client before that.
+//!
+//! The steps are the log entries that `etcdctl` would cause. All founders may take them at the same time, so a step that
+//! another one has taken is no error.
+//!
+//! Invariants: a cluster that has been used is never changed, and authentication is enabled only for a `root` with the
+//! given password.
+
+use std::time::Duration;
+
+use auth::{Auth, Identity, ROOT};
+use proto::etcdserverpb::{
+    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, InternalRaftRequest,
+};
+use replica::Witness;
+use settings::Password;
+use types::{ErrorKind, Revision};
+
+use crate::audit::{Record, Subject};
+use crate::node::Node;
+use crate::rpc::status;
+
+/// Pause after a failed attempt, during which the cluster may elect a leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// The steps that increase the auth revision: adding the user, adding the role, and granting it.
+const AUTH_CHANGES: u64 = 3;
+
+/// Returns when clients may be served. The member must have caught up.
+pub async fn create(node: &Node) {
+    let Some(password) = &node.config.root_password else {
+        return;
+    };
+    while node.is_founder && !node.config.leaves_root_to_script {
+        match attempt(node, password).await {
+            Ok(()) => break,
+            Err(ErrorKind::Stopped) => return,
+            // Another founder has enabled authentication between two steps.
+            Err(ErrorKind::UserEmpty) => {}
+            Err(error) => {
+                tracing::warn!(%error, "failed to create user root; retrying");
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+    if is_password_unused(node) {
+        tracing::warn!(
+            cure = "it counts only when a cluster is founded. Unset it, or run `etcdctl user add root` and `etcdctl \
+                    auth enable`",
+            "ETCD_ROOT_PASSWORD is set, but authentication is disabled"
+        );
+    }
+}
+
+/// Whether an operator may believe that the cluster needs a password, although it is open to every client.
+pub fn is_password_unused(node: &Node) -> bool {
+    node.config.root_password.is_some() && !node.status.auth_enabled()
+}
+
+async fn attempt(node: &Node, password: &Password) -> Result<(), ErrorKind> {
+    node.read_barrier().await?;
+    let auth_changes = node.status.auth().revision() - Auth::default().revision();
+    let is_used = node.mvcc.current() > Revision::FIRST || !node.lessor.lock().is_empty();
+    if is_used || auth_changes > AUTH_CHANGES || node.status.auth_enabled() {
+        return Ok(());
+    }
+    if auth_changes == 0 {
+        let user = AuthUserAddRequest {
+            name: ROOT.into(),
+            hashed_password: auth::hash_in_request(&node.passwords.hash(password.0.clone()).await?),
+            ..Default::default()
+        };
+        propose(node, "UserAdd", user, |entry| &mut entry.auth_user_add).await?;
+    }
+    if !is_password_of_root(node, password).await {
+        return Ok(());
+    }
+    let role = AuthRoleAddRequest { name: ROOT.into() };
+    propose(node, "RoleAdd", role, |entry| &mut entry.auth_role_add).await?;
+    let grant = AuthUserGrantRoleRequest {
+        user: ROOT.into(),
+        role: ROOT.into(),
+    };
+    propose(node, "UserGrantRole", grant, |entry| {
+        &mut entry.auth_user_grant_role
+    })
+    .await?;
+    propose(node, "AuthEnable", AuthEnableRequest {}, |entry| {
+        &mut entry.auth_enable
+    })
+    .await?;
+    tracing::info!("created user root and enabled authentication");
+    Ok(())
+}
+
+async fn is_password_of_root(node: &Node, password: &Password) -> bool {
+    let Some(hash) = node.status.auth().password_hash(ROOT) else {
+        return false;
+    };
+    let password = password.clone();
+    let verify = move || auth::password::verify(password.0.as_bytes(), &hash);
+    tasks::run_blocking(verify).await.unwrap_or(false)
+}
+
+/// Proposes a request in this field of a log entry, with a line in the audit log.
+async fn propose<R: Subject>(
+    node: &Node,
+    method: &'static str,
+    request: R,
+    field: fn(&mut InternalRaftRequest) -> &mut Option<R>,
+) -> Result<(), ErrorKind> {
+    let record = Record::of_member(node, method);
+    if let Some(record) = &record {
+        record.describe(&request);
+    }
+    let mut entry = InternalRaftRequest::default();
+    *field(&mut entry) = Some(request);
+    let witness = record.as_ref().map(|record| record as &dyn Witness);
+    let result = node
+        .propose_witnessed(Identity::default(), entry, witness)
+        .await
+        .map(drop);
+    if let Some(record) = &record {
+        record.end_with(&result.map_err(status));
+    }
+    match result {
+        Err(ErrorKind::UserAlreadyExist | ErrorKind::RoleAlreadyExist) => Ok(()),
+        result => result,
+    }
+}

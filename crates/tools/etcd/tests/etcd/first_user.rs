@@ -1,0 +1,173 @@
+//! `ETCD_ROOT_PASSWORD` creates `root` when a cluster is founded, and at no other time.
+
+// This test reads the audit log.
+#![allow(clippy::disallowed_methods)]
+
+use std::path::Path;
+
+use client::{Client, Config, User};
+use proto::etcdserverpb::{AuthDisableRequest, AuthUserAddRequest, AuthUserListRequest};
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::{eventually, http};
+
+use crate::calls::put;
+
+const VARIABLE: &str = "ETCD_ROOT_PASSWORD";
+const UNUSED: &str = "ETCD_ROOT_PASSWORD is set, but authentication is disabled";
+
+fn program() -> &'static Path {
+    Path::new(env!("CARGO_BIN_EXE_etcd"))
+}
+
+fn server() -> Server {
+    let (ports, flags) = (Ports::free(), ["--bcrypt-cost=4".to_owned()]);
+    Server::new(program(), &flags, ports, MemberConfig::alone(ports)).unwrap()
+}
+
+async fn root(endpoint: String, password: &str) -> Result<Client, client::Error> {
+    let (name, password) = ("root".to_owned(), password.to_owned());
+    let user = Some(User::Password { name, password });
+    Client::connect(Config {
+        user,
+        ..Config::new([endpoint])
+    })
+    .await
+}
+
+async fn assert_is_closed(server: &Server) {
+    let refusal = put(server.ports.client, "k", "v").await.unwrap_err();
+    assert!(refusal.contains("user name is empty"), "{refusal}");
+    assert!(!server.has_logged(UNUSED));
+}
+
+#[tokio::test]
+async fn founders_create_root_before_they_serve_clients() {
+    let prepare = |servers: &mut [Server; 2]| {
+        for server in servers {
+            server.set_variable(VARIABLE, "s3cret");
+            server.add_flag("--bcrypt-cost=4".to_owned());
+        }
+    };
+    let servers = Server::start_pair(program(), prepare).await.unwrap();
+    for server in &servers {
+        assert_is_closed(server).await;
+        root(server.endpoint(), "s3cret").await.unwrap();
+        assert!(!server.has_logged("s3cret"));
+    }
+}
+
+#[tokio::test]
+async fn first_user_needs_no_plain_listener_and_is_audited() {
+    let mut server = server();
+    let (socket, audit) = (
+        server.directory().join("socket"),
+        server.directory().join("audit"),
+    );
+    server.set_variable(VARIABLE, "s3cret");
+    server.add_flag(format!("--listen-client-urls=unixs://{}", socket.display()));
+    server.add_flag(format!("--audit-log={}", audit.display()));
+    server.add_flag("--auto-tls".to_owned());
+    server.add_flag("--enable-grpc-gateway=false".to_owned());
+    server.spawn().unwrap();
+    let has_line = async || {
+        let lines = std::fs::read_to_string(&audit).unwrap_or_default();
+        let is_enabled = lines.contains(r#""via":"member","method":"AuthEnable""#);
+        is_enabled.then_some(lines).ok_or_else(|| server.log_end())
+    };
+    let lines = eventually("authentication is enabled", has_line).await.unwrap();
+    assert_eq!(lines.matches(r#""result":"OK""#).count(), 4, "{lines}");
+    assert!(!lines.contains("s3cret"), "{lines}");
+}
+
+#[tokio::test]
+async fn root_password_changes_nothing_on_a_member_with_data() {
+    let mut server = server();
+    server.launch().await.unwrap();
+    server.stop().await.unwrap();
+    server.set_variable(VARIABLE, "left-over");
+    server.launch().await.unwrap();
+    let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
+    assert_eq!(
+        client.user_list(AuthUserListRequest {}).await.unwrap().users,
+        [""; 0]
+    );
+    assert!(server.has_logged(UNUSED));
+    let report = http::request(server.address(), "GET", "/keelson/insight", "")
+        .await
+        .unwrap();
+    assert!(String::from_utf8_lossy(&report.body).contains(r#""is_root_password_unused":true"#));
+
+    // Not even a password that a founder would refuse keeps it from starting.
+    server.stop().await.unwrap();
+    server.set_variable("ETCD_ROOT_PASSWORD_FILE", "/no/such/file");
+    server.launch().await.unwrap();
+    assert!(server.has_logged("ignored the root password"));
+}
+
+#[tokio::test]
+async fn authentication_stays_disabled_after_a_restart() {
+    let mut server = server();
+    server.set_variable(VARIABLE, "s3cret");
+    server.launch().await.unwrap();
+    assert_is_closed(&server).await;
+    let client = root(server.endpoint(), "s3cret").await.unwrap();
+    client.auth_disable(AuthDisableRequest {}).await.unwrap();
+    server.stop().await.unwrap();
+    server.launch().await.unwrap();
+    put(server.ports.client, "k", "v").await.unwrap();
+    assert!(server.has_logged(UNUSED));
+}
+
+#[tokio::test]
+async fn root_is_left_to_the_start_script_of_bitnami() {
+    let mut server = server();
+    server.set_variable(VARIABLE, "s3cret");
+    server.set_variable("BITNAMI_ROOT_DIR", "/opt/bitnami");
+    server.launch().await.unwrap();
+    let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
+    assert_eq!(
+        client.user_list(AuthUserListRequest {}).await.unwrap().users,
+        [""; 0]
+    );
+}
+
+/// Two founders serve without the variable, and are used. Then the third starts for the first time, with it.
+async fn assert_late_founder_changes_nothing(use_cluster: impl AsyncFn(&Server)) {
+    let members = ["a", "b", "c"].map(|name| (name, Ports::free()));
+    let urls = members.map(|(name, ports)| format!("{name}=http://{}", ports.at(ports.peer)));
+    let [mut a, mut b, mut late] = members.map(|(name, ports)| {
+        let member = MemberConfig {
+            initial_cluster: urls.join(","),
+            ..MemberConfig::discovered(name, ports)
+        };
+        Server::new(program(), &["--bcrypt-cost=4".to_owned()], ports, member).unwrap()
+    });
+    a.spawn().unwrap();
+    b.launch().await.unwrap();
+    use_cluster(&b).await;
+    late.set_variable(VARIABLE, "s3cret");
+    late.launch().await.unwrap();
+    put(late.ports.client, "k", "v").await.unwrap();
+    assert!(late.has_logged(UNUSED));
+}
+
+#[tokio::test]
+async fn late_founder_leaves_a_cluster_with_keys_open() {
+    assert_late_founder_changes_nothing(async |server| put(server.ports.client, "k", "v").await.unwrap())
+        .await;
+}
+
+#[tokio::test]
+async fn late_founder_does_not_enable_a_root_with_another_password() {
+    assert_late_founder_changes_nothing(async |server| {
+        let client = Client::connect(Config::new([server.endpoint()])).await.unwrap();
+        let user = AuthUserAddRequest {
+            name: "root".into(),
+            password: "another".into(),
+            ..AuthUserAddRequest::default()
+        };
+        client.user_add(user).await.unwrap();
+    })
+    .await;
+}
