@@ -24,7 +24,7 @@ use prost::Message;
 use tokio::time::{sleep, timeout_at};
 use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, IntoStreamingRequest, Request, Status, Streaming};
+use tonic::{Code, IntoStreamingRequest, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 use tracing::warn;
 
@@ -74,16 +74,16 @@ impl Client {
             return Err(Error::TooLarge { size, max });
         }
         let request = request.encode_to_vec().into();
-        decode(self.call_encoded(path, request, retry).await?)
+        decode(self.call_encoded(path, request, retry).await?.into_inner())
     }
 
     /// The future is behind a pointer, so that its code is compiled only in this crate.
-    fn call_encoded(
+    pub(crate) fn call_encoded(
         &self,
         path: &'static str,
         request: Bytes,
         retry: Retry,
-    ) -> BoxFuture<'_, Result<Bytes, Error>> {
+    ) -> BoxFuture<'_, Result<Response<Bytes>, Error>> {
         Box::pin(self.call_before_deadline(path, request, retry))
     }
 
@@ -92,7 +92,7 @@ impl Client {
         path: &'static str,
         request: Bytes,
         retry: Retry,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<Response<Bytes>, Error> {
         let deadline = self.timeout.map(|timeout| Instant::now() + timeout);
         let work = self.call_with_retries(path, request, retry, deadline);
         let Some(deadline) = deadline else {
@@ -108,7 +108,7 @@ impl Client {
         request: Bytes,
         retry: Retry,
         deadline: Option<Instant>,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<Response<Bytes>, Error> {
         let mut attempt = 0;
         loop {
             let token_generation = self.token_generation();
@@ -156,7 +156,7 @@ impl Client {
         path: &'static str,
         message: Bytes,
         deadline: Option<Instant>,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Response<Bytes>, Failure> {
         let mut request = self.request(message);
         if let Some(deadline) = deadline {
             request.set_timeout(deadline.saturating_duration_since(Instant::now()));
@@ -165,7 +165,7 @@ impl Client {
             .grpc()
             .unary(request, PathAndQuery::from_static(path), EncodedCodec)
             .await;
-        Ok(response?.into_inner())
+        Ok(response?)
     }
 
     fn next(&self, failure: &Failure, retry: Retry, attempt: u32) -> Next {
@@ -217,7 +217,7 @@ impl Client {
                     .attempt("/etcdserverpb.Auth/Authenticate", request.clone(), None)
                     .await;
                 let error = match response {
-                    Ok(response) => return decode(response),
+                    Ok(response) => return decode(response.into_inner()),
                     Err(failure) => Error::from(failure),
                 };
                 attempt += 1;
@@ -275,7 +275,7 @@ impl Client {
     }
 }
 
-fn decode<A: Message + Default>(response: Bytes) -> Result<A, Error> {
+pub(crate) fn decode<A: Message + Default>(response: Bytes) -> Result<A, Error> {
     A::decode(response).map_err(|error| Status::internal(error.to_string()).into())
 }
 

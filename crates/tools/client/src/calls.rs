@@ -7,7 +7,7 @@ use proto::keelson::v1::*;
 use proto::v3electionpb::*;
 use proto::v3lockpb::*;
 
-use crate::call::Retry;
+use crate::call::{Retry, decode};
 use crate::namespace::{AddPrefix, RemovePrefix};
 use crate::{Client, Error};
 
@@ -137,7 +137,22 @@ calls! {
     archive_check(ArchiveCheckRequest) -> ArchiveCheck = "keelson.v1.Archive/Check", call IfUnsent;
 }
 
+/// The metadata of a response to `Status` that has a notice.
+const NOTICE_KEY: &str = "keelson-notice";
+
 impl Client {
+    /// Like [`status`](Self::status), and also returns the member's notices: texts for operators about what is no error,
+    /// such as the progress of a transfer. Only members that run Keelson have any.
+    pub async fn status_with_notices(&self) -> Result<(StatusResponse, Vec<String>), Error> {
+        let path = "/etcdserverpb.Maintenance/Status";
+        let response = self.call_encoded(path, Default::default(), Retry::Always).await?;
+        let notices = response.metadata().get_all(NOTICE_KEY).iter();
+        let notices = notices
+            .filter_map(|notice| Some(notice.to_str().ok()?.to_owned()))
+            .collect();
+        Ok((decode(response.into_inner())?, notices))
+    }
+
     /// Makes a call that contains keys, and maps them into and out of the namespace.
     async fn call_with_keys<Q, A>(&self, path: &'static str, mut request: Q, retry: Retry) -> Result<A, Error>
     where

@@ -23,7 +23,7 @@ impl progress_server::Progress for JobProgress {
     async fn watch(&self, request: Request<ProgressRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let node = &self.0;
         let (head, request) = access::split(request);
-        node.admit(&head)?;
+        node.admit_on_learner(&head)?;
         node.require_root(&head).await.map_err(status)?;
         let job = match request.job() {
             Job::Defragmentation => &node.defragmentation,

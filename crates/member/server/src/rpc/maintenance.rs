@@ -30,6 +30,8 @@ use settings::VERSION;
 const SNAPSHOT_QUEUE: usize = 8;
 /// etcd's default quota, which `Status` reports if none is configured.
 const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
+/// The metadata of a response to `Status` with one of the member's [`notices`]. Crate `client` reads it.
+const NOTICE_KEY: &str = "keelson-notice";
 
 pub struct Maintenance(pub Node);
 
@@ -86,6 +88,7 @@ impl maintenance_server::Maintenance for Maintenance {
         node.require_user(&head).await.map_err(status)?;
         let (raft, replicated) = (node.status.raft(), node.status.replicated());
         let downgrade = replicated.versions.downgrade();
+        // k3s and other operators take a member with any entry here for unhealthy.
         let mut errors = Vec::new();
         if raft.leader.is_none() {
             errors.push(ErrorKind::NoLeader.text().to_owned());
@@ -100,10 +103,7 @@ impl maintenance_server::Maintenance for Maintenance {
         );
         errors.extend(cluster::notices(node));
         errors.extend(replicated.alarms.iter().map(alarm_text));
-        let progress = node.received.progress(node.mvcc.current());
-        errors.extend(progress.map(|progress| format!("receiving missing changes: {progress}")));
-        errors.extend(node.transfers.describe());
-        Ok(Response::new(StatusResponse {
+        let mut response = Response::new(StatusResponse {
             header: Some(node.header(0)),
             version: VERSION.to_owned(),
             db_size: node.store.size() as i64,
@@ -123,7 +123,11 @@ impl maintenance_server::Maintenance for Maintenance {
                 enabled: downgrade.enabled,
                 target_version: downgrade.target_version.clone(),
             }),
-        }))
+        });
+        for notice in notices(node).filter_map(|notice| notice.parse().ok()) {
+            response.metadata_mut().append(NOTICE_KEY, notice);
+        }
+        Ok(response)
     }
 
     async fn defragment(
@@ -132,7 +136,7 @@ impl maintenance_server::Maintenance for Maintenance {
     ) -> Result<Response<DefragmentResponse>, Status> {
         let (head, _) = access::split(request);
         let node = self.0.clone();
-        node.admit(&head)?;
+        node.admit_on_learner(&head)?;
         node.require_root(&head).await.map_err(status)?;
         let turn = node.defragmentation_lock.clone().lock_owned().await;
         // This continues even if the client disconnects.
@@ -252,6 +256,13 @@ impl maintenance_server::Maintenance for Maintenance {
             version,
         }))
     }
+}
+
+/// What an operator may want to know, although nothing is wrong with this member. The texts are ASCII.
+fn notices(node: &Node) -> impl Iterator<Item = String> {
+    let progress = node.received.progress(node.mvcc.current());
+    let own = progress.map(|progress| format!("receiving missing changes: {progress}"));
+    own.into_iter().chain(node.transfers.describe())
 }
 
 /// Blocks until the backup is sent, or the client is gone.

@@ -180,9 +180,17 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
         }
         Endpoint::Status => {
             let message = |endpoint: &str| format!("Failed to get the status of endpoint {endpoint}");
-            let call = async |client: Client| client.status(StatusRequest {}).await;
-            let (statuses, failed) = call_each(context, cluster, message, call).await?;
-            context.show(&Output::Statuses(statuses))?;
+            let call = async |client: Client| client.status_with_notices().await;
+            let (responses, failed) = call_each(context, cluster, message, call).await?;
+            let statuses = responses
+                .iter()
+                .map(|(endpoint, (status, _))| (endpoint.clone(), status.clone()));
+            context.show(&Output::Statuses(statuses.collect()))?;
+            for (endpoint, (_, notices)) in responses {
+                for notice in notices {
+                    eprintln!("{}: {notice}", without_user(&endpoint));
+                }
+            }
             to_result(failed.map(|_| Failure::silent(1)))
         }
         Endpoint::Hashkv { rev } => {

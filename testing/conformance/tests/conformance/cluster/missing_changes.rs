@@ -76,20 +76,25 @@ pub async fn send_to_new(tools: &Tools) -> Result<(), String> {
     }
     let (leader, new) = (cluster.address(0), cluster.len());
     cluster.delay(0, new, DELAY)?;
-    let errors = async || {
+    let notices = async || {
         let mut leader = MaintenanceClient::new(channel(leader));
         let status = leader.status(StatusRequest {}).await;
         let status = status.map_err(|status| status.to_string())?;
-        Ok::<_, String>(status.into_inner().errors)
+        // Operators' tools would take the leader for unhealthy.
+        assert_eq!(status.get_ref().errors, [""; 0]);
+        let notices = status.metadata().get_all("keelson-notice").iter();
+        Ok::<_, String>(Vec::from_iter(
+            notices.map(|notice| notice.to_str().unwrap().to_owned()),
+        ))
     };
     let progress = eventually("the leader reports the progress", async || {
-        let errors = errors().await?;
-        let progress = errors.iter().find_map(|error| {
-            let (member, progress) = error.split_once(" is receiving missing changes: ")?;
+        let notices = notices().await?;
+        let progress = notices.iter().find_map(|notice| {
+            let (member, progress) = notice.split_once(" is receiving missing changes: ")?;
             let percent = progress.split_once(" % (")?.0.parse::<u64>().ok()?;
             Some((member.to_owned(), percent))
         });
-        progress.ok_or_else(|| format!("{errors:?}"))
+        progress.ok_or_else(|| format!("{notices:?}"))
     });
     let (added, (member, percent)) = tokio::try_join!(cluster.add(&tools.ours, true), progress)?;
     let id = format!("member {:x}", cluster.id(added));
@@ -100,11 +105,11 @@ pub async fn send_to_new(tools: &Tools) -> Result<(), String> {
     cluster.promote(added).await?;
     cluster.wait_for_equal_hashes().await?;
     eventually("the leader reports no transfer any more", async || {
-        let errors = errors().await?;
-        errors
+        let notices = notices().await?;
+        notices
             .is_empty()
             .then_some(())
-            .ok_or_else(|| format!("{errors:?}"))
+            .ok_or_else(|| format!("{notices:?}"))
     })
     .await
 }
