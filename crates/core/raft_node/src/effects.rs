@@ -61,6 +61,8 @@ pub enum Input {
     Gather(bool),
     /// Requests the read index for a linearizable read. The result is returned in [`Effects::reads`].
     ReadIndex { id: ReadId },
+    /// Like `ReadIndex`, but the result comes as soon as a quorum has confirmed the leader, even if its index is not applied.
+    ConfirmLeader { id: ReadId },
     /// The append with this number is durable.
     Persisted(u64),
     /// The state machine has applied everything up to `index`.

@@ -151,7 +151,8 @@ impl RaftNode {
             }
             Input::Propose(proposals) => proposals.into_iter().for_each(|it| self.queue_proposal(it)),
             Input::Gather(is_gathering) => self.is_gathering = is_gathering,
-            Input::ReadIndex { id } => self.add_read(id),
+            Input::ReadIndex { id } => self.add_read(id, true),
+            Input::ConfirmLeader { id } => self.add_read(id, false),
             Input::Persisted(number) => {
                 let durable = self.appending.partition_point(|(append, _)| *append <= number);
                 self.appending.drain(..durable);
@@ -210,7 +211,8 @@ impl RaftNode {
             self.leadership_changed(leadership);
         }
         for state in raft.read_states {
-            self.reads.confirm(state.id, state.index);
+            self.reads
+                .confirm(state.id, state.index, &mut self.pending_effects.reads);
         }
         if raft.committed.iter().any(|entry| self.is_first_of_term(entry)) {
             // The leader may have dropped a read-index request that came before this entry. Now it would
@@ -398,10 +400,10 @@ impl RaftNode {
         );
     }
 
-    fn add_read(&mut self, id: ReadId) {
+    fn add_read(&mut self, id: ReadId, waits_for_apply: bool) {
         let admitted = match self.stopped {
             true => Err(ErrorKind::Stopped),
-            false => self.reads.add(id, self.deadline_ms()),
+            false => self.reads.add(id, waits_for_apply, self.deadline_ms()),
         };
         if let Err(error) = admitted {
             self.pending_effects.reads.push((id, Err(error)));

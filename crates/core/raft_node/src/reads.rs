@@ -32,6 +32,7 @@ const PENDING_READS_MAX: usize = 1 << 16;
 
 struct PendingRead {
     id: ReadId,
+    waits_for_apply: bool,
     deadline_ms: u64,
 }
 
@@ -58,12 +59,21 @@ pub(crate) struct Reads {
 
 impl Reads {
     /// Adds a pending read, unless there are too many.
-    pub(crate) fn add(&mut self, id: ReadId, deadline_ms: u64) -> Result<(), ErrorKind> {
+    pub(crate) fn add(
+        &mut self,
+        id: ReadId,
+        waits_for_apply: bool,
+        deadline_ms: u64,
+    ) -> Result<(), ErrorKind> {
         let requested = self.request.as_ref().map_or(0, |request| request.reads.len());
         if self.waiting.len() + requested + self.confirmed.len() >= PENDING_READS_MAX {
             return Err(ErrorKind::TooManyRequests);
         }
-        self.waiting.push_back(PendingRead { id, deadline_ms });
+        self.waiting.push_back(PendingRead {
+            id,
+            waits_for_apply,
+            deadline_ms,
+        });
         Ok(())
     }
 
@@ -138,10 +148,16 @@ impl Reads {
     }
 
     /// Handles a response, which may belong to an earlier request.
-    pub(crate) fn confirm(&mut self, id: u64, index: Index) {
-        if let Some(request) = self.request.take_if(|request| request.id == id) {
-            self.confirmed
-                .extend(request.reads.into_iter().map(|read| (index, read)));
+    pub(crate) fn confirm(&mut self, id: u64, index: Index, outcomes: &mut Vec<ReadOutcome>) {
+        let Some(request) = self.request.take_if(|request| request.id == id) else {
+            return;
+        };
+        for read in request.reads {
+            if read.waits_for_apply {
+                self.confirmed.push_back((index, read));
+            } else {
+                outcomes.push((read.id, Ok(index)));
+            }
         }
     }
 

@@ -41,7 +41,7 @@ enum AttemptError {
 /// Renews a lease and returns its TTL in seconds.
 ///
 /// # Errors
-/// `LeaseNotFound`, `TimeoutWaitAppliedIndex` if the leader lags, or `Timeout` if no leader has responded.
+/// `LeaseNotFound`, `TimeoutWaitAppliedIndex` if the leader lags, `NoLeader`, or `Timeout` if it has not responded.
 pub async fn renew(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
     retry(node, || try_renew(node, id)).await
 }
@@ -63,7 +63,8 @@ async fn try_renew(node: &Replica, id: LeaseId) -> Result<i64, AttemptError> {
 /// # Errors
 /// `NotPrimary` if it no longer is, `LeaseNotFound`, `TimeoutWaitAppliedIndex`.
 pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
-    ensure_leadership(node).await?;
+    // A renewal does not wait for apply, because the lease could expire meanwhile.
+    check_leadership(node, node.confirm_leader().await)?;
     loop {
         let applied = node.status.applied();
         let renewed = node.lessor.lock().renew(id, node.now_ms());
@@ -97,7 +98,7 @@ pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
 /// caller has to replace the header.
 ///
 /// # Errors
-/// `TimeoutWaitAppliedIndex` if the leader lags, or `Timeout` if no leader has responded.
+/// `TimeoutWaitAppliedIndex` if the leader lags, `NoLeader`, or `Timeout` if it has not responded.
 pub async fn time_to_live(
     node: &Replica,
     request: LeaseTimeToLiveRequest,
@@ -142,7 +143,7 @@ pub async fn time_to_live_here(
     node: &Replica,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, ErrorKind> {
-    ensure_leadership(node).await?;
+    check_leadership(node, node.read_barrier().await)?;
     if node.lessor.lock().get(LeaseId(id)).is_none() {
         catch_up(node).await?;
     }
@@ -165,7 +166,7 @@ pub async fn time_to_live_here(
 /// members.
 ///
 /// # Errors
-/// Those of the leader, or `Timeout` if no leader has responded.
+/// Those of the leader, `NoLeader`, or `Timeout` if it has not responded.
 pub async fn promote(node: &Replica, token: Option<&str>, id: MemberId) -> Result<Vec<Member>, ErrorKind> {
     retry(node, || try_promote(node, token, id)).await
 }
@@ -214,15 +215,15 @@ where
         }
     };
     let response = tokio::time::timeout(node.request_timeout(), attempts).await;
-    response.unwrap_or(Err(ErrorKind::Timeout))
+    response.unwrap_or_else(|_| Err(node.leader().map_or(ErrorKind::NoLeader, |_| ErrorKind::Timeout)))
 }
 
-/// Checks with a quorum that this member is the leader, and that its clock counts for leases.
-async fn ensure_leadership(node: &Replica) -> Result<(), ErrorKind> {
-    node.read_barrier().await.map_err(|_| ErrorKind::NotPrimary)?;
-    match node.status.raft().leads && node.lessor.lock().is_primary() {
-        true => Ok(()),
-        false => Err(ErrorKind::NotPrimary),
+/// Checks that this member is the leader that a quorum has just `confirmed`, and that its clock counts for leases.
+fn check_leadership(node: &Replica, confirmed: Result<(), ErrorKind>) -> Result<(), ErrorKind> {
+    if confirmed.is_ok() && node.status.raft().leads && node.lessor.lock().is_primary() {
+        Ok(())
+    } else {
+        Err(ErrorKind::NotPrimary)
     }
 }
 

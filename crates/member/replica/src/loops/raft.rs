@@ -218,7 +218,10 @@ mod tests {
         raft.send_later(Command::Unreachable(MemberId(1)));
         raft.close();
         let (reply, mut index) = oneshot::channel();
-        raft.send(Command::ReadIndex { reply });
+        raft.send(Command::ReadIndex {
+            waits_for_apply: true,
+            reply,
+        });
         // Another thread may be running the round that takes the command.
         while !raft.queue.is_empty() {
             raft.run_rounds();

@@ -15,7 +15,16 @@ const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 
 impl Replica {
     /// Waits until a read on this member sees every write that was acknowledged before the call.
-    pub async fn read_barrier(&self) -> Result<(), ErrorKind> {
+    pub fn read_barrier(&self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        self.barrier(true)
+    }
+
+    /// Waits until a quorum has confirmed the leader. Unlike a read, it does not wait for entries to be applied.
+    pub fn confirm_leader(&self) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        self.barrier(false)
+    }
+
+    async fn barrier(&self, waits_for_apply: bool) -> Result<(), ErrorKind> {
         if self.status.is_halted() {
             return Err(ErrorKind::TwoLineages);
         }
@@ -26,12 +35,14 @@ impl Replica {
             return Err(ErrorKind::LogsContradict);
         }
         let barrier = async {
-            let index = self.read_index().await.inspect_err(|error| {
+            let index = self.read_index(waits_for_apply).await.inspect_err(|error| {
                 if *error != ErrorKind::Stopped {
                     self.metrics.server_read_indexes_failed_total.inc();
                 }
             })?;
-            self.status.wait_applied(index).await;
+            if waits_for_apply {
+                self.status.wait_applied(index).await;
+            }
             Ok(())
         };
         let result = tokio::time::timeout(self.request_timeout(), barrier).await;
@@ -46,9 +57,12 @@ impl Replica {
     }
 
     /// Requests a read index. The raft node repeats the request by itself, so a slow response is only logged.
-    async fn read_index(&self) -> Result<Index, ErrorKind> {
+    async fn read_index(&self, waits_for_apply: bool) -> Result<Index, ErrorKind> {
         let (reply, mut index) = oneshot::channel();
-        self.submit(Command::ReadIndex { reply })?;
+        self.submit(Command::ReadIndex {
+            waits_for_apply,
+            reply,
+        })?;
         let index = match tokio::time::timeout(SLOW_READ_INDEX, &mut index).await {
             Ok(index) => index,
             Err(_) => {

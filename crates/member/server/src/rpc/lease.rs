@@ -179,13 +179,20 @@ async fn propose_grant(
         .await
 }
 
-/// Checks that the caller may write all keys of a lease, which is the condition for renewing it. Runs a read
-/// barrier first, because this member may lag and not know the latest keys and permissions.
+/// Checks that the caller may write all keys of a lease, which is the condition for renewing it.
+///
+/// A follower catches up first, because it may lag for any time and not know the latest keys and permissions. The leader
+/// does so only before it refuses: while it is slow to apply, the lease could expire.
 async fn may_renew(node: &Node, head: &Head, id: LeaseId) -> Result<(), ErrorKind> {
-    if !node.status.auth_enabled() {
+    if !node.status.auth_enabled() || node.status.raft().leads && may_write_keys(node, head, id).await.is_ok()
+    {
         return Ok(());
     }
     node.read_barrier().await?;
+    may_write_keys(node, head, id).await
+}
+
+async fn may_write_keys(node: &Node, head: &Head, id: LeaseId) -> Result<(), ErrorKind> {
     let identity = node.require_user(head).await?;
     node.caller(&node.status.auth(), &identity)
         .may_write_keys_of(id)?;

@@ -40,6 +40,8 @@ pub enum Command {
     },
     /// Return the read index for a linearizable read.
     ReadIndex {
+        /// Otherwise it is returned as soon as a quorum has confirmed the leader.
+        waits_for_apply: bool,
         reply: oneshot::Sender<Result<Index, ErrorKind>>,
     },
     /// All appends up to this number are durable.

@@ -215,10 +215,17 @@ impl Driver {
             | Command::Propose { .. }
             | Command::Progress { .. }
             | Command::Status { .. } => return,
-            Command::ReadIndex { reply } => {
+            Command::ReadIndex {
+                waits_for_apply,
+                reply,
+            } => {
                 let id = ReadId(self.next_id());
                 self.pending_reads.insert(id, reply);
-                Input::ReadIndex { id }
+                if waits_for_apply {
+                    Input::ReadIndex { id }
+                } else {
+                    Input::ConfirmLeader { id }
+                }
             }
             Command::Transfer { to, reply } => {
                 let id = TransferId(self.next_id());
