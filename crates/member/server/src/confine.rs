@@ -29,11 +29,13 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path, PathBuf};
+use std::process::{Command, ExitCode};
 
 use landlock::{
     ABI, Access, AccessFs, BitFlags, PathBeneath, PathFd, PathFdError, Ruleset, RulesetAttr,
     RulesetCreatedAttr, RulesetError, RulesetStatus, make_bitflags,
 };
+use rustix::process::{Resource, Rlimit, setrlimit};
 use thiserror::Error;
 use tls::{Identity, Settings, Trust};
 
@@ -89,6 +91,12 @@ const PERMISSION_HINT: &str = "this process can read only directories that exist
 /// Maximum number of links that are followed in a path. The kernel has the same limit.
 const LINKS_MAX: usize = 40;
 
+/// The argument with which the server's binary runs [`probe_landlock`] and nothing else.
+pub const PROBE_COMMAND: &str = "--internal-probe-landlock";
+
+/// The exit status of that process if Landlock has returned an error.
+const PROBE_REFUSED: u8 = 3;
+
 /// The level to which the process is restricted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Confined {
@@ -130,6 +138,10 @@ pub fn confine_if_enabled(config: &Config) {
     if !config.restrict_file_access {
         return tracing::info!("file access is not restricted: --confine-files is false");
     }
+    // Like a kernel without Landlock, this is no warning: many containers have such a filter.
+    if let Err(reason) = probe_under_filter() {
+        return tracing::info!("file access is not restricted: {reason}");
+    }
     match confine(config) {
         Ok(Confined::Fully) => {
             tracing::info!("file access is restricted to the member's files (--confine-files)");
@@ -141,6 +153,46 @@ pub fn confine_if_enabled(config: &Config) {
             tracing::info!("file access is not restricted: this kernel has no Landlock")
         }
         Err(error) => tracing::warn!(%error, "file access is not restricted"),
+    }
+}
+
+/// Tries Landlock in a child process if a system call filter is active, because the filter may end whoever calls it.
+fn probe_under_filter() -> Result<(), String> {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    if status
+        .lines()
+        .any(|line| line.split_whitespace().eq(["Seccomp:", "0"]))
+    {
+        return Ok(());
+    }
+    let child = std::env::current_exe().and_then(|program| Command::new(program).arg(PROBE_COMMAND).status());
+    match child {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) if status.code() == Some(PROBE_REFUSED.into()) => {
+            Err("a system call filter refuses Landlock, or this kernel has none".into())
+        }
+        Ok(status) => Err(format!(
+            "a system call filter ends a process that uses Landlock ({status})"
+        )),
+        Err(error) => Err(format!("cannot try Landlock in a child process: {error}")),
+    }
+}
+
+/// Makes all three system calls of Landlock. It is the whole work of a process with the argument [`PROBE_COMMAND`].
+pub fn probe_landlock() -> ExitCode {
+    // The end by the filter's signal is expected, and should leave no core file.
+    let no_core = Rlimit {
+        current: Some(0),
+        maximum: Some(0),
+    };
+    let _ = setrlimit(Resource::Core, no_core);
+    let paths = AllowedPaths {
+        read: [PathBuf::from("/")].into(),
+        ..AllowedPaths::default()
+    };
+    match paths.confine() {
+        Ok(Confined::Fully | Confined::Partly) => ExitCode::SUCCESS,
+        Ok(Confined::NotAtAll) | Err(_) => ExitCode::from(PROBE_REFUSED),
     }
 }
 

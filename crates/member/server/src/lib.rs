@@ -50,6 +50,7 @@ pub mod times;
 pub mod traces;
 
 pub use cluster::bootstrap;
+pub use confine::{PROBE_COMMAND, probe_landlock};
 pub use run::{RunError, check, run};
 
 /// The allocator of each program with a server.

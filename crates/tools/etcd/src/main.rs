@@ -71,6 +71,7 @@ fn main() -> ExitCode {
     match args.get(1).map(String::as_str) {
         Some("healthcheck") => return healthcheck::run(&args[2..], &env),
         Some("demo") => return demo::run(&args[2..]),
+        Some(server::PROBE_COMMAND) => return server::probe_landlock(),
         Some(demo::MEMBER_COMMAND) => {
             demo::become_member();
             args.remove(1);

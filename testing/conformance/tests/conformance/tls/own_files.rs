@@ -31,7 +31,7 @@ pub fn check(tools: &Tools) -> Result<(), TrialError> {
         let mut secret = Secret::new(dir.path())?;
         let port = Ports::next();
         let mut server = start(tools, &secret, port).await?;
-        if server.has_logged("this kernel has no Landlock") {
+        if server.has_logged("this kernel has no") {
             return Err(TrialError::Unsupported("this kernel has no Landlock".into()));
         }
         use_files(tools, &server, dir.path()).await?;
