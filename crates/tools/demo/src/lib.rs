@@ -195,13 +195,12 @@ async fn control(
 /// Waits for a signal that ends the demo. SIGHUP counts only with a terminal: without one, the demo may be
 /// meant to outlive the session.
 async fn stop_requested(is_terminal: bool) {
-    let wait = |kind| async move {
-        match signal(kind) {
-            Ok(mut signal) => signal.recv().await,
-            // Without a handler, the signal ends the process by default.
-            Err(_) => std::future::pending().await,
-        }
+    let handlers = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
+    let (Ok(mut terminate), Ok(mut interrupt)) = handlers else {
+        return std::future::pending().await;
     };
+    // This lasts, so that a second signal does not keep the demo from removing its files.
+    std::mem::forget(cli::signals::handle());
     let hangup = async {
         match signal(SignalKind::hangup()) {
             Ok(mut hangup) if is_terminal => hangup.recv().await,
@@ -209,8 +208,8 @@ async fn stop_requested(is_terminal: bool) {
         }
     };
     tokio::select! {
-        _ = wait(SignalKind::terminate()) => {}
-        _ = wait(SignalKind::interrupt()) => {}
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
         _ = hangup => {}
     }
 }

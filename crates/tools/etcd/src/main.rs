@@ -54,6 +54,7 @@ const IGNORED_SIGNALS: [Signal; 9] = [
 ];
 
 fn main() -> ExitCode {
+    cli::signals::end_as_process_1();
     // Where transparent huge pages are always on, the heap and the stack of each thread would take at least 2
     // MiB.
     let _ = disable_transparent_huge_pages(true);
@@ -276,18 +277,17 @@ async fn run(config: Config) -> Result<Option<SignalKind>, RunError> {
     Ok(caught)
 }
 
-/// Waits for SIGTERM or SIGINT.
+/// Waits for SIGTERM or SIGINT. Before this is first polled and after it has returned, they end the process at once.
 async fn stop_signal() -> (SignalKind, &'static str) {
-    let wait = |kind| async move {
-        match signal(kind) {
-            Ok(mut signal) => signal.recv().await,
-            // Without a handler, the signal ends the process by default.
-            Err(_) => std::future::pending().await,
-        }
+    let (Ok(mut terminate), Ok(mut interrupt)) =
+        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
+    else {
+        return std::future::pending().await;
     };
+    let _handled = cli::signals::handle();
     tokio::select! {
-        _ = wait(SignalKind::terminate()) => (SignalKind::terminate(), "terminated"),
-        _ = wait(SignalKind::interrupt()) => (SignalKind::interrupt(), "interrupt"),
+        _ = terminate.recv() => (SignalKind::terminate(), "terminated"),
+        _ = interrupt.recv() => (SignalKind::interrupt(), "interrupt"),
     }
 }
 

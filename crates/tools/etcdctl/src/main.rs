@@ -23,6 +23,7 @@ use failure::{Failure, Status};
 use parse::Parsed;
 
 fn main() -> ExitCode {
+    cli::signals::end_as_process_1();
     match try_main() {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

@@ -140,6 +140,7 @@ fn restore(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
 struct Interruptible {
     progress: Progress,
     is_interrupted: Arc<AtomicBool>,
+    _handled: cli::signals::Handled,
 }
 
 impl Interruptible {
@@ -147,12 +148,13 @@ impl Interruptible {
         let is_interrupted = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM, SIGHUP] {
             // A second signal ends the process at once.
-            signal_hook::flag::register_conditional_default(signal, is_interrupted.clone())?;
+            cli::signals::end_if(signal, is_interrupted.clone())?;
             signal_hook::flag::register(signal, is_interrupted.clone())?;
         }
         Ok(Interruptible {
             progress: Progress::default(),
             is_interrupted,
+            _handled: cli::signals::handle(),
         })
     }
 

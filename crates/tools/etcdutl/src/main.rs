@@ -128,6 +128,7 @@ fn restore_failure(error: &RestoreError) -> Failure {
 }
 
 fn main() -> ExitCode {
+    cli::signals::end_as_process_1();
     log::Log::start();
     let arguments = match parse() {
         Ok(arguments) => arguments,

@@ -29,6 +29,7 @@ mod metrics;
 mod mistakes;
 mod our_tools;
 mod permissions;
+mod process;
 mod raft_group;
 mod raft_snapshots;
 mod random_requests;
@@ -68,6 +69,7 @@ fn main() -> ExitCode {
         ("mistakes", mistakes::trials()),
         ("our_tools", our_tools::trials()),
         ("permissions", permissions::trials()),
+        ("process", process::trials()),
         ("raft_group", raft_group::trials()),
         ("raft_snapshots", raft_snapshots::trials()),
         ("damage", damage::trials()),

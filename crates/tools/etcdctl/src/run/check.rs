@@ -10,6 +10,7 @@ use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, PutRequest, Rang
 use tokio::sync::mpsc;
 
 use super::context::{self, Context, unknown_value};
+use super::interrupt::Signals;
 use super::memory;
 use super::progress::{Progress, Unit};
 use crate::arguments::{Check, CheckOptions};
@@ -81,10 +82,12 @@ async fn perf(context: &Context, options: &CheckOptions, prefix: &str) -> Result
             }
         }
     };
+    let mut signals = Signals::new()?;
     let interrupted = tokio::select! {
         () = written => false,
-        _ = tokio::signal::ctrl_c() => true,
+        () = signals.next() => true,
     };
+    drop(signals);
     let (client, times) = writers.end().await;
     let took = began.elapsed();
     clean(&client, &range, options).await?;

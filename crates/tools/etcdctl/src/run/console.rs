@@ -30,10 +30,10 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use serde::Serialize;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Mutex, OnceCell};
 
 use super::context::{self, Context, no_arguments};
+use super::interrupt::Signals;
 use crate::arguments;
 use crate::failure::{Failure, Status};
 use entrance::Entrance;
@@ -87,8 +87,7 @@ pub async fn run(context: &Context, arguments: &arguments::Console) -> Result<()
         client: OnceCell::new(),
         undo: Undo::default(),
     };
-    let mut interrupted = signal(SignalKind::interrupt())?;
-    let mut terminated = signal(SignalKind::terminate())?;
+    let mut signals = Signals::new()?;
     let url = format!("http://{}{}\n", listener.local_addr()?, console.entrance.path());
     eprintln!(
         "Open this URL in a browser. Keep it secret: it acts with your credentials. Ctrl+C ends the console."
@@ -104,8 +103,7 @@ pub async fn run(context: &Context, arguments: &arguments::Console) -> Result<()
             },
             Some(()) = connections.next() => {}
             () = &mut undoing => {}
-            _ = interrupted.recv() => return console.undo.check_finished(),
-            _ = terminated.recv() => return console.undo.check_finished(),
+            () = signals.next() => return console.undo.check_finished(),
         }
     }
 }

@@ -9,9 +9,9 @@ use ::bytes::Bytes;
 use client::{Client, Session};
 use proto::etcdserverpb::RangeRequest;
 use tokio::process::Command;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::context::{Context, bytes, wrong_argument_count};
+use super::interrupt::Signals;
 use crate::arguments::{Elect, Lock};
 use crate::failure::{Failure, Status};
 use crate::output::Output;
@@ -186,24 +186,5 @@ async fn observe(context: &Context, name: Vec<u8>) -> Result<(), Failure> {
         };
         let leader = next.ok_or_else(|| Failure::new(Status::Error, "elect: observer lost"))??;
         context.show(&Output::Get(leader))?;
-    }
-}
-
-/// SIGINT and SIGTERM.
-struct Signals(Signal, Signal);
-
-impl Signals {
-    fn new() -> Result<Self, Failure> {
-        Ok(Self(
-            signal(SignalKind::interrupt())?,
-            signal(SignalKind::terminate())?,
-        ))
-    }
-
-    async fn next(&mut self) {
-        tokio::select! {
-            _ = self.0.recv() => {}
-            _ = self.1.recv() => {}
-        }
     }
 }

@@ -19,6 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{Receiver, channel};
 
 use super::context::{self, Context, no_arguments, unknown_value};
+use super::interrupt::Signals;
 use crate::arguments::Top;
 use crate::failure::{Failure, Status};
 use crate::output::Format;
@@ -165,14 +166,12 @@ fn press(view: &mut View, key: Key, height: usize) {
 }
 
 fn end_signal() -> Result<impl Future<Output = ()>, Failure> {
-    let mut interrupted = signal(SignalKind::interrupt())?;
-    let mut terminated = signal(SignalKind::terminate())?;
+    let mut signals = Signals::new()?;
     let mut hung_up = signal(SignalKind::hangup())?;
     let mut quit = signal(SignalKind::quit())?;
     Ok(async move {
         tokio::select! {
-            _ = interrupted.recv() => {}
-            _ = terminated.recv() => {}
+            () = signals.next() => {}
             _ = hung_up.recv() => {}
             _ = quit.recv() => {}
         }

@@ -1,0 +1,148 @@
+//! The binaries as process 1 of a container, and under a system call filter.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use conformance::trial::{self, Trial, TrialError};
+use rustix::process::{Pid, Signal, kill_process};
+use testkit::binaries::write_script;
+use testkit::eventually;
+use testkit::ports::Ports;
+use testkit::server::Server;
+use testkit::tools::Tools;
+
+pub fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new("signals_end_process_1", signals_end_process_1),
+        Trial::new("server_starts_if_a_filter_kills_for_landlock", |tools: &Tools| {
+            start_under_filter(
+                tools,
+                KILL_PROCESS,
+                "a system call filter ends a process that uses Landlock",
+            )
+        }),
+        Trial::new("server_names_a_filter_that_refuses_landlock", |tools: &Tools| {
+            start_under_filter(tools, RETURN_EPERM, "a system call filter refuses Landlock")
+        }),
+    ]
+}
+
+/// Runs a command as the first process of a new PID namespace.
+const AS_PROCESS_1: [&str; 5] = ["--user", "--map-root-user", "--pid", "--fork", "--kill-child"];
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+fn require(program: &str, arguments: &[&str]) -> Result<(), TrialError> {
+    let output = Command::new(program).args(arguments).output();
+    let works = output.is_ok_and(|output| output.status.success());
+    works
+        .then_some(())
+        .ok_or_else(|| TrialError::Unsupported(format!("{program} does not work here")))
+}
+
+fn signals_end_process_1(tools: &Tools) -> Result<(), TrialError> {
+    require("unshare", &[&AS_PROCESS_1[..], &["true"]].concat())?;
+    let directory = tempfile::tempdir().map_err(text)?;
+    // It never responds, so each command waits.
+    let silent = TcpListener::bind("127.0.0.1:0").map_err(text)?;
+    let endpoint = silent.local_addr().map_err(text)?;
+    let lines = [
+        format!("etcdctl --endpoints={endpoint} watch k"),
+        format!("etcdctl --endpoints={endpoint} lease keep-alive 1"),
+        format!("etcdctl --endpoints={endpoint} make-mirror --dest-prefix=p {endpoint}"),
+        format!(
+            "etcd gateway start --endpoints={endpoint} --listen-addr=127.0.0.1:{}",
+            Ports::next()
+        ),
+        format!(
+            "etcd grpc-proxy start --endpoints={endpoint} --listen-addr=127.0.0.1:{}",
+            Ports::next()
+        ),
+        // Opening a FIFO waits for a writer, so these are at their very beginning.
+        "etcd --config-file=fifo".to_owned(),
+        "etcdutl archive list file:///none --archive-key-file=fifo".to_owned(),
+    ];
+    let made = Command::new("mkfifo").arg(directory.path().join("fifo")).status();
+    made.map_err(text)?;
+    for line in &lines {
+        for signal in [Signal::TERM, Signal::INT] {
+            let ended = end_process_1(tools, directory.path(), line, signal);
+            let code = trial::runtime()?
+                .block_on(ended)
+                .map_err(|error| format!("{line}: {error}"))?;
+            assert_eq!(code, Some(128 + signal.as_raw()), "{line}");
+        }
+    }
+    Ok(())
+}
+
+/// Sends the signal as soon as the process has a handler for it, and returns its exit code.
+async fn end_process_1(
+    tools: &Tools,
+    directory: &Path,
+    line: &str,
+    signal: Signal,
+) -> Result<Option<i32>, String> {
+    let (program, arguments) = line.split_once(' ').ok_or("no arguments")?;
+    let mut command = tokio::process::Command::new("unshare");
+    command
+        .args(AS_PROCESS_1)
+        .arg(tools.ours.with_file_name(program))
+        .args(arguments.split(' '));
+    command
+        .current_dir(directory)
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true);
+    let mut parent = command.spawn().map_err(text)?;
+    let id = parent.id().ok_or("it has ended")?;
+    let has_handler = async || {
+        let child = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).map_err(text)?;
+        let child: i32 = child.trim().parse().map_err(text)?;
+        let status = fs::read_to_string(format!("/proc/{child}/status")).map_err(text)?;
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
+        let caught = u64::from_str_radix(caught.unwrap_or_default().trim(), 16).map_err(text)?;
+        let is_caught = caught >> (signal.as_raw() - 1) & 1 == 1;
+        Pid::from_raw(child).filter(|_| is_caught).ok_or(status)
+    };
+    kill_process(eventually("it has a handler", has_handler).await?, signal).map_err(text)?;
+    Ok(parent.wait().await.map_err(text)?.code())
+}
+
+/// Actions of a seccomp filter.
+const KILL_PROCESS: u32 = 0x8000_0000;
+const RETURN_EPERM: u32 = 0x0005_0001;
+
+/// Takes the action for Landlock's system calls, 444 to 446, and runs a command. Rust would need unsafe code for this.
+const FILTER: &str = r#"
+import ctypes, os, struct, sys
+LOAD, IF_AT_LEAST, IF_ABOVE, RETURN, ALLOW = 0x20, 0x35, 0x25, 0x06, 0x7FFF0000
+NO_NEW_PRIVS, SET_SECCOMP, MODE_FILTER = 38, 22, 2
+steps = [(LOAD, 0, 0, 0), (IF_AT_LEAST, 0, 2, 444), (IF_ABOVE, 1, 0, 446)]
+steps += [(RETURN, 0, 0, int(sys.argv[1])), (RETURN, 0, 0, ALLOW)]
+code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+prctl, word = ctypes.CDLL(None).prctl, ctypes.c_ulong
+assert prctl(NO_NEW_PRIVS, word(1), word(0), word(0), word(0)) == 0
+assert prctl(SET_SECCOMP, word(MODE_FILTER), struct.pack("HP", len(steps), ctypes.addressof(code))) == 0
+os.execv(sys.argv[2], sys.argv[2:])
+"#;
+
+fn start_under_filter(tools: &Tools, action: u32, reason: &str) -> Result<(), TrialError> {
+    require("python3", &["-c", FILTER, &action.to_string(), "/bin/true"])?;
+    let directory = tempfile::tempdir().map_err(text)?;
+    let script = directory.path().join("etcd");
+    write_script(
+        &script,
+        &format!(
+            "exec python3 -c '{FILTER}' {action} '{}' \"$@\"",
+            tools.ours.display()
+        ),
+    )?;
+    let server = trial::runtime()?.block_on(Server::start(&script, &[]))?;
+    assert!(server.has_logged(reason), "{}", server.log_lines().join("\n"));
+    Ok(())
+}
