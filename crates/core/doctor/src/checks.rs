@@ -1,6 +1,7 @@
 //! The checks. Each takes the facts and returns its findings.
 
 mod archive;
+mod clients;
 mod split;
 
 use std::collections::BTreeSet;
@@ -61,6 +62,8 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         replacements,
         archive::uploads,
         archive::contents,
+        clients::root_password,
+        clients::future_watches,
         quota,
         certificates,
         disks,
@@ -107,9 +110,30 @@ fn voters(facts: &Facts) -> impl Iterator<Item = &Member> {
     facts.members.iter().filter(|member| !member.is_learner)
 }
 
+/// A member that responds to the observer, and is connected to this one.
+fn witness<'a>(facts: &'a Facts, member: &Member) -> Option<&'a Member> {
+    let is_connected = |other: &&Member| {
+        other
+            .connected
+            .as_ref()
+            .is_some_and(|ids| ids.contains(&member.id))
+    };
+    facts.members.iter().find(is_connected)
+}
+
+/// Whether the failure to reach a member is one of the observer's place in the network. A silent member was reached.
+fn is_out_of_reach(facts: &Facts, member: &Member) -> bool {
+    let can_ask = facts.members.iter().any(|other| other.connected.is_some());
+    !member.is_silent && witness(facts, member).is_some() || member.is_name_unknown && !can_ask
+}
+
+/// The voters that respond to the observer, or to a member that does.
 fn responding_voters(facts: &Facts) -> usize {
-    let responding = voters(facts).filter(|member| member.failure.is_none() && !member.name.is_empty());
-    responding.count()
+    let responds = |member: &&Member| member.failure.is_none() || witness(facts, member).is_some();
+    voters(facts)
+        .filter(|member| !member.name.is_empty())
+        .filter(responds)
+        .count()
 }
 
 fn are_enough_up(facts: &Facts) -> bool {
@@ -140,6 +164,22 @@ fn responses(facts: &Facts) -> Vec<Finding> {
                 has_quorum,
             },
         )),
+        Some(why) if is_out_of_reach(facts, member) => {
+            let witness = witness(facts, member).map(Member::label);
+            // Names that only the members can resolve are usual with containers.
+            let gravity = if member.is_name_unknown && witness.is_some() {
+                Note
+            } else {
+                Warning
+            };
+            Some((
+                gravity,
+                Problem::OutOfReach {
+                    why: why.clone(),
+                    witness,
+                },
+            ))
+        }
         Some(why) => Some((
             if member.is_learner { Warning } else { gravity },
             Problem::NoResponse {
@@ -388,6 +428,12 @@ fn addresses(facts: &Facts) -> Vec<Finding> {
     // A member that is down is reported as such. Clients need no access to the peer port.
     for member in facts.members.iter().filter(|member| member.failure.is_none()) {
         for failure in &member.unreachable_urls {
+            // Only a member has to resolve the names of the others.
+            if failure.is_name_unknown() && facts.observer.is_none() {
+                let (url, port) = (failure.url.clone(), failure.port);
+                findings.push(about(member, Note, Problem::UnknownName { url, port }));
+                continue;
+            }
             let gravity = match failure.port {
                 Port::Peer if !facts.is_on_member => Note,
                 _ => Warning,

@@ -42,6 +42,18 @@ pub struct Member {
     pub failure: Option<String>,
     /// Whether the failure is that its client port accepts connections, and does not respond on them.
     pub is_silent: bool,
+    /// Whether the failure is that the observer cannot resolve its host name.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_name_unknown: bool,
+    /// The IDs of the members to which it is connected. `None` if it does not report them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connected: Option<BTreeSet<u64>>,
+    /// Whether it has `ETCD_ROOT_PASSWORD`, while authentication is disabled.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_root_password_unused: bool,
+    /// The latest start of one of its watchers, if that is beyond its next revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub future_watch: Option<i64>,
     /// The IDs in its own member list.
     pub listed: Option<BTreeSet<u64>>,
     pub status: Option<Status>,
@@ -189,7 +201,27 @@ pub struct UrlFailure {
     pub why: String,
 }
 
+impl UrlFailure {
+    /// Whether the host has no address, by the text of crate `dialer`.
+    pub fn is_name_unknown(&self) -> bool {
+        self.why.starts_with("lookup ")
+    }
+}
+
 impl Member {
+    /// Reads [`connected`](Self::connected) from the response to `/metrics`, of Keelson or etcd.
+    pub fn connections(metrics: &Metrics) -> Option<BTreeSet<u64>> {
+        metrics.value("etcd_server_has_leader")?;
+        let active = metrics
+            .all("etcd_network_active_peers")
+            .filter(|peer| peer.value > 0.0);
+        Some(
+            active
+                .filter_map(|peer| u64::from_str_radix(peer.label("Remote"), 16).ok())
+                .collect(),
+        )
+    }
+
     /// The name, or the ID if it has none.
     pub fn label(&self) -> String {
         match self.name.as_str() {

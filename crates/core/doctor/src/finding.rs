@@ -73,6 +73,17 @@ pub enum Problem {
         left: usize,
         voters: usize,
     },
+    /// The observer cannot reach a member, which does not show that it is down.
+    OutOfReach {
+        why: String,
+        /// A member that is connected to it. `None` if no member reports its connections.
+        witness: Option<String>,
+    },
+    RootPasswordUnused,
+    FutureWatch {
+        start: i64,
+        revision: i64,
+    },
     NeverStarted {
         id: u64,
         is_learner: bool,
@@ -132,6 +143,10 @@ pub enum Problem {
         /// The member that could not connect. `None`: the machine of the observer.
         observer: Option<String>,
     },
+    UnknownName {
+        url: String,
+        port: Port,
+    },
     FlagDiffers {
         flag: String,
         values: Vec<(String, String)>,
@@ -178,6 +193,9 @@ fn id(problem: &Problem) -> &'static str {
         Problem::ArchiveGaps { .. } => "archive-gap",
         Problem::Replaced { .. } => "member-replaced",
         Problem::NoResponse { .. } => "no-response",
+        Problem::OutOfReach { .. } => "out-of-reach",
+        Problem::RootPasswordUnused => "root-password-unused",
+        Problem::FutureWatch { .. } => "future-watch",
         Problem::NeverStarted { .. } => "never-started",
         Problem::Lags { .. } => "lags",
         Problem::SpaceExceeded => "alarm-nospace",
@@ -193,7 +211,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::NoCompaction { .. } => "no-compaction",
         Problem::LearnerLeft { .. } => "learner-left",
         Problem::LocalAddress { .. } => "local-address",
-        Problem::UnreachableAddress { .. } => "unreachable-address",
+        Problem::UnreachableAddress { .. } | Problem::UnknownName { .. } => "unreachable-address",
         Problem::FlagDiffers { .. } => "flag-differs",
         Problem::DiskNearlyFull { .. } => "disk-nearly-full",
         Problem::VolatileData { .. } => "volatile-data",

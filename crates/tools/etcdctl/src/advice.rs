@@ -14,6 +14,9 @@ const NO_LEADER: &str = "The cluster is electing a leader, or has no quorum. `et
 /// The end of the [`cause_text`] for a server that may be waiting.
 pub const SILENT: &str = "accepts connections, but does not respond";
 
+/// A part of the [`cause_text`] for a name that does not resolve.
+pub const UNKNOWN_HOST: &str = ": unknown host ";
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
@@ -90,7 +93,7 @@ pub fn cause_text(why: &Unreachable) -> String {
     match &why.cause {
         Cause::Refused => format!("{endpoint} refused the connection"),
         silent if silent.is_silent_server() => format!("{endpoint} {SILENT}"),
-        Cause::UnknownName { name, reason } => format!("{endpoint}: unknown host {name} ({reason})"),
+        Cause::UnknownName { name, reason } => format!("{endpoint}{UNKNOWN_HOST}{name} ({reason})"),
         Cause::PlainServer => format!("{endpoint} does not use TLS, but the client does"),
         Cause::TlsServer => format!("{endpoint} requires TLS, but the client does not use it"),
         Cause::NotTrusted(why) => format!("{endpoint} has a certificate that is not trusted ({why})"),

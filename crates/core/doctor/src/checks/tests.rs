@@ -423,3 +423,65 @@ fn most_urgent_finding_is_first() {
     let ids: Vec<_> = findings.iter().map(|finding| finding.0).collect();
     assert_eq!(ids, ["disk-nearly-full", "lags", "lags", "lags"]);
 }
+
+/// The findings if only the first member responds, and is connected to these.
+fn from_outside(is_name_unknown: bool, connected: Option<&[u64]>) -> Vec<(&'static str, Gravity)> {
+    let findings = found(|facts, _| {
+        facts.members[0].connected = connected.map(|ids| ids.iter().copied().collect());
+        for member in &mut facts.members[1..] {
+            (member.status, member.failure) = (None, Some("it fails".into()));
+            member.is_name_unknown = is_name_unknown;
+        }
+    });
+    findings
+        .into_iter()
+        .map(|(id, gravity, _)| (id, gravity))
+        .collect()
+}
+
+#[test]
+fn member_out_of_reach_is_judged_by_the_connections_of_the_others() {
+    assert_eq!(from_outside(true, Some(&[2, 3])), [("out-of-reach", Note); 2]);
+    assert_eq!(from_outside(false, Some(&[2, 3])), [("out-of-reach", Warning); 2]);
+    assert_eq!(
+        from_outside(true, Some(&[2])),
+        [("no-response", Warning), ("out-of-reach", Note)]
+    );
+    assert_eq!(from_outside(true, Some(&[])), [("no-response", Critical); 2]);
+    assert_eq!(from_outside(true, None), [("out-of-reach", Warning); 2]);
+    assert_eq!(from_outside(false, None), [("no-response", Critical); 2]);
+}
+
+#[test]
+fn doctor_warns_of_an_unused_root_password() {
+    let findings = found(|facts, at| facts.members[at].is_root_password_unused = true);
+    assert_eq!(findings, second("root-password-unused", Warning));
+}
+
+#[test]
+fn watcher_is_in_the_future_only_beyond_the_revision_of_all_members() {
+    let with = |start| {
+        found(|facts, at| {
+            facts.members[at].measurements.revision = Some(999_000);
+            facts.members[at].future_watch = Some(start);
+        })
+    };
+    assert_eq!(with(1_000_001), []);
+    assert_eq!(with(1_000_002), second("future-watch", Warning));
+}
+
+#[test]
+fn announced_name_that_does_not_resolve_is_a_warning_only_from_a_member() {
+    let from = |observer: Option<&str>| {
+        found(|facts, at| {
+            facts.observer = observer.map(str::to_owned);
+            facts.members[at].unreachable_urls.push(UrlFailure {
+                url: "http://etcd2:2379".into(),
+                port: Port::Client,
+                why: "lookup etcd2: no such host".into(),
+            });
+        })
+    };
+    assert_eq!(from(None), second("unreachable-address", Note));
+    assert_eq!(from(Some("etcd1")), second("unreachable-address", Warning));
+}

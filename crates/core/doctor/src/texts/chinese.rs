@@ -86,6 +86,24 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
                 (false, false) => format!("檢查它的程序與日誌。{WITHOUT_QUORUM}"),
             },
         ),
+        Problem::OutOfReach { why, witness } => (
+            format!("無法從這裡連上 {member}，因此未檢查"),
+            match witness {
+                Some(witness) => format!("原因：{why}。但 {witness} 與它保持連線。"),
+                None => format!("原因：{why}。這無法說明它是否在運作。"),
+            },
+            "在 --endpoints 加入能連到它的位址，或在成員所在的網路中執行 doctor。".to_owned(),
+        ),
+        Problem::RootPasswordUnused => (
+            format!("{member} 設有 ETCD_ROOT_PASSWORD，但驗證未開啟"),
+            "這個變數只在建立叢集時生效。任何用戶端都能讀寫所有資料。".to_owned(),
+            "取消這個變數，或執行：etcdctl user add root && etcdctl auth enable".to_owned(),
+        ),
+        Problem::FutureWatch { start, revision } => (
+            format!("{member} 上有監看者在等待修訂版本 {start}，但叢集目前在 {revision}"),
+            "在那之前它收不到任何事件。還原時未使用 --bump-revision，用戶端就會如此。".to_owned(),
+            "重新啟動該用戶端。成員的日誌記有它的位址。".to_owned(),
+        ),
         Problem::NeverStarted { id, is_learner, has_quorum } => (
             format!("成員 {id:x} 已加入，但從未啟動"),
             match is_learner {
@@ -237,6 +255,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             ),
             format!("原因：{why}。"),
             format!("在防火牆開放它的連接埠，或更正 {}。", url_flag(*port)),
+        ),
+        Problem::UnknownName { url, port } => (
+            format!("{member} 公布的 {url} 中的名稱在本機無法解析"),
+            "在容器的網路之外，這是常見的情況。".to_owned(),
+            format!("若必須能從本機連線，請更正 DNS 或 {}。", url_flag(*port)),
         ),
         Problem::FlagDiffers { flag, values } => (
             format!("--{flag} 不一致：{}", pairs(values)),

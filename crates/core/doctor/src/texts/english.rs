@@ -103,6 +103,24 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
                 (false, false) => format!("Look at its process and log. {WITHOUT_QUORUM}"),
             },
         ),
+        Problem::OutOfReach { why, witness } => (
+            format!("{member} can't be reached from here, and was not examined"),
+            match witness {
+                Some(witness) => format!("Reason: {why}. But {witness} is connected to it."),
+                None => format!("Reason: {why}. That does not show whether it runs."),
+            },
+            "Add an address that leads to it to --endpoints, or run doctor in the network of the members.".to_owned(),
+        ),
+        Problem::RootPasswordUnused => (
+            format!("{member} has ETCD_ROOT_PASSWORD, but authentication is disabled"),
+            "The variable counts only when a cluster is founded. Every client may read and write everything.".to_owned(),
+            "Unset it, or run: etcdctl user add root && etcdctl auth enable".to_owned(),
+        ),
+        Problem::FutureWatch { start, revision } => (
+            format!("A watcher at {member} waits for revision {start}, but the cluster is at {revision}"),
+            "It gets no event until then. Clients do this after a restore without --bump-revision.".to_owned(),
+            "Restart the client. The member's log has its address.".to_owned(),
+        ),
         Problem::NeverStarted { id, is_learner, has_quorum } => (
             format!("Member {id:x} was added, but has never started"),
             match is_learner {
@@ -285,6 +303,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             ),
             format!("Reason: {why}."),
             format!("Open its port in the firewall, or correct {}.", url_flag(*port)),
+        ),
+        Problem::UnknownName { url, port } => (
+            format!("The name in {url}, which {member} announces, does not resolve here"),
+            "That is usual outside the network of containers.".to_owned(),
+            format!("If it has to work from here, correct the DNS or {}.", url_flag(*port)),
         ),
         Problem::FlagDiffers { flag, values } => (
             format!("--{flag} differs: {}", pairs(values)),

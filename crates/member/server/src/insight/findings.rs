@@ -121,6 +121,8 @@ fn facts(status: &MemberStatus) -> Member {
         }),
         set_aside: report.map(|report| report.set_aside.clone()).unwrap_or_default(),
         archive: report.and_then(|report| report.archive.clone()),
+        future_watch: report.and_then(|report| report.future_watch),
+        is_root_password_unused: report.is_some_and(|report| report.is_root_password_unused),
         measurements: report.map(measurements).unwrap_or_default(),
         clock: status
             .exchange

@@ -95,6 +95,11 @@ pub struct MemberReport {
     /// Open connections of clients.
     pub connections: usize,
     pub watchers: u64,
+    /// The latest start of a watcher, if it is beyond the next revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub future_watch: Option<i64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_root_password_unused: bool,
     pub leases: u64,
     /// The notice about another history that the member has met.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -201,6 +206,8 @@ impl MemberReport {
             console_url: crate::console::address::for_other_members(&node.config),
             connections: samples.connections(),
             watchers: node.watches.counts().watchers as u64,
+            future_watch: node.watches.counts().future_start,
+            is_root_password_unused: crate::first_user::is_password_unused(node),
             leases: node.lessor.lock().len() as u64,
             two_histories,
             archive: node.archiver.as_ref().map(|archiver| archiver.facts()),

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use types::print::without_user;
 
 use super::machine;
-use crate::advice::SILENT;
+use crate::advice::{SILENT, UNKNOWN_HOST};
 use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::http::{self, Response};
@@ -35,10 +35,7 @@ struct HttpFacts {
     metrics: String,
     clock: Option<Clock>,
     command_line: Vec<String>,
-    /// The values in effect, which Keelson's members report.
-    flags: Option<BTreeMap<String, String>>,
-    set_aside: Vec<SetAside>,
-    archive: Option<doctor::Archive>,
+    insight: MemberInsight,
 }
 
 /// The part of a response from [`http::INSIGHT`] that is used here.
@@ -50,6 +47,9 @@ struct Insight {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct MemberInsight {
+    future_watch: Option<i64>,
+    is_root_password_unused: bool,
+    /// The values in effect.
     flags: Option<BTreeMap<String, String>>,
     set_aside: Vec<SetAside>,
     archive: Option<doctor::Archive>,
@@ -81,8 +81,10 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
     for (mut member, http, local) in join_all(found.found.into_iter().map(examine)).await {
         let variables = local.as_ref().and_then(|local| local.variables.as_deref());
         let shown = || shown_flags(&http.command_line, variables, &member.measurements);
-        member.flags = http.flags.or_else(shown);
-        (member.set_aside, member.archive) = (http.set_aside, http.archive);
+        member.flags = http.insight.flags.or_else(shown);
+        (member.set_aside, member.archive) = (http.insight.set_aside, http.insight.archive);
+        member.future_watch = http.insight.future_watch;
+        member.is_root_password_unused = http.insight.is_root_password_unused;
         collected.facts.is_on_member |= local.is_some();
         let directories = local.into_iter().flat_map(|local| local.directories);
         collected
@@ -158,11 +160,16 @@ async fn member(
         }
     }
     facts.certificates.dedup();
-    facts.measurements = Measurements::from_metrics(&Metrics::parse(&http.metrics));
+    let metrics = Metrics::parse(&http.metrics);
+    facts.measurements = Measurements::from_metrics(&metrics);
+    facts.connected = Member::connections(&metrics);
     facts.clock = http.clock;
     match found {
         Ok(responding) => facts.status = Some(status(responding.status)),
-        Err(why) => (facts.is_silent, facts.failure) = (why.ends_with(SILENT), Some(why)),
+        Err(why) => {
+            (facts.is_silent, facts.is_name_unknown) = (why.ends_with(SILENT), why.contains(UNKNOWN_HOST));
+            facts.failure = Some(why);
+        }
     }
     (facts, http)
 }
@@ -213,18 +220,11 @@ async fn http_facts(context: &Context, responding: &Responding, authorization: O
         get(http::INSIGHT, authorization)
     );
     let insight = insight.and_then(|response| serde_json::from_str::<Insight>(&response.body).ok());
-    let MemberInsight {
-        flags,
-        set_aside,
-        archive,
-    } = insight.map(|insight| insight.member).unwrap_or_default();
     HttpFacts {
         metrics: metrics.map(|response| response.body).unwrap_or_default(),
         clock,
         command_line,
-        flags,
-        set_aside,
-        archive,
+        insight: insight.map(|insight| insight.member).unwrap_or_default(),
     }
 }
 

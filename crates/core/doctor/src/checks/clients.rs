@@ -1,0 +1,30 @@
+//! Checks for clients that do not get what they or their operator expect.
+
+use super::each_member;
+use crate::facts::Facts;
+use crate::finding::{Finding, Gravity, Problem};
+
+pub fn root_password(facts: &Facts) -> Vec<Finding> {
+    each_member(facts, |member| {
+        member
+            .is_root_password_unused
+            .then_some((Gravity::Warning, Problem::RootPasswordUnused))
+    })
+}
+
+/// A member that lags has such watchers for good reason, so the revision that counts is that of the whole cluster.
+pub fn future_watches(facts: &Facts) -> Vec<Finding> {
+    let revisions = facts
+        .members
+        .iter()
+        .filter_map(|member| member.measurements.revision);
+    let Some(revision) = revisions.max() else {
+        return Vec::new();
+    };
+    each_member(facts, |member| {
+        let start = member
+            .future_watch
+            .filter(|start| start.saturating_sub(1) > revision)?;
+        Some((Gravity::Warning, Problem::FutureWatch { start, revision }))
+    })
+}
