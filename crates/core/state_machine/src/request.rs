@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn request_for_a_newer_cluster_version_is_refused() {
-        let error = decode(&v2("PUT", "/0/version", "3.8.0")).unwrap_err();
+        let error = decode(&v2("PUT", "/0/version", "3.9.0")).unwrap_err();
         assert!(
             error.contains("server version is lower than determined cluster version"),
             "{error}"

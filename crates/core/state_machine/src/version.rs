@@ -28,8 +28,11 @@ const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 const DOWNGRADE: &[u8] = b"downgrade";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 
-/// The newest cluster version whose entries and tables this machine understands.
+/// The version of this release, and the highest that it gives to a cluster.
 pub const NEWEST: Version = Version::minor(3, 7);
+
+/// The newest cluster version whose entries and tables this machine understands. 3.8 has those of 3.7.
+const NEWEST_READABLE: Version = Version::minor(3, 8);
 
 /// The oldest cluster version at which members like this one can run.
 pub const OLDEST: Version = Version::minor(3, 5);
@@ -90,7 +93,7 @@ impl Version {
 
     /// Refuses a cluster version at which this member cannot run.
     pub(crate) fn check_cluster(self) -> Result<Self, String> {
-        match self.minor_version() > NEWEST {
+        match self.minor_version() > NEWEST_READABLE {
             true => Err(format!(
                 "invalid downgrade; server version is lower than determined cluster version: {NEWEST}, {self}"
             )),
@@ -100,7 +103,7 @@ impl Version {
 
     /// Refuses a storage version whose tables may hold data that this member does not understand.
     fn check_storage(self) -> Result<Self, String> {
-        match self.minor_version() > NEWEST {
+        match self.minor_version() > NEWEST_READABLE {
             true => Err(format!("version \"{self}\" is not supported")),
             false => Ok(self),
         }
@@ -409,22 +412,22 @@ mod tests {
         let load = |table, key: &'static [u8], value: &'static str| {
             ClusterVersion::default().load(table, &Bytes::from_static(key), &value.into())
         };
-        for version in ["3.5.0", "3.6.0", "3.7.0"] {
+        for version in ["3.5.0", "3.6.0", "3.7.0", "3.8.0"] {
             assert!(load(Table::Cluster, CLUSTER_VERSION, version).is_ok());
             assert!(load(Table::Meta, STORAGE_VERSION, version).is_ok());
         }
-        let cluster = load(Table::Cluster, CLUSTER_VERSION, "3.8.0")
+        let cluster = load(Table::Cluster, CLUSTER_VERSION, "3.9.0")
             .unwrap_err()
             .to_string();
         assert!(
             cluster.contains("invalid downgrade; server version is lower"),
             "{cluster}"
         );
-        let storage = load(Table::Meta, STORAGE_VERSION, "3.8.0")
+        let storage = load(Table::Meta, STORAGE_VERSION, "3.9.0")
             .unwrap_err()
             .to_string();
         assert!(
-            storage.contains("version \"3.8.0\" is not supported"),
+            storage.contains("version \"3.9.0\" is not supported"),
             "{storage}"
         );
     }

@@ -185,6 +185,12 @@ async fn fetch_versions(client: &MemberClient, member: &Member) -> Option<Member
 /// would stop when it reads them. Sends no requests if the cluster version already excludes that.
 pub async fn check_other_members(replica: &Replica, client: &MemberClient) -> Result<(), String> {
     let replicated = replica.status.replicated();
+    if replicated.versions.version().map(Version::minor_version) > Some(state_machine::NEWEST) {
+        tracing::warn!(
+            cure = "run `etcdctl downgrade enable 3.7`; until then, no member of this release can join",
+            "the cluster version is newer than this release"
+        );
+    }
     if replicated.versions.version() >= Some(state_machine::OLDEST) {
         return Ok(());
     }

@@ -4,6 +4,9 @@
 
 use std::fmt;
 
+/// The gates of the next release of etcd, which are accepted and have no effect: `Defragment` never blocks.
+const NEXT_RELEASE: [&str; 1] = ["NonBlockingDefrag"];
+
 /// The maturity of a feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
@@ -116,16 +119,16 @@ impl Gates {
                 .split_once('=')
                 .ok_or_else(|| format!("missing bool value for {item}"))?;
             let (name, value) = (name.trim(), value.trim());
-            let gate = Gate::ALL
-                .iter()
-                .find(|gate| gate.name() == name)
-                .ok_or_else(|| format!("unrecognized feature gate: {name}"))?;
+            let gate = Gate::ALL.iter().find(|gate| gate.name() == name);
+            if gate.is_none() && !NEXT_RELEASE.contains(&name) {
+                return Err(format!("unrecognized feature gate: {name}"));
+            }
             let on = types::go::parse_bool(value).ok_or_else(|| {
                 format!(
                     "invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax"
                 )
             })?;
-            gates.set(*gate, on);
+            gates.set.extend(gate.map(|gate| (*gate, on)));
         }
         Ok(gates)
     }
@@ -161,6 +164,12 @@ mod tests {
         assert!(Gates::default().enabled(Gate::FastLeaseKeepAlive));
         assert!(!Gates::default().enabled(Gate::AllAlpha));
         assert_eq!(Gates::parse(&gates.to_string()), Ok(gates));
+    }
+
+    #[test]
+    fn feature_gate_of_the_next_release_is_ignored() {
+        assert_eq!(Gates::parse("NonBlockingDefrag=true"), Ok(Gates::default()));
+        assert!(Gates::parse("NonBlockingDefrag=y").is_err());
     }
 
     #[test]

@@ -26,8 +26,8 @@ use crate::{CONF_STATE, CONSISTENT_INDEX, FINISHED_COMPACT, KEY_BUCKET, SCHEDULE
 /// The row of bucket `meta` with the version of the storage format. It exists from 3.6 on.
 pub(crate) const STORAGE_VERSION: &str = "storageVersion";
 
-/// The newest storage version that can be read.
-const NEWEST: (u64, u64) = (3, 7);
+/// The newest storage version that can be read. 3.8 has the buckets of 3.7, and an unknown bucket is refused.
+const NEWEST: (u64, u64) = (3, 8);
 
 /// Why a file was not imported. Nothing has changed, unless the store itself failed.
 #[derive(Debug, thiserror::Error)]

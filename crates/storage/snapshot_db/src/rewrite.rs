@@ -12,6 +12,7 @@ use bytes::Bytes;
 use disk::Disk;
 use mvcc::Table;
 use proto::raftpb::ConfState;
+use state_machine::Version;
 use store::Tables;
 use types::{Index, Revision, Term};
 
@@ -194,7 +195,25 @@ pub(crate) fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Opti
                 (Bytes::from(format!("{:x}", member.id.0)), json.into())
             });
             tables.insert(Table::Members, rows.collect());
+            lower_versions(tables);
             bump
+        }
+    }
+}
+
+/// Gives the backup of a newer release the version of this one. A cluster never lowers its version by itself, and no
+/// member of this release would join it.
+fn lower_versions(tables: &mut Tables) {
+    for (table, key) in [(Table::Meta, STORAGE_VERSION), (Table::Cluster, "clusterVersion")] {
+        let Some(row) = tables
+            .get_mut(&table)
+            .and_then(|rows| rows.get_mut(key.as_bytes()))
+        else {
+            continue;
+        };
+        let version = std::str::from_utf8(row).ok().and_then(Version::parse);
+        if version.is_some_and(|version| version.below() == Some(state_machine::NEWEST)) {
+            *row = state_machine::NEWEST.to_string().into();
         }
     }
 }

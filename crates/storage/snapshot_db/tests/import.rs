@@ -293,7 +293,7 @@ fn import_refuses_foreign_and_newer_files() {
         refusal(with(&[("key", &[]), ("meta", &[])])),
         ImportError::NoLogPosition(_)
     ));
-    let newer = with(&[("key", &[]), ("meta", &[index, ("storageVersion", "3.8.0")])]);
+    let newer = with(&[("key", &[]), ("meta", &[index, ("storageVersion", "3.9.0")])]);
     assert!(matches!(refusal(newer), ImportError::Newer { .. }));
     let strange = with(&[("key", &[]), ("meta", &[index, ("storageVersion", "new")])]);
     assert!(matches!(refusal(strange), ImportError::Damaged { .. }));
@@ -479,4 +479,31 @@ fn status_and_bump_revision_count_a_compact_revision_after_the_last_change() {
     let status = snapshot_db::status(&given_out(&member).0, Path::new(DB), &mut |_, _| {}).unwrap();
     assert_eq!((status.revision, status.keys), (1002, 1));
     assert_eq!(imported(&bumped(&member)).mvcc.current(), 2002);
+}
+
+#[test]
+fn database_of_3_8_is_imported_and_restored_as_3_7() {
+    let (disk, _) = exported(1);
+    let versions = [("meta", "storageVersion"), ("cluster", "clusterVersion")];
+    let mut buckets = buckets_of(&disk);
+    for (bucket, key) in versions {
+        buckets
+            .entry(bucket.to_owned())
+            .or_default()
+            .insert(bytes(key), bytes("3.8.0"));
+    }
+    let file = disk.create(Path::new(DB)).unwrap();
+    file.write_at(&[IoSlice::new(&file_of(&buckets))], 0).unwrap();
+    import_db(&disk, &LogPosition::default()).unwrap();
+
+    let change = Change::NewCluster(NewCluster {
+        members: &[],
+        index: 1,
+        term: 1,
+        bump: None,
+    });
+    snapshot_db::rewrite(&disk, Path::new(DB), Path::new(DB), &change, |_, _| {}).unwrap();
+    for (bucket, key) in versions {
+        assert_eq!(buckets_of(&disk)[bucket][key.as_bytes()], "3.7.0");
+    }
 }
