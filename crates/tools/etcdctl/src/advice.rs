@@ -22,9 +22,9 @@ impl From<Error> for Failure {
         match error {
             Error::Unreachable(why) | Error::Deadline(Some(why)) => connection_failure(&why),
             Error::Deadline(None) => Failure::new(Status::Error, "context deadline exceeded").advice(
-                "The endpoint is connected but did not respond in time: the cluster may have no leader, or \
-                 be overloaded. Check it with `etcdctl endpoint status --cluster`, or set a longer \
-                 --command-timeout.",
+                "The endpoint is connected but did not respond in time: the cluster may lack a quorum, as \
+                 after `member add` until the new member runs, or be overloaded. `etcdctl doctor` finds the \
+                 cause; --command-timeout sets a longer time.",
             ),
             // Calls are repeated while there is no leader, so the timeout has ended this one.
             Error::Server { message, .. } if message == "etcdserver: no leader" => {

@@ -644,19 +644,55 @@ pub struct Defrag {
     /// Use the endpoints of all members.
     #[arg(long)]
     pub cluster: bool,
+    /// Deprecated: runs `etcdutl defrag` for the data directory of a stopped member.
+    #[arg(long)]
+    pub data_dir: Option<OsString>,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Snapshot {
     /// Saves a member's database to a file, or with - to standard output: save <file>
     Save(Arguments),
-    /// Moved: `etcdutl snapshot status`
+    /// Deprecated: runs `etcdutl snapshot status`
     Status(Arguments),
-    /// Moved: `etcdutl snapshot restore`
-    Restore {
-        #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
-        words: Vec<OsString>,
-    },
+    /// Deprecated: runs `etcdutl snapshot restore`
+    Restore(Box<Restore>),
+}
+
+/// The flags of etcdctl 3.5. `etcdutl` checks them, and has their defaults.
+#[derive(Args, Debug)]
+pub struct Restore {
+    #[arg(hide = true)]
+    pub words: Vec<OsString>,
+    /// The new data directory.
+    #[arg(long)]
+    pub data_dir: Option<OsString>,
+    /// The directory of the raft log, if it is not in the data directory.
+    #[arg(long)]
+    pub wal_dir: Option<OsString>,
+    /// The name of the member.
+    #[arg(long)]
+    pub name: Option<OsString>,
+    /// All members of the new cluster.
+    #[arg(long)]
+    pub initial_cluster: Option<OsString>,
+    /// Token that distinguishes the new cluster from others.
+    #[arg(long)]
+    pub initial_cluster_token: Option<OsString>,
+    /// Peer URLs of this member.
+    #[arg(long)]
+    pub initial_advertise_peer_urls: Option<OsString>,
+    #[arg(long, hide = true)]
+    pub initial_memory_map_size: Option<OsString>,
+    /// Increase the revision by this number.
+    #[arg(long)]
+    pub bump_revision: Option<OsString>,
+    /// Mark all earlier revisions as compacted.
+    #[arg(long)]
+    pub mark_compacted: bool,
+    /// Take a file without a checksum.
+    #[arg(long)]
+    pub skip_hash_check: bool,
 }
 
 #[derive(Clone, Copy, Debug, Subcommand)]

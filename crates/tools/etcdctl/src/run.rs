@@ -22,6 +22,7 @@ mod members;
 mod memory;
 mod mirror;
 mod moments;
+mod moved;
 mod pages;
 mod progress;
 mod prompt;

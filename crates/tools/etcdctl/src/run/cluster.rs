@@ -11,7 +11,7 @@ use proto::keelson::v1::progress_request::Job;
 
 use super::context::{self, Context, no_arguments, one_argument, text};
 use super::keys::is_serializable;
-use super::{ids, progress, replace_member};
+use super::{ids, moved, progress, replace_member};
 use crate::arguments::{Alarm, Arguments, Defrag, Downgrade, Endpoint, Endpoints, Member};
 use crate::failure::{Failure, Status};
 use crate::output::{Health, Output, took};
@@ -21,6 +21,10 @@ use types::print::without_user;
 
 /// Pause between two attempts to promote a learner.
 const PROMOTE_PAUSE: Duration = Duration::from_secs(1);
+
+const SECOND_VOTER: &str =
+    "Warning: a cluster of two needs both members, so it accepts no writes until the new one runs.
+  `member add --learner --promote` adds a member without this pause.";
 
 /// Promotes a learner as soon as it has caught up, because members in Go do not do so by themselves.
 async fn promote_when_ready(client: &Client, id: u64) -> Result<(), Failure> {
@@ -82,7 +86,15 @@ pub async fn member(context: &Context, member: Member) -> Result<(), Failure> {
             let client = context.connect().await?;
             let response = client.member_add(request).await?;
             let added = response.member.clone().unwrap_or_default();
+            let voters = response
+                .members
+                .iter()
+                .filter(|member| !member.is_learner)
+                .count();
             context.show(&Output::MemberAdd(name, response))?;
+            if !learner && voters == 2 {
+                eprintln!("{SECOND_VOTER}");
+            }
             match promote {
                 true if added.promote_when_ready => {
                     eprintln!("The cluster will promote the learner when it has caught up.");
@@ -370,6 +382,9 @@ pub async fn alarm(context: &Context, alarm: Alarm) -> Result<(), Failure> {
 }
 
 pub async fn defrag(context: &Context, defrag: &Defrag) -> Result<(), Failure> {
+    if let Some(data_dir) = defrag.data_dir.as_ref().filter(|path| !path.is_empty()) {
+        return Err(moved::defrag(data_dir));
+    }
     let mut failed = false;
     for endpoint in endpoints(context, defrag.cluster).await? {
         let began = Instant::now();

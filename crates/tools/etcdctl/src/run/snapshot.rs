@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
 use super::context::{self, Context, one_argument};
+use super::moved;
 use super::progress::{Progress, Unit};
 use crate::arguments::Snapshot;
 use crate::failure::{Failure, Status};
@@ -30,14 +31,12 @@ pub async fn run(context: &Context, snapshot: Snapshot) -> Result<(), Failure> {
             let path = one_argument(&arguments.words, "snapshot save expects one argument <filename>")?;
             save(context, Path::new(path)).await
         }
-        Snapshot::Status(_) => Err(moved("status <file>")),
-        Snapshot::Restore { .. } => Err(moved("restore <file> --data-dir=...")),
+        Snapshot::Status(arguments) => Err(moved::snapshot_status(
+            &arguments.words,
+            &context.global.write_out,
+        )),
+        Snapshot::Restore(restore) => Err(moved::snapshot_restore(*restore)),
     }
-}
-
-fn moved(command: &str) -> Failure {
-    Failure::new(Status::Error, "this command has moved to etcdutl")
-        .advice(format!("Use `etcdutl snapshot {command}`."))
 }
 
 async fn save(context: &Context, path: &Path) -> Result<(), Failure> {

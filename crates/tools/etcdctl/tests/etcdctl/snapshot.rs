@@ -73,3 +73,42 @@ fn backup_in_a_pipe_is_not_called_truncated() {
         }
     }
 }
+
+#[test]
+fn commands_of_3_5_that_have_moved_run_with_a_warning() {
+    let (runtime, mut server, endpoint) = server();
+    let directory = server.directory().to_owned();
+    let run = |line: &str| {
+        let words: Vec<_> = line.split(' ').collect();
+        let output = etcdctl(&endpoint, &words)
+            .current_dir(&directory)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap())
+    };
+    run("put k v");
+    run("snapshot save backup");
+    runtime.block_on(server.stop()).unwrap();
+    server.remove_data().unwrap();
+
+    let [status, warning] = run("snapshot status backup -w json");
+    assert!(status.contains(r#""revision":2"#), "{status}");
+    assert!(
+        warning.starts_with("Deprecated: Use `etcdutl snapshot status`"),
+        "{warning}"
+    );
+    let (name, url) = (server.name(), server.peer_url());
+    // Scripts pass their flags for connections to every command.
+    run(&format!(
+        "snapshot restore backup --data-dir data --name {name} --initial-cluster {name}={url} --dial-timeout=3s \
+         --initial-advertise-peer-urls={url} --bump-revision 10 --mark-compacted"
+    ));
+    run("defrag --data-dir data");
+    runtime.block_on(server.launch()).unwrap();
+    let [read, _] = run("get k -w json");
+    assert!(
+        read.contains(r#""revision":12"#) && read.contains(r#""count":1"#),
+        "{read}"
+    );
+}
