@@ -165,6 +165,12 @@ metrics! {
         "etcd_debugging_snap_save_marshalling_duration_seconds", "Encoding raft snapshots.";
     debugging_snap_save_total_duration_seconds: Histogram, in FROM_1MS,
         "etcd_debugging_snap_save_total_duration_seconds", "Saving raft snapshots.";
+    debugging_store_expires_total: Counter,
+        "etcd_debugging_store_expires_total", "Always 0: there is no v2 store.";
+    debugging_store_watch_requests_total: Counter,
+        "etcd_debugging_store_watch_requests_total", "Always 0: there is no v2 store.";
+    debugging_store_watchers: Gauge,
+        "etcd_debugging_store_watchers", "Always 0: there is no v2 store.";
     disk_backend_commit_duration_seconds: Histogram, in FROM_1MS,
         "etcd_disk_backend_commit_duration_seconds", "Syncs of the store.";
     disk_backend_defrag_duration_seconds: Histogram, in Buckets::exponential(0.1, 2.0, 13),

@@ -10,10 +10,11 @@ const V2: &str = "belongs to etcd's second API, which is not served";
 const PROXY: &str = "belongs to `etcd grpc-proxy start`";
 
 /// Metrics of etcd that do not exist here, and why. `*` at the end of a name stands for any text.
-const NOT_DECLARED: [(&str, &str); 4] = [
+const NOT_DECLARED: [(&str, &str); 5] = [
     ("etcd_debugging_disk_backend_commit_rebalance_*", BBOLT),
     ("etcd_debugging_disk_backend_commit_spill_*", BBOLT),
-    ("etcd_debugging_store_*", V2),
+    ("etcd_debugging_store_reads_total", V2),
+    ("etcd_debugging_store_writes_total", V2),
     ("etcd_grpc_proxy_*", PROXY),
 ];
 

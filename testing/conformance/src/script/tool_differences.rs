@@ -23,6 +23,12 @@ pub fn in_common(call: &str, output: &str) -> String {
         if is_mistake && lines.last() == line.as_ref() {
             continue;
         }
+        // Up to 3.7.1, a status has its term a second time.
+        if line.as_deref() == Some("  | \"RaftTerm\" : +")
+            && lines.last().is_some_and(|last| last.contains("\"RaftIndex\" :"))
+        {
+            continue;
+        }
         lines.extend(line);
     }
     lines.join("\n")

@@ -99,10 +99,11 @@ const OPEN_RENEWALS: &[Label] = &[
 ];
 
 /// Prefixes of metrics that we don't have. `crates/member/server/tests/metrics.rs` gives the reasons.
-const OMITTED: [&str; 4] = [
+const OMITTED: [&str; 5] = [
     "etcd_debugging_disk_backend_commit_rebalance_",
     "etcd_debugging_disk_backend_commit_spill_",
-    "etcd_debugging_store_",
+    "etcd_debugging_store_reads_",
+    "etcd_debugging_store_writes_",
     "etcd_grpc_proxy_",
 ];
 

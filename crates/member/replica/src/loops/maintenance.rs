@@ -364,7 +364,7 @@ impl MaintenanceLoop {
         tracing::info!(
             "snapshot-index" = metadata.index,
             "snapshot-term" = metadata.term,
-            "saved snapshot"
+            "saved snapshot to disk"
         );
     }
 }

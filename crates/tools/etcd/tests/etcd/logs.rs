@@ -110,7 +110,7 @@ const EXPECTED_MESSAGES: [(&str, &[&str]); 12] = [
         "triggering snapshot",
         &["local-member-applied-index", "snapshot-forced"],
     ),
-    ("saved snapshot", &["snapshot-index"]),
+    ("saved snapshot to disk", &["snapshot-index"]),
     (
         "finished scheduled compaction",
         &["compact-revision", "took", "current-db-size-bytes"],
@@ -177,7 +177,7 @@ async fn log_has_the_messages_that_tools_search_for() {
     let answer = http::request(server.address(), "POST", "/v3/kv/compaction", compaction).await;
     assert_eq!(answer.expect("an answer").status, "200 OK");
     let has = |server: &Server, text: &str| server.has_logged(&format!("\"msg\":\"{text}\""));
-    let snapshot = async || match has(&server, "saved snapshot") {
+    let snapshot = async || match has(&server, "saved snapshot to disk") {
         true => Ok(()),
         false => Err(server.log_end()),
     };

@@ -247,7 +247,6 @@ impl Out {
         self.line("Leader", m.leader);
         self.line("IsLearner", m.is_learner);
         self.line("RaftIndex", m.raft_index);
-        self.line("RaftTerm", m.raft_term);
         self.line("RaftAppliedIndex", m.raft_applied_index);
         self.line("Errors", format_args!("[{}]", m.errors.join(" ")));
         self.quoted("Endpoint", endpoint.as_bytes());
