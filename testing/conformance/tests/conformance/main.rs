@@ -10,6 +10,7 @@ mod archive;
 mod audit;
 mod callers;
 mod calls;
+mod clients;
 mod cluster;
 mod config_file;
 mod console;
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
         ("archive", archive::trials()),
         ("audit", audit::trials()),
         ("calls", calls::trials()),
+        ("clients", clients::trials()),
         ("cluster", cluster::trials()),
         ("config_file", config_file::trials()),
         ("console", console::trials()),

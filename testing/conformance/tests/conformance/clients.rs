@@ -1,0 +1,308 @@
+//! What client libraries and scripts rely on, beyond the responses to single calls.
+
+use std::error::Error;
+use std::net::SocketAddr;
+
+use conformance::cluster::Cluster;
+use conformance::cluster::network::Network;
+use conformance::command::etcdctl;
+use conformance::grpc_client::channel;
+use conformance::trial::{self, Trial};
+use futures_util::{StreamExt, stream};
+use grpc::etcdserverpb::kv_client::KvClient;
+use grpc::etcdserverpb::lease_client::LeaseClient;
+use grpc::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::*;
+use serde_json::Value;
+use testkit::ports::Ports;
+use testkit::server::Server;
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+
+type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
+pub fn trials() -> Vec<Trial> {
+    macro_rules! trials {
+        ($($work:ident),* $(,)?) => {
+            vec![$(Trial::new(stringify!($work), |tools: &Tools| {
+                let outcome = trial::runtime()?.block_on($work(&tools.with_our_tools()));
+                outcome.map_err(|error| error.to_string())
+            })),*]
+        };
+    }
+    trials![
+        gateway_watch_can_resume_after_every_header,
+        closed_watchers_free_their_streams,
+        limit_of_streams_is_logged,
+        watch_from_a_future_revision_is_reported,
+        leader_renews_a_lease_while_it_applies_a_long_entry,
+        renewal_without_a_leader_names_the_cause,
+        learner_can_be_defragmented,
+        second_voter_comes_with_a_warning,
+        doctor_asks_a_member_about_those_that_it_cannot_reach,
+    ]
+}
+
+fn put(key: String, value_bytes: usize) -> PutRequest {
+    PutRequest {
+        key: key.into(),
+        value: vec![b'v'; value_bytes].into(),
+        ..PutRequest::default()
+    }
+}
+
+fn txn(requests: impl Iterator<Item = Request>) -> TxnRequest {
+    TxnRequest {
+        success: requests
+            .map(|request| RequestOp {
+                request: Some(request),
+            })
+            .collect(),
+        ..TxnRequest::default()
+    }
+}
+
+fn create(start_revision: i64) -> WatchRequest {
+    let create = WatchCreateRequest {
+        key: "k".into(),
+        start_revision,
+        ..WatchCreateRequest::default()
+    };
+    WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    }
+}
+
+async fn wait_for_line(server: &Server, text: &str) -> Outcome {
+    let logged = async || {
+        server
+            .has_logged(text)
+            .then_some(())
+            .ok_or_else(|| server.log_end())
+    };
+    Ok(eventually(text, logged).await?)
+}
+
+/// The exit status of `etcdctl` is ignored, and both its outputs are returned.
+async fn printed(tools: &Tools, endpoint: SocketAddr, words: &[&str]) -> Outcome<(String, String)> {
+    let mut command = tokio::process::Command::new(&tools.etcdctl);
+    let output = command
+        .arg(format!("--endpoints={endpoint}"))
+        .args(words)
+        .output()
+        .await?;
+    Ok((
+        String::from_utf8(output.stdout)?,
+        String::from_utf8(output.stderr)?,
+    ))
+}
+
+/// The IDs of the findings of `doctor`.
+async fn findings(tools: &Tools, endpoint: SocketAddr) -> Outcome<Vec<Value>> {
+    let (report, _) = printed(tools, endpoint, &["doctor", "-w", "json"]).await?;
+    let report: Value = serde_json::from_str(&report)?;
+    let findings = report["findings"].as_array().ok_or("no findings")?;
+    Ok(findings.iter().map(|finding| finding["id"].clone()).collect())
+}
+
+async fn gateway_watch_can_resume_after_every_header(tools: &Tools) -> Outcome {
+    const LAST: i64 = 41;
+    let server = Server::start(&tools.ours, &[]).await?;
+    let mut kv = KvClient::new(channel(server.address()));
+    for _ in 2..=LAST {
+        kv.put(put("k".into(), 10_000)).await?;
+    }
+    let number = |text: &Value| text.as_str().and_then(|text| text.parse::<i64>().ok());
+    let (mut next, mut seen, mut connections) = (2, Vec::new(), 0);
+    while next <= LAST {
+        // The connection breaks after the first response with events.
+        let request = format!(r#"{{"create_request": {{"key": "aw==", "start_revision": {next}}}}}"#);
+        let mut lines = http::Lines::open(server.address(), "/v3/watch", "", request.as_bytes()).await?;
+        let _created = lines.next().await?;
+        let response: Value = serde_json::from_str(&lines.next().await?.ok_or("the watch ends")?)?;
+        let events = response["result"]["events"].as_array().ok_or("no events")?;
+        seen.extend(
+            events
+                .iter()
+                .filter_map(|event| number(&event["kv"]["mod_revision"])),
+        );
+        next = number(&response["result"]["header"]["revision"]).ok_or("no header")? + 1;
+        connections += 1;
+    }
+    assert_eq!(seen, Vec::from_iter(2..=LAST));
+    assert!(connections > 1, "the events have to need several responses");
+    Ok(())
+}
+
+/// jetcd 0.8.5 closes a watcher by cancelling it and ending its side of the stream.
+async fn closed_watchers_free_their_streams(tools: &Tools) -> Outcome {
+    let server = Server::start(&tools.ours, &["--max-concurrent-streams=4".into()]).await?;
+    let mut watches = WatchClient::new(channel(server.address()));
+    for _ in 0..10 {
+        let cancel = WatchRequest {
+            request_union: Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 })),
+        };
+        let mut responses = watches
+            .watch(stream::iter([create(0), cancel]))
+            .await?
+            .into_inner();
+        assert!(
+            responses
+                .message()
+                .await?
+                .is_some_and(|response| response.created)
+        );
+        assert!(
+            responses
+                .message()
+                .await?
+                .is_some_and(|response| response.canceled)
+        );
+        assert_eq!(responses.message().await?, None);
+    }
+    assert!(!server.has_logged("streams of a connection"));
+    Ok(())
+}
+
+async fn limit_of_streams_is_logged(tools: &Tools) -> Outcome {
+    let server = Server::start(&tools.ours, &["--max-concurrent-streams=1".into()]).await?;
+    let mut watches = WatchClient::new(channel(server.address()));
+    let _open = watches.watch(stream::iter([create(0)])).await?;
+    wait_for_line(
+        &server,
+        r#""msg":"a limit was reached","limit":"streams of a connection","remote-addr":"127."#,
+    )
+    .await
+}
+
+async fn watch_from_a_future_revision_is_reported(tools: &Tools) -> Outcome {
+    let server = Server::start(&tools.ours, &[]).await?;
+    let mut watches = WatchClient::new(channel(server.address()));
+    let mut next = watches.watch(stream::iter([create(2)])).await?.into_inner();
+    next.message().await?;
+    assert!(
+        !findings(tools, server.address())
+            .await?
+            .contains(&"future-watch".into())
+    );
+    assert!(!server.has_logged("a watcher starts at a future revision"));
+
+    let mut future = watches.watch(stream::iter([create(5000)])).await?.into_inner();
+    future.message().await?;
+    wait_for_line(
+        &server,
+        r#"a future revision","start-revision":5000,"current-revision":1"#,
+    )
+    .await?;
+    assert!(
+        findings(tools, server.address())
+            .await?
+            .contains(&"future-watch".into())
+    );
+    Ok(())
+}
+
+async fn leader_renews_a_lease_while_it_applies_a_long_entry(tools: &Tools) -> Outcome {
+    const OPERATIONS: usize = 128;
+    let flags = ["--election-timeout=5000".to_owned()];
+    let cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let leader = cluster.leader().await?;
+    let mut kv = KvClient::new(channel(cluster.address(leader)));
+    for batch in 0..100 {
+        let puts = (0..OPERATIONS).map(|number| Request::RequestPut(put(format!("{batch}/{number}"), 1)));
+        kv.txn(txn(puts)).await?;
+    }
+    let mut leases = LeaseClient::new(channel(cluster.address(leader)));
+    let id = leases
+        .lease_grant(LeaseGrantRequest { ttl: 600, id: 0 })
+        .await?
+        .into_inner()
+        .id;
+
+    // Each range reads and sorts all keys.
+    let range = Request::RequestRange(RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        limit: 1,
+        sort_order: range_request::SortOrder::Descend.into(),
+        sort_target: range_request::SortTarget::Value.into(),
+        ..RangeRequest::default()
+    });
+    let ranges = std::iter::repeat_n(range, OPERATIONS - 1);
+    let long = txn(ranges.chain([Request::RequestPut(put("k".into(), 1))]));
+    let writer = tokio::spawn(async move { while kv.txn(long.clone()).await.is_ok() {} });
+    let renewal_overtakes_apply = async || {
+        let status = async || cluster.status(leader).await.map_err(|status| status.to_string());
+        let committed = status().await?.raft_index;
+        let renewal = stream::iter([LeaseKeepAliveRequest { id }]);
+        let responses = leases.clone().lease_keep_alive(renewal).await;
+        let response = responses
+            .map_err(|status| status.to_string())?
+            .into_inner()
+            .next()
+            .await;
+        let is_renewed = matches!(response, Some(Ok(LeaseKeepAliveResponse { ttl: 600, .. })));
+        let has_overtaken = is_renewed && status().await?.raft_applied_index < committed;
+        has_overtaken.then_some(()).ok_or_else(|| format!("{response:?}"))
+    };
+    let overtaken = eventually("a renewal precedes a committed entry", renewal_overtakes_apply).await;
+    writer.abort();
+    Ok(overtaken?)
+}
+
+async fn renewal_without_a_leader_names_the_cause(tools: &Tools) -> Outcome {
+    let [left, mut other] = Server::start_pair(&tools.ours, |_| ()).await?;
+    other.kill();
+    let mut leases = LeaseClient::new(channel(left.address()));
+    let mut responses = leases
+        .lease_keep_alive(stream::iter([LeaseKeepAliveRequest { id: 1 }]))
+        .await?;
+    let error = responses
+        .get_mut()
+        .message()
+        .await
+        .expect_err("there is no quorum");
+    assert_eq!(error.message(), "etcdserver: no leader");
+    Ok(())
+}
+
+async fn learner_can_be_defragmented(tools: &Tools) -> Outcome {
+    let mut cluster = Cluster::start(Network::relayed()?, &[&tools.ours], &[]).await?;
+    let learner = cluster.add(&tools.ours, true).await?;
+    let printed = etcdctl(tools, cluster.address(learner), &["defrag"]).await?;
+    assert!(printed.starts_with("Finished defragmenting"), "{printed}");
+    Ok(())
+}
+
+async fn second_voter_comes_with_a_warning(tools: &Tools) -> Outcome {
+    let server = Server::start(&tools.ours, &[]).await?;
+    for (is_learner, is_warned) in [("--learner=true", false), ("--learner=false", true)] {
+        let url = format!("--peer-urls=http://127.0.0.1:{}", Ports::next());
+        let (added, warning) =
+            printed(tools, server.address(), &["member", "add", "b", &url, is_learner]).await?;
+        assert!(added.contains(" added "), "{added}{warning}");
+        assert_eq!(warning.contains("--learner --promote"), is_warned, "{warning}");
+    }
+    Ok(())
+}
+
+async fn doctor_asks_a_member_about_those_that_it_cannot_reach(tools: &Tools) -> Outcome {
+    let closed = format!("--advertise-client-urls=http://127.0.0.1:{}", Ports::next());
+    let [reached, mut hidden] =
+        Server::start_pair(&tools.ours, |[_, hidden]| hidden.add_flag(closed)).await?;
+    let wait_for = async |present: &str, absent: &str| {
+        let is_found = async || {
+            let ids = findings(tools, reached.address())
+                .await
+                .map_err(|error| error.to_string())?;
+            let is_right = ids.contains(&present.into()) && !ids.contains(&absent.into());
+            is_right.then_some(()).ok_or_else(|| format!("{ids:?}"))
+        };
+        eventually(present, is_found).await
+    };
+    wait_for("out-of-reach", "no-response").await?;
+    hidden.kill();
+    Ok(wait_for("no-response", "out-of-reach").await?)
+}
