@@ -3,11 +3,14 @@
   <groupId>keelson</groupId>
   <artifactId>jetcd-test</artifactId>
   <version>0</version>
+  <properties>
+    <jetcd.version>0.8.5</jetcd.version>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>io.etcd</groupId>
       <artifactId>jetcd-core</artifactId>
-      <version>0.8.5</version>
+      <version>${jetcd.version}</version>
     </dependency>
   </dependencies>
 </project>

@@ -1,0 +1,243 @@
+"""main.py OURS THEIRS NAME=COMMAND...: client libraries on a bad day, with our server and with etcd's.
+
+Each command starts an application of one library. It gets the port of a relay and a task, and prints what it sees:
+
+    PORT watch REVISION   "ready", then "event REVISION BYTES" for each change of the prefix events/ from that revision
+                          on, or "compacted". It leaves resuming to its library, if that can do it.
+    PORT lock NAME        "ready", then "locked" when it has the lock, whose lease of 15 seconds it keeps alive.
+    PORT churn COUNT      "done" after it has opened and closed that many watchers, and has written a key.
+
+The exit status is 1 if a library fails with our server where it passes with etcd's. BAD_DAY selects scenarios by name.
+"""
+
+import asyncio
+import contextlib
+import os
+import shlex
+import sys
+import tempfile
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from members import Members, prefix_range
+from relay import Relay
+
+LEASE_SECS = 15
+CLOSED_WATCHERS = 20_000
+# The time for an application to start, or to get what it lacks.
+TIMEOUT_SECS = 60
+CHURN_TIMEOUT_SECS = 600
+
+
+class Application:
+    """A process that uses one library, through a relay of its own."""
+
+    def __init__(self, library: str, command: str, members: Members) -> None:
+        self.library, self.command = library, command
+        self.relay = Relay(members.port)
+        self.lines: list[str] = []
+
+    async def start(self, *task: object) -> None:
+        await self.relay.open()
+        words = [*shlex.split(self.command), str(self.relay.port), *map(str, task)]
+        errors = None if os.environ.get("BAD_DAY_VERBOSE") else asyncio.subprocess.DEVNULL
+        self.process = await asyncio.create_subprocess_exec(*words, stdout=asyncio.subprocess.PIPE, stderr=errors)
+        self.reader = asyncio.create_task(self.read())
+
+    async def read(self) -> None:
+        assert self.process.stdout
+        async for line in self.process.stdout:
+            self.lines.append(line.decode().strip())
+
+    async def prints(self, *lines: str, timeout: float = TIMEOUT_SECS) -> bool:
+        """Waits for one of the lines."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                while not self.reader.done() and not set(lines) & set(self.lines):
+                    await asyncio.sleep(0.05)
+        return bool(set(lines) & set(self.lines))
+
+    async def end(self) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            self.process.kill()
+        await self.process.wait()
+        self.relay.close()
+
+
+# What went wrong for each library; None if nothing did.
+Faults = dict[str, str | None]
+
+
+class Day:
+    """One scenario: a new cluster, and applications of all libraries."""
+
+    def __init__(self, members: Members, commands: dict[str, str]) -> None:
+        self.members, self.commands = members, commands
+        self.applications: list[Application] = []
+        self.keys = 0
+
+    async def start(self, task: Callable[[str], list[object]], cut_after_bytes: int | None = None) -> list[Application]:
+        started = [Application(library, command, self.members) for library, command in self.commands.items()]
+        for application in started:
+            application.relay.resume(cut_after_bytes)
+            await application.start(*task(application.library))
+        self.applications += started
+        return started
+
+    async def watch(self) -> None:
+        start = await self.members.revision() + 1
+        for application in await self.start(lambda _: ["watch", start]):
+            await application.prints("ready")
+
+    async def write(self, count: int, value_bytes: int) -> None:
+        for _ in range(count):
+            self.keys += 1
+            await self.members.create(f"events/{self.keys}", value_bytes)
+
+    def relays(self, action: Callable[[Relay], None]) -> None:
+        for application in self.applications:
+            action(application.relay)
+
+    async def check_events(self, may_be_compacted: bool = False) -> Faults:
+        """Each application has to see each event once and in order, or learn that it cannot."""
+        await self.write(1, 1)
+        keys = (await self.members.call("kv/range", prefix_range("events/")))["kvs"]
+        keys.sort(key=lambda kv: int(kv["mod_revision"]))
+        expected = [f"event {kv['mod_revision']} {len(kv['value'].rstrip('=')) * 3 // 4}" for kv in keys]
+
+        async def check(application: Application) -> str | None:
+            await application.prints(expected[-1], "compacted")
+            seen = [line for line in application.lines if line.startswith("event ")]
+            is_told = may_be_compacted and "compacted" in application.lines
+            if seen == (expected[: len(seen)] if is_told else expected):
+                return None if application.relay.cuts else "its connection was never cut"
+            return f"{len(set(expected) - set(seen))} of {len(expected)} events missing, {len(seen)} seen"
+
+        faults = await asyncio.gather(*map(check, self.applications))
+        return dict(zip(self.commands, faults, strict=True))
+
+
+async def stall_and_cut(day: Day, count: int, value_bytes: int) -> Faults:
+    await day.watch()
+    day.relays(Relay.stall)
+    await day.write(count, value_bytes)
+    day.relays(lambda relay: relay.resume(cut_after_bytes=count * value_bytes // 2))
+    return await day.check_events()
+
+
+async def broken_delivery(day: Day) -> Faults:
+    return await stall_and_cut(day, 300, 4000)
+
+
+async def large_values(day: Day) -> Faults:
+    return await stall_and_cut(day, 6, 1_000_000)
+
+
+async def broken_catching_up(day: Day) -> Faults:
+    start = await day.members.revision() + 1
+    await day.write(200, 1500)
+    await day.start(lambda _: ["watch", start], cut_after_bytes=150_000)
+    return await day.check_events()
+
+
+async def killed_leader(day: Day) -> Faults:
+    await day.watch()
+    await day.write(50, 4000)
+    day.members.kill_serving()
+    day.relays(Relay.cut)
+    await day.write(50, 4000)
+    return await day.check_events()
+
+
+async def compaction(day: Day) -> Faults:
+    await day.watch()
+    await day.write(5, 10)
+    day.relays(Relay.stall)
+    day.relays(Relay.cut)
+    await day.write(20, 10)
+    await day.members.call("kv/compaction", {"revision": await day.members.revision()})
+    day.relays(Relay.resume)
+    return await day.check_events(may_be_compacted=True)
+
+
+async def lease_and_lock(day: Day) -> Faults:
+    holders = await day.start(lambda library: ["lock", library])
+    for holder in holders:
+        await holder.prints("locked")
+    leases = (await day.members.call("lease/leases", {}))["leases"]
+    waiters = await day.start(lambda library: ["lock", library])
+    for waiter in waiters:
+        await waiter.prints("ready")
+    day.relays(Relay.stall)
+    await asyncio.sleep(2)
+    day.relays(Relay.cut)
+    day.relays(Relay.resume)
+    await asyncio.sleep(LEASE_SECS / 2)
+    day.members.kill_serving()
+    await asyncio.sleep(2 * LEASE_SECS)
+    left = (await day.members.call("lease/leases", {})).get("leases", [])
+    # The waiter of a lock gets it if the holder's lease ends, so this only has to explain that.
+    expired = sum(lease not in left for lease in leases)
+
+    async def check(holder: Application, waiter: Application) -> str | None:
+        if "locked" not in holder.lines:
+            return "it never got the lock"
+        if "locked" in waiter.lines:
+            return f"two holders; {expired} leases have expired"
+        await holder.end()
+        return None if await waiter.prints("locked") else "the lock was not passed on"
+
+    return dict(zip(day.commands, await asyncio.gather(*map(check, holders, waiters)), strict=True))
+
+
+async def closed_watchers(day: Day) -> Faults:
+    async def check(application: Application) -> str | None:
+        return None if await application.prints("done", timeout=CHURN_TIMEOUT_SECS) else "it hangs or fails"
+
+    applications = await day.start(lambda _: ["churn", CLOSED_WATCHERS])
+    return dict(zip(day.commands, await asyncio.gather(*map(check, applications)), strict=True))
+
+
+Scenario = Callable[[Day], Awaitable[Faults]]
+SCENARIOS: list[Scenario] = [
+    broken_delivery,
+    large_values,
+    broken_catching_up,
+    killed_leader,
+    compaction,
+    lease_and_lock,
+    closed_watchers,
+]
+
+
+async def run(scenario: Scenario, program: Path, commands: dict[str, str]) -> Faults:
+    with tempfile.TemporaryDirectory() as directory, contextlib.closing(Members(program, Path(directory))) as members:
+        day = Day(members, commands)
+        try:
+            await members.serve_from_leader()
+            return await scenario(day)
+        finally:
+            for application in day.applications:
+                await application.end()
+
+
+async def main() -> int:
+    ours, theirs, *libraries = sys.argv[1:]
+    commands = dict(library.split("=", 1) for library in libraries)
+    has_failed = False
+    for scenario in SCENARIOS:
+        if scenario.__name__ not in os.environ.get("BAD_DAY", scenario.__name__):
+            continue
+        faults = await run(scenario, Path(ours), commands)
+        their_faults = await run(scenario, Path(theirs), commands)
+        for library in commands:
+            fault, their_fault = faults[library], their_faults[library]
+            verdict = "ok" if not fault else "both" if their_fault else "FAILED"
+            has_failed |= verdict == "FAILED"
+            details = (f"; ours: {fault}" if fault else "") + (f"; etcd: {their_fault}" if their_fault else "")
+            print(f"{verdict:8}{scenario.__name__}, {library}{details}", flush=True)
+    return int(has_failed)
+
+
+if __name__ == "__main__":
+    sys.exit(asyncio.run(main()))

@@ -1,0 +1,66 @@
+"""A TCP relay between one client and a cluster, which stalls and cuts connections on command."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+
+CHUNK_BYTES = 16 << 10
+
+
+class Relay:
+    def __init__(self, target: Callable[[], int]) -> None:
+        """`target` returns the port for a new connection."""
+        self.target = target
+        self.port = 0
+        self.flowing = asyncio.Event()
+        self.flowing.set()
+        self.bytes_until_cut: int | None = None
+        self.cuts = 0
+        self.writers: set[asyncio.StreamWriter] = set()
+
+    async def open(self) -> None:
+        self.server = await asyncio.start_server(self.serve, "127.0.0.1", 0)
+        self.port = self.server.sockets[0].getsockname()[1]
+
+    def close(self) -> None:
+        self.server.close()
+        self.cut()
+        self.resume()
+
+    def stall(self) -> None:
+        """Nothing passes in either direction, but connections stay open."""
+        self.flowing.clear()
+
+    def resume(self, cut_after_bytes: int | None = None) -> None:
+        """With a number, all connections are cut once, when the client has received that much more."""
+        self.bytes_until_cut = cut_after_bytes
+        self.flowing.set()
+
+    def cut(self) -> None:
+        self.cuts += 1
+        for writer in self.writers:
+            writer.close()
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            server_reader, server_writer = await asyncio.open_connection("127.0.0.1", self.target())
+        except OSError:
+            writer.close()
+            return
+        self.writers |= {writer, server_writer}
+        await asyncio.gather(self.copy(reader, server_writer, False), self.copy(server_reader, writer, True))
+        self.writers -= {writer, server_writer}
+
+    async def copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_to_client: bool) -> None:
+        with contextlib.suppress(OSError), contextlib.closing(writer):
+            while chunk := await reader.read(CHUNK_BYTES):
+                await self.flowing.wait()
+                if writer.is_closing():
+                    return
+                writer.write(chunk)
+                await writer.drain()
+                if is_to_client and self.bytes_until_cut is not None:
+                    self.bytes_until_cut -= len(chunk)
+                    if self.bytes_until_cut <= 0:
+                        self.bytes_until_cut = None
+                        self.cut()
