@@ -87,6 +87,8 @@ pub enum Command {
     },
     /// Makes a new cluster from the remains of one that has lost its quorum
     Recover(Recover),
+    /// Deprecated: copies the data of a stopped member into a new data directory
+    Backup(Backup),
     /// Prints a completion script for a shell
     Completion {
         /// The shell.
@@ -207,6 +209,22 @@ pub struct NewMember {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
           action = clap::ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
     pub mark_compacted: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct Backup {
+    /// The data directory of a stopped member.
+    #[arg(long)]
+    pub data_dir: PathBuf,
+    /// The new data directory.
+    #[arg(long)]
+    pub backup_dir: String,
+    /// The directory of its raft log, if that is not in it.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub backup_wal_dir: String,
+    /// Accepted for compatibility. The keys are always copied.
+    #[arg(long, hide = true)]
+    pub with_v3: bool,
 }
 
 #[derive(Args, Debug)]

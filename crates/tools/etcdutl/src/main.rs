@@ -8,6 +8,7 @@
 
 mod archive;
 mod arguments;
+mod backup;
 mod database;
 mod log;
 mod output;
@@ -37,7 +38,7 @@ use types::go;
 use types::print::Format;
 
 /// Commands that etcd's etcdutl lacks.
-const ADDED: [&str; 4] = ["archive", "convert", "man", "recover"];
+const ADDED: [&str; 5] = ["archive", "backup", "convert", "man", "recover"];
 
 /// Interval between attempts when another process has locked the directory.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -217,6 +218,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
         Command::Snapshot {
             command: Snapshot::Restore(flags),
         } => restore_backup(flags),
+        Command::Backup(flags) => backup::run(flags),
         Command::Hashkv { file, rev } => {
             let error = Failure::new(1, format!("accepts 1 arg(s), received {}", file.len()));
             let file = one_file(file, error)?;

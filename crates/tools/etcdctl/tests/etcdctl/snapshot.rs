@@ -112,3 +112,22 @@ fn commands_of_3_5_that_have_moved_run_with_a_warning() {
         "{read}"
     );
 }
+
+#[test]
+fn backup_of_etcdutl_3_5_makes_a_data_directory() {
+    let (runtime, mut server, endpoint) = server();
+    assert!(output(&endpoint, &["put", "k", "v"]).status.success());
+    runtime.block_on(server.stop()).unwrap();
+    fs::rename(server.data_dir(), server.directory().join("old")).unwrap();
+
+    let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
+    etcdutl.args(["backup", "--data-dir", "old", "--backup-dir", "data", "--with-v3"]);
+    let done = etcdutl.current_dir(server.directory()).output().unwrap();
+    assert!(
+        done.status.success() && done.stderr.starts_with(b"Deprecated"),
+        "{done:?}"
+    );
+    server.add_flag("--force-new-cluster".to_owned());
+    runtime.block_on(server.launch()).unwrap();
+    assert_eq!(output(&endpoint, &["get", "k"]).stdout, b"k\nv\n");
+}
