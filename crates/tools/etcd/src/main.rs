@@ -31,7 +31,7 @@ use rustix::thread::disable_transparent_huge_pages;
 use server::RunError;
 use server::bootstrap::BootstrapError;
 use server::bootstrap::JoinError;
-use settings::{Config, Discovery, GIT_SHA, KEELSON_VERSION, Password, RUNTIME, VERSION, go_arch};
+use settings::{Config, Discovery, GIT_SHA, KEELSON_VERSION, RUNTIME, VERSION, go_arch};
 use signal_hook::low_level::emulate_default_handler;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info, warn};
@@ -155,7 +155,10 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> ExitCode {
     plan.advise();
     let _ = stdout().write_all(check::show(settings, &config, output_format).as_bytes());
     let server = || server::check(&config).map_err(|error| config::explain_start_error(settings, &error));
+    let password =
+        || root_password::from_environment(&config, has_data(&config)).map_err(|error| error.to_string());
     match check_start(settings, &config)
+        .and_then(|()| password())
         .and_then(|_| server())
         .and_then(|()| plan.check())
     {
@@ -164,8 +167,8 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> ExitCode {
     }
 }
 
-/// Checks the settings that matter only to a member without data. Returns the root password, if one is configured.
-fn check_start(settings: &Settings, config: &Config) -> Result<Option<Password>, String> {
+/// Checks the settings that matter only to a member without data.
+fn check_start(settings: &Settings, config: &Config) -> Result<(), String> {
     let has_data = has_data(config);
     match config::listed_members(&settings.flags) {
         Ok(_) => {}
@@ -174,7 +177,7 @@ fn check_start(settings: &Settings, config: &Config) -> Result<Option<Password>,
     }
     match settings.bootstrap_problem() {
         Some(problem) if !has_data => Err(problem),
-        _ => root_password::from_environment(config, has_data).map_err(|problem| problem.to_string()),
+        _ => Ok(()),
     }
 }
 
@@ -217,9 +220,16 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
     };
     config.rotated_log_files = plan.rotated_files();
     config.audit_log = plan.audit_log();
-    config.root_password = match check_start(settings, &config) {
+    if let Err(problem) = check_start(settings, &config) {
+        return failed_to_verify(&problem);
+    }
+    config.root_password = match root_password::from_environment(&config, has_data(&config)) {
         Ok(password) => password,
-        Err(problem) => return failed_to_verify(&problem),
+        // etcd would start, so a script may wait for either its readiness or a fatal line.
+        Err(error) => {
+            error!(level = "fatal", %error, "failed to start etcd");
+            return ExitCode::FAILURE;
+        }
     };
     config.leaves_root_to_script = root_password::is_for_script();
     config::advise(settings, &config);

@@ -120,6 +120,19 @@ async fn authentication_stays_disabled_after_a_restart() {
 }
 
 #[tokio::test]
+async fn invalid_root_password_is_fatal_for_a_founder() {
+    let mut server = server();
+    server.set_variable("ETCD_ROOT_PASSWORD_FILE", "/no/such/file");
+    server.spawn().unwrap();
+    assert_eq!(server.wait_for_exit().await.unwrap().code(), Some(1));
+    let last = server.log_lines().pop().unwrap();
+    assert!(
+        last.contains(r#""level":"fatal""#) && last.contains("/no/such/file"),
+        "{last}"
+    );
+}
+
+#[tokio::test]
 async fn root_is_left_to_the_start_script_of_bitnami() {
     let mut server = server();
     server.set_variable(VARIABLE, "s3cret");
