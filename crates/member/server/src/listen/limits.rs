@@ -52,10 +52,6 @@ pub(super) static HANDSHAKE: Limit = Limit::new(
     "TLS handshake",
     "check the network, and the load of client and server",
 );
-pub(super) static FIRST_REQUEST: Limit = Limit::new(
-    "first request of a connection",
-    "none is needed if the client connects again when it has a request, as gRPC clients do",
-);
 pub(super) static STREAMS: Limit = Limit::new(
     "streams of a connection",
     "further calls of this client wait; close unused watchers, or raise --max-concurrent-streams (0 is no limit)",

@@ -19,7 +19,7 @@ use super::client_load::CountedSocket;
 use super::connection::{Client, ClientAddress, CloseReason, ConnectionGuard};
 use super::detect::{ReadAgain, detect_http2};
 use super::http2_connection::Http2Connection;
-use super::limits::{FIRST_REQUEST, Limits};
+use super::limits::Limits;
 use super::network_body::NetworkBody;
 use super::request_body::Uploads;
 use super::router::{GrpcService, ResponseBody, Router};
@@ -56,7 +56,7 @@ pub(super) async fn serve_connection<G: GrpcService, M: MemberStatus>(
     let (is_http2, read) = match detected {
         Ok(Ok(detected)) => detected,
         Ok(Err(_disconnected)) => return,
-        Err(_) => return FIRST_REQUEST.reached(client.address.map(|address| address.0)),
+        Err(_) => return log_unused(client.address),
     };
     if is_http2 {
         // gRPC clients connect before they have a call, and may keep spare connections.
@@ -141,12 +141,21 @@ async fn serve_http1(
     let _ = timeout(remaining_time, connection).await;
 }
 
+/// This limit causes no warning: healthy clients open spare connections, and connect again when they have a request.
+fn log_unused(address: Option<ClientAddress>) {
+    let address = address.map(|address| address.0.to_string());
+    tracing::debug!(
+        "remote-addr" = address,
+        "closed a connection that had no request in time"
+    );
+}
+
 /// Returns at the deadline for the first request, if there was none.
 async fn no_request(has_request: &AtomicBool, address: Option<ClientAddress>, deadline: Option<Instant>) {
     if let Some(deadline) = deadline {
         sleep_until(deadline).await;
         if !has_request.load(Relaxed) {
-            return FIRST_REQUEST.reached(address.map(|address| address.0));
+            return log_unused(address);
         }
     }
     pending().await
