@@ -16,7 +16,7 @@ cargo xtask reference [FOLDER]   fetch the etcd to compare with (into target/ref
 cargo xtask compare              the tests that need that etcd: it is fetched, and shares clusters with ours or is compared
 cargo xtask advisories           checks the dependencies against the RustSec database (needs cargo-deny and the network)
 cargo xtask dist                 what is handed out, laid out by how it is used (into target/dist)
-cargo xtask clients              clients of other makes against ours (needs the registries of their languages)
+cargo xtask clients              clients of other makes against ours, also on a bad day (needs the registries of their languages)
 cargo xtask balancers            only its last part: etcdctl and Go's client behind HAProxy and nginx
 cargo xtask fuzz [SECONDS NAME]  fuzzes each parser, or the named ones (for 600 seconds each)
 cargo xtask mutants [SEED]       checks that tests fail for 150 small changes of the storage code (needs cargo-mutants)

@@ -24,9 +24,10 @@ from relay import Relay
 
 LEASE_SECS = 15
 CLOSED_WATCHERS = 20_000
-# The time for an application to start, or to get what it lacks.
+# The time for an application to start, to get what it lacks, or to open more watchers.
 TIMEOUT_SECS = 60
-CHURN_TIMEOUT_SECS = 600
+# Fewer bytes in that time are only pings.
+PROGRESS_BYTES = 1000
 
 
 class Application:
@@ -49,10 +50,10 @@ class Application:
         async for line in self.process.stdout:
             self.lines.append(line.decode().strip())
 
-    async def prints(self, *lines: str, timeout: float = TIMEOUT_SECS) -> bool:
+    async def prints(self, *lines: str) -> bool:
         """Waits for one of the lines."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(TIMEOUT_SECS):
                 while not self.reader.done() and not set(lines) & set(self.lines):
                     await asyncio.sleep(0.05)
         return bool(set(lines) & set(self.lines))
@@ -192,7 +193,12 @@ async def lease_and_lock(day: Day) -> Faults:
 
 async def closed_watchers(day: Day) -> Faults:
     async def check(application: Application) -> str | None:
-        return None if await application.prints("done", timeout=CHURN_TIMEOUT_SECS) else "it hangs or fails"
+        received = 0
+        while not await application.prints("done"):
+            if application.relay.received_bytes < received + PROGRESS_BYTES:
+                return "it hangs or fails"
+            received = application.relay.received_bytes
+        return None
 
     applications = await day.start(lambda _: ["churn", CLOSED_WATCHERS])
     return dict(zip(day.commands, await asyncio.gather(*map(check, applications)), strict=True))

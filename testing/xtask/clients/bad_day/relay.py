@@ -15,6 +15,7 @@ class Relay:
         self.flowing = asyncio.Event()
         self.flowing.set()
         self.bytes_until_cut: int | None = None
+        self.received_bytes = 0
         self.cuts = 0
         self.writers: set[asyncio.StreamWriter] = set()
 
@@ -59,6 +60,7 @@ class Relay:
                     return
                 writer.write(chunk)
                 await writer.drain()
+                self.received_bytes += len(chunk) if is_to_client else 0
                 if is_to_client and self.bytes_until_cut is not None:
                     self.bytes_until_cut -= len(chunk)
                     if self.bytes_until_cut <= 0:
