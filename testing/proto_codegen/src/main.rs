@@ -7,6 +7,8 @@
 // It reads and writes files of the repository.
 #![allow(clippy::disallowed_methods)]
 
+mod kubernetes;
+
 use std::error::Error;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,6 +26,9 @@ const OUTPUTS: [(&str, Generate); 3] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
+    if std::env::args().nth(1).is_some_and(|word| word == "kubernetes") {
+        return kubernetes::write(&crates_dir().join("support/kube_object/descriptors/kubernetes.bin"));
+    }
     // Reports a mistake in a .proto file before anything is deleted.
     protox::compile(proto_files()?, [proto_dir()])?;
     for (output, generate) in OUTPUTS {

@@ -11,7 +11,7 @@ use std::process::{Command, ExitCode};
 use std::time::SystemTime;
 
 const USAGE: &str = "\
-cargo xtask proto                generates the Rust code of the .proto files again, after a change
+cargo xtask proto [kubernetes]   generates the Rust code of the .proto files again; or the descriptors of Kubernetes (needs Go)
 cargo xtask reference [FOLDER]   fetch the etcd to compare with (into target/reference)
 cargo xtask compare              the tests that need that etcd: it is fetched, and shares clusters with ours or is compared
 cargo xtask advisories           checks the dependencies against the RustSec database (needs cargo-deny and the network)
@@ -27,7 +27,7 @@ cargo xtask nightly [ROUNDS]     the long form of the crash and fault tests (10 
 fn main() -> ExitCode {
     let mut words = std::env::args().skip(1);
     match words.next().as_deref() {
-        Some("proto") => proto(),
+        Some("proto") => proto(words.next()),
         Some("reference") => reference(words.next().map(PathBuf::from)),
         Some("compare") => compare(),
         Some("advisories") => advisories(),
@@ -48,9 +48,10 @@ fn main() -> ExitCode {
 
 /// Generates the committed code of crates `proto` and `grpc`. This is a program of its own, because the
 /// protobuf compiler takes long to build.
-fn proto() -> ExitCode {
+fn proto(part: Option<String>) -> ExitCode {
     let cargo = Command::new("cargo")
         .args(["run", "-q", "-p", "proto_codegen"])
+        .args(part)
         .status();
     match cargo.is_ok_and(|status| status.success()) {
         true => ExitCode::SUCCESS,

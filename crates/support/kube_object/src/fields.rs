@@ -1,0 +1,194 @@
+//! Turns a stored object into the JSON that the API server would send for it.
+//!
+//! In the descriptors, the JSON name of a field may end with an option of Go's: `,inline` if its fields belong to the
+//! message around it, and `,omitempty` if its zero value stands for a missing one.
+
+use std::sync::LazyLock;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
+use prost::encoding::{WireType, decode_key, decode_varint};
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage};
+use serde_json::{Map, Value};
+
+use crate::object::{TypeMeta, envelope};
+
+/// Unknown messages that are nested more deeply are shown as bytes.
+const NESTING_MAX: usize = 24;
+
+static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(&include_bytes!("../descriptors/kubernetes.bin")[..])
+        .expect("the descriptors are valid")
+});
+
+/// Fields and kinds that are newer than the descriptors have numbers, as in `field 7`.
+pub fn fields(value: &[u8]) -> Option<Value> {
+    let Some(unknown) = envelope(value) else {
+        return serde_json::from_slice(value).ok();
+    };
+    let message = DynamicMessage::decode(descriptor(&unknown.type_meta)?, unknown.raw).ok()?;
+    let mut object = named(&message);
+    object.insert("apiVersion".into(), unknown.type_meta.api_version.into());
+    object.insert("kind".into(), unknown.type_meta.kind.into());
+    Some(object.into())
+}
+
+fn descriptor(TypeMeta { api_version, kind }: &TypeMeta) -> Option<MessageDescriptor> {
+    let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
+    let package = match group {
+        "internal.apiserver.k8s.io" => "apiserverinternal",
+        _ => group.split('.').next()?,
+    };
+    let known = DESCRIPTORS.get_message_by_name(&format!("k8s.io.api.{package}.{version}.{kind}"));
+    known.or_else(|| {
+        DESCRIPTORS.get_message_by_name("k8s.io.apimachinery.pkg.apis.meta.v1.PartialObjectMetadata")
+    })
+}
+
+fn named(message: &DynamicMessage) -> Map<String, Value> {
+    let mut unknown = Vec::new();
+    message
+        .unknown_fields()
+        .for_each(|field| field.encode(&mut unknown));
+    let mut object = numbered(&unknown, 0).unwrap_or_default();
+    for (field, value) in message.fields() {
+        let (name, option) = field
+            .json_name()
+            .split_once(',')
+            .unwrap_or((field.json_name(), ""));
+        match (option, convert(value)) {
+            ("inline", Value::Object(inner)) => object.extend(inner),
+            (_, Value::Null) => {}
+            ("omitempty", value) if value == "" || value == 0 || value == false => {}
+            (_, value) => drop(object.insert(name.to_owned(), value)),
+        }
+    }
+    object
+}
+
+fn convert(value: &prost_reflect::Value) -> Value {
+    use prost_reflect::Value as Stored;
+    match value {
+        Stored::Bool(value) => (*value).into(),
+        Stored::I32(value) | Stored::EnumNumber(value) => (*value).into(),
+        Stored::I64(value) => (*value).into(),
+        Stored::U32(value) => (*value).into(),
+        Stored::U64(value) => (*value).into(),
+        Stored::F32(value) => (*value).into(),
+        Stored::F64(value) => (*value).into(),
+        Stored::String(value) => value.as_str().into(),
+        Stored::Bytes(value) => STANDARD.encode(value).into(),
+        Stored::List(values) => values.iter().map(convert).collect(),
+        Stored::Map(entries) => {
+            let entries = entries.iter();
+            entries
+                .map(|(name, value)| (name.as_str().unwrap_or_default(), convert(value)))
+                .collect()
+        }
+        Stored::Message(message) => special(message).unwrap_or_else(|| named(message).into()),
+    }
+}
+
+/// The types that have a JSON encoding of their own in Go.
+fn special(message: &DynamicMessage) -> Option<Value> {
+    let field = |number| message.get_field_by_number(number);
+    Some(match message.descriptor().name() {
+        "Time" | "MicroTime" if !message.has_field_by_number(1) => Value::Null,
+        name @ ("Time" | "MicroTime") => {
+            let nanos = field(2)?.as_i32().filter(|it| (0..1_000_000_000).contains(it))?;
+            let (time, digits) = (
+                Timestamp::new(field(1)?.as_i64()?, nanos).ok()?,
+                if name == "Time" { 0 } else { 6 },
+            );
+            format!("{time:.digits$}").into()
+        }
+        "Duration" => {
+            let nanos = u64::try_from(field(1)?.as_i64()?).ok()?;
+            types::go::duration(std::time::Duration::from_nanos(nanos))
+                .to_string()
+                .into()
+        }
+        "IntOrString" if field(1)?.as_i64()? == 0 => convert(&*field(2)?),
+        "IntOrString" => convert(&*field(3)?),
+        "Quantity" | "ExtraValue" | "AttestationValue" => convert(&*field(1)?),
+        "RawExtension" | "FieldsV1" => serde_json::from_slice(field(1)?.as_bytes()?).ok()?,
+        _ => return None,
+    })
+}
+
+/// Returns `None` if the bytes are not a message.
+fn numbered(mut message: &[u8], depth: usize) -> Option<Map<String, Value>> {
+    let mut fields: Map<String, Value> = Map::new();
+    while !message.is_empty() {
+        let (number, wire_type) = decode_key(&mut message).ok()?;
+        let value = match wire_type {
+            WireType::Varint => (decode_varint(&mut message).ok()? as i64).into(),
+            WireType::ThirtyTwoBit => STANDARD.encode(message.split_off(..4)?).into(),
+            WireType::SixtyFourBit => STANDARD.encode(message.split_off(..8)?).into(),
+            WireType::LengthDelimited => {
+                let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
+                unknown_bytes(message.split_off(..length)?, depth)
+            }
+            WireType::StartGroup | WireType::EndGroup => return None,
+        };
+        match fields.entry(format!("field {number}")).or_insert(Value::Null) {
+            Value::Array(values) => values.push(value),
+            empty @ Value::Null => *empty = value,
+            first => *first = vec![first.take(), value].into(),
+        }
+    }
+    Some(fields)
+}
+
+fn unknown_bytes(bytes: &[u8], depth: usize) -> Value {
+    let may_be_message = depth < NESTING_MAX && bytes.iter().any(u8::is_ascii_control);
+    match (
+        may_be_message.then(|| numbered(bytes, depth + 1)).flatten(),
+        str::from_utf8(bytes),
+    ) {
+        (Some(fields), _) => fields.into(),
+        (None, Ok(text)) => text.into(),
+        (None, Err(_)) => STANDARD.encode(bytes).into(),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "it reads samples")]
+mod tests {
+    use super::*;
+
+    /// Kubernetes has a sample of each kind with all its fields, as protobuf and as JSON.
+    #[test]
+    #[ignore = "needs Go and the module k8s.io/api: cargo xtask compare"]
+    fn fields_are_those_of_the_samples_of_kubernetes() {
+        let mut notice = include_str!("../descriptors/NOTICE").split([' ', ',']);
+        let module = format!(
+            "k8s.io/api@{}",
+            notice.find(|word| word.starts_with("v0.")).unwrap()
+        );
+        let downloaded = std::process::Command::new("go")
+            .args(["mod", "download", "-json", &module])
+            .output();
+        let downloaded: Value = serde_json::from_slice(&downloaded.unwrap().stdout).unwrap();
+        let samples = format!("{}/testdata/HEAD", downloaded["Dir"].as_str().unwrap());
+        let (mut compared, mut different) = (0, Vec::new());
+        for entry in std::fs::read_dir(samples).unwrap() {
+            let path = entry.unwrap().path();
+            let Ok(protobuf) = std::fs::read(path.with_extension("pb")) else {
+                continue;
+            };
+            // The samples of requests are not stored, and have no metadata.
+            let json =
+                fields(&std::fs::read(&path).unwrap()).filter(|json| json["metadata"]["name"].is_string());
+            if let Some(json) = json.filter(|_| path.extension().is_some_and(|it| it == "json")) {
+                compared += 1;
+                if fields(&protobuf) != Some(json) {
+                    different.push((path, fields(&protobuf).unwrap_or_default().to_string()));
+                }
+            }
+        }
+        println!("{compared} kinds");
+        assert!(compared > 100 && different.is_empty(), "{different:#?}");
+    }
+}

@@ -1,0 +1,114 @@
+//! The type and the metadata of an object. They have the same field numbers in all kinds, so reading them needs no descriptors.
+
+use bytes::Bytes;
+use prost::Message;
+use serde::Deserialize;
+
+const PROTOBUF: &[u8] = b"k8s\0";
+const ENCRYPTED: &[u8] = b"k8s:enc:";
+
+pub struct Object {
+    pub kind: String,
+    /// Empty if the object belongs to the whole cluster.
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+    pub owners: Vec<Owner>,
+    pub has_finalizers: bool,
+    pub is_being_deleted: bool,
+}
+
+#[derive(Deserialize, Message)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Owner {
+    #[prost(string, tag = "1")]
+    pub kind: String,
+    #[prost(string, tag = "4")]
+    pub uid: String,
+    #[prost(string, tag = "5")]
+    pub api_version: String,
+}
+
+#[derive(Message)]
+pub(crate) struct Unknown {
+    #[prost(message, required, tag = "1")]
+    pub type_meta: TypeMeta,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub raw: Bytes,
+}
+
+#[derive(Message)]
+pub(crate) struct TypeMeta {
+    #[prost(string, tag = "1")]
+    pub api_version: String,
+    #[prost(string, tag = "2")]
+    pub kind: String,
+}
+
+#[derive(Deserialize, Message)]
+struct Resource {
+    /// Protobuf has the kind in [`Unknown`] instead, and nothing with this tag.
+    #[prost(string, tag = "1000")]
+    kind: String,
+    #[prost(message, required, tag = "1")]
+    metadata: ObjectMeta,
+}
+
+#[derive(Deserialize, Message)]
+#[serde(default, rename_all = "camelCase")]
+struct ObjectMeta {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, tag = "3")]
+    namespace: String,
+    #[prost(string, tag = "5")]
+    uid: String,
+    #[prost(bytes = "vec", optional, tag = "9")]
+    #[serde(deserialize_with = "text_as_bytes")]
+    deletion_timestamp: Option<Vec<u8>>,
+    #[prost(message, repeated, tag = "13")]
+    owner_references: Vec<Owner>,
+    #[prost(string, repeated, tag = "14")]
+    finalizers: Vec<String>,
+}
+
+fn text_as_bytes<'de, D: serde::Deserializer<'de>>(json: D) -> Result<Option<Vec<u8>>, D::Error> {
+    Ok(Option::<String>::deserialize(json)?.map(String::into_bytes))
+}
+
+impl Object {
+    /// Returns `None` for an encrypted object, and for anything else. Other programs store manifests too, so JSON counts
+    /// only under the key that the API server would give it.
+    pub fn stored(key: &[u8], value: &[u8]) -> Option<Object> {
+        let Resource { kind, metadata } = match envelope(value) {
+            Some(unknown) => Resource {
+                kind: unknown.type_meta.kind,
+                ..Resource::decode(unknown.raw).ok()?
+            },
+            None if value.starts_with(b"{") => {
+                serde_json::from_slice(value).ok().filter(|it: &Resource| {
+                    let end = format!("/{}/{}", it.metadata.namespace, it.metadata.name);
+                    key.ends_with(end.replace("//", "/").as_bytes())
+                })?
+            }
+            None => return None,
+        };
+        (!kind.is_empty() && !metadata.name.is_empty()).then(|| Object {
+            kind,
+            namespace: metadata.namespace,
+            name: metadata.name,
+            uid: metadata.uid,
+            owners: metadata.owner_references,
+            has_finalizers: !metadata.finalizers.is_empty(),
+            is_being_deleted: metadata.deletion_timestamp.is_some(),
+        })
+    }
+}
+
+pub(crate) fn envelope(value: &[u8]) -> Option<Unknown> {
+    Unknown::decode(value.strip_prefix(PROTOBUF)?).ok()
+}
+
+pub fn is_encrypted(value: &[u8]) -> bool {
+    value.starts_with(ENCRYPTED)
+}
