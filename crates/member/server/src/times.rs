@@ -146,7 +146,12 @@ async fn confirmed_second(
 ) -> Option<i64> {
     let began = since_1970();
     let left = DELAY_MAX.checked_sub(delay(began))?;
-    tokio::time::timeout(left, barrier).await.ok()?.ok()?;
+    // The deadline is looked at first, so that the barrier does not get to warn of a slow read.
+    tokio::select! {
+        biased;
+        () = tokio::time::sleep(left) => return None,
+        passed = barrier => passed.ok()?,
+    }
     // A process that was paused finds the barrier passed, however late it is.
     (since_1970().checked_sub(began)? <= left).then_some(began.as_secs() as i64)
 }
