@@ -85,7 +85,7 @@ pub enum SourceError {
     Import(#[from] ImportError),
 }
 
-/// A copy that was read, as a backup whose hash is checked.
+/// A copy that was read, as a backup whose hash is checked if it has one.
 #[derive(Debug)]
 pub struct Backup {
     pub copy: Copy,
@@ -94,6 +94,8 @@ pub struct Backup {
     pub written: Option<SystemTime>,
     /// The file to restore from.
     pub file: PathBuf,
+    /// Whether the file ends with a hash. Without one, a changed byte goes unnoticed.
+    pub has_hash: bool,
     /// Why the log of a data directory was not used. The copy then counts as a backup, not as a member's.
     pub log_error: Option<String>,
 }
@@ -161,7 +163,7 @@ fn state_of(member: &Path) -> Option<Source> {
 }
 
 fn read_file(file: &Path) -> Result<Backup, SourceError> {
-    check_hash(&RealDisk, file, &mut |_, _, _| {})?;
+    let has_hash = check_hash(&RealDisk, file, &mut |_, _, _| {})?;
     let database = Database::open(&RealDisk, file)?;
     let (history, commit) = (database.history(), database.commit);
     let status = snapshot_db::status(&RealDisk, file, &mut |_, _| {})?;
@@ -179,6 +181,7 @@ fn read_file(file: &Path) -> Result<Backup, SourceError> {
         },
         written: written(file),
         file: file.to_owned(),
+        has_hash,
         log_error: None,
     })
 }
@@ -235,6 +238,7 @@ fn read_member(member: &Path, scratch: &Path, now: SystemTime) -> Result<Backup,
         copy: apply_log(storage, history, &file)?,
         written: last_written(&wal, ".wal")?,
         file,
+        has_hash: true,
         log_error: None,
     })
 }

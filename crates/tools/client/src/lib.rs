@@ -176,6 +176,11 @@ impl Client {
         }
     }
 
+    /// The timeout of each call, if there is one.
+    pub fn timeout(&self) -> Option<Duration> {
+        self.timeout
+    }
+
     /// The same client, whose calls fail at members that know no leader. This includes reads and watches.
     pub fn requiring_leader(&self) -> Self {
         Client {
