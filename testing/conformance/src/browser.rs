@@ -146,6 +146,12 @@ impl Browser {
         self.command("goog/cdp/execute", command).await.map(drop)
     }
 
+    /// Sets the time zone of the pages that are opened afterwards, such as `Asia/Taipei`.
+    pub async fn set_time_zone(&self, zone: &str) -> Result<(), String> {
+        let command = json!({"cmd": "Emulation.setTimezoneOverride", "params": {"timezoneId": zone}});
+        self.command("goog/cdp/execute", command).await.map(drop)
+    }
+
     /// Saves a picture of the visible part as PNG.
     pub async fn save_picture(&self, path: &Path) -> Result<(), String> {
         let command =

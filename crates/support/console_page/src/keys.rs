@@ -20,6 +20,8 @@ const CHANGES_MAX: usize = 200;
 pub struct Value {
     key: String,
     value: String,
+    /// Set for an object of Kubernetes. The data of a Secret is masked here.
+    yaml: Option<String>,
     create_revision: i64,
     mod_revision: i64,
     version: i64,
@@ -31,6 +33,7 @@ impl From<KeyValue> for Value {
         Value {
             key: base64(&pair.key),
             value: base64(&pair.value),
+            yaml: kube_object::as_yaml(&pair.key, &pair.value, kube_object::Secrets::Masked),
             create_revision: pair.create_revision,
             mod_revision: pair.mod_revision,
             version: pair.version,

@@ -2,7 +2,7 @@
 
 import { currentView, textParameter } from "./address.js";
 import { byId, element } from "./elements.js";
-import { clock, encode, toBase64 } from "./format.js";
+import { OFFSET, ZONE, clock, encode, toBase64 } from "./format.js";
 import { HistoryView } from "./history.js";
 import { KeyBrowser } from "./keys.js";
 import { showOverview } from "./overview.js";
@@ -109,7 +109,7 @@ function confirmChange(question, action) {
 }
 
 const VIEWS = ["overview", "keys", "history"];
-const past = etcdctl && new HistoryView((...request) => requestAs({}, ...request));
+const past = etcdctl && new HistoryView((path, query, options) => requestAs({}, path, { ...query, offset: OFFSET }, options));
 byId("history-note").hidden = Boolean(past);
 byId("history-form").hidden = !past;
 const shownView = () => (VIEWS.includes(currentView()) ? currentView() : "overview");
@@ -166,7 +166,7 @@ function show() {
   showOverview(state, history, texts[DETAILS[state.details]]);
   byId("login").hidden = Boolean(etcdctl) || !state.is_auth_enabled || state.details in CLOSED;
   byId("login").textContent = login ? `${texts.logout} (${login.name})` : texts.login;
-  byId("footer").textContent = state.cluster_id ? texts.footer(state.cluster_id, state.cluster_version) : "";
+  byId("footer").textContent = [state.cluster_id && texts.footer(state.cluster_id, state.cluster_version), texts.zone(ZONE)].filter(Boolean).join(" · ");
 }
 
 // Requests

@@ -1,7 +1,7 @@
 // Shows how keys differ between two moments. Keys and values become text, never HTML.
 
-import { code, element, muted } from "./elements.js";
-import { nameText, toBase64, toBytes } from "./format.js";
+import { button, code, element, muted } from "./elements.js";
+import { encode, nameText, toBase64, toBytes } from "./format.js";
 import { texts } from "./texts.js";
 
 const LEVELS = { added: "good", changed: "warn", deleted: "bad", create: "good", update: "warn", delete: "bad" };
@@ -16,13 +16,16 @@ export const kindBadge = (kind) => element("span", { className: `kind ${LEVELS[k
 /** A key, below kind and name of its object if it has one of Kubernetes. */
 export function keyLabel({ key, object }) {
   const name = code(nameText(toBytes(key)));
-  return element("span", { className: "label" }, ...(object ? [object, element("small", {}, name)] : [name]));
+  return element("span", { className: "label" }, ...(object ? [nameText(encode(object)), element("small", {}, name)] : [name]));
 }
 
-export function diffLines({ kind, lines, more_lines: more }) {
+/** `reveal` returns the same difference with the data of a Secret. */
+export function diffLines({ kind, lines, more_lines: more, is_masked: isMasked }, reveal) {
   if (!lines.length) return element("p", { className: "muted" }, kind === "changed" ? texts.onlyLease : texts.emptyValue);
   const rows = lines.map((line) => element("span", { className: LINE_CLASSES[line[0]] ?? "" }, line));
-  return element("pre", { className: "diff", tabIndex: 0 }, ...rows, more ? muted(texts.moreLines(more)) : "");
+  const shown = element("div", {}, element("pre", { className: "diff", tabIndex: 0 }, ...rows, more ? muted(texts.moreLines(more)) : ""));
+  if (isMasked) shown.append(button(texts.showSecret, () => shown.replaceWith(difference(reveal, "shown")), "offer"));
+  return shown;
 }
 
 export function failureNote(failure) {
@@ -33,11 +36,15 @@ export function failureNote(failure) {
   return note;
 }
 
-/** An element that receives the difference of one key between two revisions when it has arrived. */
-export function keyDifference(request, key, since, until) {
+/** An element that receives a difference when it has arrived. `read` gets whether the data of Secrets is to be shown. */
+export function difference(read, secrets = "") {
   const target = element("div", {}, muted(texts.loading));
-  request("diff", { kind: "key", text: key, since, until }).then(
-    ({ differences: [found] }) => (found ? diffLines(found) : element("p", { className: "muted" }, texts.sameValue)), failureNote,
-  ).then((result) => target.replaceChildren(result));
+  read(secrets).then((found) => (found ? diffLines(found, read) : element("p", { className: "muted" }, texts.sameValue)), failureNote)
+    .then((result) => target.replaceChildren(result));
   return target;
 }
+
+/** Returns a function that reads the difference of one key between two revisions. */
+export const keyDifference = (request, key, since, until) => async (secrets) => (
+  (await request("diff", { kind: "key", text: key, since, until, secrets })).differences[0]
+);

@@ -31,17 +31,24 @@ export function period(secs) {
   return new Intl.NumberFormat(texts.tag, { style: "unit", unit, unitDisplay: "long" }).format(Math.floor(secs / length));
 }
 
-/** The local time of day, for seconds since 1970. */
-export function clock(secs, timeStyle = "medium") {
-  return new Date(secs * 1000).toLocaleTimeString(texts.tag, { timeStyle, hourCycle: "h23" });
+/** The page shows and reads all times with this offset from UTC, in seconds: the browser's at the time of loading. */
+export const OFFSET = -60 * new Date().getTimezoneOffset();
+
+const inZone = (secs) => new Date((secs + OFFSET) * 1000).toISOString();
+
+export const ZONE = `UTC${OFFSET < 0 ? "-" : "+"}${new Date(Math.abs(OFFSET) * 1000).toISOString().slice(11, 16)}`;
+
+/** The time of day, for seconds since 1970. */
+export const clock = (secs, style = "medium") => inZone(secs).slice(11, style === "short" ? 16 : 19);
+
+/** Like `clock`, with the date unless it is today. It can be typed into a field for a time. */
+export function moment(secs) {
+  const date = inZone(secs).slice(0, 10);
+  return date === inZone(Date.now() / 1000).slice(0, 10) ? clock(secs) : `${date} ${clock(secs)}`;
 }
 
-/** Like `clock`, with the date unless it is today. */
-export function moment(secs) {
-  const date = new Date(secs * 1000);
-  if (date.toDateString() === new Date().toDateString()) return clock(secs);
-  return `${date.toLocaleDateString(texts.tag, { dateStyle: "medium" })} ${clock(secs)}`;
-}
+/** A time with its date, its zone and its age. */
+export const fullMoment = (secs) => texts.withAge(`${inZone(secs).slice(0, 10)} ${clock(secs)} ${ZONE}`, period(Math.max(Date.now() / 1000 - secs, 0)));
 
 export const toBytes = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 export const toBase64 = (name) => btoa(Array.from(name, (byte) => String.fromCharCode(byte)).join(""));

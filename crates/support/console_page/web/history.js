@@ -1,9 +1,9 @@
 // The view of changes over time, with differences and undo. Only `etcdctl console` has it.
 
 import { link, parameter, record, textParameter } from "./address.js";
-import { diffLines, failureNote, keyDifference, keyLabel, kindBadge, selectionQuery } from "./differences.js";
-import { button, byId, element, focusable, moveInList, muted, replaceKeepingFocus } from "./elements.js";
-import { clock, encode, moment, nameText, toBytes } from "./format.js";
+import { diffLines, difference, failureNote, keyDifference, keyLabel, kindBadge, selectionQuery } from "./differences.js";
+import { button, byId, code, element, focusable, moveInList, muted, replaceKeepingFocus } from "./elements.js";
+import { ZONE, clock, encode, fullMoment, moment, nameText, toBytes } from "./format.js";
 import { texts } from "./texts.js";
 import { UndoDialog } from "./undo.js";
 
@@ -28,7 +28,7 @@ function groupByTime(changes) {
 
 export class HistoryView {
   constructor(request) {
-    Object.assign(this, { request, turn: 0, form: byId("history-form"), result: byId("history-result") });
+    Object.assign(this, { request, turn: 0, form: byId("history-form"), lost: byId("history-lost"), result: byId("history-result") });
     this.fields = this.form.elements;
     this.undo = new UndoDialog(request, () => this.load());
     this.form.addEventListener("submit", (event) => {
@@ -37,13 +37,16 @@ export class HistoryView {
       this.load();
     });
     this.fields.kind.addEventListener("change", () => this.showTexts());
+    this.fields.only.addEventListener("change", () => this.form.requestSubmit());
     byId("restore-namespace").addEventListener("click", () => {
-      this.undo.plan({ kind: "namespace", text: encode(this.fields.text.value) }, "");
+      this.undo.plan({ selection: { kind: "namespace", text: encode(this.fields.text.value) } });
     });
   }
 
   showTexts() {
     for (const option of this.fields.kind.options) option.textContent = texts.selections[option.value];
+    for (const option of this.fields.only.options) option.textContent = texts.filters[option.value];
+    byId("moment-forms").textContent = `${texts.momentForms} ${texts.zone(ZONE)}`;
     const kind = this.fields.kind.value;
     this.fields.text.placeholder = { prefix: texts.top, pattern: "/registry/*/shop/*" }[kind] ?? "";
     this.fields.text.required = kind !== "prefix";
@@ -55,7 +58,7 @@ export class HistoryView {
   followAddress() {
     const kind = textParameter("kind") in texts.selections ? textParameter("kind") : "prefix";
     this.selection = { kind, text: parameter("text") };
-    this.period = { since: textParameter("since"), until: textParameter("until") };
+    this.period = { since: textParameter("since"), until: textParameter("until"), only: textParameter("only") in texts.filters ? textParameter("only") : "" };
     this.compares = textParameter("show") === "diff";
     for (const [name, value] of Object.entries({ kind, text: nameText(this.selection.text), ...this.period })) this.fields[name].value = value;
     this.showTexts();
@@ -63,12 +66,12 @@ export class HistoryView {
   }
 
   readForm(compares) {
-    const { kind, text, since, until } = this.fields;
+    const { kind, text, since, until, only } = this.fields;
     // A name from a link may have bytes that the field shows only as escapes.
     const isUnchanged = text.value === nameText(this.selection.text);
     this.selection = { kind: kind.value, text: isUnchanged ? this.selection.text : encode(text.value) };
     if (compares && !since.value) since.value = since.placeholder;
-    this.period = { since: since.value, until: until.value };
+    this.period = { since: since.value, until: until.value, only: only.value };
     this.compares = compares;
     record(this.link());
   }
@@ -82,27 +85,53 @@ export class HistoryView {
     this.result.setAttribute("aria-busy", "true");
     if (!this.result.childElementCount) this.result.append(muted(texts.loading));
     const query = { ...selectionQuery(this.selection), ...this.period };
-    const parts = await (this.compares
-      ? this.request("diff", query).then((found) => this.comparison(found))
-      : this.request("past", query).then((found) => this.changes(found))
-    ).catch((failure) => [failureNote(failure)]);
+    const [parts, losses] = await Promise.all([
+      (this.compares
+        ? this.request("diff", query).then((found) => this.comparison(found))
+        : this.request("past", query).then((found) => this.changes(found))
+      ).catch((failure) => [failureNote(failure)]),
+      // The list has the same failure.
+      this.compares || this.period.until ? [] : this.request("lost", query).then((found) => this.losses(found), () => []),
+    ]);
     if (turn !== this.turn) return;
+    replaceKeepingFocus(this.lost, ...losses);
     replaceKeepingFocus(this.result, ...parts);
     this.result.removeAttribute("aria-busy");
   }
 
-  comparison({ differences, count, since, until }) {
+  losses({ losses, count }) {
+    const items = losses.map((loss) => {
+      const selection = { kind: loss.kind, text: toBytes(loss.text) };
+      // For a namespace, etcdctl finds the moment, and asks if there are several.
+      const wish = loss.kind === "namespace" ? { selection } : { selection, to: String(loss.revision - 1), deletedOnly: loss.kind === "prefix" };
+      const name = loss.object ? nameText(encode(loss.object)) : code(nameText(selection.text) || texts.top);
+      const when = loss.time ? fullMoment(loss.time[0]) : texts.revision(loss.revision);
+      return element(
+        "li", { className: "row" }, element("span", { className: "kind bad" }, texts.selections[loss.kind]),
+        element("span", { className: "label" }, name, element("small", {}, `${texts.keyCount(loss.count)} · ${when}`)),
+        focusable(`${loss.kind} ${loss.text}`, button(texts.bringBack, () => this.undo.plan(wish))),
+      );
+    });
+    if (count > items.length) items.push(element("li", { className: "muted" }, texts.andMore(count - items.length)));
+    return count ? [element("h3", {}, texts.recentlyDeleted), element("ul", { className: "steps losses" }, ...items)] : [];
+  }
+
+  comparison({ differences, count, since, until, since_time: sinceTime, until_time: untilTime }) {
     const { selection } = this;
-    const summary = element("strong", {}, texts.differences(count, since, until));
-    const undo = focusable("undo", button(`${texts.undoTo(since)}…`, () => this.undo.plan(selection, String(since))));
+    const times = [[texts.since, sinceTime], [texts.until, untilTime]].filter(([, time]) => time);
+    const summary = element(
+      "strong", {}, texts.differences(count, since, until), ...times.map(([label, time]) => element("small", {}, `${label} ${fullMoment(time)}`)),
+    );
+    const undo = focusable("undo", button(`${texts.undoTo(since)}…`, () => this.undo.plan({ selection, to: String(since) })));
     const items = differences.map((found) => element(
-      "li", {}, element("div", { className: "row" }, kindBadge(found.kind), keyLabel(found)), diffLines(found),
+      "li", {}, element("div", { className: "row" }, kindBadge(found.kind), keyLabel(found)),
+      diffLines(found, keyDifference(this.request, found.key, since, until)),
     ));
     if (count > items.length) items.push(element("li", { className: "muted" }, texts.andMore(count - items.length)));
     return [element("div", { className: "above" }, summary, undo), element("ul", { className: "differences" }, ...items)];
   }
 
-  changes({ changes, has_more: hasMore, compacted, warning }) {
+  changes({ changes, has_more: hasMore, hidden, compacted, warning }) {
     const detail = element("div", { className: "detail" }, element("p", { className: "muted" }, changes.length ? texts.selectChange : ""));
     // A change gets its time when its second has ended.
     const lastTimed = changes.findLastIndex((change) => change.time);
@@ -130,7 +159,7 @@ export class HistoryView {
     list.addEventListener("focusin", ({ target }) => buttons.forEach((entry) => { entry.tabIndex = entry === target ? 0 : -1; }));
     const notes = [compacted && texts.compactedBefore(compacted), warning].filter(Boolean);
     return [
-      element("p", { className: "muted" }, texts.changeCount(changes.length, hasMore), " ", this.olderLink(changes, hasMore)),
+      element("p", { className: "muted" }, texts.changeCount(changes.length, hasMore), " ", hidden ? `${texts.hidden(hidden)} ` : "", this.olderLink(changes, hasMore)),
       ...notes.map((note) => element("p", { className: "warning" }, note)),
       activity(changes, (change) => buttons.get(change).focus()),
       element("div", { className: "browser" }, list, detail),
@@ -152,7 +181,7 @@ export class HistoryView {
     const { selection } = this;
     const key = { kind: "key", text: toBytes(change.key) };
     const before = String(change.revision - 1);
-    const undoAll = button(texts.undoAll, () => this.undo.plan(selection, before));
+    const undoAll = button(texts.undoAll, () => this.undo.plan({ selection, to: before }));
     undoAll.hidden = selection.kind === "key";
     detail.replaceChildren(
       element("h3", {}, keyLabel(change)),
@@ -160,8 +189,8 @@ export class HistoryView {
         "p", { className: "muted" }, `${texts.kinds[change.kind]} · ${timeText(change)} · ${texts.revision(change.revision)} · `,
         element("a", { href: link("history", { ...key, since: "1" }) }, texts.keyHistory),
       ),
-      keyDifference(this.request, change.key, before, change.revision),
-      element("div", { className: "buttons" }, button(texts.undoKey, () => this.undo.plan(key, before)), undoAll),
+      difference(keyDifference(this.request, change.key, before, change.revision)),
+      element("div", { className: "buttons" }, button(texts.undoKey, () => this.undo.plan({ selection: key, to: before })), undoAll),
     );
     detail.scrollIntoView({ block: "nearest" });
   }

@@ -205,7 +205,7 @@ export class KeyBrowser {
   showValue() {
     const { value } = this;
     this.isEditing = false;
-    const described = describe(toBytes(value.value));
+    const described = describe(toBytes(value.value), value.yaml);
     const format = this.format ?? described.best;
     const formats = Object.keys(described.formats).map((name) => {
       const choice = button(texts.formats[name], () => {
@@ -223,7 +223,7 @@ export class KeyBrowser {
     const history = focusable("history", element("select", {}, ...versions));
     history.setAttribute("aria-label", texts.history);
     history.addEventListener("change", () => this.select(this.key, Number(history.value)));
-    const facts = [described.kind, bytes(toBytes(value.value).length), value.lease !== "0" && `${texts.lease} ${value.lease}`];
+    const facts = [described.kind && nameText(encode(described.kind)), bytes(toBytes(value.value).length), value.lease !== "0" && `${texts.lease} ${value.lease}`];
     const name = element("a", { href: link("keys", { key: this.key }) }, code(nameText(this.key)));
     const past = focusable("past", element("a", { href: link("history", { kind: "key", text: this.key, since: "1" }) }, texts.keyHistory));
     const parts = [

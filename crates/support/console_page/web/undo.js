@@ -1,14 +1,23 @@
 // The dialog of an undo: its plan, the question, the progress and the result.
+//
+// A wish is what the user asks for: `{selection, to, deletedOnly, allow}`. One with `again` continues the last undo or
+// takes it back.
 
-import { failureNote, keyDifference, keyLabel, kindBadge, selectionQuery } from "./differences.js";
-import { button, byId, code, element, focusable, replaceKeepingFocus } from "./elements.js";
-import { nameText } from "./format.js";
+import { difference, failureNote, keyLabel, kindBadge, selectionQuery } from "./differences.js";
+import { button, byId, element, focusable, replaceKeepingFocus } from "./elements.js";
+import { fullMoment, nameText, toBytes } from "./format.js";
 import { etcdctl } from "./session.js";
 import { texts } from "./texts.js";
 
 const PROGRESS_MS = 300;
 
 const paragraph = (text, className = "") => element("p", { className }, text);
+
+function checkbox(name, text, checked, onChange) {
+  const box = focusable(name, element("input", { type: "checkbox", checked }));
+  box.addEventListener("change", () => onChange(box.checked));
+  return element("label", { className: "check" }, box, text);
+}
 
 export class UndoDialog {
   /** `onWritten` is called when an undo has ended. */
@@ -18,53 +27,77 @@ export class UndoDialog {
 
   show(title, body, ...buttons) {
     const heading = element("h2", { id: "undo-title" }, title);
-    const { kind, text } = this.selection;
-    const selected = element("p", { className: "muted" }, ...(text.length ? [`${texts.selections[kind]} `, code(nameText(text))] : [texts.top]));
     replaceKeepingFocus(
-      this.dialog, heading, selected, element("div", { className: "body" }, ...body), element("div", { className: "buttons" }, ...buttons),
+      this.dialog, heading, element("div", { className: "body" }, ...body.filter(Boolean)), element("div", { className: "buttons" }, ...buttons),
     );
+    const hasFocus = this.dialog.contains(document.activeElement);
     if (!this.dialog.open) this.dialog.showModal();
     // The first button never writes.
-    if (!this.dialog.contains(document.activeElement)) buttons[0].focus();
+    if (!hasFocus) buttons[0].focus();
   }
 
   closeButton(text) {
     return focusable("close", button(text, () => this.dialog.close()));
   }
 
-  /** Shows the plan for putting a selection back to a time or a revision. Nothing is written yet. */
-  async plan(selection, to, deletedOnly = false) {
+  /** Shows the plan for a wish. Nothing is written yet. */
+  async plan(wish) {
     const turn = (this.turn += 1);
+    const { selection, to = "", deletedOnly = false, allow = [], again = "" } = wish;
     this.selection = selection;
-    const scope = focusable("scope", element("input", { type: "checkbox", checked: deletedOnly }));
-    scope.addEventListener("change", () => this.plan(selection, to, scope.checked));
-    const choice = element("label", { className: "check" }, scope, texts.deletedOnly);
-    this.show(texts.undo, [choice, paragraph(texts.loading, "muted")], this.closeButton(texts.cancel));
-    const result = await this.request("plan", { ...selectionQuery(selection), to, deleted_only: deletedOnly }).catch((failure) => failure);
+    this.show(texts.undo, [...this.choices(wish, []), paragraph(texts.loading, "muted")], this.closeButton(texts.cancel));
+    const query = { ...selectionQuery(selection), to, deleted_only: deletedOnly, allow, again };
+    const result = await this.request("plan", query).catch((failure) => failure);
     if (turn !== this.turn || !this.dialog.open) return;
-    if (result instanceof Error) this.show(texts.undo, [failureNote(result)], this.closeButton(texts.close));
-    else this.showPlan(result, choice);
+    if (result instanceof Error) {
+      this.show(texts.undo, [failureNote(result)], this.closeButton(texts.close));
+    } else if (result.readings) {
+      const readings = result.readings.map((reading) => this.offer(reading, wish));
+      this.show(texts.undo, [paragraph(texts.rivals(result.why), "warning"), ...readings], this.closeButton(texts.cancel));
+    } else {
+      this.showPlan(result, wish);
+    }
   }
 
-  showPlan(plan, choice) {
+  /** The boxes for the scope, and for the steps that are left out unless the user asks for them. */
+  choices(wish, offered) {
+    const { allow = [], deletedOnly = false } = wish;
+    const scope = !wish.again && checkbox("scope", texts.deletedOnly, deletedOnly, (isOn) => this.plan({ ...wish, deletedOnly: isOn }));
+    const names = Object.keys(texts.allowances).filter((name) => allow.includes(name) || offered.includes(name));
+    return [scope, ...names.map((name) => checkbox(name, texts.allowances[name], allow.includes(name), (isOn) => {
+      this.plan({ ...wish, allow: isOn ? [...allow, name] : allow.filter((other) => other !== name) });
+    }))];
+  }
+
+  /** A button that plans another undo. It touches existing keys only if the first one would. */
+  offer({ selection: { kind, text }, ...alternative }, { deletedOnly }) {
+    const wish = { selection: { kind, text: toBytes(text) }, to: String(alternative.revision), deletedOnly: deletedOnly || alternative.deleted_only };
+    const offer = button(`${texts.meaning(alternative)}…`, () => this.plan(wish), "offer");
+    offer.append(element("small", {}, [texts.revision(alternative.revision), alternative.time && fullMoment(alternative.time)].filter(Boolean).join(" · ")));
+    return offer;
+  }
+
+  showPlan(plan, wish) {
     const writes = plan.create + plan.update + plan.delete;
-    const notes = [
-      plan.is_from_archive && paragraph(texts.fromArchive, "muted"),
-      plan.recreated > 0 && paragraph(texts.recreated(plan.recreated), "muted"),
-      plan.is_terminating && paragraph(texts.terminating, "warning"),
-      writes > 0 && !plan.is_atomic && paragraph(texts.notAtomic, "warning"),
-      writes > 0 && paragraph(etcdctl.canWrite ? texts.guarded : texts.readOnlyUndo, "muted"),
-    ];
+    const facts = { ...wish, name: nameText(wish.selection.text), times: plan.time.map((time) => time && fullMoment(time)) };
+    const statement = texts.statement(plan, facts).flatMap(([label, text]) => [element("dt", {}, label), element("dd", {}, text)]);
+    const notes = plan.notes.flatMap((note) => [paragraph(texts.note(note), "warning"), note.alternative && this.offer(note.alternative, wish)]);
     const steps = plan.writes.map((step) => {
       const details = element("details", {}, element("summary", {}, kindBadge(step.action), keyLabel(step)));
-      details.addEventListener("toggle", () => details.append(keyDifference(this.request, step.key, plan.now, plan.to)), { once: true });
+      const read = (secrets) => this.request("step", { plan: plan.plan, number: step.number, secrets });
+      details.addEventListener("toggle", () => details.append(difference(read)), { once: true });
       return element("li", {}, details);
     });
-    const confirm = button(texts.writeKeys(writes), () => this.start(plan), "primary");
+    const confirm = button(texts.writeKeys(plan.create + plan.update, plan.delete), () => this.start(plan), plan.delete ? "danger" : "primary");
     confirm.hidden = !writes || !etcdctl.canWrite;
+    const [scope, ...allowances] = this.choices(wish, plan.allowances);
     this.show(texts.undoTo(plan.to), [
-      choice, element("p", {}, element("strong", {}, writes ? texts.planSummary(plan) : texts.nothingToUndo)),
-      ...notes.filter(Boolean), stepList(steps, writes), ...leftOut(plan),
+      element("dl", { className: "statement" }, ...statement), scope,
+      element("p", {}, element("strong", {}, writes ? texts.planSummary(plan) : texts.nothingToUndo)), ...notes,
+      plan.recreated > 0 && paragraph(texts.recreated(plan.recreated), "muted"),
+      writes > 0 && !plan.is_atomic && paragraph(texts.notAtomic, "warning"),
+      writes > 0 && paragraph(etcdctl.canWrite ? texts.guarded : texts.readOnlyUndo, "muted"),
+      stepList(steps, writes), ...leftOut(plan), ...allowances,
     ], this.closeButton(confirm.hidden ? texts.close : texts.cancel), confirm);
   }
 
@@ -82,22 +115,25 @@ export class UndoDialog {
         report = await this.request("undo", {});
       }
       // A result that needs attention appears even if the dialog was closed.
-      if (turn === this.turn && (isShown() || report.failure || report.left_out_count)) this.showResult(title, report);
+      if (turn === this.turn && (isShown() || report.failure || report.left_out_count)) this.showResult(title, report, plan);
     } catch (failure) {
       if (turn === this.turn) this.show(title, [failureNote(failure)], this.closeButton(texts.close));
     }
     this.onWritten();
   }
 
-  showResult(title, report) {
+  showResult(title, report, plan) {
     const outcome = element("p", {}, element("strong", {}, texts.undoProgress(report)));
     outcome.setAttribute("role", "status");
-    const takeBack = button(texts.takeBack, () => this.plan(this.selection, String(report.revision_before)));
-    takeBack.hidden = !report.written;
+    const again = (name, text, isOffered) => Object.assign(
+      button(text, () => this.plan({ selection: this.selection, again: name })), { hidden: !isOffered },
+    );
+    const afterwards = plan.notes.filter((note) => report.written && note.kind.startsWith("restart"));
     this.show(title, [
-      outcome, report.failure ? failureNote({ message: report.failure, advice: texts.repeatUndo }) : "",
-      report.written ? paragraph(texts.revisionBefore(report.revision_before), "muted") : "", ...leftOut(report),
-    ], this.closeButton(texts.close), takeBack);
+      outcome, report.failure && failureNote({ message: report.failure, advice: report.advice }),
+      report.is_in_doubt && paragraph(texts.inDoubt, "warning"), ...afterwards.map((note) => paragraph(texts.note(note), "warning")),
+      paragraph(texts.planFile(report.file), "muted"), ...leftOut(report),
+    ], this.closeButton(texts.close), again("continue", texts.continueUndo, report.failure), again("take_back", texts.takeBack, report.written || report.is_in_doubt));
   }
 }
 
@@ -107,6 +143,7 @@ function stepList(items, count) {
 }
 
 function leftOut({ left_out: steps, left_out_count: count }) {
-  const items = steps.map((step) => element("li", { className: "row" }, keyLabel(step), kindBadge(step.action)));
+  const reason = (step) => element("span", { className: "kind note" }, texts.reasons[step.action]);
+  const items = steps.map((step) => element("li", { className: "row" }, keyLabel(step), reason(step)));
   return count ? [element("h3", {}, texts.leftOut(count)), stepList(items, count)] : [];
 }

@@ -1,4 +1,4 @@
-// Finds out what a value is, and formats it as text, JSON or hexadecimal bytes.
+// Finds out what a value is, and formats it as text, JSON or hexadecimal bytes. The server makes the YAML of Kubernetes' objects.
 
 /** Begins the values of Kubernetes, before a protobuf message with type and content. */
 const KUBERNETES = [0x6b, 0x38, 0x73, 0x00];
@@ -101,7 +101,12 @@ function hexadecimal(bytes) {
 }
 
 /** `isText` says whether it is valid UTF-8, `kind` names a Kubernetes object, `formats` are the possible ones, and `best` is the one to begin with. */
-export function describe(bytes) {
+export function describe(bytes, yaml) {
+  const described = describeBytes(bytes);
+  return yaml ? { ...described, formats: { yaml: () => yaml, ...described.formats }, best: "yaml" } : described;
+}
+
+function describeBytes(bytes) {
   const formats = { text: () => asText(bytes), hex: () => hexadecimal(bytes) };
   const text = exactText(bytes);
   if (text === null) return { kind: kubernetesKind(bytes), formats, best: "hex" };

@@ -419,6 +419,15 @@ pub struct History {
     /// Show only the changes since this time.
     #[arg(long, value_name = "TIME")]
     pub since: Option<String>,
+    /// Show each change as a difference from the version before it. Objects of Kubernetes are YAML.
+    #[arg(long)]
+    pub diff: bool,
+    /// Do not shorten long values.
+    #[arg(long)]
+    pub full_values: bool,
+    /// Do not mask the data of Kubernetes' Secrets.
+    #[arg(long)]
+    pub show_secrets: bool,
     /// Show only the changes up to this revision.
     #[arg(long, default_value = "0", value_parser = integer)]
     pub rev: i64,
@@ -449,6 +458,9 @@ pub struct Diff {
     /// Read the second state from this backup, data directory or archive.
     #[arg(long, value_name = "PATH_OR_URL")]
     pub to: Option<String>,
+    /// Do not mask the data of Kubernetes' Secrets.
+    #[arg(long)]
+    pub show_secrets: bool,
     /// Print only which keys differ.
     #[arg(long)]
     pub keys_only: bool,
@@ -456,8 +468,8 @@ pub struct Diff {
 
 #[derive(Args, Debug)]
 #[command(
-    override_usage = "etcdctl undo [options] <key> [range_end]",
-    after_help = "The exit status is 5 if the plan was declined or not carried out completely."
+    override_usage = "etcdctl undo [options] <key> [range_end]\n       etcdctl undo --continue=FILE | --take-back=FILE",
+    after_help = "The exit status is 5 if the plan was declined or not carried out completely, or if all its keys are skipped."
 )]
 pub struct Undo {
     #[command(flatten)]
@@ -470,6 +482,18 @@ pub struct Undo {
     /// Only put back deleted keys, and leave existing ones as they are.
     #[arg(long)]
     pub deleted_only: bool,
+    /// Also do what is skipped or refused by default. The plan names the kinds that apply.
+    #[arg(long, value_name = "KINDS", value_delimiter = ',', value_parser = allowance())]
+    pub allow: Vec<past::Allow>,
+    /// Keep the plan in this new file, also with --dry-run. By default it is in ~/.local/state/keelson.
+    #[arg(long, value_name = "FILE")]
+    pub plan_file: Option<std::path::PathBuf>,
+    /// Write the rest of the plan in this file.
+    #[arg(long = "continue", value_name = "FILE")]
+    pub continued: Option<std::path::PathBuf>,
+    /// Take back what the plan in this file has written.
+    #[arg(long, value_name = "FILE")]
+    pub take_back: Option<std::path::PathBuf>,
     /// Print the whole plan, and write nothing.
     #[arg(long)]
     pub dry_run: bool,
@@ -478,8 +502,14 @@ pub struct Undo {
     pub yes: bool,
 }
 
+fn allowance() -> impl clap::builder::TypedValueParser<Value = past::Allow> {
+    use clap::builder::{PossibleValuesParser, TypedValueParser};
+    let names = PossibleValuesParser::new(past::Allow::ALL.map(past::Allow::name));
+    names.try_map(|name| past::Allow::parse(&name).ok_or("unknown kind"))
+}
+
 // The keys of `history`, `diff` and `undo`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Keys {
     #[arg(hide = true)]
     pub words: Vec<OsString>,
@@ -500,6 +530,13 @@ pub struct Keys {
     pub kubernetes_prefix: String,
 }
 
+impl Keys {
+    /// Whether no flag selects keys by itself.
+    pub fn need_words(&self) -> bool {
+        self.pattern.is_none() && self.kubernetes_namespace.is_none()
+    }
+}
+
 // The time and the source of an earlier state.
 #[derive(Args, Debug)]
 pub struct Past {
@@ -515,6 +552,9 @@ pub struct Past {
     /// The history to read, if the archive has several.
     #[arg(long, value_name = "NAME")]
     pub history: Option<String>,
+    /// Directory for temporary files, in place of TMPDIR.
+    #[arg(long, value_name = "DIRECTORY")]
+    pub temp_dir: Option<std::path::PathBuf>,
 }
 
 impl Past {

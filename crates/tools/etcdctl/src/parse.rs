@@ -427,7 +427,7 @@ mod tests {
             for flag in flags {
                 let name = format!("--{}", flag.get_long().expect("a flag"));
                 let after = |value: &str| shown(&[&path[..], &[format!("{name}={value}")]].concat());
-                let mut values = ["7", "true", "7s"].into_iter();
+                let mut values = ["7", "true", "7s", "held"].into_iter();
                 let found = values.find_map(|value| Some((value, after(value)?)));
                 let (value, expected) = found.unwrap_or_else(|| panic!("{path:?} takes no {name}"));
                 let together = vec![format!("{name}={value}")];

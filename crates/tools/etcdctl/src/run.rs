@@ -29,6 +29,7 @@ mod prompt;
 mod replace_member;
 mod shell;
 mod snapshot;
+mod split_time;
 mod srv;
 mod survey;
 mod top;

@@ -1,5 +1,6 @@
 //! The changes of a selection in an archive, read directly or through a member.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use client::Client;
@@ -19,6 +20,8 @@ const LAG_RETRIES_MAX: u32 = 4;
 pub struct Archived {
     messages: Messages,
     is_complete: bool,
+    /// The ID of the cluster that has written an archive which is read directly. It is set before the first message.
+    pub cluster_id: Arc<OnceLock<u64>>,
 }
 
 enum Messages {
@@ -59,20 +62,22 @@ impl Archived {
 
     pub fn at(location: &ArchiveLocation, request: ArchiveReadRequest) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUED_MAX);
-        let location = location.clone();
+        let archived = Archived::new(Messages::Bucket(receiver));
+        let (location, cluster_id) = (location.clone(), archived.cluster_id.clone());
         drop(tasks::run_blocking(move || {
             let mut send = |message| sender.blocking_send(Ok(message)).is_ok();
-            if let Err(error) = read(location, &request, &mut send) {
+            if let Err(error) = read(location, &request, &cluster_id, &mut send) {
                 let _ = sender.blocking_send(Err(error.into()));
             }
         }));
-        Archived::new(Messages::Bucket(receiver))
+        archived
     }
 
     fn new(messages: Messages) -> Self {
         Archived {
             messages,
             is_complete: false,
+            cluster_id: Arc::default(),
         }
     }
 
@@ -95,10 +100,11 @@ impl Archived {
 fn read(
     location: ArchiveLocation,
     request: &ArchiveReadRequest,
+    cluster_id: &OnceLock<u64>,
     send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
 ) -> Result<(), archive::Error> {
     let archive = archive::Archive::new(bucket::open(&location.url)?, location.key_file);
-    archive
-        .history(location.history.as_deref())?
-        .send_changes(request, send)
+    let history = archive.history(location.history.as_deref())?;
+    cluster_id.get_or_init(|| history.name.cluster_id);
+    history.send_changes(request, send)
 }

@@ -3,9 +3,11 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use client::{Answers, Client};
 use proto::etcdserverpb::{MemberListRequest, RangeRequest, ResponseHeader};
 use proto::keelson::v1::{self, ArchiveReadRequest, ArchiveReadResponse, TimesRequest};
+use proto::mvccpb::KeyValue;
 use timeline::{Mark, Timeline};
 use tonic::Code;
 use types::ErrorKind;
@@ -27,20 +29,24 @@ pub async fn probe(client: &Client, selection: &Selection, revision: i64) -> Res
     }
 }
 
-pub fn timeline(marks: &[v1::Mark]) -> Timeline {
-    let mark = |mark: &v1::Mark| Mark {
+/// The key as it is now.
+pub async fn current(client: &Client, key: Bytes) -> Result<Option<KeyValue>, Error> {
+    Ok(client.range(Selection::range(key, "").request()).await?.kvs.pop())
+}
+
+pub fn mark(mark: &v1::Mark) -> Mark {
+    Mark {
         secs: mark.secs,
         revision: mark.revision,
         index: 0,
-    };
-    marks.iter().map(mark).collect()
+    }
 }
 
 /// The times that one member knows; `None` if it records none.
 pub async fn times(member: &Client) -> Result<Option<Timeline>, Error> {
     match member.times(TimesRequest::default()).await {
         Err(error) if has_code(&error, Code::Unimplemented) => Ok(None),
-        response => Ok(Some(timeline(&response?.marks))),
+        response => Ok(Some(response?.marks.iter().map(mark).collect())),
     }
 }
 

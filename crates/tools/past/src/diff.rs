@@ -29,7 +29,7 @@ pub struct Diff {
     before: Side,
     after: Side,
     /// Set if the selection is a namespace of Kubernetes.
-    pub(crate) inventory: Option<Inventory>,
+    inventory: Option<Inventory>,
     recreated: u64,
 }
 
@@ -62,10 +62,10 @@ impl Diff {
                 let mut sides = before.iter().chain(&after);
                 sides.any(|kv| inventory.is_recreated(kv))
             };
-            match self.inventory.as_ref().is_some_and(is_recreated) {
-                true => self.recreated += 1,
-                false => return Ok(Some(Difference { key, before, after })),
+            if !self.inventory.as_ref().is_some_and(is_recreated) {
+                return Ok(Some(Difference { key, before, after }));
             }
+            self.recreated += 1;
         }
     }
 

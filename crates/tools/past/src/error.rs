@@ -2,10 +2,15 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use bytes::Bytes;
 use thiserror::Error;
 use timeline::{Mark, Nearest};
-use types::ErrorKind;
+use types::print::quoted;
+use types::{ErrorKind, go};
+
+use crate::{Alternative, temporary};
 
 #[derive(Debug, Error)]
 pub enum Error {
@@ -35,7 +40,7 @@ pub enum Error {
     Archive(String),
     #[error("cannot read the keys: {0}")]
     Read(String),
-    #[error("cannot use temporary files in {}: {}", std::env::temp_dir().display(), .0)]
+    #[error("cannot use temporary files in {}: {}", temporary::directory().display(), .0)]
     Temporary(#[from] io::Error),
     #[error(
         "no deletion of the namespace {namespace} was found{}",
@@ -49,6 +54,27 @@ pub enum Error {
         "the namespace {0} is stored encrypted or in an unknown format, so the start of its deletion is not known"
     )]
     OpaqueNamespace(String),
+    #[error("the cluster has not reported within {} that it has sent all changes", go::duration(*.0))]
+    SilentWatch(Duration),
+    /// The receiver of the changes wants no more.
+    #[error("the changes were not read to their end")]
+    Stopped,
+    /// The text says which source or plan, and what shows it.
+    #[error("{0}")]
+    OtherCluster(String),
+    #[error("{0} has none of the selected keys, so the undo would only delete")]
+    OnlyDeletes(String),
+    /// The moment was not given, and more than one may be meant.
+    #[error("the moment is not clear: {why}")]
+    Rivals { why: String, readings: Vec<Alternative> },
+    #[error("{}: the user may not write {}", ErrorKind::PermissionDenied.text(), quoted(.0))]
+    Denied(Bytes),
+    #[error("{}", ErrorKind::NoSpace.text())]
+    NoSpace,
+    #[error("cannot read the plan {}: {error}", path.display())]
+    ReadPlan { path: PathBuf, error: io::Error },
+    #[error("cannot write the plan to {}: {error}", path.display())]
+    WritePlan { path: PathBuf, error: io::Error },
 }
 
 fn nearest_text(nearest: &Nearest) -> String {

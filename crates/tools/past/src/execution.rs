@@ -5,7 +5,6 @@
 //! an unknown outcome is not repeated, because its keys may have been written and deleted since.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::io;
 use std::time::Duration;
 
 use client::Client;
@@ -14,14 +13,14 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, ResponseOp,
-    TxnRequest,
+    TxnRequest, TxnResponse,
 };
 use tonic::Code;
 use types::ErrorKind;
 
 use crate::error::is_kind;
-use crate::spool::Spool;
-use crate::{Action, Error, Plan, Reason, Step};
+use crate::plan_file::{REFUSED, SENT};
+use crate::{Allow, Error, Plan, PlanFile, Reason, Step, cluster};
 
 /// The most that the encoding adds to a step in a transaction.
 const STEP_OVERHEAD_BYTES: usize = 80;
@@ -57,38 +56,38 @@ pub struct Progress {
     pub left_out: u64,
     /// Transactions that have written.
     pub transactions: u64,
-    /// A revision that has none of the writes. An undo to it takes them back.
-    pub revision_before: i64,
-    /// The revision of the last write; 0 before the first.
-    pub revision: i64,
+    /// Whether a transaction was sent whose outcome is not known.
+    pub is_in_doubt: bool,
 }
-
-type Writes = Box<dyn Iterator<Item = io::Result<Step>> + Send + Sync>;
 
 pub struct Execution {
     client: Client,
-    /// The rest of the current round, and the later rounds.
-    steps: Writes,
-    rounds: VecDeque<Vec<Spool>>,
+    file: PlanFile,
+    steps: Box<dyn Iterator<Item = Result<Step, Error>> + Send + Sync>,
     /// Writes that were taken from `steps` and are not done.
     pending: VecDeque<Step>,
+    /// That of the last write.
+    round: Option<u32>,
     limits: Limits,
+    allows_unguarded: bool,
     progress: Progress,
 }
 
 impl Execution {
-    pub(crate) fn new(client: &Client, plan: &Plan) -> Self {
-        let mut rounds = VecDeque::from(plan.rounds.clone());
+    pub(crate) fn new(client: &Client, plan: &Plan, file: PlanFile) -> Self {
+        let is_left_out = |step: &Step| step.reason.is_some();
         Execution {
             client: client.clone(),
-            steps: writes(rounds.pop_front().unwrap_or_default()),
-            rounds,
+            file,
+            steps: Box::new(
+                plan.steps()
+                    .filter(move |step| !step.as_ref().is_ok_and(is_left_out)),
+            ),
             pending: VecDeque::new(),
+            round: None,
             limits: Limits::DEFAULT,
-            progress: Progress {
-                revision_before: plan.revision,
-                ..Progress::default()
-            },
+            allows_unguarded: plan.header.allows(Allow::Unguarded),
+            progress: Progress::default(),
         }
     }
 
@@ -96,27 +95,48 @@ impl Execution {
         self.progress
     }
 
-    /// Sends one transaction. Returns the writes that turned out to be impossible, each with [`Action::LeaveOut`], or
-    /// `None` at the end of the plan. After an error, or if the future is dropped, a new plan has what remains to be done.
+    /// Sends one transaction. Returns the writes that turned out to be impossible, each with its reason, or `None` at the end
+    /// of the plan. After an error, or if the future is dropped, [`PlanFile::continued`] has what remains to be done.
     pub async fn next(&mut self) -> Result<Option<Vec<Step>>, Error> {
-        let (count, bytes) = loop {
-            match self.fill()? {
-                (0, _) if self.rounds.is_empty() => return Ok(None),
-                (0, _) => tokio::time::sleep(ROUND_PAUSE).await,
-                batch => break batch,
-            }
-            self.steps = writes(self.rounds.pop_front().unwrap_or_default());
-        };
+        let (count, bytes) = self.fill()?;
         let batch = &self.pending.make_contiguous()[..count];
-        let reasons = match self.client.txn(transaction(batch)).await {
+        let Some(round) = batch.first().map(|step| step.round) else {
+            return Ok(None);
+        };
+        if self.round.is_some_and(|last| last != round) {
+            tokio::time::sleep(ROUND_PAUSE).await;
+            self.round = None;
+        }
+        self.file.note(batch, SENT)?;
+        self.progress.is_in_doubt = true;
+        let client = &self.client;
+        let result = match (client.txn(transaction(batch)).await, batch) {
+            (Err(error), [step]) if is_too_large(&error) && self.allows_unguarded => {
+                put_unguarded(client, step).await
+            }
+            (result, _) => result,
+        };
+        let revision = match &result {
+            Ok(response) if response.succeeded => response.header.map_or(SENT, |header| header.revision),
+            Ok(_) => REFUSED,
+            Err(error) if has_no_effect(client, error, &batch[0]).await => REFUSED,
+            Err(error) => return Err(explained(error.clone())),
+        };
+        self.progress.is_in_doubt = false;
+        if revision != REFUSED {
+            self.progress.written += count as u64;
+            self.progress.transactions += 1;
+        }
+        self.file.note(batch, revision)?;
+        let reasons = match result {
             Ok(response) if response.succeeded => {
-                self.record_writes(count, response.header.map_or(0, |header| header.revision));
+                self.pending.drain(..count);
+                self.round = Some(round);
                 return Ok(Some(Vec::new()));
             }
+            Ok(_) if count == 1 => vec![Some(Reason::ChangedSincePlan)],
             Ok(response) => changed_keys(batch, &response.responses),
-            Err(error) if is_kind(&error, ErrorKind::LeaseNotFound) => {
-                ended_leases(&self.client, batch).await?
-            }
+            Err(error) if is_kind(&error, ErrorKind::LeaseNotFound) => ended_leases(client, batch).await?,
             Err(error) if is_too_large(&error) && count == 1 => vec![Some(Reason::TooLarge)],
             Err(error) if is_too_large(&error) => {
                 self.limits.bytes = bytes / 2;
@@ -126,7 +146,10 @@ impl Execution {
                 self.limits.steps = count / 2;
                 return Ok(Some(Vec::new()));
             }
-            Err(error) => return Err(error.into()),
+            Err(error) if is_kind(&error, ErrorKind::PermissionDenied) => {
+                return Err(first_denied(client, batch).await.unwrap_or(error.into()));
+            }
+            Err(error) => return Err(explained(error)),
         };
         match self.leave_out(reasons) {
             none if none.is_empty() => Err(Error::Read("a transaction has failed without a reason".into())),
@@ -141,7 +164,11 @@ impl Execution {
             if count == self.pending.len() {
                 self.pending.extend(self.steps.next().transpose()?);
             }
-            match self.pending.get(count).map(Step::request_bytes) {
+            let next = self
+                .pending
+                .get(count)
+                .filter(|step| step.round == self.pending[0].round);
+            match next.map(Step::request_bytes) {
                 Some(more) if self.limits.admit(count + 1, bytes + more) => {
                     (count, bytes) = (count + 1, bytes + more);
                 }
@@ -150,26 +177,16 @@ impl Execution {
         }
     }
 
-    fn record_writes(&mut self, count: usize, revision: i64) {
-        self.pending.drain(..count);
-        if self.progress.transactions == 0 {
-            self.progress.revision_before = revision - 1;
-        }
-        self.progress.written += count as u64;
-        self.progress.transactions += 1;
-        self.progress.revision = revision;
-    }
-
     /// Removes those of the first pending steps that have a reason.
     fn leave_out(&mut self, reasons: Vec<Option<Reason>>) -> Vec<Step> {
         let (mut reasons, mut left_out) = (reasons.into_iter(), Vec::new());
         self.pending.retain(|step| {
-            let action = reasons.next().flatten().map(Action::LeaveOut);
-            left_out.extend(action.map(|action| Step {
-                action,
+            let reason = reasons.next().flatten();
+            left_out.extend(reason.map(|_| Step {
+                reason,
                 ..step.clone()
             }));
-            action.is_none()
+            reason.is_none()
         });
         self.progress.left_out += left_out.len() as u64;
         left_out
@@ -179,19 +196,25 @@ impl Execution {
 impl Step {
     /// A transaction has the key three times.
     pub(crate) fn request_bytes(&self) -> usize {
-        match self.action {
-            Action::LeaveOut(_) => 0,
-            _ => 3 * self.key.len() + self.value.len() + STEP_OVERHEAD_BYTES,
+        match self.reason {
+            Some(_) => 0,
+            None => {
+                3 * self.key.len() + self.wanted.as_ref().map_or(0, |it| it.value.len()) + STEP_OVERHEAD_BYTES
+            }
         }
+    }
+
+    fn put(&self) -> Option<PutRequest> {
+        self.wanted.as_ref().map(|wanted| PutRequest {
+            key: self.key.clone(),
+            value: wanted.value.clone(),
+            lease: wanted.lease,
+            ..Default::default()
+        })
     }
 }
 
-fn writes(round: Vec<Spool>) -> Writes {
-    let is_left_out = |step: &Step| matches!(step.action, Action::LeaveOut(_));
-    let steps = round.into_iter().flat_map(Spool::into_steps);
-    Box::new(steps.filter(move |step| !step.as_ref().is_ok_and(is_left_out)))
-}
-
+/// A single step needs no read to show which key has changed, so its value may be larger.
 fn transaction(steps: &[Step]) -> TxnRequest {
     let guard = |step: &Step| Compare {
         key: step.key.clone(),
@@ -200,15 +223,10 @@ fn transaction(steps: &[Step]) -> TxnRequest {
         target_union: Some(TargetUnion::ModRevision(step.guard)),
         ..Default::default()
     };
-    let write = |step: &Step| match step.action {
-        Action::Delete => Request::RequestDeleteRange(DeleteRangeRequest {
+    let write = |step: &Step| match step.put() {
+        Some(put) => Request::RequestPut(put),
+        None => Request::RequestDeleteRange(DeleteRangeRequest {
             key: step.key.clone(),
-            ..Default::default()
-        }),
-        _ => Request::RequestPut(PutRequest {
-            key: step.key.clone(),
-            value: step.value.clone(),
-            lease: step.lease,
             ..Default::default()
         }),
     };
@@ -225,8 +243,74 @@ fn transaction(steps: &[Step]) -> TxnRequest {
     TxnRequest {
         compare: steps.iter().map(guard).collect(),
         success: steps.iter().map(write).map(operation).collect(),
-        failure: steps.iter().map(read).map(operation).collect(),
+        failure: steps
+            .iter()
+            .filter(|_| steps.len() > 1)
+            .map(read)
+            .map(operation)
+            .collect(),
     }
+}
+
+/// Does what the transaction of one step does, but in two calls.
+async fn put_unguarded(client: &Client, step: &Step) -> Result<TxnResponse, client::Error> {
+    let mut response = TxnResponse::default();
+    if let Some(put) = step.put()
+        && is_unchanged(client, step).await
+    {
+        (response.header, response.succeeded) = (client.put(put).await?.header, true);
+    }
+    Ok(response)
+}
+
+async fn is_unchanged(client: &Client, step: &Step) -> bool {
+    let now = cluster::current(client, step.key.clone()).await;
+    now.is_ok_and(|now| now.map_or(0, |kv| kv.mod_revision) == step.guard)
+}
+
+/// Whether a transaction with this step and this error has certainly written nothing.
+async fn has_no_effect(client: &Client, error: &client::Error, step: &Step) -> bool {
+    let refusals = [
+        ErrorKind::LeaseNotFound,
+        ErrorKind::TooManyOps,
+        ErrorKind::PermissionDenied,
+    ];
+    is_too_large(error)
+        || refusals.into_iter().any(|kind| is_kind(error, kind))
+        // etcd applies the transaction that fills its store, and returns this error for it.
+        || (is_kind(error, ErrorKind::NoSpace) && is_unchanged(client, step).await)
+}
+
+/// The usual advice for a full store is a compaction, which an undo must not give.
+fn explained(error: client::Error) -> Error {
+    if is_kind(&error, ErrorKind::NoSpace) {
+        Error::NoSpace
+    } else {
+        error.into()
+    }
+}
+
+/// Permissions are checked for both branches of a transaction, so one whose comparison can't hold finds the key.
+async fn first_denied(client: &Client, steps: &[Step]) -> Option<Error> {
+    for step in steps {
+        let wanted = step.wanted.clone().map(|it| crate::Content {
+            value: "".into(),
+            ..it
+        });
+        let probe = Step {
+            guard: -1,
+            wanted,
+            ..step.clone()
+        };
+        if client
+            .txn(transaction(&[probe]))
+            .await
+            .is_err_and(|it| is_kind(&it, ErrorKind::PermissionDenied))
+        {
+            return Some(Error::Denied(step.key.clone()));
+        }
+    }
+    None
 }
 
 fn changed_keys(steps: &[Step], reads: &[ResponseOp]) -> Vec<Option<Reason>> {
@@ -241,7 +325,7 @@ fn changed_keys(steps: &[Step], reads: &[ResponseOp]) -> Vec<Option<Reason>> {
 }
 
 async fn ended_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Reason>>, Error> {
-    let lease = |step: &Step| (step.action != Action::Delete && step.lease != 0).then_some(step.lease);
+    let lease = |step: &Step| step.wanted.as_ref().map(|it| it.lease).filter(|id| *id != 0);
     let mut ended = Vec::new();
     for id in steps.iter().filter_map(lease).collect::<BTreeSet<_>>() {
         let request = LeaseTimeToLiveRequest { id, keys: false };

@@ -1,10 +1,11 @@
-//! The changes of a selection in a period, with their times.
+//! The changes of a selection in a period, oldest first, with their times.
 
-use std::collections::{BTreeMap, HashMap};
-use std::ops::RangeInclusive;
+use std::collections::{HashMap, VecDeque};
+use std::ops::{ControlFlow, RangeInclusive};
 use std::time::Duration;
 
-use client::Client;
+use bytes::Bytes;
+use client::{Client, Watcher};
 use prost::Message;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest};
 use proto::mvccpb::KeyValue;
@@ -13,11 +14,16 @@ use timeline::Timeline;
 use types::Revision;
 
 use crate::archived::{self, Archived};
+use crate::backlog::Backlog;
 use crate::state::{Located, locate};
 use crate::{Error, Moment, Selection, Source, State, cluster, kubernetes, local};
 
-/// Interval of progress requests to a watch that is catching up.
+/// Interval of progress requests to a silent watch. The server ignores them while the watch is catching up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// After this silence, the server is taken for one that never responds to them, such as etcd's grpc-proxy.
+const PROGRESS_WAIT_MAX: Duration = Duration::from_secs(1);
+/// A longer silence of a watch is an error, if the client has no timeout of its own.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Together somewhat more than a second.
 const TIME_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -25,6 +31,9 @@ const TIME_POLLS_MAX: u32 = 6;
 
 /// Bytes of changes that are read from a backup at a time.
 const PART_BYTES: usize = 1 << 20;
+
+/// Objects whose names are remembered for their deletion. Further ones are then named by their keys.
+const NAMES_MAX: usize = 1 << 16;
 
 /// The changes after `since`, up to `until`. By default these are all.
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,333 +53,414 @@ pub struct Change {
     pub object: Option<String>,
 }
 
+/// How much of a period was read.
 #[derive(Clone, Debug, Default)]
-pub struct History {
-    /// Oldest first.
-    pub changes: Vec<Change>,
+pub struct Coverage {
     /// The header of the cluster's response. Other sources have only a revision.
     pub header: ResponseHeader,
-    /// Whether the limit has cut off older changes.
-    pub has_more: bool,
     /// Set if changes up to this revision are missing because they are compacted. The last put of each key that existed at
     /// that revision is not missing.
     pub compacted: Option<i64>,
-    /// Why the archive or the raft log of the source could not be used.
+    /// What is doubtful about the source, or why its archive could not be used.
     pub warning: Option<String>,
+    /// The compact revision, if nothing up to it was read.
+    skipped: Option<i64>,
 }
 
-/// Returns the newest `limit` changes in a period; 0 means all.
-pub async fn history(
+pub struct Newest<T> {
+    /// Oldest first.
+    pub changes: VecDeque<T>,
+    /// Whether the limit has cut off older changes.
+    pub has_more: bool,
+    pub coverage: Coverage,
+}
+
+/// What is read of the changes that a cluster has compacted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Compacted {
+    Nothing,
+    /// The last put of each key that existed at the compact revision.
+    KeptPuts,
+    /// All from the archive, which takes long. Without one, the kept puts.
+    Archived,
+}
+
+type Sink<'a> = &'a mut dyn FnMut(Change) -> ControlFlow<()>;
+
+/// Passes each change in a period to `sink`. If that breaks off, the error is [`Error::Stopped`].
+pub async fn each_change(
+    source: &Source,
+    selection: &Selection,
+    period: Period,
+    sink: Sink<'_>,
+) -> Result<Coverage, Error> {
+    read(source, selection, period, Compacted::Archived, sink).await
+}
+
+/// Returns the newest `limit` changes of those for which `keep` returns something. An archive is read only if it has to be.
+pub async fn newest_changes<T>(
     source: &Source,
     selection: &Selection,
     period: Period,
     limit: usize,
-) -> Result<History, Error> {
-    let mut found = Found::new(selection, period.since, limit);
-    if period.since == Some(Moment::Latest) {
-        return Ok(found.into_history());
+    mut keep: impl FnMut(Change) -> Option<T>,
+) -> Result<Newest<T>, Error> {
+    let mut newest = async |period, compacted, limit| {
+        let (mut changes, mut has_more) = (VecDeque::new(), false);
+        let mut sink = |change: Change| {
+            let revision = change.kv.mod_revision;
+            changes.extend(keep(change).map(|kept| (revision, kept)));
+            if changes.len() > limit {
+                has_more = changes.pop_front().is_some();
+            }
+            ControlFlow::Continue(())
+        };
+        let coverage = read(source, selection, period, compacted, &mut sink).await?;
+        Ok::<_, Error>((changes, has_more, coverage))
+    };
+    let (mut changes, mut has_more, mut coverage) = newest(period, Compacted::Nothing, limit).await?;
+    if let Some(compacted) = coverage.skipped.take() {
+        changes.retain(|(revision, _)| *revision > compacted);
+        has_more = true;
+        if changes.len() < limit {
+            let until = Moment::Revision(compacted);
+            let older = newest(
+                Period { until, ..period },
+                Compacted::Archived,
+                limit - changes.len(),
+            )
+            .await?;
+            changes = older.0.into_iter().chain(changes).collect();
+            (has_more, coverage.compacted, coverage.warning) = (older.1, older.2.compacted, older.2.warning);
+        }
     }
+    Ok(Newest {
+        changes: changes.into_iter().map(|(_, kept)| kept).collect(),
+        has_more,
+        coverage,
+    })
+}
+
+pub(crate) async fn read(
+    source: &Source,
+    selection: &Selection,
+    period: Period,
+    compacted: Compacted,
+    sink: Sink<'_>,
+) -> Result<Coverage, Error> {
+    let mut reader = Reader {
+        selection,
+        since: period.since,
+        compacted,
+        sink,
+        reached: Revision::FIRST,
+        times: Timeline::default(),
+        archived_times: Timeline::default(),
+        has_waited_for_times: false,
+        names: HashMap::new(),
+        coverage: Coverage::default(),
+    };
     match source {
-        Source::Cluster(client) => found.read_cluster(client, period.until).await?,
+        _ if period.since == Some(Moment::Latest) => {}
+        Source::Cluster(client) => reader.read_cluster(client, period.until).await?,
         Source::Archive(location) => {
-            let request = archived::request(selection, period.until, found.first_wanted());
-            found.read_archive(Archived::at(location, request)).await?;
+            let request = archived::request(selection, period.until, reader.start());
+            reader.read_archive(Archived::at(location, request)).await?;
         }
         Source::Path(path) => {
-            found.timelines.extend(local::times(path));
-            if found.timelines.is_empty() && matches!(period.since, Some(Moment::Time(_))) {
-                return Err(Error::PathWithoutTimes(path.clone()));
-            }
-            let copy = local::open_path(path, period.until).await?;
-            found.read_copy(copy).await?;
+            reader.times = match (local::times(path), period.since) {
+                (None, Some(Moment::Time(_))) => return Err(Error::PathWithoutTimes(path.clone())),
+                (times, _) => times.unwrap_or_default(),
+            };
+            reader
+                .read_copy(local::open_path(path, period.until).await?)
+                .await?;
         }
     }
-    Ok(found.into_history())
+    Ok(reader.coverage)
 }
 
-/// Like [`history`] for all changes, but without the archive, which takes long to read.
-pub(crate) async fn uncompacted_history(client: &Client, selection: &Selection) -> Result<History, Error> {
-    let mut found = Found::new(selection, None, 0);
-    found.uses_archive = false;
-    found.read_cluster(client, Moment::Latest).await?;
-    Ok(found.into_history())
-}
-
-/// Collects the newest changes, which may arrive in any order.
-struct Found<'a> {
+struct Reader<'a> {
     selection: &'a Selection,
     since: Option<Moment>,
-    limit: usize,
-    uses_archive: bool,
-    /// By revision and order of arrival.
-    changes: BTreeMap<(i64, u64), Change>,
-    arrived: u64,
-    /// The newest revision of which the limit has cut off a change.
-    cut: i64,
-    /// All changes after this revision are found.
-    complete_after: i64,
-    timelines: Vec<Timeline>,
-    header: ResponseHeader,
-    warning: Option<String>,
+    compacted: Compacted,
+    sink: Sink<'a>,
+    /// No change up to this revision is still to be passed on.
+    reached: i64,
+    /// Those of the member or the data directory.
+    times: Timeline,
+    archived_times: Timeline,
+    has_waited_for_times: bool,
+    names: HashMap<Vec<u8>, String>,
+    coverage: Coverage,
 }
 
-impl<'a> Found<'a> {
-    fn new(selection: &'a Selection, since: Option<Moment>, limit: usize) -> Self {
-        Found {
-            selection,
-            since,
-            limit: if limit == 0 { usize::MAX } else { limit },
-            uses_archive: true,
-            changes: BTreeMap::new(),
-            arrived: 0,
-            cut: 0,
-            complete_after: 0,
-            timelines: Vec::new(),
-            header: ResponseHeader::default(),
-            warning: None,
-        }
-    }
-
-    /// The revision after which the period begins. If its time is not known, this is an earlier one.
-    fn first_wanted(&self) -> i64 {
-        let revision = match self.since {
+impl Reader<'_> {
+    /// The revision after which changes are still wanted. If the start of the period is a time that is not known, this is an
+    /// earlier one.
+    fn start(&self) -> i64 {
+        let since = match self.since {
             Some(Moment::Revision(revision)) => Some(revision),
             Some(Moment::Time(secs)) => {
                 let at_most = |timeline: &Timeline| match timeline.revision_at(secs) {
                     Ok(revision) => Some(revision),
                     Err(nearest) => nearest.before.map(|mark| mark.revision),
                 };
-                self.timelines.iter().filter_map(at_most).max()
+                at_most(&self.times).max(at_most(&self.archived_times))
             }
             None | Some(Moment::Latest) => None,
         };
-        revision.unwrap_or(0).max(Revision::FIRST)
+        since.unwrap_or(0).max(self.reached)
     }
 
-    fn add(&mut self, kv: KeyValue, is_deletion: bool) {
-        if !self.selection.contains(&kv.key) {
-            return;
+    fn is_wanted(&self, kv: &KeyValue) -> bool {
+        self.selection.contains(&kv.key) && kv.mod_revision > self.start()
+    }
+
+    fn pass_on(&mut self, kv: KeyValue, is_deletion: bool) -> Result<(), Error> {
+        if !self.is_wanted(&kv) {
+            return Ok(());
         }
-        self.arrived += 1;
-        let place = (kv.mod_revision, self.arrived);
-        // A copy, so that a few changes do not keep the memory of many large responses.
-        let kv = KeyValue {
-            key: kv.key.to_vec().into(),
-            value: kv.value.to_vec().into(),
-            ..kv
-        };
-        let (time, object) = (None, None);
-        self.changes.insert(
-            place,
-            Change {
-                kv,
-                is_deletion,
-                time,
-                object,
-            },
-        );
-        if self.changes.len() > self.limit
-            && let Some(((revision, _), _)) = self.changes.pop_first()
+        // A deletion has no value, so it takes the name from the put before it.
+        let known = self.names.remove(&kv.key[..]).filter(|_| is_deletion);
+        let object = known.or_else(|| kubernetes::object_name(&kv.key, &kv.value));
+        if let Some(name) = object
+            .as_ref()
+            .filter(|_| !is_deletion && self.names.len() < NAMES_MAX)
         {
-            self.cut = self.cut.max(revision);
+            self.names.insert(kv.key.to_vec(), name.clone());
+        }
+        let times = [&self.times, &self.archived_times].map(|it| it.time_of(kv.mod_revision));
+        let change = Change {
+            time: times
+                .into_iter()
+                .flatten()
+                .min_by_key(|time| time.end().abs_diff(*time.start())),
+            // A copy, so that a few changes do not keep the memory of many large responses.
+            kv: KeyValue {
+                key: kv.key.to_vec().into(),
+                value: kv.value.to_vec().into(),
+                ..kv
+            },
+            is_deletion,
+            object,
+        };
+        match (self.sink)(change) {
+            ControlFlow::Continue(()) => Ok(()),
+            ControlFlow::Break(()) => Err(Error::Stopped),
         }
     }
 
-    fn add_stored(&mut self, revision: i64, is_deletion: bool, kv: bytes::Bytes) -> Result<(), Error> {
-        let kv = KeyValue {
-            mod_revision: revision,
-            ..KeyValue::decode(kv)?
-        };
-        self.add(kv, is_deletion);
-        Ok(())
-    }
-
-    /// Whether compacted changes would be part of the result.
-    fn lacks_changes(&self) -> bool {
-        let is_full = self.changes.len() == self.limit;
-        let oldest = self.changes.keys().next().map_or(0, |(revision, _)| *revision);
-        self.complete_after > self.first_wanted() && !(is_full && oldest > self.complete_after)
+    /// Notes that the changes up to a revision are not all there.
+    fn note_compacted(&mut self, revision: i64) {
+        if revision > self.start() {
+            self.coverage.compacted = Some(revision);
+        }
     }
 
     async fn read_cluster(&mut self, client: &Client, until: Moment) -> Result<(), Error> {
-        let located = locate(client, self.selection, until, self.first_wanted()).await?;
+        let located = locate(client, self.selection, until, self.start()).await?;
         let times = cluster::times(client).await;
-        match self.since {
-            Some(Moment::Time(_)) => self.timelines.push(times?.ok_or(Error::ClusterWithoutTimes)?),
+        self.times = match self.since {
+            Some(Moment::Time(_)) => times?.ok_or(Error::ClusterWithoutTimes)?,
             // The changes are useful without their times too.
-            _ => self.timelines.extend(times.ok().flatten()),
-        }
+            _ => times.ok().flatten().unwrap_or_default(),
+        };
         let until = match located {
             Located::Cluster(revision) => revision,
             Located::Archive(archived) => return self.read_archive(archived).await,
         };
         let header = cluster::probe(client, self.selection, 0).await?;
-        self.complete_after = self.first_wanted();
-        loop {
+        while self.start() < until {
             match self.watch(client, until).await {
-                Err(client::Error::Compacted { revision }) => {
-                    (self.changes, self.cut) = (BTreeMap::new(), 0);
-                    self.complete_after = revision.min(until);
+                Err(Error::Client(client::Error::Compacted { revision })) => {
+                    self.read_compacted(client, revision.min(until)).await?;
                 }
-                watched => break watched?,
+                watched => watched?,
             }
         }
-        if self.lacks_changes() {
-            self.read_compacted(client).await?;
-        }
-        self.header = header;
-        self.wait_for_times(client).await
-    }
-
-    /// A member knows the time of a change only after the end of its second.
-    async fn wait_for_times(&mut self, client: &Client) -> Result<(), Error> {
-        let newest = self
-            .changes
-            .keys()
-            .next_back()
-            .map_or(0, |(revision, _)| *revision);
-        for _ in 0..TIME_POLLS_MAX {
-            let Some(times) = self.timelines.first_mut() else {
-                break;
-            };
-            if times
-                .marks()
-                .next_back()
-                .is_none_or(|last| last.revision >= newest)
-            {
-                break;
-            }
-            tokio::time::sleep(TIME_POLL_INTERVAL).await;
-            *times = cluster::times(client).await?.unwrap_or_default();
-        }
+        self.coverage.header = header;
         Ok(())
     }
 
-    /// Adds the events after `complete_after`. A progress notification shows that there are no more.
-    async fn watch(&mut self, client: &Client, until: i64) -> Result<(), client::Error> {
-        if self.complete_after >= until {
-            return Ok(());
-        }
-        let request = WatchCreateRequest {
-            key: self.selection.key.clone(),
-            range_end: self.selection.range_end.clone(),
-            start_revision: self.complete_after + 1,
-            ..Default::default()
+    /// A member knows the time of a change only after the end of its second. One wait is enough for all up to `until`.
+    async fn wait_for_times(&mut self, client: &Client, kv: &KeyValue, until: i64) {
+        let lacks = |times: &Timeline, revision| {
+            times
+                .marks()
+                .next_back()
+                .is_some_and(|last| last.revision < revision)
         };
-        let mut watcher = client.watch(request).await?;
-        let mut progress_interval = tokio::time::interval(PROGRESS_INTERVAL);
-        let mut reached = 0;
-        while reached < until {
-            let response = tokio::select! {
-                next = watcher.next() => next.unwrap_or(Err(client::Error::Closed))?,
-                // The server does not respond to a progress request while the watch is catching up.
-                _ = progress_interval.tick() => {
-                    watcher.request_progress().await?;
-                    continue;
-                }
-            };
-            if response.events.is_empty() {
-                reached = response.header.map_or(0, |header| header.revision);
+        if self.has_waited_for_times || !lacks(&self.times, kv.mod_revision) || !self.is_wanted(kv) {
+            return;
+        }
+        self.has_waited_for_times = true;
+        for _ in 0..TIME_POLLS_MAX {
+            tokio::time::sleep(TIME_POLL_INTERVAL).await;
+            match cluster::times(client).await {
+                Ok(Some(times)) => self.times = times,
+                _ => break,
             }
+            if !lacks(&self.times, until) {
+                break;
+            }
+        }
+    }
+
+    /// Passes on the events up to `until`. A progress notification or a later event shows that there are no more. If neither
+    /// arrives, all keys are watched, because then each revision has an event.
+    async fn watch(&mut self, client: &Client, until: i64) -> Result<(), Error> {
+        let timeout = client.timeout().unwrap_or(SILENCE_MAX);
+        self.reached = self.start();
+        let mut watcher = open_watch(client, self.selection, self.reached, timeout).await?;
+        // This fails if the watch has ended, and then its next item says why.
+        let _ = watcher.request_progress().await;
+        let (mut silence, mut has_tried_all) = (Duration::ZERO, false);
+        while self.reached < until {
+            let Ok(next) = tokio::time::timeout(PROGRESS_INTERVAL, watcher.next()).await else {
+                silence += PROGRESS_INTERVAL;
+                if silence >= timeout {
+                    return Err(Error::SilentWatch(timeout));
+                }
+                if !has_tried_all && silence >= PROGRESS_WAIT_MAX.min(timeout / 2) {
+                    has_tried_all = true;
+                    // The user may lack the permission.
+                    if let Ok(all) =
+                        open_watch(client, &Selection::prefix(b""), self.reached, timeout - silence).await
+                    {
+                        watcher = all;
+                    }
+                }
+                let _ = watcher.request_progress().await;
+                continue;
+            };
+            let response = next.unwrap_or(Err(client::Error::Closed))?;
+            let mut reached = response.header.map_or(0, |header| header.revision);
             for event in response.events {
                 let is_deletion = event.r#type() == EventType::Delete;
                 let kv = event.kv.unwrap_or_default();
                 reached = kv.mod_revision;
                 if reached <= until {
-                    self.add(kv, is_deletion);
+                    self.wait_for_times(client, &kv, until).await;
+                    self.pass_on(kv, is_deletion)?;
                 }
             }
+            if reached > self.reached {
+                (self.reached, silence) = (reached, Duration::ZERO);
+            }
         }
         Ok(())
     }
 
-    /// Adds the changes up to the compact revision from the archive, or else the puts that the compaction has kept.
-    async fn read_compacted(&mut self, client: &Client) -> Result<(), Error> {
-        let compacted = Moment::Revision(self.complete_after);
-        let request = archived::request(self.selection, compacted, self.first_wanted());
-        let archived = match self.uses_archive {
-            true => Archived::of_cluster(client, &request).await,
-            false => Ok(None),
-        };
+    async fn read_compacted(&mut self, client: &Client, revision: i64) -> Result<(), Error> {
+        let moment = Moment::Revision(revision);
+        let mut archived = None;
+        if self.compacted == Compacted::Archived {
+            match Archived::of_cluster(client, &archived::request(self.selection, moment, self.start())).await
+            {
+                Ok(found) => archived = found,
+                Err(error) => self.coverage.warning = Some(format!("the archive was not used: {error}")),
+            }
+        }
         match archived {
-            Ok(Some(archived)) => return self.read_archive(archived).await,
-            Ok(None) => {}
-            Err(error) => self.warning = Some(format!("the archive was not used: {error}")),
+            Some(archived) => self.read_archive(archived).await?,
+            None if self.compacted == Compacted::Nothing => self.coverage.skipped = Some(revision),
+            None => {
+                let source = Source::Cluster(client.clone());
+                self.read_kept_puts(State::open(&source, self.selection, moment).await?)
+                    .await?;
+            }
         }
-        let state = State::open(&Source::Cluster(client.clone()), self.selection, compacted).await?;
-        let mut pages = state.pages(false);
-        while let Some(page) = pages.next().await? {
-            page.kvs.into_iter().for_each(|kv| self.add(kv, false));
-        }
+        self.reached = revision;
         Ok(())
     }
 
+    async fn read_kept_puts(&mut self, state: State) -> Result<(), Error> {
+        self.note_compacted(state.revision);
+        let (mut pages, mut backlog) = (state.pages(false), Backlog::default());
+        while let Some(page) = pages.next().await? {
+            let mut wanted = page.kvs.iter().filter(|kv| self.is_wanted(kv));
+            wanted.try_for_each(|kv| backlog.push(kv, false))?;
+        }
+        self.pass_on_up_to(backlog, i64::MAX).map(drop)
+    }
+
+    /// A change waits for the mark that follows it, which completes its time.
     async fn read_archive(&mut self, mut archived: Archived) -> Result<(), Error> {
-        let (mut marks, mut first) = (Vec::new(), 0);
+        let (mut backlog, mut first) = (Backlog::default(), 0);
         while let Some(message) = archived.next().await? {
             for change in message.changes {
-                self.add_stored(change.main, change.tombstone, change.kv)?;
+                let kv = stored(change.main, change.kv)?;
+                if self.is_wanted(&kv) {
+                    backlog.push(&kv, change.tombstone)?;
+                }
             }
-            marks.extend(message.marks);
+            message
+                .marks
+                .iter()
+                .for_each(|it| self.archived_times.push(cluster::mark(it)));
+            if let Some(last) = message.marks.last() {
+                backlog = self.pass_on_up_to(backlog, last.revision)?;
+            }
             first = first.max(message.first_revision);
-            self.header = local::header(message.revision);
+            self.coverage.header = local::header(message.revision);
         }
-        self.complete_after = first;
-        self.timelines.push(cluster::timeline(&marks));
-        Ok(())
+        self.note_compacted(first);
+        self.pass_on_up_to(backlog, i64::MAX).map(drop)
+    }
+
+    /// Returns the later changes.
+    fn pass_on_up_to(&mut self, backlog: Backlog, revision: i64) -> Result<Backlog, Error> {
+        let mut later = Backlog::default();
+        for change in backlog.into_changes() {
+            match change? {
+                (kv, is_deletion) if kv.mod_revision <= revision => self.pass_on(kv, is_deletion)?,
+                (kv, is_deletion) => later.push(&kv, is_deletion)?,
+            }
+        }
+        Ok(later)
     }
 
     async fn read_copy(&mut self, copy: local::Copy) -> Result<(), Error> {
-        self.complete_after = copy.mvcc.compacted().max(Revision::FIRST);
-        let mut next = Some(Revision::new(self.complete_after + 1, 0));
+        let compacted = copy.mvcc.compacted().max(Revision::FIRST);
+        if compacted > self.start() {
+            self.read_kept_puts(State::of_copy(&copy, self.selection, compacted))
+                .await?;
+        }
+        let mut next = Some(Revision::new(compacted + 1, 0));
         while let Some(from) = next {
             let (mvcc, until) = (copy.mvcc.clone(), copy.revision);
             let part = tasks::run_blocking(move || mvcc.history(from, until, PART_BYTES)).await??;
             for change in part.changes {
-                self.add_stored(change.rev.main, change.tombstone, change.kv)?;
+                self.pass_on(stored(change.rev.main, change.kv)?, change.tombstone)?;
             }
             next = part.next;
         }
-        if self.lacks_changes() {
-            let mut pages = State::of_copy(&copy, self.selection, self.complete_after).pages(false);
-            while let Some(page) = pages.next().await? {
-                page.kvs.into_iter().for_each(|kv| self.add(kv, false));
-            }
-        }
-        (self.header, self.warning) = (local::header(copy.revision), copy.warning);
+        (self.coverage.header, self.coverage.warning) = (local::header(copy.revision), copy.warning);
         Ok(())
     }
+}
 
-    fn into_history(self) -> History {
-        let (since, lacks_changes) = (self.first_wanted(), self.lacks_changes());
-        // A deletion has no value, so it takes the name from the put before it.
-        let mut names = HashMap::new();
-        let with_details = |change: Change| {
-            let known = names.remove(&change.kv.key).filter(|_| change.is_deletion);
-            let object = known.or_else(|| kubernetes::object_name(&change.kv.key, &change.kv.value));
-            names.extend(object.clone().map(|name| (change.kv.key.clone(), name)));
-            let times = self
-                .timelines
-                .iter()
-                .filter_map(|it| it.time_of(change.kv.mod_revision));
-            let time = times.min_by_key(|time| time.end().abs_diff(*time.start()));
-            Change {
-                time,
-                object,
-                ..change
-            }
-        };
-        let changes = self.changes.into_values();
-        let changes: Vec<_> = changes
-            .filter(|it| it.kv.mod_revision > since)
-            .map(with_details)
-            .collect();
-        History {
-            has_more: self.cut > since || (changes.len() == self.limit && self.complete_after > since),
-            changes,
-            header: self.header,
-            compacted: lacks_changes.then_some(self.complete_after),
-            warning: self.warning,
-        }
-    }
+async fn open_watch(
+    client: &Client,
+    keys: &Selection,
+    after: i64,
+    timeout: Duration,
+) -> Result<Watcher, Error> {
+    let request = WatchCreateRequest {
+        key: keys.key.clone(),
+        range_end: keys.range_end.clone(),
+        start_revision: after + 1,
+        ..Default::default()
+    };
+    let created = tokio::time::timeout(timeout, client.watch(request)).await;
+    Ok(created.map_err(|_| Error::SilentWatch(timeout))??)
+}
+
+/// A stored deletion has only its key.
+fn stored(revision: i64, kv: Bytes) -> Result<KeyValue, Error> {
+    Ok(KeyValue {
+        mod_revision: revision,
+        ..KeyValue::decode(kv)?
+    })
 }

@@ -7,17 +7,35 @@
 //! | `services/specs/NAMESPACE/NAME`, `services/endpoints/NAMESPACE/NAME` | a Service, and its Endpoints |
 //! | `GROUP/RESOURCE/[NAMESPACE/]NAME`, with a dot in the group | custom |
 
+mod deletions;
 mod inventory;
-mod object;
+mod order;
+mod review;
+mod versions;
 
-pub(crate) use inventory::{Inventory, Stage};
-use object::Object;
+pub use deletions::Deletions;
+pub(crate) use inventory::Inventory;
+use kube_object::Object;
+pub(crate) use order::Order;
+pub(crate) use review::Review;
+pub(crate) use versions::Versions;
 
-use crate::history::uncompacted_history;
-use crate::{Change, Error, Moment, Period, Selection, Source, State, history};
+use crate::{Error, Note, State};
 
 /// The default of the API server's `--etcd-prefix`.
 pub const DEFAULT_PREFIX: &str = "/registry";
+
+const NAMESPACE: &str = "Namespace";
+const DEFINITION: &str = "CustomResourceDefinition";
+const CLAIM: &str = "PersistentVolumeClaim";
+const VOLUME: &str = "PersistentVolume";
+const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
+
+/// Resources that change all the time, and only report on the cluster.
+const ROUTINE: [&str; 4] = ["events", "leases", "masterleases", "peerserverleases"];
+/// Resources whose objects controllers delete in their ordinary work.
+const SHORT_LIVED: &str =
+    "pods endpointslices services/endpoints replicasets jobs controllerrevisions ipaddresses";
 
 /// Kinds that are recognized by their resource, for deletions and encrypted objects.
 const KINDS: &str = "ConfigMap ControllerRevision CronJob DaemonSet Deployment EndpointSlice Event \
@@ -37,12 +55,22 @@ impl Namespace {
     pub fn new(prefix: &str, name: &str) -> Option<Self> {
         let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         (!name.is_empty() && name.bytes().all(is_allowed)).then(|| Namespace {
-            prefix: format!("/{}/", prefix.trim_matches('/')).replace("//", "/"),
+            prefix: with_slashes(prefix),
             name: name.to_owned(),
         })
     }
 
-    pub(crate) fn prefix(&self) -> &str {
+    /// The namespace whose Namespace object has this key.
+    pub fn of_key(prefix: &str, key: &[u8]) -> Option<Self> {
+        let path = Path::parse(&with_slashes(prefix), key).filter(|path| path.resource == "namespaces")?;
+        Namespace::new(prefix, path.name)
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub fn prefix(&self) -> &str {
         &self.prefix
     }
 
@@ -51,79 +79,61 @@ impl Namespace {
         format!("{}namespaces/{}", self.prefix, self.name)
     }
 
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+    pub fn contains(&self, key: &[u8]) -> bool {
         Path::parse(&self.prefix, key).is_some_and(|path| match path.namespace {
             Some(namespace) => namespace == self.name,
             None => path.resource == "namespaces" && path.name == self.name,
         })
     }
-
-    /// The last moment before the latest deletion of the namespace began. It is the end of a backup that has the
-    /// namespace, or of an archive that has the namespace and no deletion.
-    pub async fn before_deletion(&self, source: &Source) -> Result<Moment, Error> {
-        let selection = Selection::range(self.key(), "");
-        if let Source::Cluster(client) = source {
-            let recent = uncompacted_history(client, &selection).await?;
-            if let Some(moment) = self.last_deletion(&recent.changes)? {
-                return Ok(moment);
-            }
-        }
-        let all = history(source, &selection, Period::default(), 0).await?;
-        let is_alive = all
-            .changes
-            .last()
-            .map(|last| self.is_alive_after(last))
-            .transpose()?;
-        match (source, self.last_deletion(&all.changes)?, is_alive) {
-            (Source::Path(_), _, Some(true)) | (Source::Archive(_), None, Some(true)) => Ok(Moment::Latest),
-            (_, Some(moment), _) => Ok(moment),
-            _ => Err(Error::NoDeletion {
-                namespace: self.name.clone(),
-                warning: all.warning,
-            }),
-        }
-    }
-
-    /// The moment before the last of these changes that begins a deletion.
-    fn last_deletion(&self, changes: &[Change]) -> Result<Option<Moment>, Error> {
-        let alive = changes.iter().map(|change| self.is_alive_after(change));
-        let alive = alive.collect::<Result<Vec<_>, _>>()?;
-        let last_alive = alive.windows(2).rposition(|pair| pair == [true, false]);
-        Ok(last_alive.map(|at| Moment::Revision(changes[at + 1].kv.mod_revision - 1)))
-    }
-
-    fn is_alive_after(&self, change: &Change) -> Result<bool, Error> {
-        if change.is_deletion {
-            return Ok(false);
-        }
-        let object = Object::parse(&change.kv.value);
-        let object = object.ok_or_else(|| Error::OpaqueNamespace(self.name.clone()))?;
-        Ok(!object.is_being_deleted)
-    }
 }
 
-/// Whether the state is that of a namespace whose deletion has begun and not ended.
-pub(crate) async fn is_terminating(state: &State) -> Result<bool, Error> {
-    let Some(namespace) = state.selection().namespace() else {
-        return Ok(false);
+pub(crate) fn with_slashes(prefix: &str) -> String {
+    format!("/{}/", prefix.trim_matches('/')).replace("//", "/")
+}
+
+/// Whether this is the key of an event, or of a lease that is renewed every few seconds.
+pub fn is_routine(prefix: &str, key: &[u8]) -> bool {
+    Path::parse(&with_slashes(prefix), key).is_some_and(|path| ROUTINE.contains(&path.resource))
+}
+
+/// Whether the deletion of this key is most likely a controller's ordinary work.
+pub fn is_short_lived(prefix: &str, key: &[u8]) -> bool {
+    let is_listed = |path: Path| {
+        SHORT_LIVED
+            .split(' ')
+            .chain(ROUTINE)
+            .any(|it| it == path.resource)
     };
-    let found = state
-        .range(Selection::range(namespace.key(), "").request())
-        .await?;
-    Ok(found.kvs.iter().any(|kv| is_being_deleted(&kv.value)))
+    Path::parse(&with_slashes(prefix), key).is_some_and(is_listed)
 }
 
-pub fn is_being_deleted(value: &[u8]) -> bool {
-    Object::parse(value).is_some_and(|object| object.is_being_deleted)
+/// A note if the state is that of a namespace whose deletion has begun and not ended.
+pub(crate) async fn terminating(state: &State) -> Result<Option<Note>, Error> {
+    let Some(namespace) = state.selection().namespace() else {
+        return Ok(None);
+    };
+    let found = state.get(namespace.key().into()).await?;
+    let text = "The namespace is still being deleted, so its controller may delete objects again. If it does, repeat the undo.";
+    Ok(found
+        .filter(|kv| is_being_deleted(&kv.key, &kv.value))
+        .map(|_| Note::new("terminating", text, &[])))
+}
+
+pub fn is_being_deleted(key: &[u8], value: &[u8]) -> bool {
+    Object::stored(key, value).is_some_and(|object| object.is_being_deleted)
+}
+
+pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
+    Object::stored(key, value).is_some_and(|object| object.kind == "Secret")
 }
 
 /// Returns kind and name, such as `Deployment shop/web`, if this is an object of Kubernetes. The value of a deleted key is
 /// empty. The result is as untrusted as the key.
 pub fn object_name(key: &[u8], value: &[u8]) -> Option<String> {
     let path = Path::parse("/registry/", key);
-    let (kind, namespace, name) = match (stored_object(key, value), &path) {
+    let (kind, namespace, name) = match (Object::stored(key, value), &path) {
         (Some(object), _) => (object.kind, object.namespace, object.name),
-        (None, Some(path)) if value.is_empty() || object::is_encrypted(value) => {
+        (None, Some(path)) if value.is_empty() || kube_object::is_encrypted(value) => {
             let kind = path.kind().or_else(|| path.group.map(|_| path.resource))?;
             (
                 kind.into(),
@@ -133,22 +143,8 @@ pub fn object_name(key: &[u8], value: &[u8]) -> Option<String> {
         }
         _ => return None,
     };
-    Some(match namespace.is_empty() {
-        true => format!("{kind} {name}"),
-        false => format!("{kind} {namespace}/{name}"),
-    })
-}
-
-/// The fields of an object, one per line.
-pub(crate) fn as_text(key: &[u8], value: &[u8]) -> Option<String> {
-    stored_object(key, value).and_then(|_| object::as_text(value))
-}
-
-/// Other programs store manifests too, so JSON counts only under the key that the API server would give it.
-fn stored_object(key: &[u8], value: &[u8]) -> Option<Object> {
-    let object = Object::parse(value)?;
-    let end = format!("/{}/{}", object.namespace, object.name).replace("//", "/");
-    key.ends_with(end.as_bytes()).then_some(object)
+    let separator = if namespace.is_empty() { "" } else { "/" };
+    Some(format!("{kind} {namespace}{separator}{name}"))
 }
 
 /// The parts of an object's key.
@@ -184,6 +180,7 @@ impl<'a> Path<'a> {
         match self.resource {
             "services/specs" => Some("Service"),
             "services/endpoints" => Some("Endpoints"),
+            DEFINITIONS => Some(DEFINITION),
             "minions" => Some("Node"),
             "ingress" => Some("Ingress"),
             "networkpolicies" => Some("NetworkPolicy"),

@@ -1,27 +1,29 @@
 //! Reads the past of keys, compares it with the present, and puts it back.
 //!
 //! ```text
-//!   Source ─┬─ history() ──► History          the changes in a period, with their times
+//!   Source ─┬─ each_change() ──► Change       the changes in a period, with their times
 //!           └─ State::open ──► State          the keys of a Selection at a Moment
 //!   State, State ──► Diff ──► Difference      in key order
-//!   State, cluster ──► Plan ──► Execution     guarded writes that restore the state
+//!   propose() ──► Plan ──► Execution          guarded writes that restore a state
+//!   Plan ──► PlanFile ──► Plan                to continue it, or to take it back
 //! ```
 //!
 //! A [`Source`] is a cluster, a backup, a data directory or an archive. What a cluster has compacted is read from the
 //! archive of one of its members, with the caller's own permissions. Apart from times and the archive, only etcd's API is
 //! used, so members may run etcd.
 //!
-//! States are read page by page, and a plan is kept in a temporary file, so memory does not grow with the number of keys.
-//! The exceptions are the key index of a source that is read locally, and a [`History`] without a limit.
+//! An undo is used in a hurry. So a plan says what it has understood ([`Statement`]), [`propose`] refuses what may be a slip,
+//! and a step that can do new harm is left out with its [`Reason`] unless the caller [allows](Allow) it.
+//!
+//! States are read page by page, changes are streamed, and a plan is kept in a file, so values are never all in memory.
 //!
 //! ```no_run
-//! use past::{Moment, Plan, Scope, Selection, Source, State};
+//! use past::{Moment, Options, Selection, Source};
 //!
 //! # async fn example(client: client::Client) -> Result<(), past::Error> {
-//! let selection = Selection::matching(b"/app/*");
-//! let then = State::open(&Source::Cluster(client.clone()), &selection, Moment::Revision(7)).await?;
-//! let plan = Plan::new(&client, &then, Scope::All).await?;
-//! let mut execution = plan.execute(&client);
+//! let (source, selection) = (Source::Cluster(client.clone()), Selection::matching(b"/app/*"));
+//! let plan = past::propose(&client, &source, &selection, Some(Moment::Revision(7)), &Options::default()).await?;
+//! let mut execution = plan.execute(&client, plan.save(None)?);
 //! while let Some(left_out) = execution.next().await? {
 //!     println!("{} written, {} more left out", execution.progress().written, left_out.len());
 //! }
@@ -33,17 +35,25 @@
 #![allow(clippy::disallowed_methods)]
 
 mod archived;
+mod backlog;
 mod cluster;
 mod diff;
 mod error;
 mod execution;
+mod harm;
 mod history;
 pub mod kubernetes;
 mod local;
+mod note;
 mod plan;
+mod plan_file;
+mod proposal;
+mod provenance;
 mod selection;
 mod spool;
 mod state;
+mod statement;
+pub mod temporary;
 mod unified;
 
 use std::path::PathBuf;
@@ -53,10 +63,16 @@ use client::Client;
 pub use diff::{Diff, Difference};
 pub use error::Error;
 pub use execution::{Execution, Progress};
-pub use history::{Change, History, Period, history};
-pub use plan::{Action, Plan, Reason, Scope, Step, Summary};
-pub use selection::Selection;
+pub use harm::{Allow, Reason};
+pub use history::{Change, Coverage, Newest, Period, each_change, newest_changes};
+pub use kube_object::Secrets;
+pub use note::{Alternative, Note, harmless};
+pub use plan::{Action, Content, Options, Plan, Scope, Step, Summary};
+pub use plan_file::PlanFile;
+pub use proposal::propose;
+pub use selection::{Form, Selection};
 pub use state::{Origin, Pages, State};
+pub use statement::Statement;
 pub use unified::unified_diff;
 
 /// A point in the history of a cluster.

@@ -21,18 +21,20 @@ use proto::storepb::Commit;
 use snapshot_db::ImportError;
 use store::Store;
 use tempfile::TempDir;
-use timeline::Timeline;
+use timeline::{Mark, Timeline};
 use tokio::sync::mpsc;
 use types::{KeyRange, Revision};
 
 use crate::archived::{Archived, QUEUED_MAX};
-use crate::{Error, Moment, Selection};
+use crate::{Error, Moment, Selection, cluster, temporary};
 
 /// A backup or a data directory at one of its revisions.
 pub struct Copy {
     pub mvcc: Arc<Mvcc>,
     pub revision: i64,
-    /// Says which writes may be missing.
+    /// Only a data directory with its log has it.
+    pub cluster_id: Option<u64>,
+    /// Says which writes may be missing, or that damage would go unnoticed.
     pub warning: Option<String>,
 }
 
@@ -96,10 +98,20 @@ fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
         let path = path.display();
         format!("{path} was read without its raft log, so the last writes may be missing: {why}")
     };
+    let unchecked = || {
+        format!(
+            "{} has no hash, so it can't be checked for damage",
+            path.display()
+        )
+    };
     Ok(Copy {
         revision: mvcc.current(),
         mvcc,
-        warning: missing.or(backup.log_error).map(warning),
+        cluster_id: backup.copy.owner.map(|(cluster_id, _)| cluster_id),
+        warning: missing
+            .or(backup.log_error)
+            .map(warning)
+            .or((!backup.has_hash).then(unchecked)),
     })
 }
 
@@ -113,19 +125,24 @@ fn unreadable(path: &Path, error: ImportError) -> Error {
     })
 }
 
-/// Returns the selected keys as they are after the last of the archived changes.
-pub async fn load(mut archived: Archived, selection: &Selection) -> Result<Arc<Mvcc>, Error> {
+/// Returns the selected keys as they are after the last of the archived changes, and the last mark before that.
+pub async fn load(
+    archived: &mut Archived,
+    selection: &Selection,
+) -> Result<(Arc<Mvcc>, Option<Mark>), Error> {
     let directory = private_directory()?;
     let (path, selection) = (directory.path().join("store"), selection.clone());
     let (sender, receiver) = mpsc::channel(QUEUED_MAX);
     let loaded = tasks::run_blocking(move || write_store(&path, &selection, receiver));
+    let mut mark = None;
     while let Some(message) = archived.next().await? {
+        mark = message.marks.last().map(cluster::mark).or(mark);
         if sender.send(message).await.is_err() {
             break;
         }
     }
     drop(sender);
-    loaded.await?
+    Ok((loaded.await??, mark))
 }
 
 fn write_store(
@@ -169,7 +186,7 @@ fn private_directory() -> io::Result<TempDir> {
     builder
         .prefix("etcdctl-")
         .permissions(Permissions::from_mode(0o700));
-    builder.tempdir()
+    builder.tempdir_in(temporary::directory())
 }
 
 /// Responds to a request as a server would.

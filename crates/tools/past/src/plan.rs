@@ -1,23 +1,39 @@
-//! The writes that put the selected keys of a cluster back to an earlier state.
+//! The writes that put keys of a cluster back to an earlier state.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::Path;
 
 use bytes::Bytes;
 use client::Client;
-use proto::etcdserverpb::LeaseTimeToLiveRequest;
+use prost::Message;
+use proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
 use proto::mvccpb::KeyValue;
 
 use crate::execution::Limits;
-use crate::kubernetes::Stage;
+use crate::kubernetes::{self, Order, Review};
 use crate::spool::{Spool, Writer};
-use crate::{Diff, Difference, Error, Execution, Moment, Source, State, kubernetes};
+use crate::{Allow, Error, Execution, Note, PlanFile, Reason, Selection, Statement, harm};
 
 /// Leases whose state is remembered. With more, some are looked up again.
 const KNOWN_LEASES_MAX: usize = 1 << 16;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    pub scope: Scope,
+    pub allowed: Vec<Allow>,
+    /// The API server's `--etcd-prefix`, if it is not the default one.
+    pub kubernetes_prefix: Option<String>,
+}
+
+impl Options {
+    pub fn allows(&self, allow: Allow) -> bool {
+        self.allowed.contains(&allow)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Scope {
+    #[default]
     All,
     /// Keys that exist now stay as they are.
     DeletedOnly,
@@ -34,52 +50,81 @@ pub enum Action {
     LeaveOut(Reason),
 }
 
-/// Why a key is not put back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
-    LeaseEnded,
-    /// The key is a place in the queue of a lock or an election, whose session is alive. Putting it back would block the
-    /// others, and deleting it would give the lock a second holder.
-    Lock,
-    /// Only an execution finds this reason.
-    ChangedSincePlan,
-    /// Only an execution finds this reason.
-    TooLarge,
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Content {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub value: Bytes,
+    #[prost(int64, tag = "2")]
+    pub lease: i64,
 }
 
-impl Reason {
-    pub fn text(self) -> &'static str {
-        match self {
-            Reason::LeaseEnded => "its lease has ended",
-            Reason::Lock => "it belongs to a lock or an election",
-            Reason::ChangedSincePlan => "it has changed since the plan",
-            Reason::TooLarge => "it is too large for a request",
-        }
+impl From<KeyValue> for Content {
+    fn from(KeyValue { value, lease, .. }: KeyValue) -> Self {
+        Content { value, lease }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    pub action: Action,
+    /// Identifies the step in its plan.
+    pub number: u64,
+    /// There is a pause between two rounds.
+    pub(crate) round: u32,
     pub key: Bytes,
-    /// The value to put.
-    pub value: Bytes,
-    /// The lease to put the key with, or that of the key to delete.
-    pub lease: i64,
-    /// The revision of the key's last change when the plan was made; 0 if the key did not exist.
+    /// What the key is to have; `None` if it is to be deleted.
+    pub wanted: Option<Content>,
+    /// What it had when the plan was made.
+    pub found: Option<Content>,
+    /// The revision of its last change then; 0 if it did not exist.
     pub guard: i64,
+    /// Why the step is left out.
+    pub reason: Option<Reason>,
+}
+
+impl Step {
+    pub(crate) fn new(key: Bytes, wanted: Option<Content>, now: Option<KeyValue>) -> Step {
+        Step {
+            number: 0,
+            round: 0,
+            key,
+            wanted,
+            guard: now.as_ref().map_or(0, |kv| kv.mod_revision),
+            found: now.map(Into::into),
+            reason: None,
+        }
+    }
+
+    pub fn action(&self) -> Action {
+        match (self.reason, &self.wanted, &self.found) {
+            (Some(reason), ..) => Action::LeaveOut(reason),
+            (None, None, _) => Action::Delete,
+            (None, _, None) => Action::Create,
+            _ => Action::Update,
+        }
+    }
+
+    /// The lease to put the key with, or that of the key to delete.
+    pub fn lease(&self) -> i64 {
+        self.wanted
+            .as_ref()
+            .or(self.found.as_ref())
+            .map_or(0, |it| it.lease)
+    }
+
     /// Kind and name, if the key has an object of Kubernetes.
-    pub object: Option<String>,
+    pub fn object(&self) -> Option<String> {
+        kubernetes::object_name(&self.key, &self.found.as_ref().or(self.wanted.as_ref())?.value)
+    }
 }
 
 /// The numbers of keys in a plan.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     pub create: u64,
     pub update: u64,
     pub delete: u64,
-    pub left_out: u64,
-    /// Objects that the controllers of Kubernetes create themselves. They have no steps.
+    pub reasons: BTreeMap<Reason, u64>,
+    /// Events, and objects that the controllers of Kubernetes create themselves. They have no steps.
     pub recreated: u64,
 }
 
@@ -87,132 +132,215 @@ impl Summary {
     pub fn writes(&self) -> u64 {
         self.create + self.update + self.delete
     }
+
+    pub fn left_out(&self) -> u64 {
+        self.reasons.values().sum()
+    }
 }
 
-/// Cheap to clone.
+/// What the file of a plan has before the steps.
+#[derive(Clone, Message)]
+pub(crate) struct Header {
+    #[prost(message, required, tag = "1")]
+    pub statement: Statement,
+    #[prost(fixed64, tag = "2")]
+    pub cluster_id: u64,
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+    #[prost(uint64, tag = "4")]
+    pub steps: u64,
+    #[prost(string, repeated, tag = "5")]
+    pub allowed: Vec<String>,
+    #[prost(string, tag = "6")]
+    pub kubernetes_prefix: String,
+    #[prost(bool, tag = "7")]
+    pub is_namespace: bool,
+}
+
+impl Header {
+    pub fn new(
+        statement: Statement,
+        present: &ResponseHeader,
+        selection: &Selection,
+        options: &Options,
+    ) -> Header {
+        let prefix = selection
+            .namespace()
+            .map(|it| it.prefix())
+            .or(options.kubernetes_prefix.as_deref());
+        Header {
+            statement,
+            cluster_id: present.cluster_id,
+            revision: present.revision,
+            steps: 0,
+            allowed: options.allowed.iter().map(|it| it.name().to_owned()).collect(),
+            kubernetes_prefix: kubernetes::with_slashes(prefix.unwrap_or(kubernetes::DEFAULT_PREFIX)),
+            is_namespace: selection.namespace().is_some(),
+        }
+    }
+
+    pub fn allows(&self, allow: Allow) -> bool {
+        self.allowed.iter().any(|name| name == allow.name())
+    }
+}
+
 #[derive(Clone)]
 pub struct Plan {
-    /// The revision of the cluster with which the earlier state was compared.
-    pub revision: i64,
     pub summary: Summary,
+    pub notes: Vec<Note>,
+    /// What is doubtful about the source.
+    pub warning: Option<String>,
     /// Whether all writes fit into one transaction, if the cluster has the default limits.
     pub is_atomic: bool,
-    /// Whether the selection is a namespace of Kubernetes that is still being deleted.
-    pub is_terminating: bool,
-    /// The steps in the order of their execution, with a pause between two rounds.
-    pub(crate) rounds: Vec<Vec<Spool>>,
+    pub is_from_archive: bool,
+    pub(crate) header: Header,
+    /// In the order of their execution.
+    pub(crate) steps: Spool,
+    /// The file of the plan whose rest this is.
+    pub(crate) continues: Option<PlanFile>,
 }
 
 impl Plan {
-    /// Compares `target` with the current state of the cluster. Nothing is written.
-    pub async fn new(client: &Client, target: &State, scope: Scope) -> Result<Plan, Error> {
-        let now = State::open(
-            &Source::Cluster(client.clone()),
-            target.selection(),
-            Moment::Latest,
-        )
-        .await?;
-        let mut diff = Diff::new(target, &now).await?;
-        let mut leases = Leases::default();
-        let (mut stages, mut summary, mut bytes) = (BTreeMap::new(), Summary::default(), 0);
-        while let Some(difference) = diff.next().await? {
-            if scope == Scope::DeletedOnly && difference.after.is_some() {
-                continue;
-            }
-            let lease = difference.before.as_ref().map_or(0, |kv| kv.lease);
-            let step = step(difference, leases.has_ended(client, lease).await?);
-            *match step.action {
-                Action::Create => &mut summary.create,
-                Action::Update => &mut summary.update,
-                Action::Delete => &mut summary.delete,
-                Action::LeaveOut(_) => &mut summary.left_out,
-            } += 1;
-            bytes += step.request_bytes();
-            let stage = diff
-                .inventory
-                .as_ref()
-                .map_or(Stage::Depth(0), |it| it.stage(&step.key));
-            match stages.entry(stage) {
-                Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => entry.insert(Writer::new()?),
-            }
-            .push(step)?;
+    pub fn statement(&self) -> &Statement {
+        &self.header.statement
+    }
+
+    /// The revision of the cluster with which the earlier state was compared.
+    pub fn revision(&self) -> i64 {
+        self.header.revision
+    }
+
+    /// All steps in the order of their execution: by key, except for objects of Kubernetes.
+    pub fn steps(&self) -> impl Iterator<Item = Result<Step, Error>> + Send + Sync + use<> {
+        self.steps.clone().into_steps().map(|step| Ok(step?))
+    }
+
+    /// Writes the plan to a new file, by default in the user's directory for state. The rest of a plan keeps its file.
+    pub fn save(&self, path: Option<&Path>) -> Result<PlanFile, Error> {
+        match &self.continues {
+            Some(file) => Ok(file.clone()),
+            None => PlanFile::create(self, path),
         }
-        summary.recreated = diff.recreated();
-        let mut rounds: Vec<Vec<Spool>> = Vec::new();
-        for (stage, steps) in stages {
-            match rounds.last_mut().filter(|_| !stage.needs_pause()) {
-                Some(round) => round.push(steps.finish()?),
-                None => rounds.push(vec![steps.finish()?]),
-            }
-        }
-        Ok(Plan {
-            revision: now.revision,
-            summary,
-            is_atomic: rounds.len() <= 1 && Limits::DEFAULT.admit(summary.writes() as usize, bytes),
-            is_terminating: kubernetes::is_terminating(&now).await?,
-            rounds,
+    }
+
+    /// `file` is that of [`save`](Self::save). Nothing is written before [`Execution::next`] is called.
+    pub fn execute(&self, client: &Client, file: PlanFile) -> Execution {
+        Execution::new(client, self, file)
+    }
+}
+
+/// Judges steps, and puts them in order.
+pub(crate) struct Builder<'a> {
+    client: &'a Client,
+    header: Header,
+    steps: Writer,
+    summary: Summary,
+    request_bytes: usize,
+    /// Whether leases have ended, by their IDs.
+    leases: HashMap<i64, bool>,
+    order: Order,
+    review: Review,
+}
+
+impl<'a> Builder<'a> {
+    pub fn new(client: &'a Client, header: Header) -> Result<Self, Error> {
+        Ok(Builder {
+            client,
+            steps: Writer::new()?,
+            summary: Summary::default(),
+            request_bytes: 0,
+            leases: HashMap::new(),
+            order: Order::default(),
+            review: Review::new(&header.kubernetes_prefix),
+            header,
         })
     }
 
-    /// All steps in the order of their execution: by key, except in a namespace of Kubernetes.
-    pub fn steps(&self) -> impl Iterator<Item = Result<Step, Error>> + Send + Sync + use<> {
-        let steps = self.rounds.concat().into_iter().flat_map(Spool::into_steps);
-        steps.map(|step| Ok(step?))
+    /// Adds a step, unless the key has what is wanted. Without a number, it gets the next one. A reason that the step has
+    /// already counts first.
+    pub async fn add(&mut self, mut step: Step, number: Option<u64>) -> Result<(), Error> {
+        let has_lease_ended = self
+            .has_ended(step.wanted.as_ref().map_or(0, |it| it.lease))
+            .await?;
+        let wanted_now = step.wanted.clone().map(|it| Content {
+            lease: if has_lease_ended { 0 } else { it.lease },
+            ..it
+        });
+        if wanted_now == step.found {
+            return Ok(());
+        }
+        let objects = kubernetes::Versions::of(&self.header.kubernetes_prefix, &step);
+        let reasons = step
+            .reason
+            .into_iter()
+            .chain(harm::of_leases(&step, has_lease_ended));
+        let mut reasons = reasons.chain(objects.iter().flat_map(|it| it.harm(self.header.is_namespace)));
+        step.reason = reasons.find(|it| !it.overridden_by().is_some_and(|allow| self.header.allows(allow)));
+        drop(reasons);
+        if step.reason.is_none() {
+            step.wanted = wanted_now;
+        }
+        step.number = number.unwrap_or(self.steps.len());
+        *match step.action() {
+            Action::Create => &mut self.summary.create,
+            Action::Update => &mut self.summary.update,
+            Action::Delete => &mut self.summary.delete,
+            Action::LeaveOut(reason) => self.summary.reasons.entry(reason).or_default(),
+        } += 1;
+        self.request_bytes += step.request_bytes();
+        if let Some(objects) = objects {
+            self.order.add(&step, &objects);
+            self.review.add(&step, &objects);
+        }
+        Ok(self.steps.push(&step)?)
     }
 
-    /// Nothing is written before [`Execution::next`] is called.
-    pub fn execute(&self, client: &Client) -> Execution {
-        Execution::new(client, self)
-    }
-}
-
-fn step(difference: Difference, has_lease_ended: bool) -> Step {
-    let object = kubernetes::object_name(&difference.key, difference.value());
-    let Difference { key, before, after } = difference;
-    let action = match (&before, &after) {
-        _ if has_lease_ended => Action::LeaveOut(Reason::LeaseEnded),
-        _ if before.iter().chain(&after).any(is_lock) => Action::LeaveOut(Reason::Lock),
-        (None, _) => Action::Delete,
-        (_, None) => Action::Create,
-        _ => Action::Update,
-    };
-    Step {
-        action,
-        key,
-        lease: before.as_ref().or(after.as_ref()).map_or(0, |kv| kv.lease),
-        value: match action {
-            Action::Create | Action::Update => before.unwrap_or_default().value,
-            Action::Delete | Action::LeaveOut(_) => Bytes::new(),
-        },
-        guard: after.map_or(0, |kv| kv.mod_revision),
-        object,
-    }
-}
-
-/// etcd's locks and elections name their keys after the lease.
-fn is_lock(kv: &KeyValue) -> bool {
-    kv.lease != 0 && kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
-}
-
-/// Whether leases have ended, by their IDs.
-#[derive(Default)]
-struct Leases(HashMap<i64, bool>);
-
-impl Leases {
-    async fn has_ended(&mut self, client: &Client, id: i64) -> Result<bool, Error> {
+    async fn has_ended(&mut self, id: i64) -> Result<bool, Error> {
         if id == 0 {
             return Ok(false);
         }
-        if let Some(has_ended) = self.0.get(&id) {
+        if let Some(has_ended) = self.leases.get(&id) {
             return Ok(*has_ended);
         }
-        if self.0.len() == KNOWN_LEASES_MAX {
-            self.0.clear();
+        if self.leases.len() == KNOWN_LEASES_MAX {
+            self.leases.clear();
         }
-        let lease = client.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false });
+        let lease = self
+            .client
+            .lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false });
         let has_ended = lease.await?.ttl < 0;
-        self.0.insert(id, has_ended);
+        self.leases.insert(id, has_ended);
         Ok(has_ended)
+    }
+
+    pub async fn finish(mut self) -> Result<(Plan, Review), Error> {
+        self.header.steps = self.steps.len();
+        let (mut steps, mut round) = (self.steps.finish()?, 0);
+        let stages = self.order.stages();
+        if !stages.is_empty() {
+            let mut ordered = Writer::new()?;
+            for stage in BTreeSet::from_iter(stages.values().copied().chain([Default::default()])) {
+                round += u32::from(stage.needs_pause());
+                for step in steps.clone().into_steps() {
+                    let step = step?;
+                    if stages.get(&step.number).copied().unwrap_or_default() == stage {
+                        ordered.push(&Step { round, ..step })?;
+                    }
+                }
+            }
+            steps = ordered.finish()?;
+        }
+        let plan = Plan {
+            is_atomic: round == 0
+                && Limits::DEFAULT.admit(self.summary.writes() as usize, self.request_bytes),
+            summary: self.summary,
+            notes: self.review.about_writes(self.client).await,
+            warning: None,
+            is_from_archive: false,
+            header: self.header,
+            steps,
+            continues: None,
+        };
+        Ok((plan, self.review))
     }
 }

@@ -1,8 +1,11 @@
 //! The keys that a command is about.
 
+use std::fmt;
+
 use bytes::Bytes;
 use proto::etcdserverpb::RangeRequest;
 use types::KeyRange;
+use types::print::quoted;
 
 use crate::kubernetes::Namespace;
 
@@ -16,8 +19,19 @@ pub struct Selection {
 
 #[derive(Clone, Debug)]
 enum Filter {
-    Pattern(Vec<Token>),
+    Pattern(Vec<u8>, Vec<Token>),
     Namespace(Namespace),
+}
+
+/// The simplest way to write a selection.
+pub enum Form<'a> {
+    Key(&'a [u8]),
+    /// It is empty for all keys.
+    Prefix(&'a [u8]),
+    From(&'a [u8]),
+    Range(&'a [u8], &'a [u8]),
+    Pattern(&'a [u8]),
+    Namespace(&'a Namespace),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +70,7 @@ impl Selection {
             [] => Selection::range(prefix, ""),
             [Token::AnyText] => Selection::prefix(&prefix),
             _ => Selection {
-                filter: Some(Filter::Pattern(tokens)),
+                filter: Some(Filter::Pattern(pattern.to_vec(), tokens)),
                 ..Selection::prefix(&prefix)
             },
         }
@@ -75,9 +89,30 @@ impl Selection {
         self.key_range().contains(key)
             && match &self.filter {
                 None => true,
-                Some(Filter::Pattern(tokens)) => matches(tokens, key),
+                Some(Filter::Pattern(_, tokens)) => matches(tokens, key),
                 Some(Filter::Namespace(namespace)) => namespace.contains(key),
             }
+    }
+
+    pub fn form(&self) -> Form<'_> {
+        match (&self.filter, &self.key[..], &self.range_end[..]) {
+            (Some(Filter::Pattern(pattern, _)), ..) => Form::Pattern(pattern),
+            (Some(Filter::Namespace(namespace)), ..) => Form::Namespace(namespace),
+            (None, key, []) => Form::Key(key),
+            (None, [0], [0]) => Form::Prefix(&[]),
+            (None, key, [0]) => Form::From(key),
+            (None, key, end) if client::prefix_end(key) == end => Form::Prefix(key),
+            (None, key, end) => Form::Range(key, end),
+        }
+    }
+
+    /// What may have been meant, if this has no keys.
+    pub fn likely_meant(&self) -> Option<Selection> {
+        match self.form() {
+            Form::Key(key) | Form::Prefix(key) if key.contains(&b'*') => Some(Selection::matching(key)),
+            Form::Key(key) => Some(Selection::prefix(key)),
+            _ => None,
+        }
     }
 
     pub fn is_single_key(&self) -> bool {
@@ -104,6 +139,29 @@ impl Selection {
             key: self.key.clone(),
             range_end: self.range_end.clone(),
             ..Default::default()
+        }
+    }
+}
+
+impl fmt::Display for Selection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.form() {
+            Form::Key(key) => write!(f, "the key {}", quoted(key)),
+            Form::Prefix([]) => write!(f, "all keys of the cluster"),
+            Form::Prefix(prefix) => write!(f, "all keys that begin with {}", quoted(prefix)),
+            Form::From(key) => write!(f, "all keys from {} on", quoted(key)),
+            Form::Range(key, end) => write!(
+                f,
+                "the range of all keys from {} to before {}",
+                quoted(key),
+                quoted(end)
+            ),
+            Form::Pattern(pattern) => write!(f, "all keys that match {}", quoted(pattern)),
+            Form::Namespace(namespace) => write!(
+                f,
+                "the Kubernetes namespace {} with its objects",
+                namespace.name()
+            ),
         }
     }
 }

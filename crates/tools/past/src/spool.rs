@@ -1,4 +1,4 @@
-//! A list of steps in a temporary file that has no name.
+//! A list of steps in a file, and the records of which that consists. `docs/formats/undo-plan.md` describes them.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -8,33 +8,27 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::{Action, Reason, Step};
-
-/// A step is stored with the position of its action in this list.
-const ACTIONS: [Action; 5] = [
-    Action::Create,
-    Action::Update,
-    Action::Delete,
-    Action::LeaveOut(Reason::LeaseEnded),
-    Action::LeaveOut(Reason::Lock),
-];
+use crate::{Content, Reason, Step, temporary};
 
 #[derive(Message)]
-struct Record {
-    #[prost(uint32, tag = "1")]
-    action: u32,
-    #[prost(bytes = "bytes", tag = "2")]
-    key: Bytes,
+struct StepRecord {
+    #[prost(uint64, tag = "1")]
+    number: u64,
+    #[prost(uint32, tag = "2")]
+    round: u32,
     #[prost(bytes = "bytes", tag = "3")]
-    value: Bytes,
-    #[prost(int64, tag = "4")]
-    lease: i64,
-    #[prost(int64, tag = "5")]
+    key: Bytes,
+    #[prost(message, optional, tag = "4")]
+    wanted: Option<Content>,
+    #[prost(message, optional, tag = "5")]
+    found: Option<Content>,
+    #[prost(int64, tag = "6")]
     guard: i64,
-    #[prost(string, optional, tag = "6")]
-    object: Option<String>,
+    #[prost(string, optional, tag = "7")]
+    reason: Option<String>,
 }
 
+/// Writes to a temporary file that has no name.
 pub struct Writer {
     file: BufWriter<File>,
     steps: u64,
@@ -42,29 +36,30 @@ pub struct Writer {
 
 impl Writer {
     pub fn new() -> io::Result<Self> {
-        let file = BufWriter::new(tempfile::tempfile()?);
+        let file = BufWriter::new(tempfile::tempfile_in(temporary::directory())?);
         Ok(Writer { file, steps: 0 })
     }
 
-    pub fn push(&mut self, step: Step) -> io::Result<()> {
-        let action = ACTIONS.iter().position(|action| *action == step.action);
-        let record = Record {
-            action: action.ok_or(io::ErrorKind::InvalidInput)? as u32,
-            key: step.key,
-            value: step.value,
-            lease: step.lease,
-            guard: step.guard,
-            object: step.object,
-        };
+    pub fn len(&self) -> u64 {
+        self.steps
+    }
+
+    pub fn push(&mut self, step: &Step) -> io::Result<()> {
         self.steps += 1;
-        self.file
-            .write_all(&(record.encoded_len() as u32).to_le_bytes())?;
-        self.file.write_all(&record.encode_to_vec())
+        self.file.write_all(&record(&StepRecord {
+            number: step.number,
+            round: step.round,
+            key: step.key.clone(),
+            wanted: step.wanted.clone(),
+            found: step.found.clone(),
+            guard: step.guard,
+            reason: step.reason.map(|it| it.name().to_owned()),
+        }))
     }
 
     pub fn finish(self) -> io::Result<Spool> {
         Ok(Spool {
-            file: Arc::new(self.file.into_inner()?),
+            start: Position::start(Arc::new(self.file.into_inner()?)),
             steps: self.steps,
         })
     }
@@ -72,40 +67,77 @@ impl Writer {
 
 #[derive(Clone)]
 pub struct Spool {
-    file: Arc<File>,
-    steps: u64,
+    pub start: Position,
+    pub steps: u64,
 }
 
 impl Spool {
     pub fn into_steps(self) -> impl Iterator<Item = io::Result<Step>> + Send + Sync {
-        let Spool { file, steps } = self;
-        let mut reader = BufReader::new(Position { file, offset: 0 });
-        (0..steps).map(move |_| read_step(&mut reader))
+        let mut reader = BufReader::new(self.start);
+        (0..self.steps).map(move |_| read_step(&mut reader))
     }
 }
 
-fn read_step(reader: &mut impl Read) -> io::Result<Step> {
-    let mut length = [0; 4];
-    reader.read_exact(&mut length)?;
-    let mut bytes = vec![0; u32::from_le_bytes(length) as usize];
-    reader.read_exact(&mut bytes)?;
-    let record = Record::decode(Bytes::from(bytes))?;
+pub fn read_step(reader: &mut impl Read) -> io::Result<Step> {
+    let record: StepRecord = read_record(reader)?;
+    let reason = |name: String| {
+        Reason::ALL
+            .into_iter()
+            .find(|it| it.name() == name)
+            .ok_or_else(damaged)
+    };
     Ok(Step {
-        action: *ACTIONS
-            .get(record.action as usize)
-            .ok_or(io::ErrorKind::InvalidData)?,
+        number: record.number,
+        round: record.round,
         key: record.key,
-        value: record.value,
-        lease: record.lease,
+        wanted: record.wanted,
+        found: record.found,
         guard: record.guard,
-        object: record.object,
+        reason: record.reason.map(reason).transpose()?,
     })
 }
 
+/// The message, after its length and its checksum.
+pub fn record(message: &impl Message) -> Vec<u8> {
+    let body = message.encode_to_vec();
+    [
+        &(body.len() as u32).to_le_bytes()[..],
+        &crc32c::crc32c(&body).to_le_bytes(),
+        &body,
+    ]
+    .concat()
+}
+
+/// The kind of the error is `UnexpectedEof` if the file ends before the record does.
+pub fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M> {
+    let (mut length, mut crc, mut body) = ([0; 4], [0; 4], Vec::new());
+    reader.read_exact(&mut length)?;
+    reader.read_exact(&mut crc)?;
+    let length = u32::from_le_bytes(length);
+    if reader.take(length.into()).read_to_end(&mut body)? < length as usize {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if crc32c::crc32c(&body) != u32::from_le_bytes(crc) {
+        return Err(damaged());
+    }
+    M::decode(Bytes::from(body)).map_err(|_| damaged())
+}
+
+pub fn damaged() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "it is damaged")
+}
+
 /// Reads a file independently of its other readers.
-struct Position {
+#[derive(Clone)]
+pub struct Position {
     file: Arc<File>,
-    offset: u64,
+    pub offset: u64,
+}
+
+impl Position {
+    pub fn start(file: Arc<File>) -> Self {
+        Position { file, offset: 0 }
+    }
 }
 
 impl Read for Position {

@@ -7,6 +7,7 @@ use client::Client;
 use mvcc::Mvcc;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
+use timeline::Mark;
 
 use crate::archived::{self, Archived};
 use crate::{Error, Moment, Selection, Source, cluster, local};
@@ -35,8 +36,12 @@ pub struct State {
     selection: Selection,
     pub revision: i64,
     pub origin: Origin,
-    /// Says which writes may be missing, if a data directory was read without its log.
+    /// Says what is doubtful about a backup or a data directory.
     pub warning: Option<String>,
+    /// The ID of the cluster that another source is from, if it has that.
+    pub(crate) cluster_id: Option<u64>,
+    /// The last mark that was read from an archive.
+    pub(crate) mark: Option<Mark>,
 }
 
 #[derive(Clone)]
@@ -53,8 +58,10 @@ impl State {
             revision,
             origin,
             warning: None,
+            cluster_id: None,
+            mark: None,
         };
-        let archived = match source {
+        let mut archived = match source {
             Source::Path(path) => {
                 let copy = local::open_path(path, moment).await?;
                 return Ok(State::of_copy(&copy, selection, copy.revision));
@@ -67,9 +74,13 @@ impl State {
                 Located::Archive(archived) => archived,
             },
         };
-        let mvcc = local::load(archived, selection).await?;
+        let (mvcc, mark) = local::load(&mut archived, selection).await?;
         let revision = mvcc.current();
-        Ok(state(Keys::Local(mvcc), revision, Origin::Archive))
+        Ok(State {
+            cluster_id: archived.cluster_id.get().copied(),
+            mark,
+            ..state(Keys::Local(mvcc), revision, Origin::Archive)
+        })
     }
 
     pub(crate) fn of_copy(copy: &local::Copy, selection: &Selection, revision: i64) -> State {
@@ -79,11 +90,35 @@ impl State {
             revision,
             origin: Origin::Path,
             warning: copy.warning.clone(),
+            cluster_id: copy.cluster_id,
+            mark: None,
         }
     }
 
     pub fn selection(&self) -> &Selection {
         &self.selection
+    }
+
+    /// Other keys at the same moment. `None` if only the selected ones were read.
+    pub(crate) fn of_other(&self, selection: Selection) -> Option<State> {
+        (self.origin != Origin::Archive).then(|| State {
+            selection,
+            ..self.clone()
+        })
+    }
+
+    pub async fn has_keys(&self) -> Result<bool, Error> {
+        let mut pages = self.pages(true);
+        while let Some(page) = pages.next().await? {
+            if !page.kvs.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    pub(crate) async fn get(&self, key: Bytes) -> Result<Option<KeyValue>, Error> {
+        Ok(self.range(Selection::range(key, "").request()).await?.kvs.pop())
     }
 
     /// Reads at the revision of this state. The request must be for selected keys.

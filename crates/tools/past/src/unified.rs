@@ -2,35 +2,35 @@
 
 use std::time::Duration;
 
+use kube_object::Secrets;
 use similar::TextDiff;
 use types::print::size;
 
-use crate::kubernetes;
+use crate::note::is_obeyed;
 
 /// After this time, a longer difference is good enough.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the hunks of a unified diff, or one line about binary values. It is empty if the values are equal. Control
-/// characters other than tabs and line ends are escaped. An object of Kubernetes is compared field by field.
-pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8]) -> String {
+/// Returns the hunks of a unified diff, or one line about values that have none. It is empty if the values are equal. Control
+/// characters other than tabs and line ends are escaped. An object of Kubernetes is compared as YAML.
+pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets) -> String {
     if before == after {
         return String::new();
     }
-    let as_objects = |value: &[u8]| match value {
-        [] => Some(String::new()),
-        _ => kubernetes::as_text(key, value),
-    };
     let as_text = |value: &[u8]| {
-        str::from_utf8(value)
-            .ok()
-            .filter(|it| !it.contains('\0'))
-            .map(str::to_owned)
+        let is_text = |text: &&str| !text.contains('\0') && !kube_object::is_encrypted(value);
+        str::from_utf8(value).ok().filter(is_text).map(str::to_owned)
     };
-    let objects = as_objects(before).zip(as_objects(after)).filter(|(a, b)| a != b);
-    let Some((old, new)) = objects.or_else(|| as_text(before).zip(as_text(after))) else {
+    let [old, new] = kube_object::both_as_yaml(key, [before, after], secrets);
+    let (Some(old), Some(new)) = (old.or_else(|| as_text(before)), new.or_else(|| as_text(after))) else {
+        let is_encrypted = [before, after].into_iter().any(kube_object::is_encrypted);
         let [before, after] = [before, after].map(|value| size(value.len() as u64));
-        return format!("Binary values differ: {before} before, {after} after\n");
+        let kind = if is_encrypted { "Encrypted" } else { "Binary" };
+        return format!("{kind} values differ: {before} before, {after} after\n");
     };
+    if old == new {
+        return "Only managed fields, masked data or the encoding differ\n".to_owned();
+    }
     // Most values have no line end, which is worth a remark only if it is part of the difference.
     let has_remark = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
     let [old, new] = [old, new].map(
@@ -48,9 +48,10 @@ pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8]) -> String {
 fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
-        match character.is_control() && !matches!(character, '\n' | '\t') {
-            true => escaped.extend(character.escape_default()),
-            false => escaped.push(character),
+        if is_obeyed(character) && !matches!(character, '\n' | '\t') {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
         }
     }
     escaped
@@ -62,7 +63,7 @@ mod tests {
 
     #[test]
     fn unified_diff_shows_changed_lines_as_harmless_text() {
-        let diff = |before: &[u8], after: &[u8]| unified_diff(b"k", before, after);
+        let diff = |before: &[u8], after: &[u8]| unified_diff(b"k", before, after, Secrets::Masked);
         assert_eq!(diff(b"a\nb", b"a\nc"), "@@ -1,2 +1,2 @@\n a\n-b\n+c\n");
         assert_eq!(diff(b"", b"\x1b[2J\r"), "@@ -0,0 +1 @@\n+\\u{1b}[2J\\r\n");
         assert_eq!(

@@ -66,6 +66,10 @@ pub fn trials() -> Vec<Trial> {
             history::diff_and_undo,
         ),
         Trial::new("history_undo_needs_its_plan_and_permissions", history::guards),
+        Trial::new(
+            "history_reads_times_in_the_zone_that_it_shows",
+            history::time_zone,
+        ),
         Trial::new("history_undoes_the_deletion_of_a_namespace", history::namespace),
         Trial::new(
             "history_has_times_and_reads_the_archive",

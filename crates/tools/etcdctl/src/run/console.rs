@@ -6,6 +6,7 @@
 mod entrance;
 mod history;
 mod keys;
+mod lost;
 mod overview;
 mod permissions;
 mod undo;
@@ -169,7 +170,14 @@ impl Console<'_> {
             }
             ("DELETE", "key") => json(&keys::write(self.client().await?, query, None).await?),
             ("GET", "past") => {
-                json(&history::changes(&self.client_for_past().await?, &selection()?, query).await?)
+                let client = self.client_for_past().await?;
+                let parts = history::readable_parts(&client, user, selection()?).await?;
+                json(&history::changes(&client, &parts, query, self.kubernetes_prefix).await?)
+            }
+            ("GET", "lost") => {
+                let client = self.client_for_past().await?;
+                let parts = history::readable_parts(&client, user, selection()?).await?;
+                json(&lost::losses(&client, &parts, query, self.kubernetes_prefix).await?)
             }
             ("GET", "diff") => {
                 json(&history::differences(&self.client_for_past().await?, &selection()?, query).await?)
@@ -177,10 +185,11 @@ impl Console<'_> {
             ("GET", "plan") => json(
                 &self
                     .undo
-                    .plan(&self.client_for_past().await?, &selection()?, query)
+                    .plan(&self.client_for_past().await?, query, self.kubernetes_prefix)
                     .await?,
             ),
-            ("POST", "undo") => json(&self.undo.start(self.client().await?, query)?),
+            ("GET", "step") => json(&self.undo.step(query)?),
+            ("POST", "undo") => json(&self.undo.start(self.context, self.client().await?, query)?),
             ("GET", "undo") => json(&self.undo.report()),
             ("GET", "session.js") => {
                 let session = json!({"user": user, "canWrite": self.can_write});
@@ -195,7 +204,9 @@ impl Console<'_> {
     }
 
     async fn client(&self) -> Result<&Client, Failure> {
-        self.client.get_or_try_init(|| self.context.connect()).await
+        self.client
+            .get_or_try_init(|| self.context.connect_for_any_size())
+            .await
     }
 
     async fn client_for_past(&self) -> Result<Client, Failure> {

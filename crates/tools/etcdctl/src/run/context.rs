@@ -88,6 +88,15 @@ impl Context {
         Ok(self.connect_without_leader().await?.requiring_leader())
     }
 
+    /// Like [`connect`](Self::connect), but only the server limits the size of requests, unless `--max-request-bytes` is given.
+    pub async fn connect_for_any_size(&self) -> Result<Client, Failure> {
+        let mut config = self.config(self.endpoints().await?, true, &self.credentials())?;
+        if self.global.max_request_bytes <= 0 {
+            config.max_send_bytes = i32::MAX as usize;
+        }
+        Ok(self.open(config, Duration::ZERO).await?.requiring_leader())
+    }
+
     /// Like [`connect`](Self::connect), but for calls that need no leader or can wait for one.
     pub async fn connect_without_leader(&self) -> Result<Client, Failure> {
         let endpoints = self.endpoints().await?;
@@ -167,6 +176,7 @@ impl Context {
                 "insecure_skip_tls_verify",
                 global.insecure_skip_tls_verify.to_string(),
             ),
+            ("max_request_bytes", global.max_request_bytes.to_string()),
             ("cacert", global.cacert.clone()),
             ("cert", global.cert.clone()),
             ("key", global.key.clone()),

@@ -1,6 +1,6 @@
 //! The command `diff`: the keys that were added, changed and deleted between two moments.
 
-use past::{Difference, Source, kubernetes, unified_diff};
+use past::{Difference, Secrets, Source, kubernetes, unified_diff};
 use proto::mvccpb::KeyValue;
 
 use super::context::Context;
@@ -14,7 +14,11 @@ const KINDS: [&str; 3] = ["added", "changed", "deleted"];
 
 pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
     let (selection, past, to) = (
-        moments::selection("diff", &arguments.keys)?,
+        moments::checked_selection(
+            "diff",
+            &arguments.keys,
+            &[("at", &arguments.past.at), ("to-at", &arguments.to_at)],
+        )?,
         &arguments.past,
         arguments.to.as_deref(),
     );
@@ -35,7 +39,7 @@ pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
         counts[kind(&difference)] += 1;
         match &mut document {
             Some(document) => document.push(fields(&difference, arguments.keys_only))?,
-            None => out.write(text(&difference, arguments.keys_only, context.style.hex))?,
+            None => out.write(text(&difference, arguments, context.style.hex))?,
         }
     }
     if let Some(document) = document {
@@ -49,9 +53,15 @@ pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
     out.flush()?;
     let ([added, changed, deleted], second) = (counts, moments::describe(&after, &source, moment));
     eprintln!("From {first} to {second}: {added} added, {changed} changed, {deleted} deleted.");
+    if counts == [0; KINDS.len()] && !before.has_keys().await? {
+        eprintln!(
+            "No key is selected at either moment.{}",
+            moments::other_selection(&selection)
+        );
+    }
     if diff.recreated() > 0 {
         eprintln!(
-            "Not shown: {} that controllers create.",
+            "Not shown: {}, which are events or are created by controllers.",
             count(diff.recreated(), "object")
         );
     }
@@ -67,7 +77,7 @@ fn kind(difference: &Difference) -> usize {
     }
 }
 
-fn text(difference: &Difference, keys_only: bool, in_hex: bool) -> String {
+fn text(difference: &Difference, arguments: &Diff, in_hex: bool) -> String {
     let Difference { key, before, after } = difference;
     let object = kubernetes::object_name(key, difference.value());
     let mut text = format!(
@@ -75,7 +85,7 @@ fn text(difference: &Difference, keys_only: bool, in_hex: bool) -> String {
         KINDS[kind(difference)],
         label(key, object.as_deref(), in_hex)
     );
-    if keys_only {
+    if arguments.keys_only {
         return text;
     }
     if let (Some(before), Some(after)) = (before, after)
@@ -84,9 +94,22 @@ fn text(difference: &Difference, keys_only: bool, in_hex: bool) -> String {
         text += &format!("Lease: {:x} before, {:x} after\n", before.lease, after.lease);
     }
     let [old, new] = [before, after].map(|kv| kv.as_ref().map(|kv| kv.value.clone()).unwrap_or_default());
-    text + &match in_hex {
-        true => unified_diff(key, hex(&old).as_bytes(), hex(&new).as_bytes()),
-        false => unified_diff(key, &old, &new),
+    text + &of_values(
+        key,
+        [&old, &new],
+        Secrets::shown_if(arguments.show_secrets),
+        in_hex,
+    )
+}
+
+/// The difference between an earlier and a later value, for people.
+pub fn of_values(key: &[u8], [old, new]: [&[u8]; 2], secrets: Secrets, in_hex: bool) -> String {
+    let is_masked =
+        || secrets == Secrets::Masked && [old, new].iter().any(|it| kubernetes::is_secret(key, it));
+    if in_hex && !is_masked() {
+        unified_diff(key, hex(old).as_bytes(), hex(new).as_bytes(), secrets)
+    } else {
+        unified_diff(key, old, new, secrets)
     }
 }
 

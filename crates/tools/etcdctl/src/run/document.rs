@@ -1,4 +1,4 @@
-//! Prints an object with one long list as JSON or YAML. JSON is printed while the list grows.
+//! Prints an object with one long list as JSON or YAML. The list is printed while it grows.
 
 use super::context::print;
 use crate::failure::Failure;
@@ -6,6 +6,8 @@ use crate::output::{Format, Style, Value};
 
 /// Output is collected up to this size before it is written.
 const BUFFER_BYTES: usize = 64 << 10;
+
+const YAML_START: &str = "---\n";
 
 /// Standard output for many short texts.
 #[derive(Default)]
@@ -28,9 +30,7 @@ impl Buffered {
 pub struct Document {
     style: Style,
     list_name: &'static str,
-    /// Only YAML keeps them.
-    items: Vec<Value>,
-    separator: &'static str,
+    has_items: bool,
     out: Buffered,
 }
 
@@ -48,31 +48,38 @@ impl Document {
         Ok(Some(Document {
             style,
             list_name,
-            items: Vec::new(),
-            separator: "",
+            has_items: false,
             out,
         }))
     }
 
     pub fn push(&mut self, item: Vec<(&str, Value)>) -> Result<(), Failure> {
-        if self.style.format != Format::Json {
-            self.items.push(map(item));
-            return Ok(());
+        self.push_value(map(item))
+    }
+
+    pub fn push_value(&mut self, item: Value) -> Result<(), Failure> {
+        let is_first = !std::mem::replace(&mut self.has_items, true);
+        if self.style.format == Format::Json {
+            self.out.write(if is_first { "" } else { "," })?;
+            return self.out.write(self.style.render_tree(&item)?.trim_ascii_end());
         }
-        self.out.write(std::mem::replace(&mut self.separator, ","))?;
+        if is_first {
+            self.out.write(format!("{YAML_START}{}:\n", self.list_name))?;
+        }
         self.out
-            .write(self.style.render_tree(&map(item))?.trim_ascii_end())
+            .write(&self.style.render_tree(&Value::List(vec![item]))?[YAML_START.len()..])
     }
 
     /// Adds the fields after the list. There must be at least one.
-    pub fn finish(mut self, mut fields: Vec<(&str, Value)>) -> Result<(), Failure> {
-        if self.style.format != Format::Json {
-            fields.insert(0, (self.list_name, Value::List(self.items)));
-            return print(&self.style.render_tree(&map(fields))?);
-        }
-        self.out.write("],")?;
+    pub fn finish(mut self, fields: Vec<(&str, Value)>) -> Result<(), Failure> {
+        let (end_of_list, start) = match self.style.format {
+            Format::Json => ("],".to_owned(), "{"),
+            _ if self.has_items => (String::new(), YAML_START),
+            _ => (format!("{YAML_START}{}: []\n", self.list_name), YAML_START),
+        };
+        self.out.write(end_of_list)?;
         self.out
-            .write(&self.style.render_tree(&map(fields))?["{".len()..])?;
+            .write(&self.style.render_tree(&map(fields))?[start.len()..])?;
         self.out.flush()
     }
 }

@@ -1,15 +1,19 @@
-//! The command `history`: the changes of keys, with their times.
+//! The command `history`: the changes of keys, with their times. They are printed while they are read.
 
-use std::ops::RangeInclusive;
+use std::collections::HashMap;
+use std::ops::{ControlFlow, RangeInclusive};
 
-use past::{Change, Period, kubernetes};
-use proto::etcdserverpb::WatchResponse;
+use bytes::Bytes;
+use past::{Change, Coverage, Period, Secrets, Selection, Source, kubernetes};
+use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
 use terminal::{display_width, pad};
+use types::print::size;
 
-use super::context::{self, Context};
-use super::document::Buffered;
+use super::context::Context;
+use super::diff;
+use super::document::{Buffered, Document};
 use super::interrupt::interruptible;
 use super::moments::{self, OTHER_SOURCES, label};
 use crate::arguments::History;
@@ -18,81 +22,251 @@ use crate::output::{Format, Output, Value, hex, quoted};
 
 /// The times of lines up to this width are aligned.
 const ALIGNED_WIDTH_MAX: usize = 88;
+/// Changes that are printed together, by number and by size. The first batch determines the column of the times.
+const BATCH_CHANGES_MAX: usize = 1000;
+const BATCH_BYTES_MAX: usize = 4 << 20;
+/// A longer value is shortened in its line.
+const VALUE_BYTES_MAX: usize = 200;
+/// Values that `--diff` remembers. Beyond it they are forgotten, and the next version of each key is shown whole.
+const REMEMBERED_BYTES_MAX: usize = 64 << 20;
 
 pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> {
-    let (selection, past) = (moments::selection("history", &arguments.keys)?, &arguments.past);
+    let (past, since) = (&arguments.past, &arguments.since);
+    let selection =
+        moments::checked_selection("history", &arguments.keys, &[("at", &past.at), ("since", since)])?;
     moments::check_archive_flags(past, None)?;
-    let since = arguments
-        .since
-        .as_deref()
-        .map(|text| moments::time("since", text));
     let period = Period {
-        since: since.transpose()?,
+        since: since
+            .as_deref()
+            .map(|text| moments::time("since", text))
+            .transpose()?,
         until: moments::moment("", past.at.as_deref(), arguments.rev)?.unwrap_or_default(),
     };
     let source = moments::source(context, past.from.as_deref(), past).await?;
-    let limit = arguments.limit.max(0) as usize;
-    let history = interruptible(past::history(&source, &selection, period, limit)).await?;
-    moments::warn(history.warning.as_deref());
-    match (history.compacted, history.changes.is_empty()) {
-        (Some(revision), true) => {
+    let mut printer = Printer::new(context, arguments, !selection.is_single_key());
+    let coverage = interruptible(read(&source, &selection, period, &mut printer)).await?;
+    moments::warn(coverage.warning.as_deref());
+    match (coverage.compacted, printer.count) {
+        (Some(revision), 0) => {
             let text = format!("no changes after revision {revision}, and those up to it are compacted");
             return Err(Failure::new(Status::Error, text).advice(OTHER_SOURCES));
         }
-        (Some(revision), false) => eprintln!(
-            "Changes up to revision {revision} are compacted, except for the values at that revision."
+        (Some(revision), _) => {
+            eprintln!(
+                "Changes up to revision {revision} are compacted, except for the values at that revision."
+            );
+        }
+        (None, 0) => eprintln!(
+            "No change of {selection} was found.{}",
+            moments::other_selection(&selection)
         ),
         (None, _) => {}
     }
-    match context.style.format {
-        Format::Simple => print_lines(&history.changes, !selection.is_single_key(), context.style.hex),
-        Format::Json | Format::Yaml => {
-            let mut tree = context.style.tree(&as_watch(&history));
-            add_details(&mut tree, &history.changes);
-            context::print(&context.style.render_tree(&tree)?)
+    printer.finish(coverage.header)
+}
+
+async fn read(
+    source: &Source,
+    selection: &Selection,
+    period: Period,
+    printer: &mut Printer<'_>,
+) -> Result<Coverage, Failure> {
+    if let Ok(limit @ 1..) = usize::try_from(printer.arguments.limit) {
+        let newest = past::newest_changes(source, selection, period, limit, Some).await?;
+        newest
+            .changes
+            .into_iter()
+            .try_for_each(|change| printer.add(change))?;
+        return Ok(newest.coverage);
+    }
+    let mut printed = Ok(());
+    let mut sink = |change| {
+        printed = printer.add(change);
+        if printed.is_ok() {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
         }
-        _ => context.show(&as_watch(&history)),
+    };
+    let coverage = past::each_change(source, selection, period, &mut sink).await;
+    printed.and_then(|()| Ok(coverage?))
+}
+
+struct Printer<'a> {
+    context: &'a Context,
+    arguments: &'a History,
+    with_keys: bool,
+    count: u64,
+    batch: Vec<Change>,
+    batch_bytes: usize,
+    /// For JSON and YAML, from the first batch on.
+    document: Option<Document>,
+    /// The column of the times, from the first change with a time on.
+    width: Option<usize>,
+    has_objects: bool,
+    /// The last value of each key, for `--diff`.
+    values: HashMap<Bytes, Bytes>,
+    values_bytes: usize,
+}
+
+impl<'a> Printer<'a> {
+    fn new(context: &'a Context, arguments: &'a History, with_keys: bool) -> Self {
+        Printer {
+            context,
+            arguments,
+            with_keys,
+            count: 0,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            document: None,
+            width: None,
+            has_objects: false,
+            values: HashMap::new(),
+            values_bytes: 0,
+        }
+    }
+
+    fn add(&mut self, change: Change) -> Result<(), Failure> {
+        let is_tree_or_text = matches!(
+            self.context.style.format,
+            Format::Simple | Format::Json | Format::Yaml
+        );
+        // In the other formats, a further batch is a further response.
+        if self.batch_bytes >= BATCH_BYTES_MAX || (is_tree_or_text && self.batch.len() >= BATCH_CHANGES_MAX) {
+            self.print_batch(ResponseHeader::default())?;
+        }
+        self.count += 1;
+        self.batch_bytes += change.kv.key.len() + change.kv.value.len();
+        self.batch.push(change);
+        Ok(())
+    }
+
+    fn print_batch(&mut self, header: ResponseHeader) -> Result<(), Failure> {
+        let (changes, style) = (std::mem::take(&mut self.batch), self.context.style);
+        self.batch_bytes = 0;
+        match style.format {
+            Format::Simple => self.print_lines(&changes),
+            Format::Json | Format::Yaml if !changes.is_empty() => {
+                if self.document.is_none() {
+                    self.document = Document::new(style, EVENTS)?;
+                }
+                let events = detailed_events(style.tree(&as_watch(&changes, header)), &changes);
+                let document = self.document.as_mut();
+                document.map_or(Ok(()), |it| {
+                    events.into_iter().try_for_each(|event| it.push_value(event))
+                })
+            }
+            _ => self.context.show(&as_watch(&changes, header)),
+        }
+    }
+
+    fn finish(mut self, header: ResponseHeader) -> Result<(), Failure> {
+        self.print_batch(header)?;
+        if let (Some(document), Value::Map(fields)) =
+            (self.document, self.context.style.tree(&as_watch(&[], header)))
+        {
+            let others = fields.iter().filter(|(name, _)| name != EVENTS);
+            return document.finish(
+                others
+                    .map(|(name, value)| (name.as_str(), value.clone()))
+                    .collect(),
+            );
+        }
+        if self.context.is_simple() && self.count > 0 && self.width.is_none() {
+            eprintln!("The times of these changes are not known.");
+        }
+        if self.has_objects && !self.arguments.diff {
+            eprintln!("--diff shows what has changed in the objects.");
+        }
+        Ok(())
+    }
+
+    /// The time is last, where it does not move the columns that scripts read.
+    fn print_lines(&mut self, changes: &[Change]) -> Result<(), Failure> {
+        let style = LineStyle {
+            with_key: self.with_keys,
+            in_hex: self.context.style.hex,
+            value_bytes_max: if self.arguments.full_values {
+                usize::MAX
+            } else {
+                VALUE_BYTES_MAX
+            },
+            secrets: Secrets::shown_if(self.arguments.show_secrets),
+        };
+        let lines: Vec<_> = changes.iter().map(|change| line(change, style)).collect();
+        if self.width.is_none() && changes.iter().any(|change| change.time.is_some()) {
+            let widths = lines.iter().map(|line| display_width(line));
+            self.width = Some(
+                widths
+                    .filter(|width| *width <= ALIGNED_WIDTH_MAX)
+                    .max()
+                    .unwrap_or(0),
+            );
+        }
+        let mut out = Buffered::default();
+        for (line, change) in lines.iter().zip(changes) {
+            self.has_objects |= change.object.is_some();
+            out.write(match self.width {
+                None => format!("{line}\n"),
+                Some(width) if display_width(line) > width => format!("{line}  {}\n", time(&change.time)),
+                Some(width) => format!("{}  {}\n", pad(line, width), time(&change.time)),
+            })?;
+            if self.arguments.diff {
+                let before = self.remember(change);
+                out.write(diff::of_values(
+                    &change.kv.key,
+                    [&before, &change.kv.value],
+                    style.secrets,
+                    style.in_hex,
+                ))?;
+            }
+        }
+        out.flush()
+    }
+
+    /// Returns the value before the change, which is empty if it is not known.
+    fn remember(&mut self, change: &Change) -> Bytes {
+        let (key, value) = (&change.kv.key, &change.kv.value);
+        let before = self.values.remove(key);
+        self.values_bytes -= before.as_ref().map_or(0, |before| key.len() + before.len());
+        if self.values_bytes > REMEMBERED_BYTES_MAX {
+            (self.values, self.values_bytes) = (HashMap::new(), 0);
+        }
+        if !change.is_deletion {
+            self.values_bytes += key.len() + value.len();
+            self.values.insert(key.clone(), value.clone());
+        }
+        before.unwrap_or_default()
     }
 }
 
-/// The time is last, where it does not move the columns that scripts read.
-fn print_lines(changes: &[Change], with_keys: bool, in_hex: bool) -> Result<(), Failure> {
-    let lines = || changes.iter().map(|change| line(change, with_keys, in_hex));
-    let widths = lines().map(|line| display_width(&line));
-    let width = widths
-        .filter(|width| *width <= ALIGNED_WIDTH_MAX)
-        .max()
-        .unwrap_or(0);
-    let has_times = changes.iter().any(|change| change.time.is_some());
-    let mut out = Buffered::default();
-    for (line, change) in lines().zip(changes) {
-        out.write(match has_times {
-            false => format!("{line}\n"),
-            true if display_width(&line) > width => format!("{line}  {}\n", time(&change.time)),
-            true => format!("{}  {}\n", pad(&line, width), time(&change.time)),
-        })?;
-    }
-    out.flush()?;
-    if !has_times && !changes.is_empty() {
-        eprintln!("The times of these changes are not known.");
-    }
-    Ok(())
+#[derive(Clone, Copy)]
+struct LineStyle {
+    with_key: bool,
+    in_hex: bool,
+    value_bytes_max: usize,
+    secrets: Secrets,
 }
 
 /// Revision, event type, version, key and value. An object of Kubernetes has its name in place of both.
-fn line(change: &Change, with_key: bool, in_hex: bool) -> String {
-    let kv = &change.kv;
+fn line(change: &Change, style: LineStyle) -> String {
+    let (kv, in_hex) = (&change.kv, style.in_hex);
+    let is_masked = style.secrets == Secrets::Masked && kubernetes::is_secret(&kv.key, &kv.value);
     let object = change.object.as_deref().filter(|_| !in_hex);
-    let is_named = object.is_some() && (with_key || kv.value.starts_with(b"k8s"));
-    let value = match (change.is_deletion, is_named, in_hex) {
-        (false, true, _) if kubernetes::is_being_deleted(&kv.value) => "(being deleted)".to_owned(),
-        (true, _, _) | (_, true, _) => String::new(),
-        (_, _, true) => hex(&kv.value),
-        (_, _, false) => quoted(&kv.value),
+    let is_named = object.is_some() && (style.with_key || is_masked || kv.value.starts_with(b"k8s"));
+    let value = if is_named && kubernetes::is_being_deleted(&kv.key, &kv.value) {
+        "(being deleted)".to_owned()
+    } else if is_named || change.is_deletion {
+        String::new()
+    } else if is_masked {
+        "(masked)".to_owned()
+    } else {
+        shortened(&kv.value, style)
     };
-    let key = match with_key || is_named {
-        true => label(&kv.key, object, in_hex) + " ",
-        false => String::new(),
+    let key = if style.with_key || is_named {
+        label(&kv.key, object, in_hex) + " "
+    } else {
+        String::new()
     };
     let version = match kv.version {
         0 => String::new(),
@@ -101,6 +275,23 @@ fn line(change: &Change, with_key: bool, in_hex: bool) -> String {
     let kind = event_type(change).as_str_name();
     let line = format!("{:>10} {kind:<6} {version:<6} {key}{value}", kv.mod_revision);
     line.trim_end().to_owned()
+}
+
+fn shortened(value: &[u8], style: LineStyle) -> String {
+    let show = if style.in_hex { hex } else { quoted };
+    let Some(mut start) = value
+        .get(..style.value_bytes_max)
+        .filter(|start| start.len() < value.len())
+    else {
+        return show(value);
+    };
+    if let Err(error) = str::from_utf8(start)
+        && error.error_len().is_none()
+    {
+        // The last character is not complete.
+        start = &start[..error.valid_up_to()];
+    }
+    format!("{}... ({})", show(start), size(value.len() as u64))
 }
 
 fn time(seconds: &Option<RangeInclusive<i64>>) -> String {
@@ -118,24 +309,29 @@ fn event_type(change: &Change) -> EventType {
     }
 }
 
-fn as_watch(history: &past::History) -> Output {
+fn as_watch(changes: &[Change], header: ResponseHeader) -> Output {
     let event = |change: &Change| Event {
         r#type: event_type(change).into(),
         kv: Some(change.kv.clone()),
         prev_kv: None,
     };
     Output::Watch(WatchResponse {
-        header: Some(history.header),
-        events: history.changes.iter().map(event).collect(),
+        header: Some(header),
+        events: changes.iter().map(event).collect(),
         ..Default::default()
     })
 }
 
-/// Adds times and the names of objects to the events of a watch response.
-fn add_details(response: &mut Value, changes: &[Change]) {
-    let Value::Map(fields) = response else { return };
-    let Some((_, Value::List(events))) = fields.iter_mut().find(|(name, _)| name == "Events") else {
-        return;
+/// The name of the list in a watch response.
+const EVENTS: &str = "Events";
+
+/// The events of a watch response, with times and the names of objects.
+fn detailed_events(response: Value, changes: &[Change]) -> Vec<Value> {
+    let Value::Map(fields) = response else {
+        return Vec::new();
+    };
+    let Some((_, Value::List(mut events))) = fields.into_iter().find(|(name, _)| name == EVENTS) else {
+        return Vec::new();
     };
     for (event, change) in events.iter_mut().zip(changes) {
         let Value::Map(fields) = event else { continue };
@@ -154,6 +350,7 @@ fn add_details(response: &mut Value, changes: &[Change]) {
                 .map(|(name, text)| (name.to_owned(), Value::Text(text))),
         );
     }
+    events
 }
 
 #[cfg(test)]
@@ -176,15 +373,25 @@ mod tests {
             time: None,
             object: None,
         };
+        let line = |change, with_key| {
+            let style = LineStyle {
+                with_key,
+                in_hex: false,
+                value_bytes_max: 4,
+                secrets: Secrets::Masked,
+            };
+            line(&change, style)
+        };
         assert_eq!(
-            line(&change(12, 3, "a\nb"), false, false),
-            r#"        12 PUT    v3     "a\nb""#
+            line(change(12, 3, "a\nbc"), false),
+            r#"        12 PUT    v3     "a\nbc""#
         );
-        assert_eq!(line(&change(13, 0, ""), false, false), "        13 DELETE");
         assert_eq!(
-            line(&change(13, 0, ""), true, false),
-            r#"        13 DELETE        "k\n""#
+            line(change(12, 3, "節節"), false),
+            r#"        12 PUT    v3     "節"... (6 B)"#
         );
+        assert_eq!(line(change(13, 0, ""), false), "        13 DELETE");
+        assert_eq!(line(change(13, 0, ""), true), r#"        13 DELETE        "k\n""#);
     }
 
     #[test]

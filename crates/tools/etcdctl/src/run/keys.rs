@@ -8,7 +8,7 @@ use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, Ran
 use proto::keelson::v1::progress_request::Job;
 
 use super::context::{self, Context, bytes, text, unknown_value, wrong_argument_count};
-use super::{ids, moments, progress, prompt};
+use super::{ids, moments, progress, prompt, split_time};
 use crate::arguments::{Compaction, Delete, Get, Put};
 use crate::failure::{Failure, Status};
 use crate::output::{Format, Output, Style, quoted};
@@ -19,6 +19,7 @@ use crate::ranges;
 const DELETE_DELAY: Duration = Duration::from_secs(2);
 
 pub async fn get(context: &Context, get: &Get) -> Result<(), Failure> {
+    split_time::refuse(&[("at", &get.past.at)], &get.words, true)?;
     let request = get_request(get)?;
     let response = match get.past.is_given() {
         true => {

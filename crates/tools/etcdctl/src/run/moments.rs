@@ -2,19 +2,29 @@
 
 use std::time::SystemTime;
 
-use past::kubernetes::Namespace;
-use past::{ArchiveLocation, Error, Moment, Origin, Selection, Source, State};
+use past::kubernetes::{Deletions, Namespace};
+use past::{ArchiveLocation, Error, Form, Moment, Origin, Selection, Source, State};
 use types::print::without_user;
 
 use super::context::{Context, bytes, wrong_argument_count};
 use super::interrupt::interruptible;
+use super::split_time;
 use crate::arguments::{Keys, Past};
 use crate::failure::{Failure, Status};
 use crate::key_tree::printable;
-use crate::parse::HELP;
 use crate::ranges;
 
 pub const OTHER_SOURCES: &str = "--from reads a backup, a data directory, or the URL of an archive.";
+
+/// Like [`selection`], but first refuses keys that may be a part of one of the times.
+pub fn checked_selection(
+    command: &str,
+    keys: &Keys,
+    times: &[(&str, &Option<String>)],
+) -> Result<Selection, Failure> {
+    split_time::refuse(times, &keys.words, keys.need_words())?;
+    selection(command, keys)
+}
 
 pub fn selection(command: &str, keys: &Keys) -> Result<Selection, Failure> {
     let has_range = !keys.words.is_empty() || keys.prefix || keys.from_key;
@@ -62,8 +72,9 @@ pub fn time(flag: &str, text: &str) -> Result<Moment, Failure> {
 
 /// The source that `--from` or a flag like it names; the cluster if there is none.
 pub async fn source(context: &Context, place: Option<&str>, past: &Past) -> Result<Source, Failure> {
+    use_temp_dir(past);
     Ok(match place {
-        None => Source::Cluster(context.connect().await?),
+        None => Source::Cluster(context.connect_for_any_size().await?),
         Some("") => return Err(Failure::arguments("the source is empty").advice(OTHER_SOURCES)),
         Some(url) if is_url(url) => Source::Archive(ArchiveLocation {
             url: url.to_owned(),
@@ -72,6 +83,12 @@ pub async fn source(context: &Context, place: Option<&str>, past: &Past) -> Resu
         }),
         Some(path) => Source::Path(path.into()),
     })
+}
+
+pub fn use_temp_dir(past: &Past) {
+    if let Some(directory) = &past.temp_dir {
+        past::temporary::set_directory(directory.clone());
+    }
 }
 
 fn is_url(place: &str) -> bool {
@@ -107,22 +124,30 @@ pub async fn state(
     Ok(state)
 }
 
-/// The earlier state of `diff` or `undo`, with its source and its description.
+/// The earlier moment of `diff` or `undo`. `None` if the source or the namespace determines it.
+pub fn earlier_moment(selection: &Selection, past: &Past, revision: i64) -> Result<Option<Moment>, Failure> {
+    let moment = moment("", past.at.as_deref(), revision)?;
+    if revision < 0 || (moment.is_none() && past.from.is_none() && selection.namespace().is_none()) {
+        return Err(
+            Failure::arguments("the earlier moment is missing: set --at, --rev or --from").advice(
+                "`etcdctl history` with the same keys shows their changes, with revisions and times.",
+            ),
+        );
+    }
+    Ok(moment)
+}
+
+/// The earlier state of `diff`, with its source and its description.
 pub async fn earlier_state(
     context: &Context,
     selection: &Selection,
     past: &Past,
     revision: i64,
 ) -> Result<(State, Source, String), Failure> {
-    let moment = moment("", past.at.as_deref(), revision)?;
-    if revision < 0 || (moment.is_none() && past.from.is_none() && selection.namespace().is_none()) {
-        return Err(
-            Failure::arguments("the earlier moment is missing: set --at, --rev or --from").advice(HELP),
-        );
-    }
+    let moment = earlier_moment(selection, past, revision)?;
     let source = source(context, past.from.as_deref(), past).await?;
     let moment = match (moment, selection.namespace()) {
-        (None, Some(namespace)) => interruptible(namespace.before_deletion(&source)).await?,
+        (None, Some(namespace)) => interruptible(Deletions::of(namespace, &source)).await?.moment(),
         _ => moment.unwrap_or_default(),
     };
     let state = open(&source, selection, moment).await?;
@@ -159,7 +184,21 @@ pub fn describe(state: &State, source: &Source, moment: Moment) -> String {
 
 /// The name of a key for people: kind and name for an object of Kubernetes.
 pub fn label(key: &[u8], object: Option<&str>, in_hex: bool) -> String {
-    printable(object.filter(|_| !in_hex).map_or(key, str::as_bytes), in_hex)
+    past::harmless(&printable(
+        object.filter(|_| !in_hex).map_or(key, str::as_bytes),
+        in_hex,
+    ))
+}
+
+/// A sentence about what may have been meant by a selection without keys. It begins with a space, or is empty.
+pub fn other_selection(selection: &Selection) -> &'static str {
+    match selection.likely_meant() {
+        Some(_) if matches!(selection.form(), Form::Key(key) if !key.contains(&b'*')) => {
+            " --prefix selects all that begin with it."
+        }
+        Some(_) => " A * is a wildcard only in --match.",
+        None => "",
+    }
 }
 
 /// For example `1 key` or `2 keys`.
@@ -181,12 +220,24 @@ impl From<Error> for Failure {
                  time, or --rev. {OTHER_SOURCES}"
             ),
             Error::Path(_) => format!("{OTHER_SOURCES} For an archive in a directory, that is file:///PATH."),
-            Error::Temporary(_) => "Set TMPDIR to a directory with room for the data.".into(),
+            Error::Temporary(_) => "Set --temp-dir or TMPDIR to a directory with room for the data.".into(),
             Error::NoDeletion { .. } => {
                 format!("Set the moment with --at or --rev. If it is compacted, {OTHER_SOURCES}")
             }
             Error::OpaqueNamespace(_) => "Set the moment with --at or --rev.".into(),
-            Error::NotInPath { .. } | Error::Archive(_) | Error::Read(_) => {
+            Error::SilentWatch(_) => "Behind etcd's grpc-proxy, this needs the permission to read all keys. Connect to a member, \
+                                      or raise --command-timeout."
+                .into(),
+            Error::OtherCluster(_) => "Check --endpoints. To use it anyway, add --allow=other-cluster.".into(),
+            Error::OnlyDeletes(_) => "Check that --from is of this cluster. `etcdctl del` deletes keys.".into(),
+            Error::Rivals { .. } => "Set the moment with --at or --rev.".into(),
+            Error::Denied(_) => "Select only keys that the user may write, or use another --user.".into(),
+            Error::NoSpace => "The store is full. A compaction destroys the history that an undo reads, so first take a backup with \
+                               `etcdctl snapshot save FILE`. Then raise --quota-backend-bytes, or delete keys and compact, and \
+                               run `etcdctl alarm disarm`. The file of the plan has its values, and needs no history."
+                .into(),
+            Error::WritePlan { .. } => "Set --plan-file to a new file on a disk with room for the old and the new values.".into(),
+            Error::NotInPath { .. } | Error::Archive(_) | Error::Read(_) | Error::Stopped | Error::ReadPlan { .. } => {
                 return Failure::new(Status::Error, error);
             }
         };

@@ -1,9 +1,10 @@
 //! Tests of `--kubernetes-namespace`, with objects in the formats that the API server stores.
 
 use prost::encoding::bytes::encode;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::moments::Cluster;
+use crate::undo::without_time;
 
 /// A protobuf message whose fields are strings or messages.
 fn message(fields: &[(u32, &[u8])]) -> Vec<u8> {
@@ -22,7 +23,8 @@ fn built_in(kind: &str, namespace: &str, name: &str, metadata: &[(u32, &[u8])], 
         (5, name.as_bytes()),
     ];
     let object = message(&[(1, &message(&[&names, metadata].concat())), (2, spec)]);
-    let type_meta = message(&[(1, b"v1"), (2, kind.as_bytes())]);
+    let version = if kind == "Deployment" { "apps/v1" } else { "v1" };
+    let type_meta = message(&[(1, version.as_bytes()), (2, kind.as_bytes())]);
     [
         &b"k8s\0"[..],
         &message(&[(1, &type_meta), (2, &object), (3, b""), (4, b"")]),
@@ -41,28 +43,41 @@ fn widget(name: &str, owner: &str) -> Vec<u8> {
 /// Creates the namespaces `shop` and `other`, and deletes the former as its controller does.
 fn delete_shop(cluster: &Cluster) {
     let object = |kind, name| built_in(kind, "shop", name, &[], b"");
-    let owned = |kind, name, owner: &str| {
+    let owned = |kind, name, owner_kind: &str, owner: &str| {
         built_in(
             kind,
             "shop",
             name,
-            &[(13, &message(&[(4, owner.as_bytes())]))],
+            &[(
+                13,
+                &message(&[(1, owner_kind.as_bytes()), (4, owner.as_bytes()), (5, b"apps/v1")]),
+            )],
             b"",
         )
     };
     let selector = message(&[(2, &message(&[(1, b"app"), (2, b"web")]))]);
+    let managed = message(&[
+        (1, b"endpointslice.kubernetes.io/managed-by"),
+        (2, b"endpointslice-controller.k8s.io"),
+    ]);
     let objects = [
         ("deployments/shop/web", object("Deployment", "web")),
         (
             "endpointslices/shop/web-x",
-            owned("EndpointSlice", "web-x", "web"),
+            built_in("EndpointSlice", "shop", "web-x", &[(11, &managed)], b""),
         ),
         ("events/shop/e", object("Event", "e")),
         ("example.com/widgets/shop/a", widget("a", "b")),
         ("example.com/widgets/shop/b", widget("b", "web-1")),
         ("pods/shop/alone", object("Pod", "alone")),
-        ("pods/shop/web-1-a", owned("Pod", "web-1-a", "web-1")),
-        ("replicasets/shop/web-1", owned("ReplicaSet", "web-1", "web")),
+        (
+            "pods/shop/web-1-a",
+            owned("Pod", "web-1-a", "ReplicaSet", "web-1"),
+        ),
+        (
+            "replicasets/shop/web-1",
+            owned("ReplicaSet", "web-1", "Deployment", "web"),
+        ),
         ("secrets/shop/password", b"k8s:enc:aescbc:v1:key1:\xff".to_vec()),
         (
             "serviceaccounts/shop/default",
@@ -107,9 +122,15 @@ create  Service shop/web
 create  ReplicaSet shop/web-1
 create  Widget shop/b
 create  Widget shop/a
-Back to revision 17 of the archive: 11 to create, 0 to update, 0 to delete.
+Selection: the Kubernetes namespace shop with its objects
+Target:    revision 17
+Source:    the archive of this cluster
+Back to revision 17: 11 to create, 0 to update, 0 to delete.
 Left to the controllers: 4 objects, such as pods, endpoints and events.
-This takes several transactions, so it is not atomic. If it is interrupted, it can be repeated.
+This takes several transactions, so it is not atomic. If it is interrupted, it can be continued.
+Note: The CustomResourceDefinition widgets.example.com does not exist. Its objects are not served until it is back.
+Note: Afterwards, restart kube-controller-manager. Its garbage collector remembers these objects as deleted, and may \
+delete what they own, even much later.
 ";
 
 #[test]
@@ -119,14 +140,14 @@ fn kubernetes_namespace_comes_back_from_the_archive() {
     cluster.compact_into_archive();
     let undo = ["undo", "--kubernetes-namespace=shop", "--yes"];
     let text = cluster.stdout(&undo);
-    assert!(text.starts_with(PLAN), "{text}");
+    assert!(without_time(&text).starts_with(PLAN), "{text}");
     // Each widget follows an owner that has an owner itself.
     assert!(text.contains("Wrote 11 keys in 3 transactions"), "{text}");
     assert_eq!(cluster.stdout(&["ls", "/registry/"]).lines().count(), 11);
     assert!(
         cluster
             .stdout(&undo)
-            .starts_with("Nothing to write to go back to revision 17")
+            .contains("Nothing to write to go back to revision 17")
     );
 }
 
@@ -135,7 +156,7 @@ fn kubernetes_objects_are_named_in_history_and_compared_by_field() {
     let cluster = Cluster::start(&[]);
     delete_shop(&cluster);
     let plan = cluster.stdout(&["undo", "--kubernetes-namespace=shop", "--dry-run"]);
-    assert_eq!(plan, PLAN.replace(" of the archive", ""));
+    assert_eq!(without_time(&plan), PLAN.replace("the archive of ", ""));
     let history = cluster.stdout(&["history", "--kubernetes-namespace=shop"]);
     for line in [
         "PUT    v2     Namespace shop (being deleted)",
@@ -146,11 +167,252 @@ fn kubernetes_objects_are_named_in_history_and_compared_by_field() {
     }
     assert_eq!(
         cluster.stdout(&["diff", "/registry/namespaces/shop", "--rev=17", "--to-rev=18"]),
-        "changed Namespace shop\n@@ -2,4 +2,6 @@\n   1: \"shop\"\n   3: \"\"\n   5: \"shop\"\n+  9:\n+    1: 1\n 2: \"\"\n"
+        "changed Namespace shop\n@@ -1,6 +1,7 @@\n apiVersion: v1\n kind: Namespace\n metadata:\n\
+         +  deletionTimestamp: \"1970-01-01T00:00:01Z\"\n   name: shop\n   uid: shop\n spec: {}\n"
     );
     let missing = cluster.failure(1, &["undo", "--kubernetes-namespace=other"]);
     assert!(
         missing.contains("no deletion of the namespace other was found"),
         "{missing}"
     );
+}
+
+/// Writes an object as JSON, and returns the revision. `path` is its key below the prefix, and `more` has further fields.
+fn put(cluster: &Cluster, kind: &str, path: &str, metadata: Value, mut more: Value) -> i64 {
+    let (rest, name) = path.rsplit_once('/').unwrap();
+    (more["kind"], more["metadata"]) = (kind.into(), metadata);
+    more["metadata"]["name"] = name.into();
+    if let Some(namespace) = rest
+        .rsplit('/')
+        .next()
+        .filter(|it| ["shop", "other"].contains(it))
+    {
+        more["metadata"]["namespace"] = namespace.into();
+    }
+    cluster.put(&format!("/registry/{path}"), more.to_string())
+}
+
+fn put_plain(cluster: &Cluster, kind: &str, path: &str, uid: &str) -> i64 {
+    put(cluster, kind, path, json!({"uid": uid}), json!({}))
+}
+
+/// The lines of a plan that are steps.
+fn steps(plan: &str) -> Vec<&str> {
+    plan.lines()
+        .take_while(|line| !line.starts_with("Selection:"))
+        .collect()
+}
+
+const SHOP: [&str; 3] = ["undo", "--kubernetes-namespace=shop", "--yes"];
+
+#[test]
+fn kubernetes_steps_that_can_do_new_harm_need_a_flag() {
+    let cluster = Cluster::start(&[]);
+    let (finalized, deleted) = (
+        json!({"finalizers": ["x"]}),
+        json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}),
+    );
+    put_plain(&cluster, "Lease", "leases/shop/lead", "old");
+    put_plain(
+        &cluster,
+        "PersistentVolumeClaim",
+        "persistentvolumeclaims/shop/replaced",
+        "old",
+    );
+    let alive = put_plain(&cluster, "ConfigMap", "configmaps/shop/going", "");
+    let revision = format!(
+        "--rev={}",
+        put(&cluster, "ConfigMap", "configmaps/shop/going", deleted, json!({}))
+    );
+    cluster.delete("/registry/configmaps/shop/going");
+    put_plain(&cluster, "Lease", "leases/shop/lead", "new");
+    put_plain(&cluster, "Namespace", "namespaces/shop", "new");
+    put_plain(
+        &cluster,
+        "PersistentVolumeClaim",
+        "persistentvolumeclaims/shop/replaced",
+        "new",
+    );
+    put(
+        &cluster,
+        "PersistentVolumeClaim",
+        "persistentvolumeclaims/shop/new",
+        finalized.clone(),
+        json!({}),
+    );
+    put(
+        &cluster,
+        "Widget",
+        "example.com/widgets/shop/new",
+        finalized,
+        json!({}),
+    );
+    put_plain(&cluster, "ConfigMap", "configmaps/shop/new", "");
+    cluster.put("/registry/secrets/shop/new", "k8s:enc:aescbc:v1:k:x");
+    let text = cluster.stdout(&[&SHOP[..], &[&revision]].concat());
+    assert_eq!(
+        steps(&text),
+        [
+            "skip    ConfigMap shop/going (it was being deleted then)",
+            "delete  ConfigMap shop/new",
+            "skip    Widget shop/new (its finalizers would not run)",
+            "skip    Lease shop/lead (it says who leads or is alive)",
+            "skip    Namespace shop (its finalizers would not run)",
+            "skip    PersistentVolumeClaim shop/new (its disk could be destroyed)",
+            "skip    PersistentVolumeClaim shop/replaced (its disk could be destroyed)",
+            "skip    Secret shop/new (its finalizers would not run)",
+        ]
+    );
+    assert!(
+        text.contains(&format!("undo --rev={alive} --kubernetes-namespace=shop\n")),
+        "{text}"
+    );
+    cluster.stdout(
+        &[
+            &SHOP[..],
+            &[&revision, "--allow=finalizers,kubernetes-leases,being-deleted"],
+        ]
+        .concat(),
+    );
+    let text = cluster.stdout(&[&SHOP[..], &[&revision, "--allow=volumes"]].concat());
+    assert_eq!(
+        (steps(&text).len(), text.matches("its disk is destroyed").count()),
+        (2, 2),
+        "{text}"
+    );
+}
+
+#[test]
+fn kubernetes_objects_are_left_out_only_if_a_controller_creates_them() {
+    let cluster = Cluster::start(&[]);
+    let pod = |name, version, kind, phase| {
+        let owners = json!({"ownerReferences": [{"apiVersion": version, "kind": kind, "uid": "owner"}]});
+        put(
+            &cluster,
+            "Pod",
+            &format!("pods/shop/{name}"),
+            owners,
+            json!({"status": {"phase": phase}}),
+        )
+    };
+    pod("of-operator", "example.com/v1", "StatefulSet", "Running");
+    pod("finished", "batch/v1", "Job", "Succeeded");
+    pod("running", "batch/v1", "Job", "Running");
+    put_plain(&cluster, "Endpoints", "services/endpoints/shop/state", "");
+    for path in [
+        "pods/shop/encrypted",
+        "services/endpoints/shop/ext",
+        "services/specs/shop/ext",
+    ] {
+        cluster.put(&format!("/registry/{path}"), "k8s:enc:aescbc:v1:k:x");
+    }
+    let claim = json!({"spec": {"volumeName": "disk"}});
+    put(
+        &cluster,
+        "PersistentVolumeClaim",
+        "persistentvolumeclaims/shop/data",
+        json!({}),
+        claim,
+    );
+    let port = json!({"spec": {"ports": [{"nodePort": 30080}]}});
+    let revision = put(
+        &cluster,
+        "Service",
+        "services/specs/shop/web",
+        json!({}),
+        port.clone(),
+    );
+    cluster.stdout(&["del", "/registry/", "--prefix"]);
+    put(&cluster, "Service", "services/specs/other/thief", json!({}), port);
+    let text = cluster.stdout(&[&SHOP[..], &[&format!("--rev={revision}")]].concat());
+    for part in [
+        "create  Pod shop/of-operator",
+        "create  Pod shop/finished",
+        "create  Endpoints shop/state",
+        "create  Endpoints shop/ext",
+        "skip    Pod shop/encrypted",
+        "Left to the controllers: 1 object",
+        "PersistentVolumeClaim shop/data will be Lost",
+        "Service shop/web gets nodePort 30080 back, which Service other/thief has now",
+        "restart an API server",
+    ] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+}
+
+#[test]
+fn kubernetes_deletion_with_a_rival_is_refused() {
+    let cluster = Cluster::start(&[]);
+    let create = |uid| {
+        put_plain(&cluster, "Namespace", "namespaces/shop", uid);
+        put_plain(&cluster, "Secret", "secrets/shop/a", uid)
+    };
+    let delete = || {
+        let deleted = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
+        put(&cluster, "Namespace", "namespaces/shop", deleted, json!({}));
+        cluster.stdout(&["del", "/registry/", "--prefix"]);
+    };
+    let offers = |why: &str, revisions: &[i64]| {
+        let error = cluster.failure(1, &SHOP);
+        let offered = error
+            .split("--rev=")
+            .skip(1)
+            .map(|rest| rest.split(' ').next().unwrap().parse::<i64>().unwrap());
+        assert!(
+            error.contains(why) && offered.eq(revisions.iter().copied()),
+            "{revisions:?}: {error}"
+        );
+    };
+    // An object that is back is no rival.
+    create("first");
+    cluster.delete("/registry/secrets/shop/a");
+    let first = create("first");
+    delete();
+    cluster.stdout(&SHOP);
+    // The deletion is undone, and then one object is deleted.
+    let object = cluster.delete("/registry/secrets/shop/a");
+    offers("exists again", &[object - 1, first, first]);
+    delete();
+    offers("Secret shop/a was deleted just before", &[object - 1, object]);
+    let second = create("second");
+    delete();
+    offers("created anew", &[object, first, second]);
+    assert_eq!(cluster.stdout(&["ls"]), "");
+}
+
+#[test]
+fn kubernetes_objects_are_yaml_and_secrets_are_masked() {
+    let cluster = Cluster::start(&[]);
+    let (deployment, secret) = ("/registry/deployments/shop/web", "/registry/secrets/shop/db");
+    for (replicas, password) in [(3, "hunter2"), (0, "hunter3")] {
+        cluster.put(
+            deployment,
+            built_in("Deployment", "shop", "web", &[], &[8, replicas]),
+        );
+        let data = message(&[(1, b"pw"), (2, password.as_bytes())]);
+        cluster.put(secret, built_in("Secret", "shop", "db", &[], &data));
+        put(
+            &cluster,
+            "Secret",
+            "secrets/shop/json",
+            json!({}),
+            json!({"data": {"pw": password}}),
+        );
+    }
+    for command in [&["diff", "--rev=4"][..], &["history", "--diff"]] {
+        let run = |more: &[&str]| cluster.stdout(&[command, more].concat());
+        let text = run(&["--kubernetes-namespace=shop"]);
+        assert!(
+            text.contains("-  replicas: 3\n+  replicas: 0\n") && text.contains("pw: (masked, changed)"),
+            "{text}"
+        );
+        let all = text + &run(&["/registry/secrets/shop/json"]) + &run(&[secret, "--hex"]);
+        assert!(
+            ["hunter", "aHVudGVy", r"\x68\x75\x6e"]
+                .iter()
+                .all(|it| !all.contains(it)),
+            "{all}"
+        );
+        assert!(run(&[secret, "--show-secrets"]).contains("+  pw: aHVudGVyMw=="));
+    }
 }

@@ -224,6 +224,9 @@ fn past_commands_refuse_unclear_arguments() {
         ("undo --kubernetes-namespace=a/b", "not the name of a namespace"),
         ("diff a --rev=1 --at=14:05", "cannot be set at the same time"),
         ("get a --at=", "invalid time"),
+        ("get a --at 2026-12-26 14:05", "--at=\"2026-12-26 14:05\""),
+        ("history a --since 10m ago", "a part of the time"),
+        ("undo a --continue=plan", "no others can be given"),
         ("get a --from=", "the source is empty"),
         ("ls --history=x", "URL of an archive"),
     ] {
@@ -326,6 +329,82 @@ fn history_selects_keys_and_reports_a_compaction() {
         let text = cluster.failure(1, words);
         assert!(text.contains("compacted") && text.contains("--from"), "{text}");
     }
+}
+
+#[test]
+fn history_prints_in_batches_and_shortens_values() {
+    let cluster = Cluster::with_archive();
+    let revisions =
+        Vec::from_iter((0..12).map(|number| cluster.put(["b", "a"][number % 2], vec![b'v'; 1_000_000])));
+    for _ in ["from the cluster", "from its archive"] {
+        let lines = columns(&cluster.stdout(&["history", "a", "c"]));
+        assert_eq!(
+            lines[0],
+            format!("2 PUT v1 b \"{}\"... (1.0 MB)", "v".repeat(200))
+        );
+        let events = cluster.json(&["history", "a", "c"]);
+        let events = events["Events"].as_array().unwrap().iter();
+        assert_eq!(
+            Vec::from_iter(events.map(|it| it["kv"]["mod_revision"].as_i64().unwrap())),
+            revisions
+        );
+        assert_eq!(
+            columns(&cluster.stdout(&["history", "a", "c", "--limit=3"])),
+            lines[9..]
+        );
+        cluster.compact_into_archive();
+    }
+    assert!(
+        cluster
+            .stdout(&["history", "a", "--limit=1", "--full-values"])
+            .len()
+            > 1_000_000
+    );
+    let yaml = cluster.stdout(&["history", "compacted", "-w", "yaml"]);
+    assert!(
+        yaml.starts_with("---\nEvents:\n- kv:") && yaml.matches("---").count() == 1,
+        "{yaml}"
+    );
+}
+
+#[test]
+#[ignore = "needs the real etcd: cargo xtask compare"]
+fn history_ends_behind_a_proxy_that_ignores_progress_requests() {
+    let cluster = Cluster::start(&["--bcrypt-cost=4"]);
+    cluster.write_example();
+    cluster.put("b", "newest");
+    let address = format!("127.0.0.1:{}", testkit::ports::Ports::next());
+    let mut proxy = tokio::process::Command::new(tools::etcd());
+    proxy.args([
+        "grpc-proxy",
+        "start",
+        &cluster.endpoint,
+        &format!("--listen-addr={address}"),
+    ]);
+    proxy
+        .arg(format!("--advertise-client-url={address}"))
+        .stderr(std::process::Stdio::null());
+    let _runtime = cluster.runtime.enter();
+    let _proxy = proxy
+        .current_dir(cluster.server.directory())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let behind = |words: &[&str]| output(&format!("--endpoints={address}"), words);
+    let history = stdout(behind(&["history", "a/2", "--command-timeout=60s"]));
+    assert_eq!(columns(&history), ["3 PUT v1 \"gone\"", "7 DELETE"]);
+    for line in [
+        "user add root:pw",
+        "user add app:pw",
+        "role add app",
+        "role grant-permission app read a/2",
+        "user grant-role app app",
+        "auth enable",
+    ] {
+        cluster.stdout(&Vec::from_iter(line.split(' ')));
+    }
+    let error = String::from_utf8(behind(&["history", "a/2", "--user=app:pw"]).stderr).unwrap();
+    assert!(error.contains("has not reported within 5s"), "{error}");
 }
 
 #[test]

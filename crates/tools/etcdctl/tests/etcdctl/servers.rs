@@ -30,6 +30,7 @@ fn started(program: &Path) -> (Runtime, Server, String) {
 pub fn etcdctl(endpoint: &str, words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_etcdctl"));
     command.arg(endpoint).args(words);
+    command.env("XDG_STATE_HOME", env!("CARGO_TARGET_TMPDIR"));
     command
 }
 

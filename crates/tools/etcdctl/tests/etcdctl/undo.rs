@@ -4,19 +4,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bytes::Bytes;
-use past::{Action, Moment, Plan, Reason, Scope, Selection, Source, State};
+use past::{Error, Moment, Options, Plan, PlanFile, Selection, Source};
+use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use proto::etcdserverpb::{
+    AlarmRequest, AlarmType, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest,
+};
+use proto::mvccpb::KeyValue;
 
 use crate::moments::{Cluster, stdout};
 use crate::servers::{etcdctl, with_input};
 
 impl Cluster {
-    fn contents(&self) -> BTreeMap<String, (Bytes, i64)> {
+    fn contents(&self) -> BTreeMap<String, KeyValue> {
         let request = RangeRequest {
             key: "\0".into(),
             range_end: "\0".into(),
@@ -28,30 +34,62 @@ impl Cluster {
             .unwrap()
             .kvs
             .into_iter();
-        kvs.map(|kv| {
-            (
-                String::from_utf8(kv.key.into()).unwrap(),
-                (kv.value, kv.mod_revision),
-            )
-        })
-        .collect()
+        kvs.map(|kv| (String::from_utf8(kv.key.to_vec()).unwrap(), kv))
+            .collect()
     }
 
     fn values(&self) -> BTreeMap<String, Bytes> {
         self.contents()
             .into_iter()
-            .map(|(key, (value, _))| (key, value))
+            .map(|(key, kv)| (key, kv.value))
             .collect()
     }
 
     fn plan(&self, selection: &Selection, revision: i64) -> Plan {
-        let source = Source::Cluster(self.client.clone());
-        let state = self
-            .runtime
-            .block_on(State::open(&source, selection, Moment::Revision(revision)));
-        self.runtime
-            .block_on(Plan::new(&self.client, &state.unwrap(), Scope::All))
+        let (source, moment) = (
+            Source::Cluster(self.client.clone()),
+            Some(Moment::Revision(revision)),
+        );
+        let plan = self.runtime.block_on(past::propose(
+            &self.client,
+            &source,
+            selection,
+            moment,
+            &Options::default(),
+        ));
+        plan.unwrap()
+    }
+
+    /// Returns whether the server has accepted it.
+    fn put_of_size(&self, key: &str, size: usize) -> bool {
+        let path = self.server.directory().join("value");
+        std::fs::write(&path, vec![b'x'; size]).unwrap();
+        let mut put = etcdctl(&self.endpoint, &["--max-request-bytes=4000000", "put", key]);
+        put.stdin(std::fs::File::open(path).unwrap())
+            .output()
             .unwrap()
+            .status
+            .success()
+    }
+
+    /// Raises or clears the alarm of a full store.
+    fn set_full(&self, is_full: bool) {
+        let header = self
+            .runtime
+            .block_on(self.client.member_list(Default::default()))
+            .unwrap()
+            .header;
+        let request = AlarmRequest {
+            action: if is_full {
+                AlarmAction::Activate
+            } else {
+                AlarmAction::Deactivate
+            }
+            .into(),
+            member_id: header.unwrap().member_id,
+            alarm: AlarmType::Nospace.into(),
+        };
+        self.runtime.block_on(self.client.alarm(request)).unwrap();
     }
 
     fn grant(&self) -> String {
@@ -65,12 +103,23 @@ impl Cluster {
 }
 
 /// Runs the command in the last line of a text.
-fn run_last_line(text: &str) -> String {
+pub fn run_last_line(text: &str) -> String {
     let directory = Path::new(env!("CARGO_BIN_EXE_etcdctl")).parent().unwrap();
     let script = format!("PATH='{}'; {}", directory.display(), text.lines().last().unwrap());
     let mut shell = Command::new("sh");
-    shell.args(["-c", &script]);
+    shell
+        .args(["-c", &script])
+        .env("XDG_STATE_HOME", env!("CARGO_TARGET_TMPDIR"));
     stdout(with_input(shell, b"y\n"))
+}
+
+/// The output without what follows the revision of the target.
+pub fn without_time(text: &str) -> String {
+    let line = |line: &str| {
+        let end = line.find(',').filter(|_| line.starts_with("Target:"));
+        format!("{}\n", &line[..end.unwrap_or(line.len())])
+    };
+    text.lines().map(line).collect()
 }
 
 #[test]
@@ -78,18 +127,21 @@ fn undo_asks_and_prints_the_command_that_takes_it_back() {
     let cluster = Cluster::start(&[]);
     cluster.write_example();
     let (undo, changed) = (["undo", "--match=a/*", "--rev=5"], cluster.contents());
-    let plan =
-        "update  a/1\ncreate  a/2\ndelete  a/4\nBack to revision 5: 1 to create, 1 to update, 1 to delete.\n";
-    assert_eq!(
-        cluster.stdout(&[&undo[..], &["--dry-run", "--yes"]].concat()),
-        plan
-    );
+    let plan = "\
+update  a/1
+create  a/2
+delete  a/4
+Selection: all keys that begin with \"a/\"
+Target:    revision 5
+Source:    this cluster
+Back to revision 5: 1 to create, 1 to update, 1 to delete.
+";
+    let shown = cluster.stdout(&[&undo[..], &["--dry-run", "--yes"]].concat());
+    assert_eq!(without_time(&shown), plan);
     for answer in ["n\n", ""] {
         let declined = with_input(etcdctl(&cluster.endpoint, &undo), answer.as_bytes());
-        assert_eq!(
-            (declined.status.code(), &declined.stdout[..]),
-            (Some(5), plan.as_bytes())
-        );
+        let shown = without_time(&String::from_utf8_lossy(&declined.stdout));
+        assert_eq!((declined.status.code(), shown.as_str()), (Some(5), plan));
     }
     assert_eq!(cluster.contents(), changed);
 
@@ -101,18 +153,33 @@ fn undo_asks_and_prints_the_command_that_takes_it_back() {
         cluster.stdout(&get),
         cluster.stdout(&[&get[..], &["--rev=5"]].concat())
     );
-    assert_eq!(
-        cluster.stdout(&undo),
-        "Nothing to write to go back to revision 5.\n"
+    assert!(
+        cluster
+            .stdout(&undo)
+            .contains("Nothing to write to go back to revision 5.\n")
     );
+    cluster.put("a/later", "stays");
+    cluster.compact();
     run_last_line(&done);
+    assert_eq!(cluster.stdout(&["del", "a/later"]), "1\n");
+    cluster.delete("compacted");
     assert_eq!(cluster.values(), changed);
+}
 
+#[test]
+fn undo_can_bring_back_only_deleted_keys() {
+    let cluster = Cluster::start(&[]);
+    cluster.write_example();
+    let (undo, get) = (["undo", "--match=a/*", "--rev=5"], ["get", "a/", "--prefix"]);
     let report = cluster.json(&[&undo[..], &["--deleted-only", "--yes"]].concat());
     assert_eq!(
         report["steps"],
         serde_json::json!([{"action": "create", "key": "YS8y"}])
     );
+    let file = Path::new(report["plan_file"].as_str().unwrap())
+        .metadata()
+        .unwrap();
+    assert_eq!(file.permissions().mode() & 0o777, 0o600);
     assert_eq!(
         cluster.stdout(&get),
         "a/1\none\n2\na/2\ngone\na/3\nsame\na/4\nnew\n"
@@ -181,6 +248,197 @@ fn undo_brings_back_no_ended_lease_and_no_lock() {
 }
 
 #[test]
+fn undo_takes_no_key_from_a_live_lease_unless_allowed() {
+    let cluster = Cluster::start(&[]);
+    let (first, second) = (cluster.grant(), cluster.grant());
+    cluster.stdout(&["put", "pg/leader", "n1", "--lease", &first]);
+    cluster.put("pg/config", "good");
+    cluster.put("pg/config", "bad");
+    for key in ["pg/leader", "pg/n2"] {
+        cluster.stdout(&["put", key, "n2", "--lease", &second]);
+    }
+    let (undo, get) = (
+        ["undo", "pg/", "--prefix", "--rev=3", "--yes"],
+        ["get", "pg/", "--prefix"],
+    );
+    let text = cluster.stdout(&undo);
+    assert!(
+        text.contains("skip    pg/leader (a live lease holds it)") && text.contains("--allow=held"),
+        "{text}"
+    );
+    assert_eq!(
+        cluster.stdout(&get),
+        "pg/config\ngood\npg/leader\nn2\npg/n2\nn2\n"
+    );
+    assert!(cluster.failure(5, &undo).contains("nothing was written"));
+    cluster.stdout(&[&undo[..], &["--allow=held"]].concat());
+    assert_eq!(cluster.stdout(&get), "pg/config\ngood\npg/leader\nn1\n");
+
+    cluster.stdout(&["lease", "revoke", &first]);
+    cluster.failure(5, &undo);
+    cluster.stdout(&[&undo[..], &["--allow=without-lease"]].concat());
+    assert_eq!(cluster.contents()["pg/leader"].lease, 0);
+    assert!(cluster.stdout(&undo).contains("Nothing to write"));
+}
+
+#[test]
+fn undo_on_a_full_store_continues_after_a_compaction() {
+    let cluster = Cluster::start(&["--quota-backend-bytes=3000000"]);
+    cluster.write_example();
+    assert!((0..20).any(|_| !cluster.put_of_size("junk", 500_000)));
+    let error = cluster.failure(1, &["undo", "a/", "--prefix", "--rev=5", "--yes"]);
+    assert!(
+        error.contains("Nothing was written") && error.contains("snapshot save"),
+        "{error}"
+    );
+    cluster.stdout(&["compaction", "--physical", &cluster.delete("junk").to_string()]);
+    cluster.stdout(&["defrag"]);
+    cluster.stdout(&["alarm", "disarm"]);
+    let done = run_last_line(&error);
+    assert_eq!(cluster.stdout(&["ls", "a/"]), "a/1\na/2\na/3\n");
+    run_last_line(&done);
+    assert_eq!(cluster.stdout(&["ls", "a/"]), "a/1\na/3\na/4\n");
+}
+
+#[test]
+fn undo_checks_the_file_of_a_plan() {
+    let (cluster, other) = (Cluster::start(&[]), Cluster::start(&[]));
+    cluster.write_example();
+    let path = cluster.server.directory().join("plan");
+    let flag = |name| format!("--{name}={}", path.display());
+    let undo = [
+        "undo",
+        "a/",
+        "--prefix",
+        "--rev=5",
+        "--dry-run",
+        &flag("plan-file"),
+    ];
+    cluster.stdout(&undo);
+    assert!(cluster.failure(1, &undo).contains("File exists"));
+    let (continued, taken_back) = (
+        ["undo", "--yes", &flag("continue")],
+        ["undo", "--yes", &flag("take-back")],
+    );
+    assert!(other.failure(1, &continued).contains("is not for this cluster"));
+    let (whole, contents) = (std::fs::read(&path).unwrap(), cluster.contents());
+    let mut flipped = whole.clone();
+    flipped[whole.len() - 3] ^= 1;
+    for (bytes, why) in [
+        (&flipped[..], "damaged"),
+        (&whole[..whole.len() - 1], "cut off"),
+        (b"", "no plan"),
+    ] {
+        std::fs::write(&path, bytes).unwrap();
+        assert!(cluster.failure(1, &continued).contains(why), "{why}");
+    }
+    // A crash has left the start of a record of the journal.
+    std::fs::write(&path, [&whole[..], b"\x09\0\0"].concat()).unwrap();
+    assert!(cluster.stdout(&taken_back).contains("Nothing to write"));
+    assert_eq!(cluster.contents(), contents);
+    assert!(cluster.stdout(&continued).contains("Wrote 3 keys"));
+
+    // The process was killed before it had noted the outcome, whose record is the last one.
+    let journaled = std::fs::read(&path).unwrap();
+    std::fs::write(&path, &journaled[..journaled.len() - 1]).unwrap();
+    assert!(cluster.stdout(&continued).contains("Nothing to write"));
+    cluster.put("a/1", "later");
+    let text = cluster.stdout(&taken_back);
+    assert!(
+        text.contains("skip    a/1 (it has changed since the undo)"),
+        "{text}"
+    );
+    assert_eq!(
+        cluster.stdout(&["get", "a/", "--prefix"]),
+        "a/1\nlater\na/3\nsame\na/4\nnew\n"
+    );
+    cluster.stdout(&[&taken_back[..], &["--allow=changed"]].concat());
+    assert_eq!(cluster.values()["a/1"], "one\n2");
+}
+
+#[test]
+fn undo_says_why_it_has_nothing_to_write() {
+    let cluster = Cluster::start(&[]);
+    cluster.write_example();
+    for (words, note, command) in [
+        (
+            ["a/", "--rev=5"],
+            "No key is selected",
+            "undo --rev=5 --prefix a/\n",
+        ),
+        (
+            ["a/*", "--rev=5"],
+            "No key is selected",
+            "undo --rev=5 --prefix a/\n",
+        ),
+        (
+            ["a/2", "--rev=7"],
+            "Revision 7 is itself a change",
+            "undo --rev=6 a/2\n",
+        ),
+    ] {
+        let text = cluster.stdout(&[&["undo"], &words[..]].concat());
+        assert!(text.contains(note) && text.ends_with(command), "{text}");
+    }
+    assert!(cluster.failure(0, &["history", "a/"]).contains("--prefix"));
+}
+
+#[test]
+fn undo_recognizes_a_source_of_another_cluster() {
+    let (cluster, other) = (Cluster::start(&[]), Cluster::start(&[]));
+    let backup = |cluster: &Cluster, value| {
+        cluster.put("b", value);
+        cluster.put("a", "same");
+        let path = cluster.server.directory().join("backup.db").display().to_string();
+        cluster.stdout(&["snapshot", "save", &path]);
+        path
+    };
+    let (own, foreign) = (backup(&cluster, "production"), backup(&other, "staging"));
+    let undo = |from| ["undo", "a", "--dry-run", "--from", from];
+    cluster.delete("a");
+    for _ in ["with the history", "without it"] {
+        assert!(cluster.stdout(&undo(&own)).contains("which is of this cluster"));
+        assert!(
+            cluster
+                .failure(1, &undo(&foreign))
+                .contains(r#"not from the past of this cluster: "b""#)
+        );
+        cluster.compact();
+    }
+    let allowed = cluster.stdout(&[&undo(&foreign)[..], &["--allow=other-cluster"]].concat());
+    assert!(allowed.contains("NOT of this cluster"), "{allowed}");
+    cluster.delete("b");
+    cluster.compact();
+    assert!(cluster.stdout(&undo(&own)).contains("may be of another cluster"));
+
+    let bytes = std::fs::read(&own).unwrap();
+    std::fs::write(&own, &bytes[..bytes.len() - 32]).unwrap();
+    assert!(cluster.failure(0, &undo(&own)).contains("has no hash"));
+}
+
+#[test]
+fn undo_writes_every_value_that_a_put_has_written() {
+    let cluster = Cluster::start(&["--max-request-bytes=3000000", "--unsafe-no-fsync"]);
+    let put = |size: &usize| cluster.put_of_size("large", *size);
+    for margin in [60, 0] {
+        let size = (0..3_000_000 - margin).rev().step_by(4).find(put).unwrap();
+        let revision = format!("--rev={}", cluster.delete("large") - 1);
+        let undo = ["undo", "large", "--yes", &revision];
+        if margin == 0 {
+            let error = cluster.failure(5, &undo);
+            assert!(
+                error.contains("--max-request-bytes") && error.contains("--allow=unguarded"),
+                "{error}"
+            );
+            cluster.stdout(&[&undo[..], &["--allow=unguarded"]].concat());
+        } else {
+            cluster.stdout(&undo);
+        }
+        assert_eq!(cluster.values()["large"].len(), size);
+    }
+}
+
+#[test]
 fn undo_refuses_slips_that_would_delete_keys() {
     let (cluster, directory) = (Cluster::start(&[]), tempfile::tempdir().unwrap());
     let empty = directory.path().join("empty.db").display().to_string();
@@ -189,13 +447,28 @@ fn undo_refuses_slips_that_would_delete_keys() {
     let contents = cluster.contents();
     for (words, cure) in [
         (&["undo", "a/1", "--rev=2", "--yes", "true"][..], "--yes=true"),
+        (
+            &["undo", "a/1", "--at", "2026-12-26", "14:05", "--yes"],
+            "undo --at='2026-12-26 14:05' a/1\n",
+        ),
+        (
+            &["undo", "a/1", "--at", "14:05", "UTC", "--yes"],
+            "undo --at=14:05 -- a/1 UTC\n",
+        ),
+        (
+            &["undo", "a/1", "--at=14:05", "--yes"],
+            "does not know the time zone \"Asia/Taipeh\"",
+        ),
         (&["undo", "", "--prefix", "--rev=2", "--yes"], "--match"),
         (
             &["undo", "a/", "--prefix", "--from", &empty, "--yes"],
             "of this cluster",
         ),
     ] {
-        let output = etcdctl(&cluster.endpoint, words).output().unwrap();
+        let output = etcdctl(&cluster.endpoint, words)
+            .env("TZ", "Asia/Taipeh")
+            .output()
+            .unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && error.contains(cure), "{error}");
     }
@@ -211,7 +484,9 @@ fn undo_needs_only_permissions_for_its_keys() {
         "user add app:secret",
         "role add app",
         "role grant-permission app readwrite a/ --prefix",
+        "role grant-permission app read a/ c",
         "user grant-role app app",
+        "put b changed",
         "auth enable",
     ] {
         cluster.stdout(&Vec::from_iter(line.split(' ')));
@@ -227,6 +502,11 @@ fn undo_needs_only_permissions_for_its_keys() {
         ]
     };
     assert!(cluster.failure(1, &undo("a")).contains("permission denied"));
+    let denied = cluster.failure(1, &["--user=app:secret", "undo", "a/", "c", "--rev=5", "--yes"]);
+    assert!(
+        denied.contains(r#"may not write "b""#) && denied.contains("Nothing was written"),
+        "{denied}"
+    );
     let text = cluster.stdout(&undo("a/"));
     assert!(
         text.contains("Wrote 3 keys") && text.contains("--user=app undo") && !text.contains("secret"),
@@ -258,7 +538,17 @@ fn undo_from_a_backup_splits_transactions_to_fit_the_server() {
     origin.put("k/large", [0; 10_000]);
     let backup = origin.server.directory().join("backup.db");
     origin.stdout(&["snapshot", "save", backup.to_str().unwrap()]);
-    let mut undo = etcdctl(&cluster.endpoint, &["undo", "k/", "--prefix", "--yes", "--from"]);
+    let mut undo = etcdctl(
+        &cluster.endpoint,
+        &[
+            "undo",
+            "k/",
+            "--prefix",
+            "--yes",
+            "--allow=other-cluster",
+            "--from",
+        ],
+    );
     let output = undo.arg(backup).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     for part in [
@@ -272,70 +562,150 @@ fn undo_from_a_backup_splits_transactions_to_fit_the_server() {
     assert_eq!((output.status.code(), cluster.values()), (Some(5), expected));
 }
 
+/// Between any two transactions, another client may write, the history may be compacted, the store may be full, and the
+/// undo may be interrupted. `KEELSON_UNDO_SEEDS` sets the number of histories.
 #[test]
-fn undo_restores_random_histories_despite_a_writer_and_an_interruption() {
+fn undo_restores_random_histories_and_takes_back_only_its_own_writes() {
     let cluster = Cluster::start(&["--max-txn-ops=4", "--unsafe-no-fsync"]);
-    let mut conflicts = 0;
-    for seed in 0..12 {
+    let (client, runtime) = (&cluster.client, &cluster.runtime);
+    let seeds = std::env::var("KEELSON_UNDO_SEEDS").map_or(12, |it| it.parse().unwrap());
+    let mut seen = BTreeSet::new();
+    for seed in 0..seeds {
         let mut random = fastrand::Rng::with_seed(seed);
-        let mut write = || {
-            let key = format!("{}/{}", random.char('a'..='c'), random.u8(..24));
-            let revision = match random.u8(..6) {
-                0 | 1 => cluster.delete(&key),
-                value => cluster.put(&key, [value]),
-            };
-            (key, revision)
+        let grant = || {
+            runtime
+                .block_on(client.lease_grant(LeaseGrantRequest { ttl: 3600, id: 0 }))
+                .unwrap()
+                .id
         };
-        let moment = (0..40).map(|_| write().1).max().unwrap();
-        let earlier = cluster.values();
-        (0..60).for_each(|_| drop(write()));
+        let (live, ended) = (grant(), grant());
+        let write = |random: &mut fastrand::Rng, leases: &[i64]| {
+            let key = format!("{}/{}", random.char('a'..='c'), random.u8(..24));
+            let put = PutRequest {
+                key: key.clone().into(),
+                value: vec![random.u8(..4)].into(),
+                lease: *leases.get(random.usize(..12)).unwrap_or(&0),
+                ..Default::default()
+            };
+            if random.u8(..3) == 0 {
+                return cluster.delete(&key);
+            }
+            runtime
+                .block_on(client.put(put))
+                .unwrap()
+                .header
+                .unwrap()
+                .revision
+        };
+        let moment = (0..40).map(|_| write(&mut random, &[live, ended])).max().unwrap();
+        let earlier = cluster.contents();
+        (0..60).for_each(|_| _ = write(&mut random, &[live]));
+        runtime
+            .block_on(client.lease_revoke(LeaseRevokeRequest { id: ended }))
+            .unwrap();
 
         // The model of each selection is independent of `Selection::contains`.
         let (selection, is_selected): (_, fn(&str) -> bool) = match seed % 3 {
             0 => (Selection::prefix(b"b/"), |key| key.starts_with("b/")),
             1 => (Selection::matching(b"*/1*"), |key| key[2..].starts_with('1')),
-            _ => (Selection::range("a/2", "\0"), |key| key >= "a/2"),
+            _ => (Selection::range("a/2", "d"), |key| key >= "a/2"),
         };
-        for transactions in [seed % 8, u64::MAX] {
-            let mut execution = cluster.plan(&selection, moment).execute(&cluster.client);
-            let (planned, mut written) = (cluster.contents(), BTreeSet::new());
-            let mut is_complete = false;
-            for _ in 0..transactions {
-                let (key, _) = write();
-                let before = cluster.contents();
-                let changed = |key: &&String| before.get(*key) != planned.get(*key);
-                written.insert(key);
-                let Some(left_out) = cluster.runtime.block_on(execution.next()).unwrap() else {
-                    is_complete = true;
-                    break;
-                };
-                assert!(
-                    left_out
-                        .iter()
-                        .all(|it| it.action == Action::LeaveOut(Reason::ChangedSincePlan))
-                );
-                conflicts += left_out.len();
-                let after = cluster.contents();
-                let others = before.keys().chain(after.keys()).filter(|key| !is_selected(key));
-                for key in others.chain(written.iter().filter(changed)) {
-                    assert_eq!(
-                        before.get(key),
-                        after.get(key),
-                        "seed {seed}: {key} was overwritten"
-                    );
-                }
+        let (plan, planned) = (cluster.plan(&selection, moment), cluster.contents());
+        let path = cluster.server.directory().join(format!("plan-{seed}"));
+        let mut execution = plan.execute(client, plan.save(Some(&path)).unwrap());
+        // What the undo has written, by key, and the keys that others have changed since the plan.
+        let (mut written, mut disturbed) = (BTreeMap::new(), BTreeSet::new());
+        loop {
+            let undisturbed = cluster.contents();
+            write(&mut random, &[live]);
+            if random.u8(..4) == 0 {
+                cluster.compact();
             }
-            let now = cluster.values();
-            for key in now.keys().chain(earlier.keys()) {
-                if is_complete && is_selected(key) && !written.contains(key) {
-                    assert_eq!(
-                        now.get(key),
-                        earlier.get(key),
-                        "seed {seed}: {key} is not restored"
-                    );
-                }
+            let (before, is_full) = (cluster.contents(), random.u8(..6) == 0);
+            disturbed.extend(differing(&undisturbed, &before));
+            cluster.set_full(is_full);
+            let next = runtime.block_on(execution.next());
+            cluster.set_full(false);
+            let after = cluster.contents();
+            for key in differing(&before, &after) {
+                let is_held = before.get(&key).is_some_and(|kv| kv.lease != 0);
+                assert!(
+                    is_selected(&key) && !is_held,
+                    "seed {seed}: {key} is not the undo's"
+                );
+                assert_eq!(
+                    before.get(&key),
+                    planned.get(&key),
+                    "seed {seed}: a later write is overwritten"
+                );
+                written.insert(key.clone(), after.get(&key).cloned());
+            }
+            let cause = match next {
+                Ok(None) => break,
+                Ok(Some(left_out)) if !left_out.is_empty() => "conflict",
+                Ok(Some(_)) if random.u8(..5) > 0 => continue,
+                Ok(Some(_)) => "interruption",
+                Err(Error::NoSpace) if is_full => "full store",
+                Err(error) => panic!("seed {seed}: {error}"),
+            };
+            seen.insert(cause);
+            if cause != "conflict" {
+                cluster.compact();
+                let rest = runtime.block_on(PlanFile::continued(&path, client, &[])).unwrap();
+                execution = rest.execute(client, rest.save(None).unwrap());
+            }
+        }
+        let content = |kv: Option<&KeyValue>| kv.map(|kv| (kv.value.clone(), kv.lease));
+        let done = cluster.contents();
+        for key in done
+            .keys()
+            .chain(earlier.keys())
+            .filter(|key| key.contains('/') && is_selected(key))
+        {
+            if planned.get(key).is_some_and(|kv| kv.lease != 0) {
+                seen.insert("held key");
+            } else if earlier.get(key).is_some_and(|kv| kv.lease == ended) {
+                seen.insert("ended lease");
+            } else if !disturbed.contains(key) {
+                assert_eq!(
+                    content(done.get(key)),
+                    content(earlier.get(key)),
+                    "seed {seed}: {key} is not restored"
+                );
+            }
+        }
+
+        (0..8).for_each(|_| _ = write(&mut random, &[live]));
+        cluster.compact();
+        let before = cluster.contents();
+        let back = runtime
+            .block_on(PlanFile::taken_back(&path, client, &[]))
+            .unwrap();
+        let mut execution = back.execute(client, back.save(Some(&path.with_extension("back"))).unwrap());
+        while runtime.block_on(execution.next()).unwrap().is_some() {}
+        let after = cluster.contents();
+        for key in before.keys().chain(after.keys()).chain(planned.keys()) {
+            let is_as_written = written.get(key).is_some_and(|kv| kv.as_ref() == before.get(key));
+            if is_as_written && before.get(key).is_none_or(|kv| kv.lease == 0) {
+                seen.insert("taken back");
+                assert_eq!(
+                    content(after.get(key)),
+                    content(planned.get(key)),
+                    "seed {seed}: {key} is not taken back"
+                );
+            } else {
+                assert_eq!(
+                    after.get(key),
+                    before.get(key),
+                    "seed {seed}: {key} is not the undo's"
+                );
             }
         }
     }
-    assert!(conflicts > 0);
+    assert_eq!(seen.len(), 6, "{seen:?}");
+}
+
+fn differing(a: &BTreeMap<String, KeyValue>, b: &BTreeMap<String, KeyValue>) -> BTreeSet<String> {
+    let keys = a.keys().chain(b.keys());
+    keys.filter(|key| a.get(*key) != b.get(*key)).cloned().collect()
 }

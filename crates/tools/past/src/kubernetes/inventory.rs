@@ -1,104 +1,81 @@
-//! The relations between the objects of a namespace.
+//! The objects of a namespace that an undo leaves to the controllers.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
-use bytes::Bytes;
+use kube_object::{Object, Owner};
 use proto::mvccpb::KeyValue;
 
-use super::object::{self, Object};
 use super::{Namespace, Path};
 use crate::{Error, State};
 
-/// Owners are followed up to this depth, which also ends a cycle.
-const OWNER_DEPTH_MAX: u32 = 8;
+/// The owners that keep their pods running, by API version and kind. A Node stands for its kubelet.
+const POD_CONTROLLERS: [(&str, &str); 5] = [
+    ("apps/v1", "ReplicaSet"),
+    ("apps/v1", "StatefulSet"),
+    ("apps/v1", "DaemonSet"),
+    ("v1", "ReplicationController"),
+    ("v1", "Node"),
+];
 
-/// Keys are put back in the order of their stages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stage {
-    Namespace,
-    /// The objects that controllers would add to an empty namespace.
-    Defaults,
-    /// Objects with this many owners above them. The garbage collector deletes a dependent that precedes its owner.
-    Depth(u32),
-}
-
-impl Stage {
-    /// Whether the garbage collector must have seen the earlier stages. It watches each kind separately. If it sees a
-    /// dependent first, it examines the owner, and deletes it if that has an owner itself which it remembers as deleted.
-    pub fn needs_pause(self) -> bool {
-        self >= Stage::Depth(2)
-    }
-}
+/// The label that names the controller of an EndpointSlice, and those that are part of Kubernetes.
+const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+const SLICE_CONTROLLERS: [&str; 2] = [
+    "endpointslice-controller.k8s.io",
+    "endpointslicemirroring-controller.k8s.io",
+];
 
 pub struct Inventory {
     namespace: Namespace,
-    /// The number of owners above each key that has any.
-    depths: HashMap<Bytes, u32>,
-    /// The names of services without a selector. Their endpoints are written by users.
-    manual_services: HashSet<String>,
+    /// The names of the services that are known to have a selector. A controller writes their Endpoints.
+    selecting_services: HashSet<String>,
 }
 
 impl Inventory {
     /// Returns `None` unless the selection is a namespace.
     pub async fn of(state: &State) -> Result<Option<Inventory>, Error> {
-        let Some(namespace) = state.selection().namespace() else {
+        let Some(namespace) = state.selection().namespace().cloned() else {
             return Ok(None);
         };
-        let mut inventory = Inventory {
-            namespace: namespace.clone(),
-            depths: HashMap::new(),
-            manual_services: HashSet::new(),
+        let services = format!("{}services/specs/{}/", namespace.prefix, namespace.name);
+        let request = crate::Selection::prefix(services.as_bytes()).request();
+        let selecting = |kv: KeyValue| {
+            let service = kube_object::fields(&kv.value)?;
+            let has_selector = !service["spec"]["selector"].as_object()?.is_empty();
+            let name = service["metadata"]["name"].as_str()?;
+            (has_selector && service["spec"]["type"] != "ExternalName").then(|| name.to_owned())
         };
-        let mut dependents = Vec::new();
-        let mut pages = state.pages(false);
-        while let Some(page) = pages.next().await? {
-            for kv in page.kvs {
-                let Some(object) = Object::parse(&kv.value).filter(|_| !inventory.is_recreated(&kv)) else {
-                    continue;
-                };
-                if object::is_service_without_selector(&kv.value) {
-                    inventory.manual_services.insert(object.name.clone());
-                }
-                if !object.owners.is_empty() {
-                    dependents.push((Bytes::copy_from_slice(&kv.key), object));
-                }
-            }
-        }
-        inventory.depths = depths(&dependents);
-        Ok(Some(inventory))
+        Ok(Some(Inventory {
+            selecting_services: state
+                .range(request)
+                .await?
+                .kvs
+                .into_iter()
+                .filter_map(selecting)
+                .collect(),
+            namespace,
+        }))
     }
 
-    /// Whether controllers create this object again, or it only reports on others.
+    /// Whether a controller is known to create this object again, or it is an event.
     pub fn is_recreated(&self, kv: &KeyValue) -> bool {
         let Some(path) = Path::parse(&self.namespace.prefix, &kv.key) else {
             return false;
         };
+        let fields = || kube_object::fields(&kv.value).unwrap_or_default();
+        let runs_pods = |owner: &Owner| match (owner.api_version.as_str(), owner.kind.as_str()) {
+            ("batch/v1", "Job") => {
+                !matches!(fields()["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
+            }
+            owner => POD_CONTROLLERS.contains(&owner),
+        };
         match path.resource {
             "events" => true,
-            "services/endpoints" => !self.manual_services.contains(path.name),
-            "pods" | "endpointslices" => Object::parse(&kv.value).is_none_or(|it| !it.owners.is_empty()),
+            "services/endpoints" => self.selecting_services.contains(path.name),
+            "pods" => Object::stored(&kv.key, &kv.value).is_some_and(|pod| pod.owners.iter().any(runs_pods)),
+            "endpointslices" => SLICE_CONTROLLERS
+                .iter()
+                .any(|it| fields()["metadata"]["labels"][MANAGED_BY] == *it),
             _ => false,
         }
     }
-
-    pub fn stage(&self, key: &[u8]) -> Stage {
-        match Path::parse(&self.namespace.prefix, key).map(|path| (path.resource, path.name)) {
-            Some(("namespaces", _)) => Stage::Namespace,
-            Some(("serviceaccounts", "default") | ("configmaps", "kube-root-ca.crt")) => Stage::Defaults,
-            _ => Stage::Depth(*self.depths.get(key).unwrap_or(&0)),
-        }
-    }
-}
-
-fn depths(dependents: &[(Bytes, Object)]) -> HashMap<Bytes, u32> {
-    let mut by_uid: HashMap<&str, u32> = HashMap::new();
-    for _ in 0..OWNER_DEPTH_MAX {
-        for (_, object) in dependents {
-            let owners = object.owners.iter().filter_map(|uid| by_uid.get(uid.as_str()));
-            let depth = owners.max().map_or(1, |above| above + 1);
-            by_uid.insert(&object.uid, depth.min(OWNER_DEPTH_MAX));
-        }
-    }
-    let depth = |(key, object): &(Bytes, Object)| (key.clone(), by_uid[object.uid.as_str()]);
-    dependents.iter().map(depth).collect()
 }

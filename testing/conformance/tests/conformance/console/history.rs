@@ -75,7 +75,7 @@ pub fn diff_and_undo(tools: &Tools) -> Result<(), TrialError> {
         browser.wait_for(&shows(&format!("+{HTML}"))).await?;
         expect_only_text(&browser).await?;
         run_all(tools, &server, &[&["put", "/app/config", "newer"]]).await?;
-        click(&browser, "#undo-dialog button", "Write 3 keys").await?;
+        click(&browser, "#undo-dialog button.danger", "Delete 1 key and write 2").await?;
         browser.wait_for(&shows("it has changed since the plan")).await?;
         browser.wait_for(&shows("2 of 3 keys written")).await?;
         expect_keys(
@@ -86,7 +86,7 @@ pub fn diff_and_undo(tools: &Tools) -> Result<(), TrialError> {
         .await?;
 
         click(&browser, "#undo-dialog button", "Take it back…").await?;
-        click(&browser, "#undo-dialog button", "Write 2 keys").await?;
+        click(&browser, "#undo-dialog button", "Delete 1 key and write 1").await?;
         browser.wait_for(&shows("2 of 2 keys written")).await?;
         expect_keys(tools, &server, "/app/config\nnewer\n/app/new\n1\n/other\nstays\n").await?;
         click(&browser, "#undo-dialog button", "Close").await?;
@@ -144,7 +144,7 @@ pub fn from_the_archive(tools: &Tools) -> Result<(), TrialError> {
         click(&browser, ".timeline button", "deleted/a").await?;
         browser.wait_for(&shows("-kept")).await?;
         click(&browser, "#history-result button", "Undo for this key…").await?;
-        browser.wait_for(&shows("come from the archive")).await?;
+        browser.wait_for(&shows("the archive of this cluster")).await?;
         click(&browser, "#undo-dialog button", "Write 1 key").await?;
         browser.wait_for(&shows("1 of 1 key written")).await?;
         expect_keys(tools, &server, "/a\nkept\n").await
@@ -165,8 +165,13 @@ pub fn guards(tools: &Tools) -> Result<(), TrialError> {
             expect(&local.request("GET", plan).await?, r#""delete":1"#)?;
         }
         expect(&read_only.request("POST", "undo?plan=1").await?, "--read-only")?;
+        let listed = ann.request("GET", "past?kind=prefix&since=1").await?;
+        let everything = root.request("GET", "past?kind=prefix&since=1").await?;
+        if !(1..everything.matches("revision").count()).contains(&listed.matches("revision").count()) {
+            return Err(format!("ann must see some of {everything}, but sees {listed}").into());
+        }
         expect(
-            &ann.request("GET", "past?kind=prefix").await?,
+            &ann.request("GET", "past?kind=prefix&text=eg%3D%3D").await?,
             "permission denied",
         )?;
         ann.request("POST", "undo?plan=1").await?;
@@ -175,6 +180,8 @@ pub fn guards(tools: &Tools) -> Result<(), TrialError> {
             ("plan?kind=prefix", "needs a time or a revision"),
             ("plan?kind=prefix&to=0", "the first revision is 1"),
             ("plan?to=1", "unknown kind"),
+            ("past?kind=prefix&since=999", "the newest revision is"),
+            ("past?kind=prefix&offset=999999", "no time zone"),
             ("past?kind=prefix&since=soon", "invalid time"),
             ("past?kind=namespace&text=Lw%3D%3D", "lower-case letters"),
         ] {
@@ -190,26 +197,79 @@ pub fn guards(tools: &Tools) -> Result<(), TrialError> {
     })
 }
 
+/// The browser is eight hours ahead of etcdctl.
+pub fn time_zone(tools: &Tools) -> Result<(), TrialError> {
+    trial::runtime()?.block_on(async {
+        let browser = Browser::start().await?;
+        browser.set_time_zone("Asia/Taipei").await?;
+        let server = Server::start(&tools.ours, &[]).await?;
+        let local = LocalConsole::start(tools, server.address(), &[]).await?;
+        // A change has an exact time only if the member has seen both ends of its second. The list waits for that end.
+        let has_exact_times = async || {
+            for value in ["live", "oops"] {
+                run_all(tools, &server, &[&["put", "/mode", value]]).await?;
+                let last = etcdctl(&tools.with_our_tools(), server.address(), &["history", "/mode", "--limit=1", "-w=json"]).await?;
+                expect(&last, r#""time":"#).map_err(|_| last)?;
+            }
+            Ok::<_, String>(())
+        };
+        eventually("two changes have their times", has_exact_times).await?;
+        browser.open(&format!("{}#history", local.url)).await?;
+        browser.wait_for(&shows("All times are in UTC+08:00.")).await?;
+        browser.wait_for("document.querySelector('.timeline time')").await?;
+        let copy = "return document.getElementById('history-form').elements.since.value = document.querySelector('.timeline time').innerText";
+        let shown = browser.run(copy).await?;
+        let shown = shown.as_str().unwrap_or_default();
+        click(&browser, "#history-form button", "Compare").await?;
+        browser.wait_for(&shows("-live\n+oops")).await?;
+        browser.wait_for(&shows(&format!("{shown} UTC+08:00 ("))).await?;
+        browser.run("document.querySelector('#history-result .above button').click()").await?;
+        let statement = r"/as of .*\+08:00 \(\d+ \w+ ago\)/.test(document.querySelector('.statement')?.innerText)";
+        Ok(browser.wait_for(statement).await?)
+    })
+}
+
 pub fn namespace(tools: &Tools) -> Result<(), TrialError> {
     trial::runtime()?.block_on(async {
         let browser = Browser::start().await?;
         let server = Server::start(&tools.ours, &[]).await?;
         let namespace = r#"{"kind":"Namespace","apiVersion":"v1","metadata":{"name":"shop"}}"#;
-        let secret = r#"{"kind":"Secret","apiVersion":"v1","metadata":{"name":"db","namespace":"shop"}}"#;
-        let commands: [&[&str]; 3] = [
+        let terminating = namespace.replace(r#""name""#, r#""deletionTimestamp":"2026-01-01T00:00:00Z","name""#);
+        let secret = r#"{"kind":"Secret","apiVersion":"v1","metadata":{"name":"db","namespace":"shop"},"data":{"pw":"hunter2"}}"#;
+        let commands: [&[&str]; 6] = [
             &["put", "/registry/namespaces/shop", namespace],
             &["put", "/registry/secrets/shop/db", secret],
+            &["put", "/registry/namespaces/shop", &terminating],
+            &["del", "/registry/secrets/", "--prefix"],
             &["del", "/registry/", "--prefix"],
+            &["put", "/registry/leases/kube-system/renewed", "1"],
         ];
         run_all(tools, &server, &commands).await?;
         let local = LocalConsole::start(tools, server.address(), &[]).await?;
-        browser
-            .open(&format!("{}#history?kind=namespace&text=shop", local.url))
-            .await?;
-        browser.wait_for(&shows("Secret shop/db")).await?;
-        click(&browser, "#history-form button", "Undo its deletion…").await?;
+        browser.open(&format!("{}#history", local.url)).await?;
+        browser.wait_for(&shows("5 changes. 1 renewal or event is hidden.")).await?;
+
+        // The last change of the namespace is not the start of its deletion.
+        click(&browser, ".timeline button", "deletedNamespace shop/registry/namespaces/shop").await?;
+        click(&browser, "#history-result button", "Undo all from here…").await?;
+        browser.wait_for(&shows("it was being deleted then")).await?;
+        click(&browser, "#undo-dialog button", "To before its deletion began…revision 3").await?;
+        browser.wait_for(&shows("2 to bring back")).await?;
+        click(&browser, "#undo-dialog button", "Cancel").await?;
+
+        click(&browser, "#history-lost button", "Bring back…").await?;
+        browser.wait_for(&shows("the Kubernetes namespace shop with its objects")).await?;
+        click(&browser, "#undo-dialog summary", "bring backSecret shop/db/registry/secrets/shop/db").await?;
+        browser.wait_for(&shows("pw: (masked)")).await?;
+        browser.wait_for("!document.body.textContent.includes('hunter2')").await?;
+        click(&browser, "#undo-dialog button", "Show the Secret's data").await?;
+        browser.wait_for(&shows("pw: hunter2")).await?;
         click(&browser, "#undo-dialog button", "Write 2 keys").await?;
         browser.wait_for(&shows("2 of 2 keys written")).await?;
+        browser.wait_for("!document.querySelector('.losses')").await?;
+        browser.open(&format!("{}#keys?key=/registry/secrets/shop/db", local.url)).await?;
+        browser.wait_for(&shows("data:\n  pw: (masked)\nkind: Secret")).await?;
+        run_all(tools, &server, &[&["del", "/registry/leases/", "--prefix"]]).await?;
         let keys = format!("/registry/namespaces/shop\n{namespace}\n/registry/secrets/shop/db\n{secret}\n");
         expect_keys(tools, &server, &keys).await
     })

@@ -30,7 +30,8 @@ impl LocalConsole {
         let mut command = Command::new(tools.with_our_tools().etcdctl);
         command
             .args([&format!("--endpoints={endpoint}"), "console"])
-            .args(flags);
+            .args(flags)
+            .envs([("TZ", "UTC"), ("XDG_STATE_HOME", env!("CARGO_TARGET_TMPDIR"))]);
         command
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -2,20 +2,25 @@
 //!
 //! | path | response |
 //! |---|---|
-//! | `past?kind=&text=&since=&until=` | the newest changes in a period |
-//! | `diff?kind=&text=&since=&until=` | the keys that differ between its start and its end |
+//! | `past?kind=&text=&since=&until=&only=` | the newest changes in a period; `only` is `deletions`, `all`, or empty for all but renewals and events |
+//! | `diff?kind=&text=&since=&until=&secrets=` | the keys that differ between its start and its end |
 //!
-//! `text`, in Base64, is a prefix, a key, a pattern or a namespace, as `kind` says. A moment is a revision or a time.
+//! `text`, in Base64, is a prefix, a key, a pattern or a namespace, as `kind` says. A moment is a revision or a time. The page
+//! shows all times with one offset from UTC, and sends that as `offset`, in seconds.
 
 use std::time::SystemTime;
 
 use client::Client;
-use console_page::{Query, base64};
-use past::kubernetes::{Namespace, object_name};
-use past::{Change, Diff, Difference, Moment, Period, Selection, Source, State, unified_diff};
+use console_page::{Query, base64, ranges_under};
+use moment::Zone;
+use past::kubernetes::{self, Namespace, object_name};
+use past::{Change, Diff, Form, Moment, Period, Secrets, Selection, Source, State, unified_diff};
 use serde_json::{Value, json};
+use types::ErrorKind;
 
-use crate::failure::Failure;
+use super::keys::on_wire;
+use super::permissions::readable;
+use crate::failure::{Failure, Status};
 
 /// Changes in a response. The page requests older ones with an earlier end.
 const CHANGES_MAX: usize = 500;
@@ -23,8 +28,10 @@ const CHANGES_MAX: usize = 500;
 const DIFFERENCES_MAX: usize = 100;
 /// Lines of one difference. Further ones are only counted.
 const LINES_MAX: usize = 1000;
-/// The start of a period that has none, because a longer one may have to be read from the archive.
-const DEFAULT_SINCE: &str = "1h ago";
+/// A longer line of a difference is shortened.
+const LINE_CHARACTERS_MAX: usize = 2000;
+/// The length of a period that has no start, because a longer one may have to be read from the archive.
+const DEFAULT_PERIOD_SECS: i64 = 3600;
 
 pub fn selection(query: &Query, kubernetes_prefix: &str) -> Result<Selection, Failure> {
     let text = query
@@ -43,34 +50,122 @@ pub fn selection(query: &Query, kubernetes_prefix: &str) -> Result<Selection, Fa
     })
 }
 
-/// `None` for an empty text.
-pub fn parse_moment(text: &str) -> Result<Option<Moment>, Failure> {
-    Ok(match text.trim() {
-        "" => None,
-        text => Some(match text.parse::<i64>() {
-            Ok(revision @ 1..) => Moment::Revision(revision),
-            Ok(_) => return Err(Failure::arguments("the first revision is 1")),
-            Err(_) => Moment::Time(moment::parse(text, SystemTime::now()).map_err(Failure::arguments)?),
-        }),
-    })
+/// The parts of a selection that the user may read. Only a prefix is divided.
+pub async fn readable_parts(
+    client: &Client,
+    user: Option<&str>,
+    selection: Selection,
+) -> Result<Vec<Selection>, Failure> {
+    let Form::Prefix(prefix) = selection.form() else {
+        return Ok(vec![selection]);
+    };
+    let ranges = ranges_under(prefix, &readable(client, user, prefix).await?);
+    if ranges.is_empty() {
+        return Err(Failure::new(Status::Error, ErrorKind::PermissionDenied.text()));
+    }
+    Ok(ranges
+        .iter()
+        .map(on_wire)
+        .map(|range| Selection::range(range.key, range.range_end))
+        .collect())
 }
 
-pub async fn changes(client: &Client, selection: &Selection, query: &Query) -> Result<Value, Failure> {
-    let source = Source::Cluster(client.clone());
-    let until = parse_moment(&query.text("until"))?.unwrap_or_default();
-    let read = |since| past::history(&source, selection, Period { since, until }, CHANGES_MAX);
-    let history = match parse_moment(&query.text("since"))? {
-        None if until == Moment::Latest => match read(parse_moment(DEFAULT_SINCE)?).await {
-            Err(past::Error::ClusterWithoutTimes) => read(None).await,
-            history => history,
-        },
-        since => read(since).await,
-    }?;
+pub fn zone(query: &Query) -> Result<Zone, Failure> {
+    let zone = i32::try_from(query.number("offset"))
+        .ok()
+        .and_then(Zone::east_of_utc);
+    zone.ok_or_else(|| Failure::arguments("no time zone has this offset"))
+}
+
+/// The moment in a parameter; `None` if that is empty. A number is a revision, unless the cluster has none so high.
+pub async fn moment_in(
+    client: &Client,
+    selection: &Selection,
+    query: &Query,
+    name: &str,
+) -> Result<Option<Moment>, Failure> {
+    let text = query.text(name);
+    let time = zone(query)?.parse(&text, moment::secs(SystemTime::now()));
+    Ok(Some(match text.trim().parse::<i64>() {
+        _ if text.trim().is_empty() => return Ok(None),
+        Ok(..=0) => return Err(Failure::arguments("the first revision is 1")),
+        Ok(number) => {
+            let newest = State::open(&Source::Cluster(client.clone()), selection, Moment::Latest)
+                .await?
+                .revision;
+            match time {
+                _ if number <= newest => Moment::Revision(number),
+                Ok(secs) => Moment::Time(secs),
+                Err(_) => return Err(Failure::arguments(format!("the newest revision is {newest}"))),
+            }
+        }
+        Err(_) => Moment::Time(time.map_err(Failure::arguments)?),
+    }))
+}
+
+/// Reads the period of a query. By default it is the last hour, or everything if the cluster records no times.
+pub async fn in_period<T>(
+    client: &Client,
+    selection: &Selection,
+    query: &Query,
+    mut read: impl AsyncFnMut(Period) -> Result<T, past::Error>,
+) -> Result<T, Failure> {
+    let since = moment_in(client, selection, query, "since").await?;
+    let until = moment_in(client, selection, query, "until").await?;
+    if since.is_none() && until.is_none() {
+        let since = Some(Moment::Time(
+            moment::secs(SystemTime::now()) - DEFAULT_PERIOD_SECS,
+        ));
+        match read(Period {
+            since,
+            until: Moment::Latest,
+        })
+        .await
+        {
+            Err(past::Error::ClusterWithoutTimes) => {}
+            found => return Ok(found?),
+        }
+    }
+    Ok(read(Period {
+        since,
+        until: until.unwrap_or_default(),
+    })
+    .await?)
+}
+
+pub async fn changes(
+    client: &Client,
+    parts: &[Selection],
+    query: &Query,
+    kubernetes_prefix: &str,
+) -> Result<Value, Failure> {
+    let (source, only) = (Source::Cluster(client.clone()), query.text("only"));
+    let (mut changes, mut has_more, mut compacted, mut warning, mut hidden) =
+        (Vec::new(), false, None, None, 0_u64);
+    for part in parts {
+        let mut keep = |found: Change| {
+            let is_renewal = found.kv.lease != 0 && found.kv.version > 1;
+            let is_routine = is_renewal || kubernetes::is_routine(kubernetes_prefix, &found.kv.key);
+            let is_hidden = is_routine && only != "all" && !(part.is_single_key() && parts.len() == 1);
+            hidden += u64::from(is_hidden);
+            let is_shown = !is_hidden && (found.is_deletion || only != "deletions");
+            is_shown.then(|| (found.kv.mod_revision, change(&found)))
+        };
+        let read = async |period| past::newest_changes(&source, part, period, CHANGES_MAX, &mut keep).await;
+        let newest = in_period(client, part, query, read).await?;
+        changes.extend(newest.changes);
+        has_more |= newest.has_more;
+        compacted = compacted.max(newest.coverage.compacted);
+        warning = warning.or(newest.coverage.warning);
+    }
+    changes.sort_by_key(|(revision, _)| *revision);
+    let surplus = changes.len().saturating_sub(CHANGES_MAX);
     Ok(json!({
-        "changes": Vec::from_iter(history.changes.iter().map(change)),
-        "has_more": history.has_more,
-        "compacted": history.compacted,
-        "warning": history.warning,
+        "changes": Vec::from_iter(changes.into_iter().skip(surplus).map(|(_, change)| change)),
+        "has_more": has_more || surplus > 0,
+        "hidden": hidden,
+        "compacted": compacted,
+        "warning": warning,
     }))
 }
 
@@ -85,43 +180,65 @@ fn change(change: &Change) -> Value {
         "kind": kind,
         "revision": change.kv.mod_revision,
         "time": change.time.as_ref().map(|time| [time.start(), time.end()]),
-        "object": object_name(&change.kv.key, &change.kv.value),
+        "object": change.object,
     })
 }
 
 pub async fn differences(client: &Client, selection: &Selection, query: &Query) -> Result<Value, Failure> {
     let source = Source::Cluster(client.clone());
-    let since = parse_moment(&query.text("since"))?;
+    let since = moment_in(client, selection, query, "since").await?;
     let since =
         since.ok_or_else(|| Failure::arguments("a comparison needs a time or a revision to start from"))?;
-    let until = parse_moment(&query.text("until"))?.unwrap_or_default();
+    let until = moment_in(client, selection, query, "until").await?;
     let before = State::open(&source, selection, since).await?;
-    let after = State::open(&source, selection, until).await?;
+    let after = State::open(&source, selection, until.unwrap_or_default()).await?;
     let mut diff = Diff::new(&before, &after).await?;
     let (mut differences, mut count) = (Vec::new(), 0_u64);
     while let Some(found) = diff.next().await? {
         count += 1;
         if differences.len() < DIFFERENCES_MAX {
-            differences.push(difference(&found));
+            let values = [&found.before, &found.after].map(|side| side.as_ref().map(|kv| &kv.value[..]));
+            differences.push(difference(&found.key, values, query));
         }
     }
-    Ok(json!({"differences": differences, "count": count, "since": before.revision, "until": after.revision}))
+    let time = |moment| {
+        if let Some(Moment::Time(secs)) = moment {
+            Some(secs)
+        } else {
+            None
+        }
+    };
+    Ok(json!({
+        "differences": differences,
+        "count": count,
+        "since": before.revision,
+        "until": after.revision,
+        "since_time": time(Some(since)),
+        "until_time": time(until),
+    }))
 }
 
-fn difference(difference: &Difference) -> Value {
-    let Difference { key, before, after } = difference;
-    let kind = match (before, after) {
-        (None, _) => "added",
-        (_, None) => "deleted",
+/// Between an earlier and a later value, which are `None` if the key does not exist.
+pub fn difference(key: &[u8], values: [Option<&[u8]>; 2], query: &Query) -> Value {
+    let kind = match values {
+        [None, _] => "added",
+        [_, None] => "deleted",
         _ => "changed",
     };
-    let [old, new] = [before, after].map(|side| side.as_ref().map_or(&[][..], |pair| &pair.value));
-    let text = unified_diff(key, old, new);
-    let mut lines = text.lines();
+    let secrets = Secrets::shown_if(query.text("secrets") == "shown");
+    let [old, new] = values.map(Option::unwrap_or_default);
+    let text = unified_diff(key, old, new, secrets);
+    let mut lines = text
+        .lines()
+        .map(|line| match line.char_indices().nth(LINE_CHARACTERS_MAX) {
+            Some((end, _)) => format!("{}…", &line[..end]),
+            None => line.to_owned(),
+        });
     json!({
         "key": base64(key),
         "kind": kind,
-        "object": object_name(key, difference.value()),
+        "object": object_name(key, values[1].unwrap_or(old)),
+        "is_masked": secrets == Secrets::Masked && [old, new].iter().any(|it| kubernetes::is_secret(key, it)),
         "lines": Vec::from_iter(lines.by_ref().take(LINES_MAX)),
         "more_lines": lines.count(),
     })

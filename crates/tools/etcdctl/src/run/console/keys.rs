@@ -30,7 +30,7 @@ fn refused(error: ErrorKind) -> Failure {
     Failure::new(Status::Error, error.text())
 }
 
-fn on_wire(range: &KeyRange) -> Range {
+pub fn on_wire(range: &KeyRange) -> Range {
     let range_end = match range {
         KeyRange::One(_) => Vec::new(),
         KeyRange::Span(_, end) => end.to_vec(),
@@ -156,7 +156,8 @@ async fn add_changes(
         let response = tokio::select! {
             response = watcher.next() => response.unwrap_or(Err(client::Error::Closed))?,
             _ = progress_interval.tick() => {
-                watcher.request_progress().await?;
+                // This fails if the watch has ended, and then its next item says why.
+                let _ = watcher.request_progress().await;
                 continue;
             }
         };

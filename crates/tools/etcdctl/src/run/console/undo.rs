@@ -2,21 +2,29 @@
 //!
 //! | request | effect |
 //! |---|---|
-//! | GET `plan?kind=&text=&to=&deleted_only=` | makes a plan; for a namespace, an empty `to` means before its deletion |
+//! | GET `plan?kind=&text=&to=&deleted_only=&allow=` | makes a plan; for a namespace, an empty `to` means before its deletion |
+//! | GET `plan?again=&allow=` | makes a plan from the file of the last undo; `again` is `continue` or `take_back` |
+//! | GET `step?plan=&number=&secrets=` | the difference that a step of the last plan makes |
 //! | POST `undo?plan=` | starts that plan, once; it continues if the page is closed |
 //! | GET `undo` | returns the progress of the last undo |
 
 use std::cell::RefCell;
+use std::path::PathBuf;
+use std::time::SystemTime;
 
 use client::Client;
 use console_page::{Query, base64};
-use past::{Action, Execution, Origin, Plan, Reason, Scope, Selection, Source, State, Step};
+use past::{
+    Action, Allow, Alternative, Error, Execution, Form, Note, Options, Plan, PlanFile, Scope, Source, Step,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use super::history::parse_moment;
+use super::history;
 use crate::failure::{Failure, Status};
+use crate::run::context::Context;
+use crate::run::undo::command_line;
 
 /// Steps in a response: so many writes, and so many keys that are left out. The summary counts all.
 const STEPS_MAX: usize = 200;
@@ -39,86 +47,107 @@ pub struct Report {
     written: u64,
     left_out_count: u64,
     left_out: Vec<Value>,
-    /// An undo to this revision takes the writes back.
-    revision_before: i64,
+    /// The file of the plan.
+    file: PathBuf,
+    /// Whether a transaction was sent whose outcome is not known.
+    is_in_doubt: bool,
     failure: Option<String>,
+    advice: Option<String>,
 }
 
 impl Undo {
     pub async fn plan(
         &self,
         client: &Client,
-        selection: &Selection,
         query: &Query,
+        kubernetes_prefix: &str,
     ) -> Result<Value, Failure> {
-        let source = Source::Cluster(client.clone());
-        let moment = match (parse_moment(&query.text("to"))?, selection.namespace()) {
-            (Some(moment), _) => moment,
-            (None, Some(namespace)) => namespace.before_deletion(&source).await?,
-            (None, None) => return Err(Failure::arguments("an undo needs a time or a revision")),
-        };
-        let scope = match query.text("deleted_only").as_str() {
-            "true" => Scope::DeletedOnly,
-            _ => Scope::All,
-        };
-        let target = State::open(&source, selection, moment).await?;
-        let plan = Plan::new(client, &target, scope).await?;
-        let (mut writes, mut left_out) = (Vec::new(), Vec::new());
-        for found in plan.steps() {
-            let found = found?;
-            let list = match found.action {
-                Action::LeaveOut(_) => &mut left_out,
-                _ => &mut writes,
-            };
-            if list.len() < STEPS_MAX {
-                list.push(step(&found));
+        let allowed = Vec::from_iter(query.text("allow").split(',').filter_map(Allow::parse));
+        let Report { file, is_running, .. } = self.report();
+        let planned = match query.text("again").as_str() {
+            "" => {
+                let selection = history::selection(query, kubernetes_prefix)?;
+                let moment = history::moment_in(client, &selection, query, "to").await?;
+                if moment.is_none() && selection.namespace().is_none() {
+                    return Err(Failure::arguments("an undo needs a time or a revision"));
+                }
+                let options = Options {
+                    scope: if query.text("deleted_only") == "true" {
+                        Scope::DeletedOnly
+                    } else {
+                        Scope::All
+                    },
+                    allowed,
+                    kubernetes_prefix: Some(kubernetes_prefix.to_owned()),
+                };
+                past::propose(
+                    client,
+                    &Source::Cluster(client.clone()),
+                    &selection,
+                    moment,
+                    &options,
+                )
+                .await
             }
-        }
+            _ if is_running || file.as_os_str().is_empty() => {
+                return Err(Failure::arguments("no undo has ended yet"));
+            }
+            "continue" => PlanFile::continued(&file, client, &allowed).await,
+            _ => PlanFile::taken_back(&file, client, &allowed).await,
+        };
+        let plan = match planned {
+            Err(Error::Rivals { why, readings }) => {
+                return Ok(json!({"why": why, "readings": Vec::from_iter(readings.iter().map(alternative))}));
+            }
+            planned => planned?,
+        };
+        let mut response = describe(&plan, query)?;
         let mut plans = self.plans.borrow_mut();
-        let (id, summary) = (plans.0 + 1, plan.summary);
-        let response = json!({
-            "plan": id,
-            "to": target.revision,
-            "now": plan.revision,
-            "is_from_archive": target.origin == Origin::Archive,
-            "is_atomic": plan.is_atomic,
-            "is_terminating": plan.is_terminating,
-            "create": summary.create,
-            "update": summary.update,
-            "delete": summary.delete,
-            "left_out_count": summary.left_out,
-            "recreated": summary.recreated,
-            "writes": writes,
-            "left_out": left_out,
-        });
-        *plans = (id, Some(plan));
+        *plans = (plans.0 + 1, Some(plan));
+        response["plan"] = plans.0.into();
         Ok(response)
     }
 
-    pub fn start(&self, client: &Client, query: &Query) -> Result<Report, Failure> {
+    /// The values are those in the plan, so this shows what is written even after a compaction.
+    pub fn step(&self, query: &Query) -> Result<Value, Failure> {
+        let (id, last) = &*self.plans.borrow();
+        let plan = last
+            .as_ref()
+            .filter(|_| *id == query.number("plan"))
+            .ok_or_else(outdated)?;
+        let is_other = |step: &Step| step.number as i64 != query.number("number");
+        let step = plan
+            .steps()
+            .find(|step| !step.as_ref().is_ok_and(is_other))
+            .ok_or_else(outdated)??;
+        let values = [&step.found, &step.wanted].map(|side| side.as_ref().map(|it| &it.value[..]));
+        Ok(history::difference(&step.key, values, query))
+    }
+
+    pub fn start(&self, context: &Context, client: &Client, query: &Query) -> Result<Report, Failure> {
         if self.report.borrow().is_running {
             return Err(Failure::arguments("another undo is still running"));
         }
         let (id, last) = &mut *self.plans.borrow_mut();
-        let Some(plan) = last.take_if(|_| *id == query.number("plan")) else {
-            return Err(Failure::arguments(
-                "this plan was started already, or a newer one was made; plan again",
-            ));
-        };
+        let plan = last
+            .take_if(|_| *id == query.number("plan"))
+            .ok_or_else(outdated)?;
+        let file = plan.save(None)?;
         self.report.replace(Report {
             plan: *id,
             is_running: true,
             planned: plan.summary.writes(),
-            revision_before: plan.revision,
+            file: file.path().to_owned(),
             ..Report::default()
         });
         // The terminal keeps this if the page or this process is closed.
         eprintln!(
-            "An undo writes {} of the keys. Revision {} has the state before it.",
+            "An undo writes {} of the keys. To continue it, or to take it back:\n  {}\n  {}",
             plan.summary.writes(),
-            plan.revision
+            command_line::continued(context, &file),
+            command_line::taken_back(context, &file),
         );
-        self.confirmed.replace(Some(plan.execute(client)));
+        self.confirmed.replace(Some(plan.execute(client, file)));
         self.has_confirmed.notify_one();
         Ok(self.report())
     }
@@ -138,7 +167,7 @@ impl Undo {
                 let next = execution.next().await;
                 let (mut report, progress) = (self.report.borrow_mut(), execution.progress());
                 (report.written, report.left_out_count) = (progress.written, progress.left_out);
-                report.revision_before = progress.revision_before;
+                report.is_in_doubt = progress.is_in_doubt;
                 report.is_running = matches!(next, Ok(Some(_)));
                 match next {
                     Ok(left_out) => {
@@ -147,7 +176,10 @@ impl Undo {
                             .left_out
                             .extend(left_out.iter().flatten().take(room).map(step));
                     }
-                    Err(error) => report.failure = Some(Failure::from(error).text),
+                    Err(error) => {
+                        let failure = Failure::from(error);
+                        (report.failure, report.advice) = (Some(failure.text), failure.advice);
+                    }
                 }
             }
         }
@@ -160,22 +192,79 @@ impl Undo {
             "an undo was interrupted after {} of {} keys",
             report.written, report.planned
         );
-        match report.is_running {
-            true => Err(Failure::new(Status::Interrupted, text).advice("Repeat it to write the rest.")),
-            false => Ok(()),
+        if report.is_running {
+            return Err(Failure::new(Status::Interrupted, text).advice("The command above continues it."));
         }
+        Ok(())
     }
 }
 
+fn outdated() -> Failure {
+    Failure::arguments("this plan was started already, or a newer one was made; plan again")
+}
+
+fn describe(plan: &Plan, query: &Query) -> Result<Value, Failure> {
+    let (mut writes, mut left_out) = (Vec::new(), Vec::new());
+    for found in plan.steps() {
+        let found = found?;
+        let list = if found.reason.is_some() {
+            &mut left_out
+        } else {
+            &mut writes
+        };
+        if list.len() < STEPS_MAX {
+            list.push(step(&found));
+        }
+    }
+    let (summary, statement) = (&plan.summary, plan.statement());
+    let note = |note: &Note| {
+        let offer = note.alternative.as_ref().map(alternative);
+        json!({"kind": note.kind, "subjects": note.subjects, "text": note.text, "alternative": offer})
+    };
+    let allowances = summary.reasons.keys().filter_map(|reason| reason.overridden_by());
+    Ok(json!({
+        "statement": statement.lines(&history::zone(query)?, moment::secs(SystemTime::now())),
+        "to": statement.revision,
+        "time": [statement.earliest, statement.latest],
+        "is_from_archive": plan.is_from_archive,
+        "is_atomic": plan.is_atomic,
+        "create": summary.create,
+        "update": summary.update,
+        "delete": summary.delete,
+        "left_out_count": summary.left_out(),
+        "recreated": summary.recreated,
+        "allowances": Vec::from_iter(allowances.map(Allow::name)),
+        "notes": Vec::from_iter(plan.notes.iter().map(note)),
+        "writes": writes,
+        "left_out": left_out,
+    }))
+}
+
+/// The page has no selection for a range, and none is offered to it.
+fn alternative(alternative: &Alternative) -> Value {
+    let (kind, text) = match alternative.selection.form() {
+        Form::Key(key) => ("key", key),
+        Form::Prefix(prefix) => ("prefix", prefix),
+        Form::Pattern(pattern) => ("pattern", pattern),
+        Form::Namespace(namespace) => ("namespace", namespace.name().as_bytes()),
+        Form::From(_) | Form::Range(..) => return Value::Null,
+    };
+    json!({
+        "kind": alternative.kind,
+        "meaning": alternative.meaning,
+        "selection": {"kind": kind, "text": base64(text)},
+        "revision": alternative.revision,
+        "time": alternative.time,
+        "deleted_only": alternative.scope == Scope::DeletedOnly,
+    })
+}
+
 fn step(step: &Step) -> Value {
-    let action = match step.action {
+    let action = match step.action() {
         Action::Create => "create",
         Action::Update => "update",
         Action::Delete => "delete",
-        Action::LeaveOut(Reason::LeaseEnded) => "lease_ended",
-        Action::LeaveOut(Reason::Lock) => "lock",
-        Action::LeaveOut(Reason::ChangedSincePlan) => "changed_since_plan",
-        Action::LeaveOut(Reason::TooLarge) => "too_large",
+        Action::LeaveOut(reason) => reason.name(),
     };
-    json!({"key": base64(&step.key), "action": action, "object": step.object})
+    json!({"number": step.number, "key": base64(&step.key), "action": action, "object": step.object()})
 }

@@ -1,33 +1,122 @@
-//! The commands that `undo` prints, quoted for a shell. They name revisions, because a time such as `10m ago` moves.
+//! The commands that `undo` prints, quoted for a shell. They name revisions, because a time such as `10m ago` moves, and they
+//! have no `--yes`, so each shows its own plan.
 
 use std::os::unix::ffi::OsStrExt;
+use std::time::SystemTime;
 
+use past::{Alternative, Form, PlanFile, Scope, Selection};
 use types::print::without_user;
 
-use crate::arguments::{Keys, Undo};
+use crate::arguments::Undo;
 use crate::run::context::Context;
 
-/// The command that continues an undo to a revision.
-pub fn repeat(context: &Context, undo: &Undo, revision: i64) -> String {
-    let past = &undo.past;
-    let mut flags = vec![flag("rev", revision.to_string())];
-    flags.extend(past.from.as_ref().map(|place| match place.contains("://") {
-        true => flag("from", without_user(place)),
-        false => flag("from", place),
-    }));
-    let key_file = past.archive_key_file.as_ref();
-    flags.extend(key_file.map(|path| flag("archive-key-file", path.as_os_str().as_bytes())));
-    flags.extend(past.history.as_ref().map(|name| flag("history", name)));
-    flags.extend(undo.deleted_only.then(|| "--deleted-only".into()));
-    command(context, &undo.keys, flags)
+/// Makes commands with the source and the options of an undo.
+pub struct Commands<'a> {
+    pub context: &'a Context,
+    undo: &'a Undo,
 }
 
-/// The command that takes back an undo which began after a revision.
-pub fn reverse(context: &Context, undo: &Undo, revision: i64) -> String {
-    command(context, &undo.keys, vec![flag("rev", revision.to_string())])
+impl<'a> Commands<'a> {
+    pub fn new(context: &'a Context, undo: &'a Undo) -> Self {
+        Commands { context, undo }
+    }
+
+    pub fn repeated(&self, selection: &Selection, revision: i64) -> String {
+        self.command(
+            selection,
+            flag("rev", revision.to_string()),
+            self.undo.deleted_only,
+        )
+    }
+
+    pub fn at(&self, selection: &Selection, time: &str) -> String {
+        self.command(selection, flag("at", time), self.undo.deleted_only)
+    }
+
+    pub fn of(&self, alternative: &Alternative) -> String {
+        let is_deleted_only = self.undo.deleted_only || alternative.scope == Scope::DeletedOnly;
+        self.command(
+            &alternative.selection,
+            flag("rev", alternative.revision.to_string()),
+            is_deleted_only,
+        )
+    }
+
+    /// The meaning of an alternative, and below it its command.
+    pub fn offer(&self, alternative: &Alternative) -> String {
+        let now = moment::secs(SystemTime::now());
+        let time = alternative
+            .time
+            .map(|secs| format!(", {} ({})", moment::format(secs), moment::age(secs, now)));
+        format!(
+            "{}{}:\n    {}",
+            alternative.meaning,
+            time.unwrap_or_default(),
+            self.of(alternative)
+        )
+    }
+
+    fn command(&self, selection: &Selection, moment: String, is_deleted_only: bool) -> String {
+        let Undo {
+            past, keys, allow, ..
+        } = self.undo;
+        let mut words = vec![moment];
+        let from = past.from.as_ref();
+        words.extend(from.map(|it| {
+            flag(
+                "from",
+                if it.contains("://") {
+                    without_user(it)
+                } else {
+                    it.clone()
+                },
+            )
+        }));
+        for (name, path) in [
+            ("archive-key-file", &past.archive_key_file),
+            ("temp-dir", &past.temp_dir),
+        ] {
+            words.extend(path.as_ref().map(|path| flag(name, path.as_os_str().as_bytes())));
+        }
+        words.extend(past.history.as_ref().map(|name| flag("history", name)));
+        words.extend(is_deleted_only.then(|| "--deleted-only".into()));
+        words.extend(allow.iter().map(|allow| flag("allow", allow.name())));
+        if keys.kubernetes_prefix != past::kubernetes::DEFAULT_PREFIX {
+            words.push(flag("kubernetes-prefix", &keys.kubernetes_prefix));
+        }
+        let (switch, keys) = match selection.form() {
+            Form::Key(key) => (None, vec![key]),
+            Form::Prefix([]) => (Some(flag("match", "*")), vec![]),
+            Form::Prefix(prefix) => (Some("--prefix".into()), vec![prefix]),
+            Form::From(key) => (Some("--from-key".into()), vec![key]),
+            Form::Range(key, end) => (None, vec![key, end]),
+            Form::Pattern(pattern) => (Some(flag("match", pattern)), vec![]),
+            Form::Namespace(namespace) => (Some(flag("kubernetes-namespace", namespace.name())), vec![]),
+        };
+        words.extend(switch);
+        if keys.len() > 1 || keys.iter().any(|key| key.starts_with(b"-")) {
+            words.push("--".into());
+        }
+        words.extend(keys.into_iter().map(quote));
+        command(self.context, words)
+    }
 }
 
-fn command(context: &Context, keys: &Keys, flags: Vec<String>) -> String {
+pub fn continued(context: &Context, file: &PlanFile) -> String {
+    command(
+        context,
+        vec![flag("continue", file.path().as_os_str().as_bytes())],
+    )
+}
+
+pub fn taken_back(context: &Context, file: &PlanFile) -> String {
+    command(
+        context,
+        vec![flag("take-back", file.path().as_os_str().as_bytes())],
+    )
+}
+
+fn command(context: &Context, arguments: Vec<String>) -> String {
     let mut words = vec!["etcdctl".to_owned()];
     words.extend(
         context
@@ -36,26 +125,7 @@ fn command(context: &Context, keys: &Keys, flags: Vec<String>) -> String {
             .map(|flag| quote(flag.as_bytes())),
     );
     words.push("undo".into());
-    words.extend(flags);
-    words.extend(keys.prefix.then(|| "--prefix".into()));
-    words.extend(keys.from_key.then(|| "--from-key".into()));
-    words.extend(
-        keys.pattern
-            .as_ref()
-            .map(|pattern| flag("match", pattern.as_bytes())),
-    );
-    words.extend(
-        keys.kubernetes_namespace
-            .as_ref()
-            .map(|name| flag("kubernetes-namespace", name)),
-    );
-    if keys.kubernetes_prefix != past::kubernetes::DEFAULT_PREFIX {
-        words.push(flag("kubernetes-prefix", &keys.kubernetes_prefix));
-    }
-    if keys.words.iter().any(|key| key.as_bytes().starts_with(b"-")) {
-        words.push("--".into());
-    }
-    words.extend(keys.words.iter().map(|key| quote(key.as_bytes())));
+    words.extend(arguments);
     words.join(" ")
 }
 

@@ -1,0 +1,227 @@
+//! What was deleted in a period and is still missing, or is being deleted: the response to `lost`, which has the parameters of `past`.
+
+use std::collections::{BTreeMap, HashSet};
+use std::ops::{ControlFlow, RangeInclusive};
+
+use bytes::Bytes;
+use client::Client;
+use console_page::{Query, base64};
+use past::kubernetes::{self, Namespace};
+use past::{Change, Selection, Source};
+use serde_json::{Value, json};
+
+use super::history::in_period;
+use crate::failure::Failure;
+
+/// Deleted keys that are remembered. Of more, the first ones are counted.
+const KEYS_MAX: usize = 100_000;
+/// Losses in a response.
+const LOSSES_MAX: usize = 12;
+
+pub async fn losses(
+    client: &Client,
+    parts: &[Selection],
+    query: &Query,
+    kubernetes_prefix: &str,
+) -> Result<Value, Failure> {
+    let (source, mut missing) = (Source::Cluster(client.clone()), Missing::new(kubernetes_prefix));
+    for part in parts {
+        let mut add = |change| {
+            missing.add(change);
+            ControlFlow::Continue(())
+        };
+        in_period(client, part, query, async |period| {
+            past::each_change(&source, part, period, &mut add).await
+        })
+        .await?;
+    }
+    let losses = missing.into_losses();
+    let shown = losses.iter().take(LOSSES_MAX).map(|loss| {
+        json!({
+            "kind": loss.kind,
+            "text": base64(&loss.text),
+            "count": loss.count,
+            "object": loss.first.object.as_ref().filter(|_| loss.kind == "key"),
+            "revision": loss.first.revision,
+            "time": loss.first.time.as_ref().map(|time| [time.start(), time.end()]),
+        })
+    });
+    Ok(json!({"losses": Vec::from_iter(shown), "count": losses.len()}))
+}
+
+#[derive(Clone)]
+struct Deletion {
+    revision: i64,
+    time: Option<RangeInclusive<i64>>,
+    object: Option<String>,
+}
+
+/// Deleted keys that one undo brings back.
+struct Loss {
+    /// With `text`, it is a selection of the page.
+    kind: &'static str,
+    text: Vec<u8>,
+    count: usize,
+    first: Deletion,
+}
+
+struct Missing<'a> {
+    kubernetes_prefix: &'a str,
+    keys: BTreeMap<Bytes, Deletion>,
+    /// The keys whose last write had a lease. They are meant to disappear.
+    leased: HashSet<Bytes>,
+}
+
+impl<'a> Missing<'a> {
+    fn new(kubernetes_prefix: &'a str) -> Self {
+        Missing {
+            kubernetes_prefix,
+            keys: BTreeMap::new(),
+            leased: HashSet::new(),
+        }
+    }
+
+    fn add(
+        &mut self,
+        Change {
+            kv,
+            is_deletion,
+            time,
+            object,
+        }: Change,
+    ) {
+        if kubernetes::is_short_lived(self.kubernetes_prefix, &kv.key) {
+            return;
+        }
+        let was_leased = self.leased.remove(&kv.key);
+        // The deletion of an object begins before its key is deleted.
+        let is_deletion = is_deletion || kubernetes::is_being_deleted(&kv.key, &kv.value);
+        if is_deletion && self.keys.contains_key(&kv.key) {
+            return;
+        }
+        self.keys.remove(&kv.key);
+        let has_room =
+            self.keys.len() < KEYS_MAX || Namespace::of_key(self.kubernetes_prefix, &kv.key).is_some();
+        if is_deletion && !was_leased && has_room {
+            self.keys.insert(
+                kv.key,
+                Deletion {
+                    revision: kv.mod_revision,
+                    time,
+                    object,
+                },
+            );
+        } else if kv.lease != 0 && self.leased.len() < KEYS_MAX {
+            self.leased.insert(kv.key);
+        }
+    }
+
+    /// Namespaces come first, and then the newest. Keys that were deleted together have one prefix, and so have those that
+    /// were deleted from one directory.
+    fn into_losses(mut self) -> Vec<Loss> {
+        let namespaces = self
+            .keys
+            .iter()
+            .filter_map(|(key, it)| Some((Namespace::of_key(self.kubernetes_prefix, key)?, it.clone())));
+        let mut losses = Vec::new();
+        for (namespace, first) in Vec::from_iter(namespaces) {
+            let before = self.keys.len();
+            self.keys.retain(|key, _| !namespace.contains(key));
+            let (text, count) = (namespace.name().into(), before - self.keys.len());
+            losses.push(Loss {
+                kind: "namespace",
+                text,
+                count,
+                first,
+            });
+        }
+        let mut by_revision: BTreeMap<i64, Vec<&Bytes>> = BTreeMap::new();
+        self.keys
+            .iter()
+            .for_each(|(key, it)| by_revision.entry(it.revision).or_default().push(key));
+        let mut by_directory: BTreeMap<&[u8], Loss> = BTreeMap::new();
+        for keys in by_revision.values() {
+            let (key, directory) = (keys[0], common_directory(keys[0], keys[keys.len() - 1]));
+            let loss = by_directory.entry(directory).or_insert_with(|| Loss {
+                kind: "key",
+                text: key.to_vec(),
+                count: 0,
+                first: self.keys[key].clone(),
+            });
+            loss.count += keys.len();
+            if loss.count > 1 {
+                (loss.kind, loss.text) = ("prefix", directory.to_vec());
+            }
+        }
+        losses.extend(by_directory.into_values());
+        losses.sort_by_key(|loss| (loss.kind != "namespace", -loss.first.revision));
+        losses
+    }
+}
+
+/// The longest prefix of both keys that is empty or ends with a slash.
+fn common_directory<'a>(first: &'a [u8], last: &[u8]) -> &'a [u8] {
+    let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+    &first[..first[..common]
+        .iter()
+        .rposition(|byte| *byte == b'/')
+        .map_or(0, |slash| slash + 1)]
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::mvccpb::KeyValue;
+
+    use super::*;
+
+    #[test]
+    fn console_groups_the_keys_that_are_still_missing() {
+        let mut missing = Missing::new("/registry");
+        let (deleted, put, leased) = ((true, 0), (false, 0), (false, 7));
+        for (mod_revision, key, (is_deletion, lease)) in [
+            (2, "/registry/secrets/shop/a", deleted),
+            (3, "/registry/namespaces/shop", deleted),
+            (4, "/app/a/1", deleted),
+            (4, "/app/b/1", deleted),
+            (5, "/one/1", deleted),
+            (6, "/back/1", deleted),
+            (7, "/back/1", put),
+            (8, "/session/1", leased),
+            (9, "/session/1", deleted),
+            (10, "/registry/pods/other/a", deleted),
+            (11, "/jobs/1", deleted),
+            (12, "/jobs/2", deleted),
+        ] {
+            let kv = KeyValue {
+                key: key.into(),
+                mod_revision,
+                lease,
+                ..Default::default()
+            };
+            missing.add(Change {
+                kv,
+                is_deletion,
+                time: None,
+                object: None,
+            });
+        }
+        let line = |it: Loss| {
+            format!(
+                "{} {} {} {}",
+                it.kind,
+                it.text.escape_ascii(),
+                it.count,
+                it.first.revision
+            )
+        };
+        assert_eq!(
+            Vec::from_iter(missing.into_losses().into_iter().map(line)),
+            [
+                "namespace shop 2 3",
+                "prefix /jobs/ 2 11",
+                "key /one/1 1 5",
+                "prefix /app/ 2 4"
+            ]
+        );
+    }
+}

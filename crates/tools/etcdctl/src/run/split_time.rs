@@ -1,0 +1,133 @@
+//! Recognizes a time that has lost its quotes. In `KEY --at 2026-12-26 14:05`, the last word would be the end of a range.
+
+use std::ffi::OsString;
+
+use crate::failure::Failure;
+
+/// The other reading of a command line.
+#[derive(Debug, PartialEq)]
+pub struct SplitTime {
+    /// The words that may belong to the time.
+    rest: String,
+    /// With those words.
+    pub time: String,
+    /// The arguments without them.
+    pub words: Vec<OsString>,
+}
+
+/// Fails if the time of one of these flags may continue in the arguments.
+pub fn refuse(times: &[(&str, &Option<String>)], words: &[OsString], needs_key: bool) -> Result<(), Failure> {
+    for (flag, time) in times {
+        if let Some(split) = time
+            .as_ref()
+            .and_then(|time| SplitTime::find(flag, time, words, needs_key))
+        {
+            let cure = format!(
+                "For the time, write --{flag}={:?}. For a range, put -- before the keys, after all flags.",
+                split.time
+            );
+            return Err(split.failure(flag).advice(cure));
+        }
+    }
+    Ok(())
+}
+
+impl SplitTime {
+    /// `words` are the arguments that are no flags. `needs_key` says that one of them must be a key.
+    pub fn find(flag: &str, time: &str, words: &[OsString], needs_key: bool) -> Option<SplitTime> {
+        SplitTime::find_in(&Vec::from_iter(std::env::args_os()), flag, time, words, needs_key)
+    }
+
+    fn find_in(
+        line: &[OsString],
+        flag: &str,
+        time: &str,
+        words: &[OsString],
+        needs_key: bool,
+    ) -> Option<SplitTime> {
+        let is_time = |at: &usize| {
+            line[*at] == *format!("--{flag}={time}")
+                || (line[*at] == *time && line[at - 1] == *format!("--{flag}"))
+        };
+        let after = &line[(1..line.len()).rfind(is_time)? + 1..];
+        let after = &after[..after.iter().take_while(|word| words.contains(word)).count()];
+        let joined = |rest: &[OsString]| rest.join(" ".as_ref()).to_string_lossy().into_owned();
+        let continues = |rest: &[OsString]| moment::is_time(&format!("{time} {}", joined(rest)));
+        let spare = after.len().min(words.len().saturating_sub(needs_key.into()));
+        let rest = (1..=spare)
+            .rev()
+            .map(|count| &after[..count])
+            .find(|rest| continues(rest));
+        let rest = rest.or_else(|| {
+            let end = words.get(1..).filter(|end| end.len() == 1)?;
+            let is_figure = joined(end).starts_with(|it: char| it.is_ascii_digit());
+            let is_marked = line.iter().any(|word| word == "--");
+            // Whatever it is, it is nearer to the time than to the key.
+            (after == end || (is_figure && continues(end) && !is_marked)).then_some(end)
+        })?;
+        let start = words.windows(rest.len()).rposition(|part| part == rest)?;
+        Some(SplitTime {
+            rest: joined(rest),
+            time: format!("{time} {}", joined(rest)),
+            words: [&words[..start], &words[start + rest.len()..]].concat(),
+        })
+    }
+
+    pub fn failure(&self, flag: &str) -> Failure {
+        Failure::arguments(format!(
+            "{:?} may be a part of the time of --{flag}, but would select keys",
+            self.rest
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_without_quotes_is_not_taken_for_keys() {
+        for (line, time, words, expected) in [
+            (
+                "k --at 2026-12-26 14:05 --yes",
+                "2026-12-26",
+                "k 14:05",
+                Some("2026-12-26 14:05"),
+            ),
+            (
+                "--at=2026-12-26 14:05 k",
+                "2026-12-26",
+                "14:05 k",
+                Some("2026-12-26 14:05"),
+            ),
+            (
+                "k 14:05 --at=2026-12-26",
+                "2026-12-26",
+                "k 14:05",
+                Some("2026-12-26 14:05"),
+            ),
+            ("k --at 14:05 UTC", "14:05", "k UTC", Some("14:05 UTC")),
+            ("k --at 14:05 Uhr", "14:05", "k Uhr", Some("14:05 Uhr")),
+            ("k --at 10m ago", "10m", "k ago", Some("10m ago")),
+            (
+                "--at 10 minutes ago k",
+                "10",
+                "minutes ago k",
+                Some("10 minutes ago"),
+            ),
+            ("a b --at 14:05", "14:05", "a b", None),
+            ("--at 14:05 a b", "14:05", "a b", None),
+            ("--at 14:05 UTC", "14:05", "UTC", None),
+            ("--at 2026-12-26 -- 1 14:05", "2026-12-26", "1 14:05", None),
+        ] {
+            let split = |text: &str| Vec::from_iter(text.split(' ').map(OsString::from));
+            let found = SplitTime::find_in(&split(&format!("undo {line}")), "at", time, &split(words), true);
+            let found = found.map(|it| (it.time, it.words));
+            assert_eq!(
+                found,
+                expected.map(|time| (time.to_owned(), split("k"))),
+                "{line}"
+            );
+        }
+    }
+}

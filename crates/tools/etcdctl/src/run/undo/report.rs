@@ -1,0 +1,190 @@
+//! Prints the plan of an undo and its result.
+
+use std::time::SystemTime;
+
+use moment::Zone;
+use past::{Action, Note, Plan, PlanFile, Step, Summary};
+
+use super::command_line::{self, Commands};
+use crate::failure::Failure;
+use crate::output::{Style, Value};
+use crate::run::document::{Buffered, Document, map};
+use crate::run::moments::{count, label};
+
+/// Writes that are listed before the question. `--dry-run` lists all.
+const LISTED_WRITES_MAX: u64 = 200;
+
+pub struct Report<'a> {
+    /// `None` for the format `simple`.
+    document: Option<Document>,
+    out: Buffered,
+    in_hex: bool,
+    commands: &'a Commands<'a>,
+}
+
+impl<'a> Report<'a> {
+    pub fn new(style: Style, commands: &'a Commands<'a>) -> Result<Self, Failure> {
+        Ok(Report {
+            document: Document::new(style, "steps")?,
+            out: Buffered::default(),
+            in_hex: style.hex,
+            commands,
+        })
+    }
+
+    /// What was understood follows the steps, so that it is on the screen with the question.
+    pub fn plan(&mut self, plan: &Plan, lists_all: bool) -> Result<(), Failure> {
+        let lists_all = lists_all || self.document.is_some();
+        let mut writes = 0;
+        for step in plan.steps() {
+            let step = step?;
+            writes += u64::from(step.reason.is_none());
+            if lists_all || step.reason.is_some() || writes <= LISTED_WRITES_MAX {
+                self.step(&step)?;
+            }
+        }
+        if self.document.is_some() {
+            return Ok(());
+        }
+        if !lists_all && writes > LISTED_WRITES_MAX {
+            self.out.write(format!(
+                "... and {} more, which --dry-run lists\n",
+                writes - LISTED_WRITES_MAX
+            ))?;
+        }
+        for (label, text) in statement(plan) {
+            self.out.write(format!("{:<10} {text}\n", format!("{label}:")))?;
+        }
+        self.out.write(summary(plan))?;
+        for note in &plan.notes {
+            let offer = note
+                .alternative
+                .as_ref()
+                .map(|it| format!("  {}\n", self.commands.offer(it)));
+            self.out
+                .write(format!("Note: {}\n{}", note.text, offer.unwrap_or_default()))?;
+        }
+        self.out.flush()
+    }
+
+    pub fn step(&mut self, step: &Step) -> Result<(), Failure> {
+        let action = match step.action() {
+            Action::Create => "create",
+            Action::Update => "update",
+            Action::Delete => "delete",
+            Action::LeaveOut(_) => "skip",
+        };
+        let Some(document) = &mut self.document else {
+            let remark = match step.reason {
+                Some(reason) => format!(" ({})", reason.text()),
+                None if step.lease() != 0 => format!(" (lease {:x})", step.lease()),
+                None => String::new(),
+            };
+            let label = label(&step.key, step.object().as_deref(), self.in_hex);
+            return self.out.write(format!("{action:<7} {label}{remark}\n"));
+        };
+        let mut fields = vec![
+            ("action", Value::Text(action.into())),
+            ("key", Value::Bytes(step.key.clone())),
+        ];
+        fields.extend(step.object().map(|name| ("object", Value::Text(name))));
+        fields.extend((step.lease() != 0).then_some(("lease", Value::Int(step.lease()))));
+        fields.extend(
+            step.reason
+                .map(|reason| ("reason", Value::Text(reason.name().into()))),
+        );
+        document.push(fields)
+    }
+
+    pub fn finish(
+        mut self,
+        plan: &Plan,
+        done: past::Progress,
+        file: Option<&PlanFile>,
+    ) -> Result<(), Failure> {
+        let written = file.filter(|_| done.written > 0 || done.is_in_doubt);
+        let reverse = written.map(|file| command_line::taken_back(self.commands.context, file));
+        if let Some(document) = self.document {
+            let note = |note: &Note| {
+                let mut fields = vec![
+                    ("kind", Value::Text(note.kind.into())),
+                    ("text", Value::Text(note.text.clone())),
+                ];
+                fields.extend(
+                    note.alternative
+                        .as_ref()
+                        .map(|it| ("command", Value::Text(self.commands.of(it)))),
+                );
+                map(fields)
+            };
+            let mut fields = vec![
+                ("target_revision", Value::Int(plan.statement().revision)),
+                ("plan_revision", Value::Int(plan.revision())),
+                ("create", Value::Uint(plan.summary.create)),
+                ("update", Value::Uint(plan.summary.update)),
+                ("delete", Value::Uint(plan.summary.delete)),
+                ("skip", Value::Uint(plan.summary.left_out() + done.left_out)),
+                ("atomic", Value::Bool(plan.is_atomic && done.transactions <= 1)),
+                ("written", Value::Uint(done.written)),
+            ];
+            let texts = statement(plan).map(|(_, text)| Value::Text(text));
+            fields.extend(["selection", "target", "source"].into_iter().zip(texts));
+            fields.push(("notes", Value::List(plan.notes.iter().map(note).collect())));
+            fields.extend(file.map(|file| ("plan_file", Value::Text(file.path().display().to_string()))));
+            fields.extend(reverse.map(|command| ("undo_command", Value::Text(command))));
+            return document.finish(fields);
+        }
+        if let Some(command) = reverse {
+            let (keys, transactions) = (
+                count(done.written, "key"),
+                count(done.transactions, "transaction"),
+            );
+            let doubt = if done.is_in_doubt {
+                "; the outcome of one more is not known"
+            } else {
+                ""
+            };
+            self.out.write(format!(
+                "Wrote {keys} in {transactions}{doubt}. To take that back:\n  {command}\n"
+            ))?;
+        }
+        self.out.flush()
+    }
+}
+
+fn statement(plan: &Plan) -> [(&'static str, String); 3] {
+    plan.statement()
+        .lines(&Zone::local(), moment::secs(SystemTime::now()))
+}
+
+fn summary(plan: &Plan) -> String {
+    let Summary {
+        create,
+        update,
+        delete,
+        reasons,
+        recreated,
+    } = &plan.summary;
+    let revision = plan.statement().revision;
+    let mut text = match plan.summary.writes() {
+        0 => format!("Nothing to write to go back to revision {revision}"),
+        _ => {
+            format!("Back to revision {revision}: {create} to create, {update} to update, {delete} to delete")
+        }
+    };
+    if !reasons.is_empty() {
+        text += &format!(", {} skipped", plan.summary.left_out());
+    }
+    text += ".\n";
+    for allow in reasons.keys().filter_map(|reason| reason.overridden_by()) {
+        text += &format!("--allow={} {}.\n", allow.name(), allow.text());
+    }
+    if *recreated > 0 {
+        let objects = count(*recreated, "object");
+        text += &format!("Left to the controllers: {objects}, such as pods, endpoints and events.\n");
+    }
+    if !plan.is_atomic {
+        text += "This takes several transactions, so it is not atomic. If it is interrupted, it can be continued.\n";
+    }
+    text
+}

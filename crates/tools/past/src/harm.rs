@@ -1,0 +1,197 @@
+//! The reasons for which a step is left out, and the words with which the caller asks for it anyway.
+
+use crate::{Content, Step};
+
+/// Why a key is not put back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    LeaseEnded,
+    /// The key is a place in the queue of a lock or an election. Putting it back would block the others, and deleting it
+    /// would give the lock a second holder.
+    Lock,
+    /// The program that renews the key's lease believes that the key is its own, as a leader does.
+    Held,
+    KubernetesLease,
+    Volume,
+    /// The step removes an object without the cleanup that its controller would do first.
+    Finalizer,
+    BeingDeleted,
+    EncryptedPod,
+    ChangedSincePlan,
+    ChangedSinceUndo,
+    TooLarge,
+}
+
+/// Something that an undo does only on request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Allow {
+    WithoutLease,
+    Held,
+    KubernetesLeases,
+    Volumes,
+    Finalizers,
+    BeingDeleted,
+    EncryptedPods,
+    Changed,
+    Unguarded,
+    OtherCluster,
+}
+
+impl Reason {
+    pub const ALL: [Reason; 11] = [
+        Reason::LeaseEnded,
+        Reason::Lock,
+        Reason::Held,
+        Reason::KubernetesLease,
+        Reason::Volume,
+        Reason::Finalizer,
+        Reason::BeingDeleted,
+        Reason::EncryptedPod,
+        Reason::ChangedSincePlan,
+        Reason::ChangedSinceUndo,
+        Reason::TooLarge,
+    ];
+
+    /// For scripts, and in the file of a plan.
+    pub fn name(self) -> &'static str {
+        self.parts().0
+    }
+
+    pub fn text(self) -> &'static str {
+        self.parts().1
+    }
+
+    pub fn overridden_by(self) -> Option<Allow> {
+        self.parts().2
+    }
+
+    fn parts(self) -> (&'static str, &'static str, Option<Allow>) {
+        match self {
+            Reason::LeaseEnded => ("lease_ended", "its lease has ended", Some(Allow::WithoutLease)),
+            Reason::Lock => ("lock", "it belongs to a lock or an election", None),
+            Reason::Held => ("held", "a live lease holds it", Some(Allow::Held)),
+            Reason::KubernetesLease => (
+                "kubernetes_lease",
+                "it says who leads or is alive",
+                Some(Allow::KubernetesLeases),
+            ),
+            Reason::Volume => ("volume", "its disk could be destroyed", Some(Allow::Volumes)),
+            Reason::Finalizer => (
+                "finalizer",
+                "its finalizers would not run",
+                Some(Allow::Finalizers),
+            ),
+            Reason::BeingDeleted => (
+                "being_deleted",
+                "it was being deleted then",
+                Some(Allow::BeingDeleted),
+            ),
+            Reason::EncryptedPod => (
+                "encrypted_pod",
+                "it is encrypted, so its controller is not known",
+                Some(Allow::EncryptedPods),
+            ),
+            Reason::ChangedSincePlan => ("changed", "it has changed since the plan", None),
+            Reason::ChangedSinceUndo => (
+                "changed_since_undo",
+                "it has changed since the undo",
+                Some(Allow::Changed),
+            ),
+            Reason::TooLarge => (
+                "too_large",
+                "it is too large for a request",
+                Some(Allow::Unguarded),
+            ),
+        }
+    }
+}
+
+impl Allow {
+    pub const ALL: [Allow; 10] = [
+        Allow::WithoutLease,
+        Allow::Held,
+        Allow::KubernetesLeases,
+        Allow::Volumes,
+        Allow::Finalizers,
+        Allow::BeingDeleted,
+        Allow::EncryptedPods,
+        Allow::Changed,
+        Allow::Unguarded,
+        Allow::OtherCluster,
+    ];
+
+    pub fn parse(name: &str) -> Option<Allow> {
+        Allow::ALL.into_iter().find(|allow| allow.name() == name)
+    }
+
+    pub fn name(self) -> &'static str {
+        self.parts().0
+    }
+
+    /// What it does, and what may follow.
+    pub fn text(self) -> &'static str {
+        self.parts().1
+    }
+
+    fn parts(self) -> (&'static str, &'static str) {
+        match self {
+            Allow::WithoutLease => (
+                "without-lease",
+                "writes keys whose lease has ended; they never expire then",
+            ),
+            Allow::Held => (
+                "held",
+                "writes keys that a live lease holds; two programs may both act as leader then",
+            ),
+            Allow::KubernetesLeases => (
+                "kubernetes-leases",
+                "writes Leases; two controllers may both act as leader then",
+            ),
+            Allow::Volumes => (
+                "volumes",
+                "changes or deletes claims and volumes; a provisioner may destroy their disks for good",
+            ),
+            Allow::Finalizers => (
+                "finalizers",
+                "removes namespaces, definitions, and objects that have finalizers or are encrypted; nothing cleans up after them",
+            ),
+            Allow::BeingDeleted => (
+                "being-deleted",
+                "writes objects that were being deleted; Kubernetes deletes them again",
+            ),
+            Allow::EncryptedPods => (
+                "encrypted-pods",
+                "writes encrypted pods; that is needed only for those without a controller",
+            ),
+            Allow::Changed => (
+                "changed",
+                "takes back keys that have changed since the undo; those changes are overwritten",
+            ),
+            Allow::Unguarded => (
+                "unguarded",
+                "writes a value that fits into a request only without its guard; a write at the same instant is overwritten",
+            ),
+            Allow::OtherCluster => ("other-cluster", "uses a source or a plan of another cluster"),
+        }
+    }
+}
+
+/// The reasons that come from leases.
+pub(crate) fn of_leases(step: &Step, has_lease_ended: bool) -> impl Iterator<Item = Reason> + use<> {
+    // etcd's locks and elections name their keys after the lease.
+    let is_lock = |it: &Content| it.lease != 0 && step.key.ends_with(format!("/{:x}", it.lease).as_bytes());
+    let reasons = [
+        has_lease_ended.then_some(Reason::LeaseEnded),
+        step.wanted
+            .iter()
+            .chain(&step.found)
+            .any(is_lock)
+            .then_some(Reason::Lock),
+        // A key is deleted with its lease, so the lease of an existing one is alive.
+        step.found
+            .as_ref()
+            .is_some_and(|it| it.lease != 0)
+            .then_some(Reason::Held),
+    ];
+    reasons.into_iter().flatten()
+}

@@ -1,0 +1,238 @@
+//! Finds what a plan leaves undone in Kubernetes. The checks read other keys than the selected ones, and one for which the user
+//! lacks the permission is left out.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use bytes::Bytes;
+use client::Client;
+use serde_json::Value;
+
+use super::deletions::revision_before_deletion;
+use super::{CLAIM, DEFINITION, DEFINITIONS, NAMESPACE, Namespace, Path, VOLUME, Versions, object_name};
+use crate::{Action, Alternative, Error, Moment, Note, Reason, Selection, Source, State, Step, cluster};
+
+/// Objects for which the start of their deletion is looked up, which may have to read an archive.
+const DELETIONS_MAX: usize = 3;
+
+#[derive(Default)]
+pub struct Review {
+    prefix: String,
+    has_created: bool,
+    /// The keys of the volumes, definitions and services that the plan writes.
+    written: HashSet<Bytes>,
+    /// The namespaces and definitions that come back, each with the selection of its objects.
+    containers: Vec<(String, Selection)>,
+    /// The claims that come back, each with its UID and the name of its volume.
+    claims: Vec<(String, String, String)>,
+    removed_storage: Vec<String>,
+    /// The cluster IPs and node ports that services get back, with the name of each service.
+    addresses: BTreeMap<String, String>,
+    /// The names of the definitions of the custom objects that come back.
+    definitions: BTreeSet<String>,
+    /// The objects that were being deleted, by key. Namespaces and definitions come first.
+    being_deleted: BTreeMap<(bool, Bytes), String>,
+}
+
+impl Review {
+    pub fn new(prefix: &str) -> Self {
+        Review {
+            prefix: prefix.to_owned(),
+            ..Review::default()
+        }
+    }
+
+    pub fn add(&mut self, step: &Step, versions: &Versions) {
+        let (kind, name) = (versions.kind.as_str(), step.object().unwrap_or_default());
+        if step.reason == Some(Reason::BeingDeleted) {
+            let is_container = [NAMESPACE, DEFINITION].contains(&kind);
+            self.being_deleted
+                .insert((!is_container, step.key.clone()), name.clone());
+        }
+        if step.reason.is_some() {
+            return;
+        }
+        if [VOLUME, DEFINITION, "Service"].contains(&kind) {
+            self.written.insert(step.key.clone());
+        }
+        let fields = |content: &Option<crate::Content>| {
+            content
+                .as_ref()
+                .and_then(|it| kube_object::fields(&it.value))
+                .unwrap_or_default()
+        };
+        let is_replaced = versions
+            .wanted
+            .as_ref()
+            .zip(versions.found.as_ref())
+            .is_some_and(|(a, b)| a.uid != b.uid);
+        let comes_back = step.action() == Action::Create || is_replaced;
+        self.has_created |= comes_back;
+        if [CLAIM, VOLUME].contains(&kind) && (step.wanted.is_none() || is_replaced) {
+            self.removed_storage.push(name.clone());
+        }
+        let path = Path::parse(&self.prefix, &step.key);
+        match kind {
+            "Service" => {
+                let (wanted, found) = (addresses(&fields(&step.wanted)), addresses(&fields(&step.found)));
+                self.addresses
+                    .extend(wanted.difference(&found).map(|it| (it.clone(), name.clone())));
+            }
+            _ if !comes_back => {}
+            CLAIM => {
+                let claim = fields(&step.wanted);
+                if let Some(volume) = claim["spec"]["volumeName"].as_str() {
+                    let uid = claim["metadata"]["uid"].as_str().unwrap_or_default();
+                    self.claims.push((name, uid.to_owned(), volume.to_owned()));
+                }
+            }
+            NAMESPACE | DEFINITION => self
+                .containers
+                .extend(self.objects_of(&step.key).map(|it| (name, it))),
+            _ => {
+                let custom = path.and_then(|it| it.group.and(it.resource.split_once('/')));
+                let custom = custom.filter(|(group, _)| *group != "apiregistration.k8s.io");
+                self.definitions
+                    .extend(custom.map(|(group, plural)| format!("{plural}.{group}")));
+            }
+        }
+    }
+
+    /// The objects that are deleted with a namespace or a definition.
+    fn objects_of(&self, key: &[u8]) -> Option<Selection> {
+        let of_definition = || {
+            let path = Path::parse(&self.prefix, key).filter(|it| it.resource == DEFINITIONS)?;
+            let (plural, group) = path.name.split_once('.')?;
+            Some(Selection::prefix(
+                format!("{}{group}/{plural}/", self.prefix).as_bytes(),
+            ))
+        };
+        Namespace::of_key(&self.prefix, key)
+            .map(Selection::kubernetes)
+            .or_else(of_definition)
+    }
+
+    /// The notes on objects that are not selected, or need another moment.
+    pub async fn about_selection(&self, source: &Source, target: &State) -> Vec<Note> {
+        let (selection, mut notes) = (target.selection(), Vec::new());
+        for ((_, key), name) in self.being_deleted.iter().take(DELETIONS_MAX) {
+            let revision =
+                revision_before_deletion(source, key.clone(), Moment::Revision(target.revision)).await;
+            let whole = Namespace::of_key(&self.prefix, key).map(Selection::kubernetes);
+            let selection = whole.as_ref().unwrap_or(selection);
+            let before = revision
+                .map(|it| Alternative::new("before_deletion", "To before its deletion began", selection, it));
+            let text = "{} was being deleted at that moment, and objects that depend on it may have been gone already.";
+            notes.push(Note::new("being_deleted", text, &[name]).or(before));
+        }
+        for (name, objects) in &self.containers {
+            let example = match objects.namespace() {
+                Some(namespace) => format!("{}secrets/{}/a", self.prefix, namespace.name).into_bytes(),
+                None => [&objects.key[..], b"a/a"].concat(),
+            };
+            if !selection.contains(&example) {
+                let rest = Alternative::new("its_objects", "For them, afterwards", objects, target.revision);
+                notes.push(
+                    Note::new(
+                        "objects_not_selected",
+                        "The objects of {} are not selected.",
+                        &[name],
+                    )
+                    .or(Some(rest)),
+                );
+            }
+        }
+        notes
+    }
+
+    /// The notes on what follows from the writes.
+    pub async fn about_writes(&self, client: &Client) -> Vec<Note> {
+        let mut notes = Vec::new();
+        for name in &self.removed_storage {
+            let text = "{} is removed. If the policy is Delete, its disk is destroyed, and no undo brings that data back.";
+            notes.push(Note::new("storage_removed", text, &[name]));
+        }
+        // `None` if the plan writes the key, or the user may not read it.
+        let read = async |path: String| {
+            let key = Bytes::from(format!("{}{path}", self.prefix));
+            if self.written.contains(&key) {
+                None
+            } else {
+                cluster::current(client, key).await.ok()
+            }
+        };
+        for (claim, uid, volume) in &self.claims {
+            let is_of_other = |volume: Value| {
+                volume["spec"]["claimRef"]["uid"]
+                    .as_str()
+                    .is_some_and(|it| it != uid)
+            };
+            if let Some(found) = read(format!("persistentvolumes/{volume}")).await
+                && found.is_none_or(|kv| kube_object::fields(&kv.value).is_some_and(is_of_other))
+            {
+                let text = "{} will be Lost: its volume {} is gone, or has another claim. Restore the volume, or create a new claim.";
+                notes.push(Note::new("volume_missing", text, &[claim, volume]));
+            }
+        }
+        for name in &self.definitions {
+            if let Some(None) = read(format!("{DEFINITIONS}/{name}")).await {
+                let text = "The CustomResourceDefinition {} does not exist. Its objects are not served until it is back.";
+                notes.push(Note::new("definition_missing", text, &[name]));
+            }
+        }
+        notes.extend(self.taken_addresses(client).await.unwrap_or_default());
+        if self.addresses.keys().any(|it| it.starts_with(NODE_PORT)) {
+            let text = "Afterwards, restart an API server. Otherwise a new service can take the same node ports for some minutes.";
+            notes.push(Note::new("restart_api_server", text, &[]));
+        }
+        if self.has_created {
+            let text = "Afterwards, restart kube-controller-manager. Its garbage collector remembers these objects as deleted, and may \
+                        delete what they own, even much later.";
+            notes.push(Note::new("restart_controller_manager", text, &[]));
+        }
+        notes
+    }
+
+    async fn taken_addresses(&self, client: &Client) -> Result<Vec<Note>, Error> {
+        let mut notes = Vec::new();
+        if self.addresses.is_empty() {
+            return Ok(notes);
+        }
+        let services = Selection::prefix(format!("{}services/specs/", self.prefix).as_bytes());
+        let mut pages = State::open(&Source::Cluster(client.clone()), &services, Moment::Latest)
+            .await?
+            .pages(false);
+        while let Some(page) = pages.next().await? {
+            for kv in page.kvs.iter().filter(|kv| !self.written.contains(&kv.key)) {
+                let other = object_name(&kv.key, &kv.value).unwrap_or_default();
+                for address in addresses(&kube_object::fields(&kv.value).unwrap_or_default()) {
+                    let text = "{} gets {} back, which {} has now. Create one of them again.";
+                    let service = self.addresses.get(&address);
+                    notes.extend(
+                        service.map(|service| Note::new("address_taken", text, &[service, &address, &other])),
+                    );
+                }
+            }
+        }
+        Ok(notes)
+    }
+}
+
+const NODE_PORT: &str = "nodePort";
+
+/// The cluster IPs and node ports of a service.
+fn addresses(service: &Value) -> BTreeSet<String> {
+    let spec = &service["spec"];
+    let list = |name| spec[name].as_array().into_iter().flatten();
+    let ports = list("ports")
+        .map(|port| &port[NODE_PORT])
+        .chain([&spec["healthCheckNodePort"]]);
+    let ports = ports
+        .filter_map(Value::as_u64)
+        .map(|port| format!("{NODE_PORT} {port}"));
+    let ips = list("clusterIPs")
+        .chain([&spec["clusterIP"]])
+        .filter_map(Value::as_str);
+    ports
+        .chain(ips.filter(|ip| *ip != "None").map(|ip| format!("clusterIP {ip}")))
+        .collect()
+}

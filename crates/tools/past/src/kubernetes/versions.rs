@@ -1,0 +1,73 @@
+//! An object as a step finds it and as it wants it, and the harm that lies in between.
+
+use kube_object::Object;
+
+use super::{CLAIM, DEFINITION, NAMESPACE, Path, VOLUME};
+use crate::{Content, Reason, Step};
+
+pub struct Versions {
+    /// Empty if the object is encrypted and its key does not show it.
+    pub kind: String,
+    /// `None` if it is to be deleted, or is encrypted.
+    pub wanted: Option<Object>,
+    /// `None` if it does not exist, or is encrypted.
+    pub found: Option<Object>,
+    exists: bool,
+    is_deleted: bool,
+    is_encrypted: bool,
+}
+
+impl Versions {
+    /// `None` if the step is not about an object of Kubernetes.
+    pub fn of(prefix: &str, step: &Step) -> Option<Versions> {
+        let read = |content: &Option<Content>| Object::stored(&step.key, &content.as_ref()?.value);
+        let (wanted, found) = (read(&step.wanted), read(&step.found));
+        let mut contents = step.wanted.iter().chain(&step.found);
+        let is_encrypted = contents.any(|it| kube_object::is_encrypted(&it.value));
+        let kind = match found.as_ref().or(wanted.as_ref()) {
+            Some(object) => &object.kind,
+            None if is_encrypted => Path::parse(prefix, &step.key)
+                .and_then(|it| it.kind())
+                .unwrap_or_default(),
+            None => return None,
+        };
+        Some(Versions {
+            kind: kind.to_owned(),
+            exists: step.found.is_some(),
+            is_deleted: step.wanted.is_none(),
+            is_encrypted,
+            wanted,
+            found,
+        })
+    }
+
+    /// `is_in_namespace` says that the object was selected only as a part of its namespace.
+    pub fn harm(&self, is_in_namespace: bool) -> impl Iterator<Item = Reason> + use<> {
+        let (kind, wanted, found) = (self.kind.as_str(), self.wanted.as_ref(), self.found.as_ref());
+        let is_same = wanted.zip(found).map(|(wanted, found)| wanted.uid == found.uid);
+        let is_being_deleted = found.is_some_and(|it| it.is_being_deleted);
+        let has_finalizers = found.is_some_and(|it| it.has_finalizers);
+        let skips_cleanup = if self.is_deleted {
+            has_finalizers || self.is_encrypted || [NAMESPACE, DEFINITION].contains(&kind)
+        } else {
+            has_finalizers && is_same == Some(false)
+        };
+        let is_storage = [CLAIM, VOLUME].contains(&kind);
+        let stops_deletion = is_being_deleted && is_same == Some(true);
+        let is_unreadable_pod = kind == "Pod" && self.is_encrypted && is_in_namespace;
+        let reasons = [
+            (kind == "Lease", Reason::KubernetesLease),
+            // An older version may be unbound, or have the policy Delete.
+            (is_storage && self.exists && !stops_deletion, Reason::Volume),
+            (is_unreadable_pod, Reason::EncryptedPod),
+            (skips_cleanup && !is_storage, Reason::Finalizer),
+            (
+                wanted.is_some_and(|it| it.is_being_deleted) && !stops_deletion,
+                Reason::BeingDeleted,
+            ),
+        ];
+        reasons
+            .into_iter()
+            .filter_map(|(holds, reason)| holds.then_some(reason))
+    }
+}

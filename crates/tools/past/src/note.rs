@@ -1,0 +1,82 @@
+//! What a plan has to say beside its steps.
+
+use types::print::quoted;
+
+use crate::{Scope, Selection};
+
+/// A warning, or something that is left to do after the undo.
+#[derive(Clone, Debug)]
+pub struct Note {
+    /// For scripts and translations.
+    pub kind: &'static str,
+    /// The names in the text.
+    pub subjects: Vec<String>,
+    pub text: String,
+    pub alternative: Option<Alternative>,
+}
+
+/// Another undo that may have been meant, or that completes this one.
+#[derive(Clone, Debug)]
+pub struct Alternative {
+    /// For scripts and translations.
+    pub kind: &'static str,
+    pub meaning: String,
+    pub selection: Selection,
+    pub revision: i64,
+    /// About when that revision was the newest, in seconds since 1970.
+    pub time: Option<i64>,
+    pub scope: Scope,
+}
+
+impl Note {
+    /// Each `{}` in the text stands for the next subject.
+    pub(crate) fn new(kind: &'static str, text: &str, subjects: &[&str]) -> Note {
+        let subjects: Vec<_> = subjects.iter().map(|it| harmless(it)).collect();
+        let mut names = subjects.iter().map(String::as_str);
+        let parts = text
+            .split("{}")
+            .flat_map(|part| [part, names.next().unwrap_or_default()]);
+        Note {
+            kind,
+            text: parts.collect(),
+            subjects,
+            alternative: None,
+        }
+    }
+
+    pub(crate) fn or(self, alternative: Option<Alternative>) -> Note {
+        Note { alternative, ..self }
+    }
+}
+
+impl Alternative {
+    pub(crate) fn new(
+        kind: &'static str,
+        meaning: impl Into<String>,
+        selection: &Selection,
+        revision: i64,
+    ) -> Self {
+        Alternative {
+            kind,
+            meaning: meaning.into(),
+            selection: selection.clone(),
+            revision,
+            time: None,
+            scope: Scope::All,
+        }
+    }
+}
+
+/// Quotes a name that could control a terminal, or reorder the text around it.
+pub fn harmless(name: &str) -> String {
+    if name.contains(is_obeyed) {
+        quoted(name.as_bytes())
+    } else {
+        name.to_owned()
+    }
+}
+
+pub(crate) fn is_obeyed(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}

@@ -1,0 +1,343 @@
+//! The file of a plan: the old and the new values, and a journal of the transactions. With it, an undo can be continued or
+//! taken back although the cluster has compacted those values. `docs/formats/undo-plan.md` describes it.
+//!
+//! A transaction is in the journal before it is sent. If its outcome is missing, the keys show whether it has written.
+
+use std::collections::HashMap;
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use client::Client;
+use prost::Message;
+use proto::etcdserverpb::ResponseHeader;
+use proto::mvccpb::KeyValue;
+
+use crate::plan::{Builder, Header};
+use crate::spool::{self, Position, Spool};
+use crate::{Allow, Error, Plan, Reason, Selection, Statement, Step, cluster, harmless, temporary};
+
+/// The last byte is the version.
+const MAGIC: &[u8; 8] = b"KEELUND\x01";
+
+/// Keys that are read from the cluster at the same time.
+const READS_MAX: usize = 16;
+
+/// Values of [`Entry::revision`] that are no revision.
+pub(crate) const SENT: i64 = 0;
+pub(crate) const REFUSED: i64 = -1;
+
+/// A record of the journal.
+#[derive(Message)]
+struct Entry {
+    #[prost(uint64, repeated, tag = "1")]
+    steps: Vec<u64>,
+    /// The revision that has written these steps, [`SENT`] or [`REFUSED`].
+    #[prost(sint64, tag = "2")]
+    revision: i64,
+    /// Seconds since 1970.
+    #[prost(int64, tag = "3")]
+    secs: i64,
+}
+
+/// What the journal says about a step.
+#[derive(Clone, Copy, Default)]
+struct Outcome {
+    /// The revision that has written it; 0 if none is known.
+    revision: i64,
+    /// Transactions with it that were sent and not refused.
+    attempts: i32,
+}
+
+#[derive(Clone)]
+pub struct PlanFile {
+    path: PathBuf,
+    file: Arc<File>,
+}
+
+impl PlanFile {
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn create(plan: &Plan, chosen: Option<&Path>) -> Result<PlanFile, Error> {
+        let write = |path: PathBuf| match write_new(&path, plan) {
+            Ok(file) => Ok(PlanFile {
+                path,
+                file: Arc::new(file),
+            }),
+            Err(error) => Err(Error::WritePlan { path, error }),
+        };
+        if let Some(path) = chosen {
+            return write(std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
+        }
+        let now = SystemTime::now();
+        let time = moment::format(moment::secs(now)).replace(['-', ':'], "");
+        let nanos = now
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default()
+            .subsec_nanos();
+        let name = format!(
+            "undo-{}-{nanos:08x}.plan",
+            time.get(.."20261226T140500".len()).unwrap_or_default()
+        );
+        let in_state = state_directory().and_then(|directory| write(directory.join(&name)).ok());
+        in_state.map_or_else(|| write(temporary::directory().join(name)), Ok)
+    }
+
+    pub(crate) fn note(&self, steps: &[Step], revision: i64) -> Result<(), Error> {
+        let entry = Entry {
+            steps: steps.iter().map(|step| step.number).collect(),
+            revision,
+            secs: moment::secs(SystemTime::now()),
+        };
+        let written = (&*self.file).write_all(&spool::record(&entry));
+        let synced = written.and_then(|()| {
+            if revision == SENT {
+                self.file.sync_data()
+            } else {
+                Ok(())
+            }
+        });
+        synced.map_err(|error| Error::WritePlan {
+            path: self.path.clone(),
+            error,
+        })
+    }
+
+    /// Plans the steps of a saved plan that are not written yet. `allowed` adds to what that plan allowed.
+    pub async fn continued(path: &Path, client: &Client, allowed: &[Allow]) -> Result<Plan, Error> {
+        let saved = Saved::read(path, true)?;
+        let mut header = saved.header.clone();
+        header.revision = saved.check_cluster(client, allowed).await?.revision;
+        header
+            .allowed
+            .extend(allowed.iter().map(|it| it.name().to_owned()));
+        let mut builder = Builder::new(client, header)?;
+        let mut steps = saved.with_present(|outcome| outcome.revision == 0);
+        while let Some((step, _, now)) = steps.next(client).await? {
+            let mut rest = Step::new(step.key, step.wanted, now);
+            rest.reason = if (rest.guard, &rest.found) == (step.guard, &step.found) {
+                // The other reasons are found again if they still hold.
+                step.reason.filter(|it| *it == Reason::ChangedSinceUndo)
+            } else {
+                Some(Reason::ChangedSincePlan)
+            };
+            builder.add(rest, Some(step.number)).await?;
+        }
+        let (mut plan, _) = builder.finish().await?;
+        plan.continues = Some(saved.file.clone());
+        Ok(plan)
+    }
+
+    /// Plans the opposite of those steps of a saved plan that were written.
+    pub async fn taken_back(path: &Path, client: &Client, allowed: &[Allow]) -> Result<Plan, Error> {
+        let saved = Saved::read(path, false)?;
+        let present = saved.check_cluster(client, allowed).await?;
+        let header = Header {
+            statement: Statement {
+                selection: format!(
+                    "the keys that an undo has written, of {}",
+                    saved.header.statement.selection
+                ),
+                revision: saved.header.revision,
+                earliest: None,
+                latest: saved.began,
+                source: format!("the plan {}", harmless(&path.to_string_lossy())),
+            },
+            cluster_id: present.cluster_id,
+            revision: present.revision,
+            allowed: allowed.iter().map(|it| it.name().to_owned()).collect(),
+            is_namespace: false,
+            ..saved.header.clone()
+        };
+        let mut builder = Builder::new(client, header)?;
+        let mut steps = saved.with_present(|outcome| outcome.attempts > 0);
+        while let Some((step, outcome, now)) = steps.next(client).await? {
+            let mut back = Step::new(step.key, step.found, now);
+            let is_as_written = match (&step.wanted, &back.found) {
+                (Some(_), Some(_)) if outcome.revision > 0 => back.guard == outcome.revision,
+                (Some(wanted), Some(found)) => wanted.value == found.value,
+                (wanted, found) => wanted == found,
+            };
+            back.reason = (!is_as_written).then_some(Reason::ChangedSinceUndo);
+            builder.add(back, None).await?;
+        }
+        Ok(builder.finish().await?.0)
+    }
+}
+
+fn state_directory() -> Option<PathBuf> {
+    let variable = |name| {
+        std::env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|it| it.is_absolute())
+    };
+    let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")))?;
+    let directory = state.join("keelson");
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&directory)
+        .ok()?;
+    Some(directory)
+}
+
+/// Only the owner may read the file, because it has values.
+fn write_new(path: &Path, plan: &Plan) -> io::Result<File> {
+    let mut file = OpenOptions::new()
+        .append(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    let mut write = || {
+        file.write_all(&[&MAGIC[..], &spool::record(&plan.header)].concat())?;
+        io::copy(&mut plan.steps.start.clone(), &mut file)?;
+        file.sync_all()?;
+        File::open(disk::parent(path))?.sync_all()
+    };
+    write().inspect_err(|_| drop(std::fs::remove_file(path)))?;
+    Ok(file)
+}
+
+struct Saved {
+    file: PlanFile,
+    header: Header,
+    steps: Spool,
+    outcomes: HashMap<u64, Outcome>,
+    /// The time of the first transaction.
+    began: Option<i64>,
+}
+
+impl Saved {
+    fn read(path: &Path, is_continued: bool) -> Result<Saved, Error> {
+        Saved::read_checked(path, is_continued).map_err(|error| Error::ReadPlan {
+            path: path.to_owned(),
+            error: if error.kind() == io::ErrorKind::UnexpectedEof {
+                io::Error::other("it is cut off")
+            } else {
+                error
+            },
+        })
+    }
+
+    fn read_checked(path: &Path, is_continued: bool) -> io::Result<Saved> {
+        if !path.metadata()?.is_file() {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+        let file = Arc::new(OpenOptions::new().read(true).append(is_continued).open(path)?);
+        let (mut position, mut magic) = (Position::start(file.clone()), [0; MAGIC.len()]);
+        if position.read_exact(&mut magic).is_err() || magic != *MAGIC {
+            return Err(io::Error::other(
+                "it is no plan of an undo, or one of a later release",
+            ));
+        }
+        let header: Header = spool::read_record(&mut position)?;
+        let steps = Spool {
+            start: position.clone(),
+            steps: header.steps,
+        };
+        (0..header.steps).try_for_each(|_| spool::read_step(&mut position).map(drop))?;
+        let (mut outcomes, mut began) = (HashMap::<u64, Outcome>::new(), None);
+        let end = loop {
+            let end = position.offset;
+            let entry: Entry = match spool::read_record(&mut position) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break end,
+                entry => entry?,
+            };
+            began = began.or(Some(entry.secs));
+            for number in entry.steps {
+                let outcome = outcomes.entry(number).or_default();
+                match entry.revision {
+                    SENT => outcome.attempts += 1,
+                    REFUSED => outcome.attempts -= 1,
+                    revision => outcome.revision = revision,
+                }
+            }
+        };
+        if is_continued {
+            // A crash may have left a part of a record, after which further ones could not be read.
+            file.set_len(end)?;
+        }
+        Ok(Saved {
+            file: PlanFile {
+                path: std::path::absolute(path)?,
+                file,
+            },
+            header,
+            steps,
+            outcomes,
+            began,
+        })
+    }
+
+    /// Returns the header of a response of the cluster.
+    async fn check_cluster(&self, client: &Client, allowed: &[Allow]) -> Result<ResponseHeader, Error> {
+        let key = self
+            .steps
+            .clone()
+            .into_steps()
+            .next()
+            .transpose()?
+            .map(|step| step.key);
+        let present = cluster::probe(client, &Selection::range(key.unwrap_or("\0".into()), ""), 0).await?;
+        let Header {
+            cluster_id, revision, ..
+        } = self.header;
+        let why = if allowed.contains(&Allow::OtherCluster) {
+            return Ok(present);
+        } else if cluster_id != present.cluster_id {
+            format!("its cluster ID is {cluster_id:x}, not {:x}", present.cluster_id)
+        } else if revision > present.revision {
+            format!(
+                "it was made at revision {revision}, and the cluster is only at {}",
+                present.revision
+            )
+        } else {
+            return Ok(present);
+        };
+        let path = self.file.path.display();
+        Err(Error::OtherCluster(format!(
+            "the plan {path} is not for this cluster: {why}"
+        )))
+    }
+
+    /// The steps whose outcome is wanted.
+    fn with_present(&self, is_wanted: fn(Outcome) -> bool) -> WithPresent<'_> {
+        let steps = self.steps.clone().into_steps().map(|step| {
+            let step = step?;
+            Ok((self.outcomes.get(&step.number).copied().unwrap_or_default(), step))
+        });
+        WithPresent {
+            steps: Box::new(
+                steps.filter(move |it| it.as_ref().ok().is_none_or(|(outcome, _)| is_wanted(*outcome))),
+            ),
+            read: Vec::new().into_iter(),
+        }
+    }
+}
+
+/// Steps, each with its key as the cluster has it now.
+struct WithPresent<'a> {
+    steps: Box<dyn Iterator<Item = io::Result<(Outcome, Step)>> + 'a>,
+    read: std::vec::IntoIter<(Step, Outcome, Option<KeyValue>)>,
+}
+
+impl WithPresent<'_> {
+    async fn next(&mut self, client: &Client) -> Result<Option<(Step, Outcome, Option<KeyValue>)>, Error> {
+        if self.read.len() == 0 {
+            let steps: Vec<_> = self.steps.by_ref().take(READS_MAX).collect::<io::Result<_>>()?;
+            let reads = steps.into_iter().map(|(outcome, step)| async move {
+                let now = cluster::current(client, step.key.clone()).await?;
+                Ok((step, outcome, now))
+            });
+            let read: Result<Vec<_>, Error> =
+                futures_util::future::join_all(reads).await.into_iter().collect();
+            self.read = read?.into_iter();
+        }
+        Ok(self.read.next())
+    }
+}

@@ -1,0 +1,112 @@
+//! Makes the plan for what a person has asked for, unless that may be a slip.
+
+use client::Client;
+
+use crate::kubernetes::{self, Deletions};
+use crate::plan::{Builder, Header};
+use crate::provenance::Provenance;
+use crate::{
+    Allow, Alternative, Diff, Error, Moment, Note, Options, Origin, Plan, Scope, Selection, Source, State,
+    Statement, Step, cluster, statement,
+};
+
+/// Compares the selected keys of `source` at a moment with those that the cluster has now. Nothing is written. Without a
+/// moment, a namespace goes back to before its deletion, and other keys to the end of the source.
+pub async fn propose(
+    client: &Client,
+    source: &Source,
+    selection: &Selection,
+    given: Option<Moment>,
+    options: &Options,
+) -> Result<Plan, Error> {
+    let deletions = match (given, selection.namespace()) {
+        (None, Some(namespace)) => Some(Deletions::of(namespace, source).await?),
+        _ => None,
+    };
+    let moment = given
+        .or(deletions.as_ref().map(Deletions::moment))
+        .unwrap_or_default();
+    let target = State::open(source, selection, moment).await?;
+    let name = statement::name_of(&target, source);
+    let provenance = match source {
+        Source::Cluster(_) => Provenance::ThisCluster,
+        _ => Provenance::of(&target, client).await?,
+    };
+    if let Provenance::OtherCluster(why) = &provenance
+        && !options.allows(Allow::OtherCluster)
+    {
+        return Err(Error::OtherCluster(format!(
+            "{name} is not from the past of this cluster: {why}"
+        )));
+    }
+    let mut statement = Statement::of(&target, source, moment, &provenance.text()).await;
+    if let Some(time) = deletions.as_ref().and_then(Deletions::time) {
+        (statement.earliest, statement.latest) = (Some(*time.start()), Some(*time.end()));
+    }
+
+    let present = cluster::probe(client, selection, 0).await?;
+    let cluster = Source::Cluster(client.clone());
+    let now = State::open(&cluster, selection, Moment::Revision(present.revision)).await?;
+    let mut builder = Builder::new(client, Header::new(statement, &present, selection, options))?;
+    let mut diff = Diff::new(&target, &now).await?;
+    let mut has_differences = false;
+    while let Some(difference) = diff.next().await? {
+        has_differences = true;
+        if options.scope == Scope::All || difference.after.is_none() {
+            let wanted = difference.before.map(Into::into);
+            builder
+                .add(Step::new(difference.key, wanted, difference.after), None)
+                .await?;
+        }
+    }
+    let (mut plan, review) = builder.finish().await?;
+    plan.summary.recreated = diff.recreated();
+    plan.is_from_archive = target.origin == Origin::Archive;
+    plan.warning = target.warning.clone();
+
+    if !matches!(source, Source::Cluster(_)) && plan.summary.delete > 0 && !target.has_keys().await? {
+        return Err(Error::OnlyDeletes(name));
+    }
+    if let Some(deletions) = deletions.filter(|_| plan.summary.writes() > 0) {
+        deletions.refuse_rivals(source, client).await?;
+    }
+    let mut notes = review.about_selection(source, &target).await;
+    notes.extend(kubernetes::terminating(&now).await?);
+    if !has_differences {
+        notes.extend(why_nothing_differs(source, &target, moment).await?);
+    }
+    plan.notes.splice(..0, notes);
+    Ok(plan)
+}
+
+async fn why_nothing_differs(source: &Source, target: &State, moment: Moment) -> Result<Option<Note>, Error> {
+    let (selection, revision) = (target.selection(), target.revision);
+    if let (Source::Archive(_), Moment::Latest) = (source, moment) {
+        let text = "No moment was given, so this is the end of the archive, which has the mistake too.";
+        return Ok(Some(Note::new("end_of_archive", text, &[])));
+    }
+    if moment == Moment::Revision(revision) && revision > 1 && has_changed_at(source, target).await {
+        let text = "Revision {} is itself a change of these keys, and selects the state after that change.";
+        let before = Alternative::new("before_change", "To the state before it", selection, revision - 1);
+        return Ok(Some(
+            Note::new("revision_is_change", text, &[&revision.to_string()]).or(Some(before)),
+        ));
+    }
+    if target.has_keys().await? {
+        return Ok(None);
+    }
+    let meant = selection.likely_meant();
+    let meant = meant.map(|it| Alternative::new("other_selection", format!("For {it}"), &it, revision));
+    Ok(Some(
+        Note::new("no_keys", "No key is selected, neither then nor now.", &[]).or(meant),
+    ))
+}
+
+/// Whether the state differs from that of the revision before it, as far as that can be read.
+async fn has_changed_at(source: &Source, state: &State) -> bool {
+    let difference = async {
+        let before = State::open(source, state.selection(), Moment::Revision(state.revision - 1)).await?;
+        Diff::new(&before, state).await?.next().await
+    };
+    matches!(difference.await, Ok(Some(_)))
+}

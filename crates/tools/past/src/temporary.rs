@@ -1,0 +1,25 @@
+//! The directory for temporary files.
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+/// In a container with a read-only root, usually only the last one can be written.
+const USUAL: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
+
+static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+
+/// Has an effect only before the first use of the directory.
+pub fn set_directory(path: PathBuf) {
+    DIRECTORY.get_or_init(|| path);
+}
+
+/// The one that was set, that of `TMPDIR`, or else the first usual one that can be written.
+pub fn directory() -> &'static PathBuf {
+    DIRECTORY.get_or_init(|| match std::env::var_os("TMPDIR").filter(|it| !it.is_empty()) {
+        Some(chosen) => chosen.into(),
+        None => {
+            let writable = USUAL.into_iter().find(|it| tempfile::tempfile_in(it).is_ok());
+            writable.unwrap_or(USUAL[0]).into()
+        }
+    })
+}
