@@ -149,7 +149,7 @@ impl Allow {
             ),
             Allow::Volumes => (
                 "volumes",
-                "changes or deletes claims and volumes; a provisioner may destroy their disks for good",
+                "changes or deletes claims and volumes, and deletes their owners; a provisioner may destroy their disks for good",
             ),
             Allow::Finalizers => (
                 "finalizers",

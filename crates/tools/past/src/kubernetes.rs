@@ -7,12 +7,14 @@
 //! | `services/specs/NAMESPACE/NAME`, `services/endpoints/NAMESPACE/NAME` | a Service, and its Endpoints |
 //! | `GROUP/RESOURCE/[NAMESPACE/]NAME`, with a dot in the group | custom |
 
+mod claim_owners;
 mod deletions;
 mod inventory;
 mod order;
 mod review;
 mod versions;
 
+pub(crate) use claim_owners::ClaimOwners;
 pub use deletions::Deletions;
 pub(crate) use inventory::Inventory;
 use kube_object::Object;

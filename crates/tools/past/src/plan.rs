@@ -10,7 +10,7 @@ use proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
 use proto::mvccpb::KeyValue;
 
 use crate::execution::Limits;
-use crate::kubernetes::{self, Order, Review};
+use crate::kubernetes::{self, ClaimOwners, Order, Review};
 use crate::spool::{Spool, Writer};
 use crate::{Allow, Error, Execution, Note, PlanFile, Reason, Selection, Statement, harm};
 
@@ -238,6 +238,7 @@ pub(crate) struct Builder<'a> {
     request_bytes: usize,
     /// Whether leases have ended, by their IDs.
     leases: HashMap<i64, bool>,
+    claim_owners: ClaimOwners,
     order: Order,
     review: Review,
 }
@@ -250,6 +251,7 @@ impl<'a> Builder<'a> {
             summary: Summary::default(),
             request_bytes: 0,
             leases: HashMap::new(),
+            claim_owners: ClaimOwners::default(),
             order: Order::default(),
             review: Review::new(&header.kubernetes_prefix),
             header,
@@ -269,14 +271,24 @@ impl<'a> Builder<'a> {
         if wanted_now == step.found {
             return Ok(());
         }
-        let objects = kubernetes::Versions::of(&self.header.kubernetes_prefix, &step);
-        let reasons = step
+        let prefix = &self.header.kubernetes_prefix;
+        let mut objects = kubernetes::Versions::of(prefix, &step);
+        if let Some(objects) = &mut objects
+            && let Some(removed) = objects.removed()
+        {
+            objects.releases_claim = self.claim_owners.contains(self.client, prefix, removed).await?;
+        }
+        let is_allowed = |reason: &Reason| {
+            reason
+                .overridden_by()
+                .is_some_and(|allow| self.header.allows(allow))
+        };
+        step.reason = step
             .reason
             .into_iter()
-            .chain(harm::of_leases(&step, has_lease_ended));
-        let mut reasons = reasons.chain(objects.iter().flat_map(|it| it.harm(self.header.is_namespace)));
-        step.reason = reasons.find(|it| !it.overridden_by().is_some_and(|allow| self.header.allows(allow)));
-        drop(reasons);
+            .chain(harm::of_leases(&step, has_lease_ended))
+            .chain(objects.iter().flat_map(|it| it.harm(self.header.is_namespace)))
+            .find(|reason| !is_allowed(reason));
         if step.reason.is_none() {
             step.wanted = wanted_now;
         }

@@ -283,6 +283,36 @@ fn kubernetes_steps_that_can_do_new_harm_need_a_flag() {
 }
 
 #[test]
+fn kubernetes_owners_of_a_claim_are_not_deleted() {
+    let cluster = Cluster::start(&[]);
+    let owned = |uid, owner| json!({"uid": uid, "ownerReferences": [{"uid": owner}]});
+    put_plain(&cluster, "Database", "example.com/databases/shop/empty", "empty");
+    put_plain(&cluster, "Database", "example.com/databases/shop/used", "used");
+    put(
+        &cluster,
+        "StatefulSet",
+        "statefulsets/shop/db",
+        owned("set", "used"),
+        json!({}),
+    );
+    put(
+        &cluster,
+        "PersistentVolumeClaim",
+        "persistentvolumeclaims/shop/db",
+        owned("claim", "set"),
+        json!({}),
+    );
+    let text = cluster.stdout(&["undo", "/registry/example.com/", "--prefix", "--rev=1", "--yes"]);
+    assert_eq!(
+        steps(&text),
+        [
+            "delete  Database shop/empty",
+            "skip    Database shop/used (its disk could be destroyed)"
+        ]
+    );
+}
+
+#[test]
 fn kubernetes_objects_are_left_out_only_if_a_controller_creates_them() {
     let cluster = Cluster::start(&[]);
     let pod = |name, version, kind, phase| {

@@ -60,14 +60,11 @@ impl Review {
                 .and_then(|it| kube_object::fields(&it.value))
                 .unwrap_or_default()
         };
-        let is_replaced = versions
-            .wanted
-            .as_ref()
-            .zip(versions.found.as_ref())
-            .is_some_and(|(a, b)| a.uid != b.uid);
-        let comes_back = step.action() == Action::Create || is_replaced;
+        let comes_back =
+            step.action() == Action::Create || (step.wanted.is_some() && versions.removed().is_some());
         self.has_created |= comes_back;
-        if [CLAIM, VOLUME].contains(&kind) && (step.wanted.is_none() || is_replaced) {
+        let is_removed = step.wanted.is_none() || versions.removed().is_some();
+        if versions.releases_claim || ([CLAIM, VOLUME].contains(&kind) && is_removed) {
             self.removed_storage.push(name.clone());
         }
         let path = Path::parse(&self.prefix, &step.key);

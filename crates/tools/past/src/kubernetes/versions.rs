@@ -12,6 +12,8 @@ pub struct Versions {
     pub wanted: Option<Object>,
     /// `None` if it does not exist, or is encrypted.
     pub found: Option<Object>,
+    /// Whether the garbage collector would delete a claim after the step.
+    pub releases_claim: bool,
     exists: bool,
     is_deleted: bool,
     is_encrypted: bool,
@@ -33,12 +35,21 @@ impl Versions {
         };
         Some(Versions {
             kind: kind.to_owned(),
+            releases_claim: false,
             exists: step.found.is_some(),
             is_deleted: step.wanted.is_none(),
             is_encrypted,
             wanted,
             found,
         })
+    }
+
+    /// The object that the step deletes, or replaces by another of the same name.
+    pub fn removed(&self) -> Option<&Object> {
+        let is_replaced = |found: &Object| self.wanted.as_ref().is_some_and(|wanted| wanted.uid != found.uid);
+        self.found
+            .as_ref()
+            .filter(|found| self.is_deleted || is_replaced(found))
     }
 
     /// `is_in_namespace` says that the object was selected only as a part of its namespace.
@@ -59,6 +70,7 @@ impl Versions {
             (kind == "Lease", Reason::KubernetesLease),
             // An older version may be unbound, or have the policy Delete.
             (is_storage && self.exists && !stops_deletion, Reason::Volume),
+            (self.releases_claim, Reason::Volume),
             (is_unreadable_pod, Reason::EncryptedPod),
             (skips_cleanup && !is_storage, Reason::Finalizer),
             (

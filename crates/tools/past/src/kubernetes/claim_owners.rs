@@ -1,0 +1,73 @@
+//! The objects with which the garbage collector would delete a claim: its owners, and theirs.
+
+use std::collections::{HashMap, HashSet};
+
+use client::Client;
+use kube_object::Object;
+use types::ErrorKind;
+
+use super::Namespace;
+use crate::error::is_kind;
+use crate::{Error, Moment, Selection, Source, State};
+
+/// Their UIDs, for each namespace that was looked at.
+#[derive(Default)]
+pub struct ClaimOwners(HashMap<String, HashSet<String>>);
+
+impl ClaimOwners {
+    pub async fn contains(&mut self, client: &Client, prefix: &str, object: &Object) -> Result<bool, Error> {
+        let Some(namespace) = Namespace::new(prefix, &object.namespace) else {
+            return Ok(false);
+        };
+        if !self.0.contains_key(&namespace.name) {
+            self.0
+                .insert(namespace.name.clone(), read(client, namespace).await?);
+        }
+        Ok(self.0[&object.namespace].contains(&object.uid))
+    }
+}
+
+async fn read(client: &Client, namespace: Namespace) -> Result<HashSet<String>, Error> {
+    let claims = format!("{}persistentvolumeclaims/{}/", namespace.prefix, namespace.name);
+    let mut next: Vec<_> = owners(client, Selection::prefix(claims.as_bytes()))
+        .await?
+        .into_values()
+        .flatten()
+        .collect();
+    let mut found = HashSet::new();
+    if !next.is_empty() {
+        let mut above = owners(client, Selection::kubernetes(namespace)).await?;
+        while let Some(uid) = next.pop() {
+            next.extend(above.remove(&uid).into_iter().flatten());
+            found.insert(uid);
+        }
+    }
+    Ok(found)
+}
+
+/// The UIDs of the owners of each selected object, by its own. There are none if the user may not read the selection.
+async fn owners(client: &Client, selection: Selection) -> Result<HashMap<String, Vec<String>>, Error> {
+    let mut owners = HashMap::new();
+    let read = async {
+        let mut pages = State::open(&Source::Cluster(client.clone()), &selection, Moment::Latest)
+            .await?
+            .pages(false);
+        while let Some(page) = pages.next().await? {
+            for object in page
+                .kvs
+                .iter()
+                .filter_map(|kv| Object::stored(&kv.key, &kv.value))
+            {
+                owners.insert(
+                    object.uid,
+                    object.owners.into_iter().map(|owner| owner.uid).collect(),
+                );
+            }
+        }
+        Ok(())
+    };
+    match read.await {
+        Err(Error::Client(error)) if is_kind(&error, ErrorKind::PermissionDenied) => Ok(owners),
+        read => read.map(|()| owners),
+    }
+}
