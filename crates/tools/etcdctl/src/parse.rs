@@ -267,7 +267,9 @@ fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) 
                 true => (format!("flag needs an argument: {flag}"), None),
                 false => (
                     format!("invalid argument {value:?} for {flag:?} flag{source}"),
-                    None,
+                    Some(text(ContextKind::ValidValue))
+                        .filter(|it| !it.is_empty())
+                        .map(|it| format!("It takes {it}.")),
                 ),
             }
         }
