@@ -20,7 +20,7 @@ use types::ErrorKind;
 
 use crate::error::is_kind;
 use crate::plan_file::{REFUSED, SENT};
-use crate::{Allow, Error, Plan, PlanFile, Reason, Step, cluster};
+use crate::{Allow, Content, Error, Plan, PlanFile, Reason, Step, cluster};
 
 /// The most that the encoding adds to a step in a transaction.
 const STEP_OVERHEAD_BYTES: usize = 80;
@@ -119,7 +119,7 @@ impl Execution {
         let revision = match &result {
             Ok(response) if response.succeeded => response.header.map_or(SENT, |header| header.revision),
             Ok(_) => REFUSED,
-            Err(error) if has_no_effect(client, error, &batch[0]).await => REFUSED,
+            Err(error) if has_no_effect(client, error, batch).await => REFUSED,
             Err(error) => return Err(explained(error.clone())),
         };
         self.progress.is_in_doubt = false;
@@ -268,8 +268,8 @@ async fn is_unchanged(client: &Client, step: &Step) -> bool {
     now.is_ok_and(|now| now.map_or(0, |kv| kv.mod_revision) == step.guard)
 }
 
-/// Whether a transaction with this step and this error has certainly written nothing.
-async fn has_no_effect(client: &Client, error: &client::Error, step: &Step) -> bool {
+/// Whether a transaction with these steps and this error has certainly written nothing.
+async fn has_no_effect(client: &Client, error: &client::Error, steps: &[Step]) -> bool {
     let refusals = [
         ErrorKind::LeaseNotFound,
         ErrorKind::TooManyOps,
@@ -277,8 +277,19 @@ async fn has_no_effect(client: &Client, error: &client::Error, step: &Step) -> b
     ];
     is_too_large(error)
         || refusals.into_iter().any(|kind| is_kind(error, kind))
-        // etcd applies the transaction that fills its store, and returns this error for it.
-        || (is_kind(error, ErrorKind::NoSpace) && is_unchanged(client, step).await)
+        || (is_kind(error, ErrorKind::NoSpace) && !may_have_filled_store(client, steps).await)
+}
+
+/// etcd applies the transaction whose puts fill its store, and then returns the error of a full one. A transaction is atomic,
+/// so one key without its write shows that it was refused.
+async fn may_have_filled_store(client: &Client, steps: &[Step]) -> bool {
+    for step in steps {
+        let now = cluster::current(client, step.key.clone()).await;
+        if now.is_ok_and(|now| now.map(Content::from) != step.wanted) {
+            return false;
+        }
+    }
+    steps.iter().any(|step| step.wanted.is_some())
 }
 
 /// The usual advice for a full store is a compaction, which an undo must not give.
@@ -293,7 +304,7 @@ fn explained(error: client::Error) -> Error {
 /// Permissions are checked for both branches of a transaction, so one whose comparison can't hold finds the key.
 async fn first_denied(client: &Client, steps: &[Step]) -> Option<Error> {
     for step in steps {
-        let wanted = step.wanted.clone().map(|it| crate::Content {
+        let wanted = step.wanted.clone().map(|it| Content {
             value: "".into(),
             ..it
         });
