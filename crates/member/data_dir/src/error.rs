@@ -22,6 +22,8 @@ pub enum StorageError {
          --wal-dir), or restore a backup into an empty --data-dir"
     )]
     GoLogMissing(PathBuf),
+    #[error("a restore into {0} has not ended: wait for it, or run it again if it was killed")]
+    UnfinishedRestore(PathBuf),
     #[error("cannot write the raft log: {0}")]
     LogWrite(#[from] wal::WriteError),
     /// `--force-new-cluster` fails because the log contains an invalid membership change.

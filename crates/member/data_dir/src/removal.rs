@@ -5,7 +5,7 @@
 //! works if that directory is a mount point or the only one that the process may change.
 //!
 //! Only three kinds of data are removed: the log and store of a founder that has never taken part ([`discard_unused`]), an
-//! unfinished copy of another member's state, and directories that this process has created ([`NewDir`]). Log, store and
+//! unfinished copy of another member's state, and the temporary directories of `etcdutl` ([`NewDir`]). Log, store and
 //! state transfer replace their own files by newer ones of the same lineage. They do so through [`disk::Pinned`]. The store
 //! moves a segment aside instead if it is damaged.
 
@@ -312,6 +312,19 @@ impl NewDir {
             _open: RealDisk.open(path)?,
             inode: Some(RealDisk.inode(path)?),
             parents,
+        })
+    }
+
+    /// Takes the directory of a restore that was killed, and removes all in it but the file `kept`.
+    pub(crate) fn take_over(path: &Path, kept: &str) -> io::Result<NewDir> {
+        for name in RealDisk.list(path)?.iter().filter(|name| *name != kept) {
+            RealDisk.remove_dir_all(&path.join(name))?;
+        }
+        Ok(NewDir {
+            path: path.to_owned(),
+            _open: RealDisk.open(path)?,
+            inode: Some(RealDisk.inode(path)?),
+            parents: Vec::new(),
         })
     }
 

@@ -8,6 +8,8 @@
 //! With the same token as before, the IDs are those of the former cluster. A member with data from before the
 //! restore could then lead the new cluster, and replace its entries, if it had the longer log or the higher term.
 //! So each member starts in a term above all former ones.
+//!
+//! The member is built in a [`Workspace`] within the data directory, and gets its place by one rename.
 
 use std::fmt;
 use std::io;
@@ -30,8 +32,8 @@ use wal::{SnapDir, Wal};
 
 use logging::fields::json;
 
-use crate::removal::NewDir;
-use crate::{BOOTSTRAP_TERM, RESTORED_VOTE};
+use crate::removal::{self, NewDir};
+use crate::{BOOTSTRAP_TERM, DataDir, RESTORED_VOTE, StorageError};
 
 /// Size of the SHA-256 hash at the end of a backup. Without it, the file's size is a multiple of
 /// `SECTOR_BYTES`.
@@ -40,6 +42,10 @@ const HASH_BYTES: u64 = 32;
 const SECTOR_BYTES: u64 = 512;
 /// Number of bytes that are read at a time.
 const READ_BYTES: usize = 1 << 20;
+
+/// The name of the [`Workspace`] in a data directory, and that of the file in it that a running restore has locked.
+const WORKSPACE: &str = "unfinished-restore";
+const LOCK: &str = "lock";
 
 /// What [`restore`] has to create.
 #[derive(Clone, Debug)]
@@ -76,6 +82,10 @@ pub enum RestoreError {
     InitialCluster(#[from] InitialClusterError),
     #[error("data-dir {0:?} not empty or could not be read")]
     DataDirNotEmpty(PathBuf),
+    #[error("another restore into {0:?} is running")]
+    Running(PathBuf),
+    #[error(transparent)]
+    Move(Box<StorageError>),
     #[error("wal-dir {0:?} exists")]
     WalDirExists(PathBuf),
     #[error("cannot read {}: {error}", path.display())]
@@ -112,7 +122,7 @@ pub fn check(restore: &Restore) -> Result<(), RestoreError> {
 
 /// Creates the directory. If that fails, removes what was created.
 pub fn restore(restore: &Restore, report: Report<'_>) -> Result<(), RestoreError> {
-    restore_with(restore, |db, new_cluster| {
+    Workspace::begin(restore)?.finish(|db, new_cluster| {
         if !restore.skip_hash_check && !check_hash(&RealDisk, &restore.backup, report)? {
             return Err(RestoreError::HashMissing);
         }
@@ -128,34 +138,88 @@ pub fn restore(restore: &Restore, report: Report<'_>) -> Result<(), RestoreError
     })
 }
 
-/// Like [`restore`], but `write_db` creates the database at the path that it gets, atomically and durably. The name of the
-/// backup is only logged.
-pub fn restore_with<E: From<RestoreError>>(
-    restore: &Restore,
-    write_db: impl FnOnce(&Path, NewCluster<'_>) -> Result<(), E>,
-) -> Result<(), E> {
-    check(restore)?;
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let member = restore.data_dir.join("member");
-    let wal_dir = restore.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-    tracing::info!(
-        path = %restore.backup.display(),
-        "wal-dir" = %wal_dir.display(),
-        "data-dir" = %restore.data_dir.display(),
-        "snap-dir" = %member.join("snap").display(),
-        "restoring snapshot"
-    );
-    // After an error they are removed, because the next attempt would be refused otherwise.
-    let new_member = NewDir::create(&member).map_err(error_at(&member))?;
-    // The log may be in one of the directories that were just created.
-    let new_log = (!member.starts_with(&wal_dir)).then(|| NewDir::create(&wal_dir));
-    let new_log = new_log.transpose().map_err(error_at(&wal_dir))?;
-    create(&disk, restore, [&member, &wal_dir], write_db)?;
-    new_log.into_iter().chain([new_member]).for_each(NewDir::keep);
-    Ok(())
+/// Whether a restore into this directory is running, or was killed before the member had its place.
+pub fn is_unfinished(disk: &dyn Disk, dir: &DataDir) -> bool {
+    let (workspace, exists) = (dir.path.join(WORKSPACE), |path: &Path| {
+        disk.exists(path).unwrap_or(false)
+    });
+    exists(&workspace) && (exists(&workspace.join("member")) || !exists(&dir.member()))
 }
 
-/// Fills the two directories, which are empty.
+/// The directory in which a restore works. It is within the data directory, so it is on the same volume, and a member
+/// that is started there sees that the restore has not ended. It is removed when this is dropped.
+pub struct Workspace<'a> {
+    restore: &'a Restore,
+    dir: NewDir,
+    _lock: Arc<dyn File>,
+}
+
+impl<'a> Workspace<'a> {
+    /// Checks the request, and removes what a killed restore has left.
+    pub fn begin(restore: &'a Restore) -> Result<Self, RestoreError> {
+        check(restore)?;
+        let path = restore.data_dir.join(WORKSPACE);
+        let lock = || {
+            let file = RealDisk.create(&path.join(LOCK)).map_err(error_at(&path))?;
+            let is_free = file.try_lock().map_err(error_at(&path))?;
+            is_free
+                .then_some(file)
+                .ok_or_else(|| RestoreError::Running(restore.data_dir.clone()))
+        };
+        if path.exists() {
+            let _lock = lock()?;
+            let left_log = restore
+                .wal_dir
+                .as_ref()
+                .filter(|it| it.exists() && has_left_log(&RealDisk, restore));
+            if let Some(wal_dir) = left_log {
+                removal::set_aside(&RealDisk, wal_dir, "its restore has not ended", restore.now)
+                    .map_err(moving)?;
+            }
+            let dir = NewDir::take_over(&path, LOCK).map_err(error_at(&path))?;
+            return Ok(Workspace { restore, dir, _lock });
+        }
+        let dir = NewDir::create(&path).map_err(error_at(&path))?;
+        RealDisk.sync_dir(&restore.data_dir).map_err(error_at(&path))?;
+        Ok(Workspace {
+            restore,
+            dir,
+            _lock: lock()?,
+        })
+    }
+
+    /// Creates a directory for temporary files.
+    pub fn scratch(&self) -> Result<NewDir, RestoreError> {
+        let path = self.dir.path().join("scratch");
+        NewDir::create(&path).map_err(error_at(&path))
+    }
+
+    /// Creates the member. `write_db` creates its database at the path that it gets, atomically and durably.
+    pub fn finish<E: From<RestoreError>>(
+        self,
+        write_db: impl FnOnce(&Path, NewCluster<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let restore = self.restore;
+        let (place, member) = (restore.data_dir.join("member"), self.dir.path().join("member"));
+        let wal_dir = restore.wal_dir.clone().unwrap_or_else(|| place.join("wal"));
+        tracing::info!(
+            path = %restore.backup.display(),
+            "wal-dir" = %wal_dir.display(),
+            "data-dir" = %restore.data_dir.display(),
+            "snap-dir" = %place.join("snap").display(),
+            "restoring snapshot"
+        );
+        let absolute = |path: &Path| std::path::absolute(path).map_err(error_at(path));
+        let wal_dir = match absolute(&wal_dir)?.strip_prefix(absolute(&place)?) {
+            Ok(within) => member.join(within),
+            Err(_) => wal_dir,
+        };
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        create(&disk, restore, [&member, &wal_dir], write_db)
+    }
+}
+
+/// Creates the two directories, and then moves the first one to its place.
 fn create<E: From<RestoreError>>(
     disk: &Arc<dyn Disk>,
     restore: &Restore,
@@ -174,11 +238,20 @@ fn create<E: From<RestoreError>>(
             .map(|bump| i64::try_from(bump).unwrap_or(i64::MAX)),
     };
     write_db(&snap_dir.join("db"), new_cluster.clone())?;
+    // The log may be in a directory that exists by now.
+    let new_log = (!wal_dir.exists()).then(|| NewDir::create(wal_dir));
+    let new_log = new_log.transpose().map_err(error_at(wal_dir))?;
     let metadata = Metadata {
         node_id: bootstrap.id.0,
         cluster_id: bootstrap.cluster_id.0,
     };
     write_log(disk, &snap_dir, wal_dir, &metadata, &new_cluster, restore.now)?;
+    let place = restore.data_dir.join("member");
+    disk.sync_dir(member).map_err(error_at(member))?;
+    disk.sync_dir(disk::parent(member)).map_err(error_at(member))?;
+    removal::move_to_free_name(&**disk, member, &place).map_err(moving)?;
+    new_log.into_iter().for_each(NewDir::keep);
+    disk.sync_dir(&restore.data_dir).map_err(error_at(&place))?;
     for member in new_cluster.members {
         tracing::info!(
             "cluster-id" = %bootstrap.cluster_id,
@@ -207,14 +280,23 @@ fn check_no_data(disk: &dyn Disk, restore: &Restore) -> Result<(), RestoreError>
             .list(data_dir)
             .map_err(error_at(data_dir))?
             .iter()
-            .any(|name| name != "lost+found")
+            .any(|name| name != "lost+found" && name != WORKSPACE)
     {
         return Err(RestoreError::DataDirNotEmpty(data_dir.clone()));
     }
     match &restore.wal_dir {
-        Some(wal_dir) if exists(wal_dir)? => Err(RestoreError::WalDirExists(wal_dir.clone())),
+        Some(wal_dir) if exists(wal_dir)? && !has_left_log(disk, restore) => {
+            Err(RestoreError::WalDirExists(wal_dir.clone()))
+        }
         _ => Ok(()),
     }
+}
+
+/// Whether a killed restore had come as far as to create the log outside of its workspace.
+fn has_left_log(disk: &dyn Disk, restore: &Restore) -> bool {
+    let database = DataDir::new(&restore.data_dir.join(WORKSPACE), None).database();
+    let is_outside = |wal_dir: &PathBuf| !restore.data_dir.starts_with(wal_dir);
+    restore.wal_dir.as_ref().is_some_and(is_outside) && disk.exists(&database).unwrap_or(false)
 }
 
 /// Compares the hash at the end of a backup with that of the data before it. Returns `false` if there is no
@@ -312,6 +394,10 @@ fn write_log(
 fn restored_term(now: SystemTime) -> u64 {
     let since_1970 = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     since_1970.as_secs().max(BOOTSTRAP_TERM)
+}
+
+fn moving(error: StorageError) -> RestoreError {
+    RestoreError::Move(Box::new(error))
 }
 
 fn error_at(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {

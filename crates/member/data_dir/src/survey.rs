@@ -38,6 +38,9 @@ pub struct ReadLog {
 
 impl Survey {
     pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir, options: &Options) -> Result<Survey, StorageError> {
+        if crate::restore::is_unfinished(&**disk, dir) {
+            return Err(StorageError::UnfinishedRestore(dir.path.clone()));
+        }
         let has_log = Wal::exists(&**disk, &dir.wal())?;
         let log = has_log.then(|| ReadLog::of(disk, dir)).transpose()?;
         let store = Store::read(disk.clone(), &dir.store(), options.store.clone())?;

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use archive::{Archive, Error, History, Span, Target};
 use bytes::Bytes;
-use data_dir::restore::{Restore, restore_with};
+use data_dir::restore::{Restore, Workspace};
 use data_dir::{DataDir, Storage};
 use disk::{Disk, RealDisk, Unsynced};
 use serde_json::json;
@@ -198,7 +198,7 @@ fn create_data_dir(
     progress: &mut Interruptible,
 ) -> Result<(), Failure> {
     let _owner = KeepOwner::of_empty(&DataDir::new(&request.data_dir, request.wal_dir.as_deref()));
-    restore_with(request, |db, new_cluster| {
+    Workspace::begin(request)?.finish(|db, new_cluster| {
         let export = Export::for_new_cluster(snapshot, new_cluster);
         let (unfinished, mut left) = (disk::with_suffix(db, ".tmp"), export.len());
         write_file(&unfinished, progress, |send| {
