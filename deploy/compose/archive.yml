@@ -16,6 +16,8 @@ x-archive: &archive
     AWS_SECRET_ACCESS_KEY:
     AWS_REGION:
     AWS_ENDPOINT_URL:
+    AWS_CHECKSUM_ALGORITHM:
+    SSL_CERT_FILE:
 
 services:
   etcd1: *archive

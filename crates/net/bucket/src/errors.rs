@@ -5,88 +5,192 @@ use std::error::Error as _;
 use crate::Location;
 
 /// A response may be a whole web page.
-const TEXT_CHARS_MAX: usize = 400;
+const TEXT_CHARS_MAX: usize = 600;
 /// Replacing shorter values would garble the text.
 const SECRET_LEN_MIN: usize = 6;
 
+pub(crate) const NO_AUTHORITIES: &str = "No CA certificates";
+/// Begins the text of a timeout.
+pub(crate) const NO_PROGRESS: &str = "no progress";
+
+/// Words of an error and their cure, in which `*` stands for the variables of the cloud. The first that fits counts.
+const CURES: [(&[&str], &str); 13] = [
+    (
+        &["NoSuchBucket", "ContainerNotFound", "404 Not Found"],
+        "the bucket does not exist; create it, or correct the URL",
+    ),
+    (
+        &["RequestTimeTooSkewed"],
+        "the clock of this machine is wrong; set it",
+    ),
+    (
+        &["InvalidObjectState", "BlobArchived"],
+        "the object is in cold storage; bring it back, and exempt this prefix from the rule that has moved it",
+    ),
+    (
+        &["Content-MD5", "x-amz-checksum", "Object Lock"],
+        "the bucket demands a checksum, as with Object Lock; set AWS_CHECKSUM_ALGORITHM=sha256",
+    ),
+    (
+        &["501 Not Implemented"],
+        "the storage lacks a feature, probably conditional writes; use one that has them",
+    ),
+    (
+        &["409 Conflict", "412 Precondition Failed"],
+        "the storage refuses a name that is free; look for a lock or an operation on the bucket",
+    ),
+    (
+        &[NO_AUTHORITIES, "UnknownIssuer"],
+        "no known authority vouches for the endpoint; install ca-certificates, or set SSL_CERT_FILE",
+    ),
+    (
+        &["external_account"],
+        "credentials of type external_account are not supported; use a service account",
+    ),
+    (
+        &[
+            "InvalidAccessKeyId",
+            "SignatureDoesNotMatch",
+            "AuthenticationFailed",
+            "ExpiredToken",
+            "401 Unauthorized",
+        ],
+        "the credentials are wrong; correct the variables *",
+    ),
+    (
+        &["403 Forbidden"],
+        "the permission is missing; allow these credentials to list, read, write and delete objects there",
+    ),
+    (
+        &["169.254.169.254", "metadata.google.internal", "token request"],
+        "no credentials were found; set them in the variables *",
+    ),
+    (
+        &["status code: 5", "status code: 429", "status code: 408"],
+        "the storage is failing or overloaded",
+    ),
+    (
+        &[NO_PROGRESS],
+        "the storage does not respond; check the network, and the endpoint in the variables *",
+    ),
+];
+
 pub(crate) fn explain(location: &Location, what: &str, error: &object_store::Error) -> archive::Error {
-    let mut text = error.to_string();
-    for cause in std::iter::successors(error.source(), |&cause| cause.source()).map(ToString::to_string) {
-        if !text.contains(&cause) {
-            text = format!("{text}: {cause}");
-        }
-    }
-    let is_secret = |name: &str| {
-        ["key", "secret", "token", "password"]
-            .iter()
-            .any(|word| name.contains(word))
-            && !name.ends_with("_file")
-    };
-    let secrets = location
-        .variables()
-        .filter(|(name, value)| is_secret(name) && value.len() >= SECRET_LEN_MIN);
-    let text = without_body(&secrets.fold(text, |text, (_, secret)| text.replace(&secret, "***")));
+    let variables = location.variables();
+    let secrets = variables
+        .iter()
+        .filter(|it| it.is_secret() && it.value.len() >= SECRET_LEN_MIN);
+    let text = one_line(&secrets.fold(with_causes(error), |text, it| text.replace(&it.value, "***")));
     archive::Error::Bucket(format!(
         "cannot {what} {location}: {} ({text})",
         cure(location, &text)
     ))
 }
 
-/// Keeps only the code of a response in XML. The rest may repeat the request with its token.
-fn without_body(text: &str) -> String {
-    let code = text
-        .split_once("<Code>")
-        .and_then(|(_, rest)| rest.split_once('<'));
-    let start = text
-        .split('<')
-        .next()
-        .unwrap_or_default()
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ");
-    let line = code.map_or(start.clone(), |(code, _)| format!("{start} {code}"));
-    line.chars().take(TEXT_CHARS_MAX).collect()
+/// Whether the same request may succeed later without a change by the operator.
+pub(crate) fn is_transient(location: &Location, error: &object_store::Error) -> bool {
+    let text = one_line(&with_causes(error));
+    let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
+    let transient = [
+        "status code: 5",
+        "status code: 429",
+        "status code: 408",
+        "RequestTimeout",
+        "HTTP error",
+        NO_PROGRESS,
+    ];
+    let lasting = [
+        "501 Not Implemented",
+        "certificate",
+        "169.254.169.254",
+        "metadata.google.internal",
+    ];
+    matches!(location, Location::Cloud(_)) && has(&transient) && !has(&lasting)
+}
+
+pub(crate) fn with_causes(error: &object_store::Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |&cause| cause.source()).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+/// Keeps only the code and the message of a response in XML, and no query of a URL. Both may have a token.
+fn one_line(text: &str) -> String {
+    let element = |tag| Some(text.split_once(tag)?.1.split_once('<')?.0);
+    let parts = [text.split('<').next(), element("<Code>"), element("<Message>")];
+    let words = parts.into_iter().flatten().flat_map(str::split_whitespace);
+    let words = words.map(|word| match word.split_once('?') {
+        Some((url, _)) if url.contains("://") => url,
+        _ => word,
+    });
+    let line = words.collect::<Vec<_>>().join(" ");
+    let printable = line.chars().filter(|it| !it.is_control());
+    printable.take(TEXT_CHARS_MAX).collect()
 }
 
 fn cure(location: &Location, text: &str) -> String {
-    let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
     let Some(prefix) = location.variable_prefix() else {
-        return "check that the directory exists, has room, and is open to this user".to_owned();
+        let cure = if text.contains("Permission denied") {
+            "open the directory to this user; if it was mounted after a member's start, restart the member, \
+             because --confine-files hides it"
+        } else {
+            "check that the directory exists, and has room"
+        };
+        return cure.to_owned();
     };
-    if has(&["NoSuchBucket", "ContainerNotFound", "404 Not Found"]) {
-        "the bucket does not exist; create it, or correct the URL".to_owned()
-    } else if has(&[
-        "InvalidAccessKeyId",
-        "SignatureDoesNotMatch",
-        "AuthenticationFailed",
-        "ExpiredToken",
-        "401 Unauthorized",
-    ]) {
-        format!("the credentials are wrong; correct the variables {prefix}*")
-    } else if has(&["403 Forbidden"]) {
-        "the permission is missing; allow these credentials to list, read, write and delete objects there"
-            .to_owned()
-    } else if has(&["169.254.169.254", "metadata.google.internal", "token request"]) {
-        format!("no credentials were found; set them in the variables {prefix}*")
-    } else {
-        format!("check the endpoint and the region in the variables {prefix}*, and the network")
-    }
+    let found = CURES
+        .iter()
+        .find(|(words, _)| words.iter().any(|word| text.contains(word)));
+    let cure = found.map_or(
+        "check the endpoint and the region in the variables *, and the network",
+        |(_, cure)| cure,
+    );
+    cure.replace('*', &format!("{prefix}*"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn bucket_error_has_a_cure_but_not_the_request_that_a_response_repeats() {
-        let source = "status 403 Forbidden: <?xml?>\n<Error><Code>SignatureDoesNotMatch</Code><Request>token:SECRET</Request>";
+    fn failure(text: &str) -> (Location, object_store::Error) {
         let error = object_store::Error::Generic {
             store: "S3",
-            source: source.into(),
+            source: text.into(),
         };
-        let text = explain(&Location::parse("s3://b/p").unwrap(), "list", &error).to_string();
+        (Location::parse("s3://b/p").unwrap(), error)
+    }
+
+    #[test]
+    fn bucket_error_has_a_cure_and_the_message_but_not_the_request() {
+        let (location, error) = failure(
+            "GET http://h/b?sig=SECRET 403 Forbidden: <?xml?>\n<Error><Code>SignatureDoesNotMatch</Code>\
+             <Message>Check\nyour key\u{1b}</Message><Request>token:SECRET</Request>",
+        );
         let expected = "cannot list s3://b/p: the credentials are wrong; correct the variables AWS_* \
-                        (Generic S3 error: status 403 Forbidden: SignatureDoesNotMatch)";
-        assert_eq!(text, expected);
+                        (Generic S3 error: GET http://h/b 403 Forbidden: SignatureDoesNotMatch Check your key)";
+        assert_eq!(explain(&location, "list", &error).to_string(), expected);
+    }
+
+    #[test]
+    fn bucket_error_names_the_real_cause_and_only_a_transient_one_is_retried() {
+        for (status, code, cause, is_retried) in [
+            ("403 Forbidden", "RequestTimeTooSkewed", "clock", false),
+            ("403 Forbidden", "InvalidObjectState", "cold storage", false),
+            ("403 Forbidden", "AccessDenied", "permission", false),
+            ("501 Not Implemented", "NotImplemented", "conditional", false),
+            ("409 Conflict", "OperationAborted", "name that is free", false),
+            ("400 Bad Request", "Content-MD5", "AWS_CHECKSUM_ALGORITHM", false),
+            ("503 Service Unavailable", "SlowDown", "overloaded", true),
+            ("429 Too Many Requests", "SlowDown", "overloaded", true),
+        ] {
+            let (location, error) = failure(&format!("status code: {status}: <Code>{code}</Code>"));
+            let text = explain(&location, "list", &error).to_string();
+            assert!(text.contains(cause), "{text}");
+            assert_eq!(is_transient(&location, &error), is_retried, "{text}");
+        }
     }
 }

@@ -14,12 +14,18 @@
 
 mod errors;
 mod location;
+mod variables;
 
+use std::fs::{DirBuilder, File, Permissions};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use archive::{Bucket, Error, Listed};
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use tokio::runtime::Runtime;
@@ -30,18 +36,28 @@ pub use location::{Location, credential_files};
 /// Objects have some megabytes, unless a single value or the small tables are larger.
 const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
+/// The time for which a request may make no progress.
+const STALL_MAX: Duration = Duration::from_secs(30);
+/// The progress of an upload can't be seen, so it gets the time that this rate needs: 250 kbit/s.
+const UPLOAD_BYTES_PER_SEC_MIN: u64 = 32 << 10;
+/// The names that are removed with one deadline.
+const REMOVALS_MAX: usize = 100;
+
+/// The time for which [`open_with_retries`] repeats a request, and its longest pause.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(600);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
+
+/// Gets the error after which a request is to be repeated. Returns false to give up.
+pub type OnRetry = Box<dyn Fn(&Error) -> bool + Send + Sync>;
+
 /// Makes no request yet. A directory must exist.
 pub fn open(url: &str) -> Result<Arc<dyn Bucket>, Error> {
-    let location = Location::parse(url).map_err(Error::Bucket)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    Ok(Arc::new(Objects {
-        store: location
-            .connect()
-            .map_err(|error| errors::explain(&location, "open", &error))?,
-        runtime: Some(runtime.map_err(|error| Error::Bucket(error.to_string()))?),
-        is_closed: watch::Sender::new(false),
-        location,
-    }))
+    Ok(Arc::new(Objects::open(url, None)?))
+}
+
+/// For long work that can't be resumed: requests are repeated for ten minutes while the storage is away.
+pub fn open_with_retries(url: &str, on_retry: OnRetry) -> Result<Arc<dyn Bucket>, Error> {
+    Ok(Arc::new(Objects::open(url, Some(on_retry))?))
 }
 
 struct Objects {
@@ -50,48 +66,161 @@ struct Objects {
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
     is_closed: watch::Sender<bool>,
+    on_retry: Option<OnRetry>,
 }
 
 impl Objects {
+    fn open(url: &str, on_retry: Option<OnRetry>) -> Result<Objects, Error> {
+        let location = Location::parse(url).map_err(Error::Bucket)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .thread_name("archive-files")
+            .enable_all()
+            .build();
+        Ok(Objects {
+            store: without_panic(&location, || location.connect())?,
+            runtime: Some(runtime.map_err(|error| Error::Bucket(error.to_string()))?),
+            is_closed: watch::Sender::new(false),
+            location,
+            on_retry,
+        })
+    }
+
     /// `what` is the verb for an error.
-    fn call<T>(
-        &self,
-        what: &str,
-        request: impl Future<Output = object_store::Result<T>>,
-    ) -> Result<T, Error> {
-        let mut is_closed = self.is_closed.subscribe();
-        tasks::block_on(self.runtime.as_ref().ok_or(Error::Interrupted)?, async {
+    fn call<T>(&self, what: &str, request: impl AsyncFn() -> object_store::Result<T>) -> Result<T, Error> {
+        let (runtime, mut is_closed) = (
+            self.runtime.as_ref().ok_or(Error::Interrupted)?,
+            self.is_closed.subscribe(),
+        );
+        let call = async {
             tokio::select! {
                 biased;
                 _ = is_closed.wait_for(|is_closed| *is_closed) => Err(Error::Interrupted),
-                result = request => result.map_err(|error| errors::explain(&self.location, what, &error)),
+                result = self.repeat(what, request) => result,
             }
-        })
+        };
+        without_panic(&self.location, || tasks::block_on(runtime, call))
     }
+
+    async fn repeat<T>(
+        &self,
+        what: &str,
+        request: impl AsyncFn() -> object_store::Result<T>,
+    ) -> Result<T, Error> {
+        let (mut failing_since, mut pause) = (None, Duration::from_secs(1));
+        loop {
+            let cause = match request().await {
+                Ok(result) => return Ok(result),
+                Err(cause) => cause,
+            };
+            let error = errors::explain(&self.location, what, &cause);
+            let repeats = errors::is_transient(&self.location, &cause)
+                && failing_since.get_or_insert_with(Instant::now).elapsed() < RETRY_TIME_MAX
+                && self.on_retry.as_ref().is_some_and(|on_retry| on_retry(&error));
+            if !repeats {
+                return Err(error);
+            }
+            tokio::time::sleep(pause).await;
+            pause = RETRY_PAUSE_MAX.min(pause * 2);
+        }
+    }
+
+    async fn put(&self, name: &str, content: Bytes) -> object_store::Result<()> {
+        let put = self
+            .store
+            .put_opts(&Path::from(name), content.into(), PutMode::Create.into())
+            .await;
+        put.map(drop)
+    }
+
+    /// Like [`Self::put`], but a file and its new directories are open only to their owner.
+    async fn put_private(&self, name: &str, content: Bytes) -> object_store::Result<()> {
+        let Location::Directory(root) = &self.location else {
+            return self.put(name, content).await;
+        };
+        // If these steps fail, either `put` fails with the better error, or the file system has no modes.
+        let (file, same_file) = (root.join(name), root.join(name));
+        let _ = tasks::run_blocking(move || create_private_parents(file)).await;
+        self.put(name, content).await?;
+        let restrict = move || std::fs::set_permissions(same_file, Permissions::from_mode(0o600));
+        let _ = tasks::run_blocking(restrict).await;
+        Ok(())
+    }
+}
+
+fn create_private_parents(file: PathBuf) -> std::io::Result<()> {
+    let missing: Vec<_> = file.ancestors().skip(1).take_while(|it| !it.exists()).collect();
+    for dir in missing.into_iter().rev() {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        File::open(dir.join(".."))?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// `object_store` panics if it can't form a request.
+fn without_panic<T>(location: &Location, work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
+        Err(Error::Bucket(format!(
+            "cannot form a request to {location}: check the URL, and the variables and files with credentials"
+        )))
+    })
+}
+
+async fn in_time<T>(
+    limit: Duration,
+    request: impl Future<Output = object_store::Result<T>>,
+) -> object_store::Result<T> {
+    tokio::time::timeout(limit, request).await.unwrap_or_else(|_| {
+        Err(object_store::Error::Generic {
+            store: "storage",
+            source: format!("{} for {} s", errors::NO_PROGRESS, limit.as_secs()).into(),
+        })
+    })
+}
+
+/// Passes on the items of a stream. It may take any time, as long as they keep coming.
+async fn each_in_time<T>(
+    mut items: impl Stream<Item = object_store::Result<T>> + Unpin,
+    mut take: impl FnMut(T),
+) -> object_store::Result<()> {
+    while let Some(item) = in_time(STALL_MAX, async { items.next().await.transpose() }).await? {
+        take(item);
+    }
+    Ok(())
 }
 
 impl Bucket for Objects {
     fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
-        self.call("write to", async {
-            match self
-                .store
-                .put_opts(&Path::from(name), content.into(), PutMode::Create.into())
-                .await
-            {
-                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-                result => result.map(|_| true),
+        let limit = STALL_MAX + Duration::from_secs(content.len() as u64 / UPLOAD_BYTES_PER_SEC_MIN);
+        self.call("write to", async || {
+            match in_time(limit, self.put_private(name, content.clone())).await {
+                // Status 409 has other causes too.
+                Err(conflict @ object_store::Error::AlreadyExists { .. }) => {
+                    match in_time(STALL_MAX, self.store.get(&Path::from(name))).await {
+                        Err(object_store::Error::NotFound { .. }) => Err(conflict),
+                        found => found.map(|_| false),
+                    }
+                }
+                result => result.map(|()| true),
             }
         })
     }
 
     fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
-        self.call("read from", async {
-            match self.store.get(&Path::from(name)).await {
+        self.call("read from", async || {
+            match in_time(STALL_MAX, self.store.get(&Path::from(name))).await {
                 Ok(object) if object.meta.size > OBJECT_BYTES_MAX => Ok(Err(Error::Damaged {
                     name: name.to_owned(),
                     problem: "it exceeds 1 GiB",
                 })),
-                Ok(object) => Ok(Ok(Some(object.bytes().await?))),
+                // As a stream, a file would be read in pieces of 8 KiB.
+                Ok(object) if matches!(self.location, Location::Directory(_)) => {
+                    Ok(Ok(Some(object.bytes().await?)))
+                }
+                Ok(object) => {
+                    let mut content = Vec::with_capacity(object.meta.size as usize);
+                    each_in_time(object.into_stream(), |piece| content.extend_from_slice(&piece)).await?;
+                    Ok(Ok(Some(content.into())))
+                }
                 Err(object_store::Error::NotFound { .. }) => Ok(Ok(None)),
                 Err(error) => Err(error),
             }
@@ -99,22 +228,28 @@ impl Bucket for Objects {
     }
 
     fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {
-        self.call("list", async {
+        self.call("list", async || {
             let objects = match after {
                 "" => self.store.list(Some(&dir.into())),
                 after => self.store.list_with_offset(Some(&dir.into()), &after.into()),
             };
-            let listed = objects.map_ok(|object| Listed {
-                name: object.location.into(),
-                bytes: object.size,
-                secs: object.last_modified.timestamp(),
-            });
-            listed.try_collect().await
+            let mut listed = Vec::new();
+            let add = |object: object_store::ObjectMeta| {
+                listed.push(Listed {
+                    name: object.location.into(),
+                    bytes: object.size,
+                    secs: object.last_modified.timestamp(),
+                })
+            };
+            each_in_time(objects, add).await?;
+            Ok(listed)
         })
     }
 
     fn top_level(&self) -> Result<Vec<String>, Error> {
-        let listed = self.call("list", self.store.list_with_delimiter(None))?;
+        let listed = self.call("list", async || {
+            in_time(STALL_MAX, self.store.list_with_delimiter(None)).await
+        })?;
         let objects = listed.objects.into_iter().map(|object| object.location);
         // Some tools create an object with the name of the prefix itself.
         Ok(objects
@@ -125,16 +260,16 @@ impl Bucket for Objects {
     }
 
     fn remove(&self, names: &[String]) -> Result<(), Error> {
-        let paths: Vec<_> = names.iter().map(|name| Ok(Path::from(name.as_str()))).collect();
-        self.call("remove from", async {
-            let mut results = self.store.delete_stream(stream::iter(paths).boxed());
-            while let Some(result) = results.next().await {
-                match result {
-                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                    Err(error) => return Err(error),
-                }
-            }
-            Ok(())
+        names.chunks(REMOVALS_MAX).try_for_each(|names| {
+            self.call("remove from", async || {
+                let paths: Vec<_> = names.iter().map(|name| Ok(Path::from(name.as_str()))).collect();
+                let results = self.store.delete_stream(stream::iter(paths).boxed());
+                let removed = results.map(|result| match result {
+                    Err(object_store::Error::NotFound { .. }) => Ok(()),
+                    result => result.map(drop),
+                });
+                each_in_time(removed, drop).await
+            })
         })
     }
 
@@ -164,6 +299,8 @@ mod tests {
             assert_eq!(bucket.create(name, is_new.to_string().into()), Ok(is_new));
         }
         assert_eq!(bucket.get("a/b/2"), Ok(Some("true".into())));
+        let mode = |name| dir.path().join(name).metadata().unwrap().permissions().mode() & 0o777;
+        assert_eq!(["a", "a/b", "a/b/1"].map(mode), [0o700, 0o700, 0o600]);
         let listed = bucket.list("a", "a/b/1").unwrap();
         assert!(matches!(&listed[..], [Listed { name, bytes: 4, secs: 1.. }] if name == "a/b/2"));
         assert_eq!(bucket.remove(&["c".into(), "d".into()]), Ok(()));

@@ -6,21 +6,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::client::{DnsFuture, DnsResolver};
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
 use url::Url;
+
+use crate::errors;
+use crate::variables::{self, Variable};
 
 /// Short, because the callers repeat their work, and report errors meanwhile.
 const RETRIES_MAX: usize = 3;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Names a file with further authorities.
+const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+
 /// The variables that name files with credentials or authorities. Tokens among them are replaced while a process runs.
-const FILE_VARIABLES: [&str; 9] = [
+const FILE_VARIABLES: [&str; 10] = [
+    CA_BUNDLE,
     "AWS_WEB_IDENTITY_TOKEN_FILE",
     "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
     "AZURE_FEDERATED_TOKEN_FILE",
@@ -42,7 +49,8 @@ pub enum Location {
 pub fn credential_files() -> Vec<PathBuf> {
     let of_gcloud = env::var_os("HOME")
         .map(|home| Path::new(&home).join(".config/gcloud/application_default_credentials.json"));
-    let named = FILE_VARIABLES.iter().filter_map(env::var_os).map(PathBuf::from);
+    let values = FILE_VARIABLES.iter().filter_map(|name| env::var(name).ok());
+    let named = values.map(|path| PathBuf::from(path.trim()));
     named.chain(of_gcloud.filter(|file| file.exists())).collect()
 }
 
@@ -52,6 +60,7 @@ impl Location {
         const FORMS: &str =
             "write file:///DIRECTORY, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
         let invalid = |problem: &str| format!("invalid URL of an archive: {problem}");
+        let text = text.trim();
         let url = Url::parse(text).map_err(|_| invalid(FORMS))?;
         if url.query().is_some()
             || url.fragment().is_some()
@@ -89,61 +98,110 @@ impl Location {
         })
     }
 
-    /// The names of these variables without the prefix, in lower case, and their values.
-    pub(crate) fn variables(&self) -> impl Iterator<Item = (String, String)> {
-        let all = env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-        all.filter_map(|(name, value)| {
-            Some((name.strip_prefix(self.variable_prefix()?)?.to_lowercase(), value))
-        })
+    pub(crate) fn variables(&self) -> Vec<Variable> {
+        self.variable_prefix().map(variables::read).unwrap_or_default()
     }
 
-    pub(crate) fn connect(&self) -> object_store::Result<Arc<dyn ObjectStore>> {
+    pub(crate) fn connect(&self) -> Result<Arc<dyn ObjectStore>, archive::Error> {
+        let explain = |error| errors::explain(self, "open", &error);
         let url = match self {
             Location::Directory(path) => {
-                return Ok(Arc::new(
-                    LocalFileSystem::new_with_prefix(path)?
-                        .with_fsync(true)
-                        .with_automatic_cleanup(true),
-                ));
+                let directory = LocalFileSystem::new_with_prefix(path).map_err(explain)?;
+                return Ok(Arc::new(directory.with_fsync(true).with_automatic_cleanup(true)));
             }
             Location::Cloud(url) => url,
         };
-        // Only an endpoint in a variable can be one without TLS.
-        let mut options = ClientOptions::new()
-            .with_allow_http(true)
-            .with_dns_resolver(Arc::new(Dialer));
-        for (name, value) in self.variables() {
-            if let Ok(key) = name.parse() {
-                options = options.with_config(key, value);
+        let invalid = |problem| archive::Error::Bucket(format!("cannot open {self}: {problem}"));
+        let variables = used_variables(url.scheme(), self.variables());
+        variables.iter().try_for_each(Variable::check).map_err(invalid)?;
+        let options = client_options(&variables).map_err(invalid)?;
+        // A system without authorities can still use an endpoint without TLS, or the authorities of the bundle.
+        let needs_none = |it: &Variable| it.value.starts_with("http://") || it.name == CA_BUNDLE;
+        let bucket = match build(url, &variables, options.clone()) {
+            Err(error)
+                if errors::with_causes(&error).contains(errors::NO_AUTHORITIES)
+                    && variables.iter().any(needs_none) =>
+            {
+                build(url, &variables, options.with_no_system_certificates(true))
             }
-        }
-        let retry = RetryConfig {
-            max_retries: RETRIES_MAX,
-            retry_timeout: RETRY_TIMEOUT,
-            ..RetryConfig::default()
+            built => built,
         };
-        macro_rules! build {
-            ($builder:ty) => {
-                Arc::new(
-                    <$builder>::from_env()
-                        .with_url(url.as_str())
-                        .with_client_options(options)
-                        .with_retry(retry)
-                        .build()?,
-                )
-            };
-        }
-        let bucket: Arc<dyn ObjectStore> = match url.scheme() {
-            "s3" => build!(AmazonS3Builder),
-            "gs" => build!(GoogleCloudStorageBuilder),
-            _ => build!(MicrosoftAzureBuilder),
-        };
-        Ok(Arc::new(PrefixStore::new(
-            bucket,
-            object_store::path::Path::from_url_path(url.path())?,
-        )))
+        let prefix = object_store::path::Path::from_url_path(url.path()).map_err(|it| explain(it.into()))?;
+        Ok(Arc::new(PrefixStore::new(bucket.map_err(explain)?, prefix)))
     }
+}
+
+/// Leaves out the variables of other programs, and adds the two that lack the prefix of their cloud.
+fn used_variables(scheme: &str, mut variables: Vec<Variable>) -> Vec<Variable> {
+    variables.retain(|it| {
+        let name = it.name.to_lowercase();
+        match scheme {
+            "s3" => name.parse::<AmazonS3ConfigKey>().is_ok() || it.name == CA_BUNDLE,
+            "gs" => name.parse::<GoogleConfigKey>().is_ok(),
+            _ => name.parse::<AzureConfigKey>().is_ok(),
+        }
+    });
+    let named = |name| variables::read(name).into_iter().find(|it| it.name == name);
+    match scheme {
+        "gs" => drop(variables.splice(..0, named("SERVICE_ACCOUNT"))),
+        "az" => variables.extend(named("IDENTITY_ENDPOINT")),
+        _ => {}
+    }
+    variables
+}
+
+fn client_options(variables: &[Variable]) -> Result<ClientOptions, String> {
+    // Only an endpoint in a variable can be one without TLS. The callers limit the time without progress.
+    let mut options = ClientOptions::new()
+        .with_allow_http(true)
+        .with_timeout_disabled()
+        .with_dns_resolver(Arc::new(Dialer));
+    for Variable { name, value } in variables {
+        if name == CA_BUNDLE {
+            let invalid = |error: String| format!("cannot read the file that {CA_BUNDLE} names: {error}");
+            let pem = std::fs::read(value).map_err(|error| invalid(error.to_string()))?;
+            let authorities = Certificate::from_pem_bundle(&pem).map_err(|it| invalid(it.to_string()))?;
+            options = authorities
+                .into_iter()
+                .fold(options, ClientOptions::with_root_certificate);
+        } else if let Some(Ok(key)) = name.split_once('_').map(|(_, key)| key.to_lowercase().parse()) {
+            options = options.with_config(key, value);
+        }
+    }
+    Ok(options)
+}
+
+fn build(
+    url: &Url,
+    variables: &[Variable],
+    options: ClientOptions,
+) -> object_store::Result<Arc<dyn ObjectStore>> {
+    let retry = RetryConfig {
+        max_retries: RETRIES_MAX,
+        retry_timeout: RETRY_TIMEOUT,
+        ..RetryConfig::default()
+    };
+    macro_rules! build {
+        ($builder:expr) => {{
+            let mut builder = $builder;
+            for Variable { name, value } in variables {
+                if let Ok(key) = name.to_lowercase().parse() {
+                    builder = builder.with_config(key, value);
+                }
+            }
+            let builder = builder.with_url(url.as_str()).with_client_options(options);
+            Arc::new(builder.with_retry(retry).build()?)
+        }};
+    }
+    let is_endpoint =
+        |it: &Variable| ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"].contains(&&*it.name);
+    Ok(match url.scheme() {
+        "s3" if variables.iter().any(is_endpoint) => build!(AmazonS3Builder::new()),
+        // With Object Lock, AWS demands a checksum. Other providers may refuse one.
+        "s3" => build!(AmazonS3Builder::new().with_checksum_algorithm(Checksum::SHA256)),
+        "gs" => build!(GoogleCloudStorageBuilder::new()),
+        _ => build!(MicrosoftAzureBuilder::new()),
+    })
 }
 
 impl fmt::Display for Location {

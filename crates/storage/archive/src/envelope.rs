@@ -1,12 +1,13 @@
 //! The outer layers of an object: encryption in the format of `age`, a checksum, and compression.
 
-use std::io::{Read, Write};
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
 
 use age::secrecy::ExposeSecret;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
 use bytes::{BufMut, Bytes};
-use disk::{Disk, RealDisk};
+use parking_lot::Mutex;
 
 use crate::Error;
 
@@ -26,6 +27,8 @@ const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 pub struct Keys {
     recipient: Option<Box<dyn Recipient + Send>>,
     identities: Vec<Box<dyn Identity + Send + Sync>>,
+    /// The line with the first key.
+    first: String,
 }
 
 /// The text of a new key file, as `age-keygen` writes it.
@@ -41,14 +44,11 @@ pub fn generate_key() -> String {
 
 impl Keys {
     pub fn read(path: &Path) -> Result<Keys, Error> {
-        let read = || {
-            let file = RealDisk.open(path)?;
-            match file.len()? <= KEY_FILE_BYTES_MAX {
-                true => types::text::decode(&disk::read_file(&*file)?),
-                false => Err(std::io::Error::other("it is too large")),
-            }
-        };
-        let keys = read()
+        if is_secret_key(path) {
+            return Err(Error::KeyAsFile);
+        }
+        let keys = read_key_file(path)
+            .and_then(|content| types::text::decode(&content))
             .map_err(|error| error.to_string())
             .and_then(|text| Keys::parse(&text));
         keys.map_err(|problem| Error::KeyFile {
@@ -70,8 +70,24 @@ impl Keys {
         let recipient = first.and_then(|line| parse(line).ok()?.to_recipients().ok()?.pop());
         Ok(Keys {
             recipient: Some(recipient.ok_or(CURE)?),
+            first: first.copied().unwrap_or_default().to_owned(),
             identities: all.into_identities().map_err(|error| error.to_string())?,
         })
+    }
+
+    /// The public half of the key with which objects are written. It is empty if there is none.
+    pub fn public_key(&self) -> String {
+        #[allow(deprecated, reason = "`generate_key` makes this kind of key")]
+        let classic = self
+            .first
+            .parse()
+            .map(|key: age::x25519::Identity| key.to_public().to_string());
+        let post_quantum = |_| {
+            self.first
+                .parse()
+                .map(|key: age::pq::Identity| key.to_public().to_string())
+        };
+        classic.or_else(post_quantum).unwrap_or_default()
     }
 
     /// Leaves only the key with which objects are written.
@@ -143,6 +159,32 @@ impl Keys {
     }
 }
 
+fn read_key_file(path: &Path) -> io::Result<Vec<u8>> {
+    /// A pipe gives its content only once in a process.
+    static PIPED: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
+    let mut piped = PIPED.lock();
+    if let Some(content) = piped.get(path) {
+        return Ok(content.clone());
+    }
+    #[allow(clippy::disallowed_methods, reason = "`Disk` cannot read a pipe")]
+    let file = std::fs::File::open(path)?;
+    let mut content = Vec::new();
+    (&file).take(KEY_FILE_BYTES_MAX + 1).read_to_end(&mut content)?;
+    if content.len() as u64 > KEY_FILE_BYTES_MAX {
+        return Err(io::Error::other("it is too large"));
+    }
+    if !file.metadata()?.is_file() {
+        piped.insert(path.to_owned(), content.clone());
+    }
+    Ok(content)
+}
+
+/// Whether a key was given in place of the name of its file.
+pub fn is_secret_key(path: &Path) -> bool {
+    let text = path.to_string_lossy().to_ascii_uppercase();
+    text.contains("AGE-SECRET-KEY-")
+}
+
 fn unpack(name: &str, object: &[u8]) -> Result<Bytes, Error> {
     let parts = object
         .split_first_chunk::<HEADER_LEN>()
@@ -198,6 +240,26 @@ mod tests {
                 error.contains("keygen") && !error.contains("KEY-1") && !error.contains("age1"),
                 "{error}"
             );
+        }
+    }
+
+    #[test]
+    fn key_in_place_of_its_file_is_refused_and_not_shown() {
+        let error = Keys::read(Path::new(&generate_key())).err().unwrap();
+        assert_eq!(error, Error::KeyAsFile);
+    }
+
+    #[test]
+    fn key_file_may_be_a_pipe_and_shows_its_public_key() {
+        use std::os::fd::AsRawFd;
+
+        let ((reader, mut writer), key) = (io::pipe().unwrap(), generate_key());
+        writer.write_all(key.as_bytes()).unwrap();
+        drop(writer);
+        let path = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
+        for _ in 0..2 {
+            let public = Keys::read(&path).unwrap().public_key();
+            assert!(key.starts_with(&format!("# public key: {public}\n")));
         }
     }
 

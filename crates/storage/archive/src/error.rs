@@ -15,6 +15,10 @@ pub enum Error {
     Overwrites,
     #[error("cannot use the key file {}: {problem}", path.display())]
     KeyFile { path: PathBuf, problem: String },
+    #[error(
+        "a secret key was given in place of the name of its file; write the key to a file, and name that"
+    )]
+    KeyAsFile,
     #[error("cannot read object {name}: {problem}")]
     WrongKey { name: String, problem: &'static str },
     #[error("object {0} is missing")]

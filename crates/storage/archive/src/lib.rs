@@ -37,7 +37,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use bucket::{Bucket, Fault, Listed, MemoryBucket};
-pub use envelope::{Keys, generate_key};
+pub use envelope::{Keys, generate_key, is_secret_key};
 pub use error::Error;
 pub use history::{History, HistoryName, Span, Summary};
 pub use member::{Member, Now, Settings};

@@ -10,6 +10,7 @@ const MASK: &str = "***";
 pub fn masked(name: &str, value: &str) -> String {
     let user = value.split_once(':').filter(|_| name.ends_with("discovery-user"));
     match user {
+        _ if has_secret_key(value) => MASK.into(),
         Some((user, _)) => format!("{user}:{MASK}"),
         None if name.ends_with("-password") && !value.is_empty() => MASK.into(),
         // Such a URL is refused, but only after the command line is logged.
@@ -17,6 +18,11 @@ pub fn masked(name: &str, value: &str) -> String {
         None if value.contains("://") || name.ends_with("endpoints") => without_user(value),
         None => value.to_owned(),
     }
+}
+
+/// Whether a text has a secret key of the archive, which may have been given in place of its file.
+pub fn has_secret_key(text: &str) -> bool {
+    text.to_ascii_uppercase().contains("AGE-SECRET-KEY-")
 }
 
 /// A command line without passwords.
@@ -29,6 +35,7 @@ pub fn command_line(arguments: impl IntoIterator<Item = String>) -> Vec<String> 
         shown.push(match argument.split_once('=') {
             _ if !value_of.is_empty() => masked(&value_of, &argument),
             Some((name, value)) if is_flag => format!("{name}={}", masked(name, value)),
+            _ if has_secret_key(&argument) => MASK.into(),
             _ => {
                 if is_flag {
                     flag = argument.clone();
@@ -69,6 +76,8 @@ mod tests {
                 "--advertise-client-urls=http://h:1",
             ),
             ("--archive-url=az://c?sig=eight", "--archive-url=***"),
+            ("--archive-key-file=#\nAGE-SECRET-KEY-1", "--archive-key-file=***"),
+            ("age-secret-key-1", "***"),
             ("--pre-vote", "--pre-vote"),
             ("--name=a:b", "--name=a:b"),
             ("--name", "--name"),

@@ -166,13 +166,17 @@ impl Log {
     }
 
     /// Makes this the log of the process. From then on, a panic is logged as one line and ends the process,
-    /// because a server that has lost one of its threads must not continue.
+    /// because a server that has lost one of its threads must not continue. Threads whose names begin with
+    /// `archive-` are an exception: they change no data of the member, and their owner reports the panic.
     pub fn start(self) {
         // If there is a global log already, that one stays.
         let _ = tracing::subscriber::set_global_default(self);
         std::panic::set_hook(Box::new(|panic| {
             log_panic(panic);
-            std::process::exit(2);
+            let thread = std::thread::current();
+            if !thread.name().is_some_and(|name| name.starts_with("archive-")) {
+                std::process::exit(2);
+            }
         }));
     }
 

@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use bucket::Location;
+use diagnostics::secrets::has_secret_key;
 use settings::ArchiveConfig;
 
 use super::Invalid;
 use crate::flags::Flags;
 
 const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(3600);
+
+/// Stands for a key that was given in place of its file. The archive refuses it, and nothing can print the key.
+const MASKED_KEY: &str = "AGE-SECRET-KEY-***";
 
 pub fn archive(flags: &Flags) -> Result<Option<ArchiveConfig>, Invalid> {
     if flags.archive_url.is_empty() {
@@ -38,8 +42,8 @@ pub fn archive(flags: &Flags) -> Result<Option<ArchiveConfig>, Invalid> {
         .ok()
         .filter(|it| it.as_secs() > 0);
     Ok(Some(ArchiveConfig {
-        url: flags.archive_url.clone(),
-        key_file: key_file.map(Into::into),
+        url: flags.archive_url.trim().to_owned(),
+        key_file: key_file.map(|path| if has_secret_key(path) { MASKED_KEY } else { path }.into()),
         interval: flags.archive_interval,
         retention: retention.ok_or_else(|| {
             invalid(
