@@ -128,8 +128,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot write the archive"
-          description: etcdctl archive status tells why. The cluster is not affected, but new changes cannot be restored.
+          summary: "{{ $labels.instance }} cannot confirm that the archive restores the cluster"
+          description: etcdctl archive status tells why. The cluster is not affected, but a restore may fail or lack changes.
       - alert: etcdArchiveDamaged
         expr: max by (job) (keelson_archive_check_failed{job=~".*etcd.*"}) == 1
         for: 1m

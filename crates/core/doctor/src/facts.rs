@@ -87,16 +87,36 @@ pub struct Archive {
     pub is_check_failed: bool,
     /// Why the member cannot write it.
     pub error: Option<String>,
+    /// Why a restore without flags is not known to give the data of the cluster.
+    pub problem: Option<String>,
     /// Why the last check has failed, or an object that is missing.
     pub damage: Option<String>,
 }
 
 impl Archive {
+    /// What the metrics show to a user who may not read the member's report.
+    pub fn from_metrics(text: &str) -> Option<Self> {
+        let value = |name: &str| {
+            let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<f64>().ok();
+            text.lines().find_map(value)
+        };
+        let is_check_failed = value("keelson_archive_check_failed")? > 0.0;
+        let archive = Archive {
+            lag_secs: value("keelson_archive_lag_seconds")? as i64,
+            problem: (value("keelson_archive_failing")? > 0.0).then(String::new),
+            damage: is_check_failed.then(String::new),
+            is_check_failed,
+            ..Archive::default()
+        };
+        Some(archive.without_details())
+    }
+
     /// Leaves out URLs and paths.
     pub fn without_details(self) -> Self {
         let hide = |text: Option<String>| text.map(|_| "see etcdctl archive status".to_owned());
         Archive {
             error: hide(self.error),
+            problem: hide(self.problem),
             damage: hide(self.damage),
             ..self
         }

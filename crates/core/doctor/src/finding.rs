@@ -57,6 +57,9 @@ pub enum Problem {
         error: Option<String>,
         lag_secs: i64,
     },
+    ArchiveUnconfirmed {
+        problem: String,
+    },
     ArchiveDamaged {
         damage: String,
     },
@@ -189,6 +192,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::TwoHistories { .. } => "two-histories",
         Problem::DamagedStore => "damaged-store",
         Problem::ArchiveFails { .. } => "archive-fails",
+        Problem::ArchiveUnconfirmed { .. } => "archive-unconfirmed",
         Problem::ArchiveDamaged { .. } => "archive-damaged",
         Problem::ArchiveGaps { .. } => "archive-gap",
         Problem::Replaced { .. } => "member-replaced",

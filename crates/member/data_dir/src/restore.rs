@@ -122,7 +122,7 @@ pub fn check(restore: &Restore) -> Result<(), RestoreError> {
 
 /// Creates the directory. If that fails, removes what was created.
 pub fn restore(restore: &Restore, report: Report<'_>) -> Result<(), RestoreError> {
-    Workspace::begin(restore)?.finish(|db, new_cluster| {
+    Workspace::begin(restore)?.finish(restore, |db, new_cluster| {
         if !restore.skip_hash_check && !check_hash(&RealDisk, &restore.backup, report)? {
             return Err(RestoreError::HashMissing);
         }
@@ -148,15 +148,14 @@ pub fn is_unfinished(disk: &dyn Disk, dir: &DataDir) -> bool {
 
 /// The directory in which a restore works. It is within the data directory, so it is on the same volume, and a member
 /// that is started there sees that the restore has not ended. It is removed when this is dropped.
-pub struct Workspace<'a> {
-    restore: &'a Restore,
+pub struct Workspace {
     dir: NewDir,
     _lock: Arc<dyn File>,
 }
 
-impl<'a> Workspace<'a> {
+impl Workspace {
     /// Checks the request, and removes what a killed restore has left.
-    pub fn begin(restore: &'a Restore) -> Result<Self, RestoreError> {
+    pub fn begin(restore: &Restore) -> Result<Self, RestoreError> {
         check(restore)?;
         let path = restore.data_dir.join(WORKSPACE);
         let lock = || {
@@ -177,15 +176,11 @@ impl<'a> Workspace<'a> {
                     .map_err(moving)?;
             }
             let dir = NewDir::take_over(&path, LOCK).map_err(error_at(&path))?;
-            return Ok(Workspace { restore, dir, _lock });
+            return Ok(Workspace { dir, _lock });
         }
         let dir = NewDir::create(&path).map_err(error_at(&path))?;
         RealDisk.sync_dir(&restore.data_dir).map_err(error_at(&path))?;
-        Ok(Workspace {
-            restore,
-            dir,
-            _lock: lock()?,
-        })
+        Ok(Workspace { dir, _lock: lock()? })
     }
 
     /// Creates a directory for temporary files.
@@ -197,9 +192,9 @@ impl<'a> Workspace<'a> {
     /// Creates the member. `write_db` creates its database at the path that it gets, atomically and durably.
     pub fn finish<E: From<RestoreError>>(
         self,
+        restore: &Restore,
         write_db: impl FnOnce(&Path, NewCluster<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let restore = self.restore;
         let (place, member) = (restore.data_dir.join("member"), self.dir.path().join("member"));
         let wal_dir = restore.wal_dir.clone().unwrap_or_else(|| place.join("wal"));
         tracing::info!(

@@ -153,6 +153,8 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         // The end of the archive is not known yet.
         store.hold(0, 0);
     }
+    // Restored members that have as many keys may still differ, and must then form no cluster.
+    let restored_digest = state_transfer::restored_digest(&recovered.tables);
     let mvcc = recovered.mvcc;
     let state_options = StateOptions {
         election_timeout_ms: config.election_timeout.as_millis() as u64,
@@ -210,7 +212,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         restored: &restored,
         membership: machine.membership(),
         revision: commit.revision,
-        keys,
+        keys: keys ^ restored_digest,
         stored: files.of_store(),
         recorded: files.founding(),
         joined,

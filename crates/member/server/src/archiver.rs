@@ -1,18 +1,22 @@
 //! Runs crate [`archive`] on two threads: one uploads changes, and the other does the upkeep.
 //!
 //! No request waits for either. The only effect on the member is the store's hold on compacted changes, which
-//! [`limit_hold`] ends before it does harm.
+//! [`limit_hold`] ends before it does harm. All work runs on threads named `archive-…`, in which a panic does not end the
+//! process.
 
+mod record;
 mod report;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use archive::{Archive, Archived, Bucket, Error, History, Member, Now, Summary, Upkeep, Uploader};
+use archive::{
+    Archive, Archived, Bucket, Error, History, Member, Now, Repair, Settings, Status, Upkeep, Uploader,
+};
 use bucket::Location;
-use cluster_policy::lineage::Origin;
 use parking_lot::{Condvar, Mutex};
 use proto::etcdserverpb::AlarmType;
 use proto::keelson::v1::ArchiveCheck;
@@ -22,6 +26,7 @@ use tokio::runtime::Handle;
 use types::MemberId;
 
 use crate::node::Node;
+use record::Record;
 
 pub use report::write_metrics;
 
@@ -35,6 +40,10 @@ const MARK_DELAY: Duration = Duration::from_millis(20);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which a request waits for the first upload after a start. `etcdctl` waits for 5 s.
 const FIRST_UPLOAD_WAIT: Duration = Duration::from_secs(4);
+/// The time for which the member tries to learn the revision of the cluster.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// A member that does not upload computes a status that passes only once in this many periods of upkeep.
+const STANDBY_PERIODS: u32 = 5;
 /// A failure that lasts is logged at this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -42,6 +51,9 @@ pub struct Archiver {
     config: ArchiveConfig,
     /// Set once the bucket could be opened.
     opened: OnceLock<Opened>,
+    record: OnceLock<Record>,
+    /// Whether the cluster has had another member since the start.
+    has_had_peers: AtomicBool,
     state: Mutex<State>,
     stop_requested: Condvar,
     upload_ended: Condvar,
@@ -67,13 +79,33 @@ struct State {
     upload_error: Option<Error>,
     upkeep_error: Option<Error>,
     logged_at: Option<Instant>,
-    /// As of the last round of upkeep.
-    summary: Summary,
+    has_panicked: bool,
+    has_no_leader: bool,
+    /// The last status, and when it was computed.
+    status: Option<(Status, Instant)>,
+    /// What the upkeep has to do about it.
+    repair: Repair,
+    /// The time after it at which the next one is due.
+    status_pause: Duration,
     is_flushed: bool,
 }
 
 /// Checks the key, the bucket and its permissions. It leaves nothing behind, unless the bucket forbids removals.
 pub fn check(config: &ArchiveConfig) -> Result<(), Error> {
+    contained(|| probe(config))
+}
+
+/// Does work for the archive on a thread of its own, so that a panic is only an error.
+pub fn contained<T: Send>(work: impl FnOnce() -> Result<T, Error> + Send) -> Result<T, Error> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("archive-request".to_owned());
+        let thread = thread.spawn_scoped(scope, work);
+        let thread = thread.map_err(|error| Error::Store(error.to_string()))?;
+        thread.join().unwrap_or(Err(Error::Panicked))
+    })
+}
+
+fn probe(config: &ArchiveConfig) -> Result<(), Error> {
     if let Some(key_file) = &config.key_file {
         archive::Keys::read(key_file)?;
     }
@@ -105,6 +137,8 @@ impl Archiver {
         Archiver {
             config,
             opened: OnceLock::new(),
+            record: OnceLock::new(),
+            has_had_peers: AtomicBool::new(false),
             state: Mutex::default(),
             stop_requested: Condvar::new(),
             upload_ended: Condvar::new(),
@@ -117,6 +151,9 @@ impl Archiver {
     /// Starts the threads. The member must have caught up.
     pub fn start(&self, node: &Node, runtime: &Handle) {
         self.state.lock().is_starting = true;
+        if self.is_in_data_dir(node) {
+            tracing::warn!("the archive is in the data directory, and would be lost with it");
+        }
         type Work = fn(&Archiver, &Node, &Handle);
         for (name, work) in [
             ("archive-upload", Self::upload as Work),
@@ -124,15 +161,38 @@ impl Archiver {
         ] {
             let (node, runtime) = (node.clone(), runtime.clone());
             let run = move || {
-                node.archiver
-                    .iter()
-                    .for_each(|archiver| work(archiver, &node, &runtime))
+                if let Some(archiver) = &node.archiver {
+                    archiver.end_after_panic(|| work(archiver, &node, &runtime));
+                }
             };
             match std::thread::Builder::new().name(name.to_owned()).spawn(run) {
                 Ok(thread) => self.threads.lock().push(thread),
                 Err(error) => self.state.lock().upload_error = Some(Error::Store(error.to_string())),
             }
         }
+    }
+
+    /// If `work` panics, both threads end, and the error stays until the member is restarted.
+    fn end_after_panic(&self, work: impl FnOnce()) {
+        if catch_unwind(AssertUnwindSafe(work)).is_ok() {
+            return;
+        }
+        let mut state = self.state.lock();
+        (state.has_panicked, state.is_starting) = (true, false);
+        state.behind_since.get_or_insert_with(Instant::now);
+        self.is_stopping.store(true, Ordering::SeqCst);
+        self.stop_requested.notify_all();
+        self.upload_ended.notify_all();
+    }
+
+    fn is_in_data_dir(&self, node: &Node) -> bool {
+        let (Ok(Location::Directory(path)), Ok(data_dir)) = (
+            Location::parse(&self.config.url),
+            std::path::absolute(&node.config.data_dir),
+        ) else {
+            return false;
+        };
+        path.starts_with(data_dir)
     }
 
     /// Uploads the last changes if that is quick, and ends the threads.
@@ -143,7 +203,7 @@ impl Archiver {
         self.stop_requested.notify_all();
         self.upload_ended.wait_while_for(
             &mut state,
-            |state| !state.is_flushed && !threads.is_empty(),
+            |state| !state.is_flushed && !state.has_panicked && !threads.is_empty(),
             FLUSH_TIMEOUT,
         );
         drop(state);
@@ -151,6 +211,9 @@ impl Archiver {
             opened.bucket.close();
         }
         threads.into_iter().for_each(|thread| drop(thread.join()));
+        if let Some(record) = self.record.get() {
+            record.end();
+        }
     }
 
     /// The last revision that is known to be archived.
@@ -164,23 +227,75 @@ impl Archiver {
 
     /// This member's history, or why it has none. Blocks if the first upload has not found that out yet.
     pub fn history(&self) -> Result<History, Error> {
+        self.archived().map(|it| it.history)
+    }
+
+    fn archived(&self) -> Result<Archived, Error> {
         let mut state = self.state.lock();
         self.upload_ended
             .wait_while_for(&mut state, |state| state.is_starting, FIRST_UPLOAD_WAIT);
-        let history = state.archived.as_ref().map(|archived| archived.history.clone());
-        history.ok_or_else(|| state.upload_error.clone().unwrap_or(Error::Lagging))
+        let cause = || match state.errors().next() {
+            Some(error) => error,
+            None if state.is_starting => Error::NoResponse,
+            None => Error::Lagging,
+        };
+        state.archived.clone().ok_or_else(cause)
     }
 
     /// Compares the archive with the store now. Blocks until that is done.
     pub fn check(&self, node: &Node, runtime: &Handle) -> Result<ArchiveCheck, Error> {
-        let (history, opened) = (self.history()?, self.open()?);
-        let mut upkeep = opened.upkeep.lock();
-        let check = self.as_member(node, runtime, true, |member| {
-            upkeep.check(member, &opened.uploader)
-        })?;
-        let summary = history.summary()?;
-        self.state.lock().summary = summary;
-        Ok(check)
+        contained(|| {
+            let (_, opened) = (self.archived()?, self.open()?);
+            let mut upkeep = opened.upkeep.lock();
+            let check = self.as_member(node, runtime, true, |member| {
+                upkeep.check(member, &opened.uploader)
+            })?;
+            self.record(node).set_compared();
+            self.note_end(opened);
+            self.compute_status(node, runtime);
+            Ok(check)
+        })
+    }
+
+    /// Shows what the upkeep has uploaded, without waiting for the next upload.
+    fn note_end(&self, opened: &Opened) {
+        if let Some(archived) = opened.uploader.try_lock().and_then(|it| it.archived()) {
+            self.state.lock().archived = Some(archived);
+        }
+    }
+
+    /// Finds out what a restore would give now. The result also counts for the metrics, and sets off a repair.
+    fn compute_status(&self, node: &Node, runtime: &Handle) -> Status {
+        let compute = |member: &Member<'_>| self.archived()?.status(member, &self.settings());
+        let computed = self.as_member(node, runtime, false, compute);
+        let (period, mut state) = (self.settings().upkeep_period(), self.state.lock());
+        state.repair = computed.as_ref().map_or(Repair::None, Status::repair);
+        let status = computed.unwrap_or_else(|error| state.status_with(error));
+        let has_failed_before = state.status.as_ref().is_some_and(|(it, _)| !it.passes());
+        state.status_pause = if status.passes() {
+            period
+                * if status.summary.uploader == node.id.0 {
+                    1
+                } else {
+                    STANDBY_PERIODS
+                }
+        } else if has_failed_before {
+            (state.status_pause * 2).clamp(self.settings().intervals(1), period)
+        } else {
+            Duration::ZERO
+        };
+        state.status = Some((status.clone(), Instant::now()));
+        status
+    }
+
+    fn settings(&self) -> Settings {
+        Settings::new(self.config.interval, self.config.retention)
+    }
+
+    fn record(&self, node: &Node) -> &Record {
+        let run = replica::request_ids::random_seed;
+        self.record
+            .get_or_init(|| Record::begin(&replica::data_dir_of(&node.config).store(), run()))
     }
 
     fn open(&self) -> Result<&Opened, Error> {
@@ -189,7 +304,7 @@ impl Archiver {
         }
         create_directory(&self.config);
         let bucket = bucket::open(&self.config.url)?;
-        let settings = archive::Settings::new(self.config.interval, self.config.retention);
+        let settings = self.settings();
         let archive = Archive::new(bucket.clone(), self.config.key_file.clone());
         Ok(self.opened.get_or_init(|| Opened {
             bucket,
@@ -204,8 +319,23 @@ impl Archiver {
             self.state.lock().behind_since.get_or_insert_with(Instant::now);
             let step = |member: &Member<'_>| {
                 let mut uploader = self.open()?.uploader.lock();
-                uploader.step(member).map(|()| uploader.archived())
+                let step = if is_last {
+                    Uploader::last_step
+                } else {
+                    Uploader::step
+                };
+                step(&mut uploader, member)?;
+                let archived = uploader.archived();
+                if let Some(archived) = archived
+                    .as_ref()
+                    .filter(|it| member.last_history != Some(it.history.name))
+                {
+                    self.record(node).set_history(archived.history.name);
+                }
+                Ok(archived)
             };
+            let has_no_leader = node.leader().is_none();
+            self.state.lock().has_no_leader = has_no_leader;
             self.end_upload(self.as_member(node, runtime, false, step), is_last);
             if is_last {
                 return;
@@ -219,6 +349,7 @@ impl Archiver {
         let result = result.map(|archived| (state.archived, state.behind_since) = (archived, None));
         if result.is_ok() && state.upload_error.is_some() {
             tracing::info!("the archive works again");
+            state.status_pause = Duration::ZERO;
         }
         state.upload_error = state.log_failure(result);
         (state.is_starting, state.is_flushed) = (false, is_last);
@@ -231,11 +362,35 @@ impl Archiver {
             let Some(opened) = self.opened.get() else {
                 continue;
             };
-            let step = |member: &Member<'_>| opened.upkeep.lock().step(member, &opened.uploader);
-            if let Some(result) = self.as_member(node, runtime, true, step).transpose() {
-                let mut state = self.state.lock();
-                let result = result.map(|summary| state.summary = summary);
-                state.upkeep_error = state.log_failure(result);
+            let (record, mut upkeep) = (self.record(node), opened.upkeep.lock());
+            let repair = std::mem::take(&mut self.state.lock().repair);
+            upkeep.request(repair);
+            // The archive may have what was wrong in the store that this one has replaced.
+            if !record.is_compared() {
+                upkeep.request(Repair::Compare);
+            }
+            let result = self.as_member(node, runtime, true, |member| {
+                upkeep.step(member, &opened.uploader)
+            });
+            drop(upkeep);
+            if result == Ok(true) {
+                record.set_compared();
+                self.note_end(opened);
+            }
+            let mut state = self.state.lock();
+            if result != Ok(false) {
+                state.upkeep_error = state.log_failure(result.clone().map(drop));
+            }
+            let is_due = state
+                .status
+                .as_ref()
+                .is_none_or(|(_, at)| at.elapsed() >= state.status_pause);
+            let is_outdated = result == Ok(true) && repair == Repair::None && state.is_uploader(node);
+            let has_work = state.archived.is_some() && (is_due || is_outdated);
+            drop(state);
+            if has_work {
+                self.compute_status(node, runtime);
+                self.upload_ended.notify_all();
             }
         }
     }
@@ -282,17 +437,21 @@ impl Archiver {
             }
             !(is_long && is_stopping())
         };
+        let record = self.record(node);
+        let has_peers = node.members().len() > 1;
+        let barrier = async || tokio::time::timeout(CATCH_UP_TIMEOUT, node.read_barrier()).await;
         let member = Member {
             id: node.id.0,
             cluster_id: node.cluster_id.0,
             history_id: history.map(|it| it.id),
-            founded_secs: history
-                .filter(|it| it.origin != Origin::Earlier)
-                .map_or(0, |it| it.founded_secs as i64),
+            run: record.run,
+            earlier_runs: &record.earlier_runs,
+            is_alone: !(self.has_had_peers.fetch_or(has_peers, Ordering::SeqCst) || has_peers),
+            last_history: record.history(),
             store: &node.store,
             timeline: &node.times.timeline,
             catch_up: &|| {
-                !is_stopping() && node.leader().is_some() && runtime.block_on(node.read_barrier()).is_ok()
+                !is_stopping() && node.leader().is_some() && runtime.block_on(barrier()) == Ok(Ok(()))
             },
             is_connected: &|id| node.peers.active_since(MemberId(id)).is_some(),
             proceed: &proceed,
@@ -306,6 +465,25 @@ impl Archiver {
 }
 
 impl State {
+    fn is_uploader(&self, node: &Node) -> bool {
+        self.archived.as_ref().is_some_and(|it| it.uploader == node.id.0)
+    }
+
+    /// The last known state of the archive, with the reason why there is no newer one.
+    fn status_with(&self, problem: Error) -> Status {
+        Status {
+            problem: Some(problem),
+            ..self.status.clone().map(|(status, _)| status).unwrap_or_default()
+        }
+    }
+
+    /// Why this member cannot write the archive.
+    fn errors(&self) -> impl Iterator<Item = Error> {
+        let panic = self.has_panicked.then_some(Error::Panicked);
+        let errors = self.upload_error.iter().chain(&self.upkeep_error).cloned();
+        panic.into_iter().chain(errors).take(1)
+    }
+
     /// Returns the error, unless it says nothing about the archive.
     fn log_failure(&mut self, result: Result<(), Error>) -> Option<Error> {
         let error = result
@@ -364,14 +542,28 @@ pub async fn limit_hold(node: Node) {
 mod tests {
     use super::*;
 
-    #[test]
-    fn request_right_after_the_start_waits_for_the_first_upload() {
-        let archiver = Archiver::new(ArchiveConfig {
+    fn archiver() -> Archiver {
+        Archiver::new(ArchiveConfig {
             url: "file:///archive".to_owned(),
             key_file: None,
             interval: Duration::from_secs(1),
             retention: Duration::from_secs(60),
-        });
+        })
+    }
+
+    #[test]
+    fn panic_ends_only_the_archive_and_shows_as_its_error() {
+        assert_eq!(contained::<()>(|| panic!("in a request")), Err(Error::Panicked));
+        let archiver = archiver();
+        archiver.end_after_panic(|| panic!("in an upload"));
+        archiver.end_upload(Ok(None), true);
+        assert_eq!(archiver.facts().error, Some(Error::Panicked.to_string()));
+        assert!(!archiver.wait(Duration::from_secs(3600)));
+    }
+
+    #[test]
+    fn request_right_after_the_start_waits_for_the_first_upload() {
+        let archiver = archiver();
         archiver.state.lock().is_starting = true;
         let result = std::thread::scope(|scope| {
             let request = scope.spawn(|| archiver.history());

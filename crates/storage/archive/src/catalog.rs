@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::Listed;
+use crate::descent::{ParentName, ReplacedName};
 
 /// Ends the name of the last part of a base. It is written last and removed first.
 const LAST: &str = "-last";
@@ -40,12 +41,12 @@ pub(crate) struct Base {
     pub written_secs: i64,
 }
 
-/// The result of a check.
+/// The result of a check. A failed one is the last of its base, so the order needs no correct clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CheckName {
-    pub secs: i64,
     pub base: BaseName,
     pub has_failed: bool,
+    pub secs: i64,
 }
 
 /// The objects of a history, the oldest first. Unknown names are only counted.
@@ -54,6 +55,8 @@ pub(crate) struct Catalog {
     pub changes: Vec<Changes>,
     pub bases: Vec<Base>,
     pub checks: Vec<CheckName>,
+    pub parent: Option<ParentName>,
+    pub replaced: Vec<ReplacedName>,
     pub bytes: u64,
     pub objects: u64,
     /// When the newest object was written, by the clock of the storage.
@@ -167,6 +170,11 @@ impl Catalog {
             match name.split('/').collect::<Vec<_>>()[1..] {
                 ["changes", level, name] => catalog.changes.extend(Changes::parse(level, name, *bytes)),
                 ["checks", name] => catalog.checks.extend(CheckName::parse(name)),
+                // Members that begin a history at once may name different places. The earliest is shared for sure.
+                ["parent", name] => {
+                    catalog.parent = catalog.parent.into_iter().chain(ParentName::parse(name)).min()
+                }
+                ["replaces", name] => catalog.replaced.extend(ReplacedName::parse(name)),
                 ["bases", name, part] => {
                     let (Some(name), Ok(number)) =
                         (BaseName::parse(name), part.trim_end_matches(LAST).parse())
@@ -213,6 +221,34 @@ impl Catalog {
 
     pub fn last_sequence(&self) -> u64 {
         self.changes.iter().map(|it| it.last).max().unwrap_or(0)
+    }
+
+    /// The highest number of a section that any name has. It exceeds the last section if objects were lost.
+    pub fn last_number(&self) -> u64 {
+        let bases = self.base_names().map(|it| it.sequence);
+        bases.fold(self.last_sequence(), u64::max)
+    }
+
+    pub fn highest_revision(&self) -> i64 {
+        let first = self.parent.map_or(0, |it| it.first_revision);
+        self.base_names().map(|it| it.revision).fold(first, i64::max)
+    }
+
+    fn base_names(&self) -> impl Iterator<Item = BaseName> {
+        let checked = self.checks.iter().map(|it| it.base);
+        self.bases.iter().map(|it| it.name).chain(checked)
+    }
+
+    /// False if the history may still be waiting for its first base.
+    pub fn has_begun(&self) -> bool {
+        self.bases.iter().any(|it| it.last_part.is_some())
+            || !self.checks.is_empty()
+            || self.changes.first().is_some_and(|it| it.first > 1)
+    }
+
+    /// The round in which this history has last replaced another.
+    pub fn round(&self) -> u64 {
+        self.replaced.iter().map(|it| it.round).max().unwrap_or(0)
     }
 
     /// The last section that follows `sequence` without a missing one.

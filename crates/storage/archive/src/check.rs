@@ -9,6 +9,7 @@ use store::{Snapshot, Tables};
 use crate::catalog::{Base, Catalog};
 use crate::format::Kind;
 use crate::history::note_unreadable;
+use crate::repeated::Place;
 use crate::replay::Plan;
 use crate::{Error, History, Member, Report, Target};
 
@@ -24,7 +25,7 @@ impl History {
                 .iter()
                 .skip(1)
                 .map(|next| next.name.sequence)
-                .chain([span.last_sequence]);
+                .chain([span.end.sequence]);
             for (base, last_sequence) in span.bases.iter().zip(ends) {
                 let before = done;
                 let mut report = |read, _| {
@@ -49,10 +50,10 @@ impl History {
                 }
             }
         }
-        match summary.spans.is_empty() && problems.is_empty() {
-            true => Err(Error::NoBase),
-            false => Ok(problems),
+        if summary.spans.is_empty() && problems.is_empty() {
+            return Err(Error::NoBase);
         }
+        Ok(problems)
     }
 
     /// Reads the parts of a base.
@@ -78,7 +79,9 @@ impl History {
             }
             member.step()
         };
-        let reached = self.replay(&whole(catalog, sequence), base, &mut sink, &mut |_, _| Ok(()))?;
+        let reached = self
+            .replay(&whole(catalog, sequence), base, &mut sink, &mut |_, _| Ok(()))?
+            .mark;
         let archived = keys.take_digest();
         for change in snapshot.changes() {
             let change = change.map_err(Error::of_store)?;
@@ -104,6 +107,7 @@ fn whole(catalog: &Catalog, last_sequence: u64) -> Plan {
         bases: Vec::new(),
         last_sequence,
         target: Target::Latest,
+        first_mark: Place::default(),
     }
 }
 

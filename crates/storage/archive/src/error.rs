@@ -35,8 +35,20 @@ pub enum Error {
     NoBase,
     #[error("the archive has no history {name:?}; it has {names}")]
     NoSuchHistory { name: String, names: String },
-    #[error("the newest history may not have the newest data; choose one with --history: {names}")]
+    #[error("more than one history could be meant; name one with --history: {names}")]
     Ambiguous { names: String },
+    #[error(
+        "a restore without flags would not give this cluster's data, because of another history: {0}. Stop any copy that has this URL, and run `etcdutl archive choose URL --history=NAME`"
+    )]
+    Rivals(String),
+    #[error("history {0} ends with changes that this cluster does not have; a copy of it has written there")]
+    Diverged(String),
+    #[error("the archive lacks the changes of the last {secs} s")]
+    Behind { secs: i64 },
+    #[error("{error}; use --history for one that has it: {names}")]
+    Elsewhere { error: Box<Error>, names: String },
+    #[error("there is no archive at this URL, but other files, such as {0:?}; check the prefix")]
+    NoArchive(String),
     #[error("the URL has other files, such as {0:?}; use an empty prefix")]
     OtherFiles(String),
     #[error(
@@ -46,15 +58,23 @@ pub enum Error {
     #[error("the archive cannot restore {wanted}; {}", describe(nearest))]
     Outside { wanted: String, nearest: Nearest },
     #[error(
-        "a member's clock was set back from {} to {}, so the times between are not known; give a revision instead",
+        "a member's clock was set back from {} to {}, and has shown that second twice or never; give a revision instead",
         moment::format(*last), moment::format(*first)
     )]
     RepeatedTime { first: i64, last: i64 },
     /// The store of the member, or a temporary one.
     #[error("{0}")]
     Store(String),
-    #[error("this member is not up to date; try again, or use another member")]
+    #[error(
+        "this member cannot confirm that it is up to date; check its connections to the others, and try again"
+    )]
     Lagging,
+    #[error("the storage does not respond; check the network and the endpoint")]
+    NoResponse,
+    #[error("the archive has not been compared with this member's store yet")]
+    NotCompared,
+    #[error("a defect has stopped work on the archive; report the panic in the log, and restart the member")]
+    Panicked,
     #[error("it was interrupted")]
     Interrupted,
 }
@@ -63,6 +83,14 @@ impl Error {
     /// Whether other objects than those that were read may still serve.
     pub fn is_damage(&self) -> bool {
         matches!(self, Error::Missing(_) | Error::Damaged { .. })
+    }
+
+    /// Whether a moment is earlier than all that a history has.
+    pub(crate) fn precedes_history(&self) -> bool {
+        match self {
+            Error::Outside { nearest, .. } => nearest.before.is_none(),
+            other => *other == Error::NoBase,
+        }
     }
 
     pub(crate) fn damaged(name: &str, problem: &'static str) -> Self {

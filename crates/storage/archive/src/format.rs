@@ -28,9 +28,22 @@ pub(crate) struct Section {
     /// The reason for which a check has failed.
     #[prost(string, tag = "4")]
     pub failure: String,
+    /// The run of the member that has written it. This and the later fields are not in sections that 0.3.0 has written or
+    /// merged, so they can't be a part of a [`Position`].
+    #[prost(fixed64, tag = "5")]
+    pub run: u64,
+    /// Whether that member was the only one of its cluster.
+    #[prost(bool, tag = "6")]
+    pub is_alone: bool,
+    /// Whether each table change is at its place.
+    #[prost(bool, optional, tag = "7")]
+    pub has_each_row: Option<bool>,
+    /// The digest of the tables at its end, if that is known.
+    #[prost(fixed64, optional, tag = "8")]
+    pub tables: Option<u64>,
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Position {
     /// The number of the section that ends here. The first is 1.
     #[prost(uint64, tag = "1")]
@@ -61,7 +74,7 @@ pub(crate) struct Position {
 }
 
 /// The seconds that the marks may have twice, because a clock was set back.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct RepeatedTimes {
     /// The last section in which that has happened.
     #[prost(uint64, tag = "1")]
@@ -72,7 +85,7 @@ pub(crate) struct RepeatedTimes {
     pub last: i64,
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct LastChange {
     #[prost(int64, tag = "1")]
     pub main: i64,
@@ -170,6 +183,15 @@ impl Row {
 }
 
 impl Kind {
+    /// Whether this may change leases, users or roles.
+    pub fn changes_client_tables(&self) -> bool {
+        let tables = [Table::Lease, Table::Auth, Table::AuthUsers, Table::AuthRoles];
+        match self {
+            Kind::Row(row) => row.table().is_some_and(|table| tables.contains(&table)),
+            other => *other == Kind::ClearTables(()),
+        }
+    }
+
     /// Changes the tables, if this is an event of theirs.
     pub fn apply_to(self, tables: &mut Tables) {
         match self {
@@ -211,6 +233,18 @@ pub(crate) fn all_rows(tables: &Tables) -> impl Iterator<Item = Kind> {
 }
 
 impl Section {
+    /// Whether the tables are not known from its start until they are replaced.
+    pub fn lacks_rows(&self) -> bool {
+        let has =
+            |is_kind: fn(&Kind) -> bool| self.events.iter().filter_map(|it| it.kind.as_ref()).any(is_kind);
+        // Release 0.3.0 shows it by the replacement, or before that by an index that stands still.
+        let seems_to = || {
+            has(|it| matches!(it, Kind::ClearTables(())))
+                || self.to.index == self.from.index && has(|it| matches!(it, Kind::Change(_)))
+        };
+        self.has_each_row.map_or_else(seems_to, |has_each| !has_each)
+    }
+
     pub fn has_only_marks(&self) -> bool {
         self.events
             .iter()

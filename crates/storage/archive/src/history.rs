@@ -7,8 +7,8 @@ use proto::keelson::v1::ArchiveCheck;
 use timeline::Mark;
 
 use crate::catalog::{Base, Catalog, Changes};
-use crate::format::{Object, Position, Section};
-use crate::{Archive, Error, Keys};
+use crate::format::{Object, Position, RepeatedTimes, Section};
+use crate::{Archive, Error, Fork, Keys};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HistoryName {
@@ -31,7 +31,16 @@ pub struct Span {
     pub first: Mark,
     pub last: Mark,
     pub(crate) bases: Vec<Base>,
-    pub(crate) last_sequence: u64,
+    pub(crate) end: Position,
+}
+
+/// The last section of a history, without its events.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Head {
+    pub position: Position,
+    pub run: u64,
+    pub is_alone: bool,
+    pub tables: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -45,10 +54,14 @@ pub struct Summary {
     pub last_check: Option<ArchiveCheck>,
     /// Objects that are missing or can't be read.
     pub problems: Vec<Error>,
+    pub fork: Option<Fork>,
+    /// The range of the seconds that a clock may have shown twice.
+    pub repeated_secs: Option<[i64; 2]>,
+    pub(crate) head: Option<Head>,
 }
 
 impl HistoryName {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let [generation, cluster_id, id] = text.split('-').collect::<Vec<_>>()[..] else {
             return None;
         };
@@ -85,9 +98,8 @@ impl History {
         let missing = catalog.missing().into_iter();
         let mut problems: Vec<Error> = missing.map(|name| Error::Missing(self.path(&name))).collect();
         let spans = self.spans(catalog, &mut problems)?;
-        let head = note_unreadable(self.head_of(catalog), &mut problems)?
-            .flatten()
-            .unwrap_or_default();
+        let head = note_unreadable(self.head_of(catalog), &mut problems)?.flatten();
+        let end = head.unwrap_or_default().position;
         let mut last_check = None;
         if let Some(name) = catalog.checks.last() {
             let read = note_unreadable(self.read(&name.to_string()), &mut problems)?;
@@ -100,11 +112,14 @@ impl History {
                 });
         }
         Ok(Summary {
+            repeated_secs: end.repeated_in(&spans).map(|it| [it.first, it.last]),
+            fork: catalog.parent.map(|it| it.fork),
+            head,
             spans,
             bytes: catalog.bytes,
             objects: catalog.objects,
-            uploader: head.uploader,
-            revision: head.revision,
+            uploader: end.uploader,
+            revision: end.revision,
             last_check,
             problems,
         })
@@ -124,62 +139,88 @@ impl History {
         ))
     }
 
-    pub(crate) fn head(&self) -> Result<Option<Position>, Error> {
-        self.head_of(&self.catalog()?)
-    }
-
-    pub(crate) fn head_of(&self, catalog: &Catalog) -> Result<Option<Position>, Error> {
-        let head = |changes: Changes| self.position_at(changes, changes.last);
-        catalog.needed().last().map(head).transpose()
+    pub(crate) fn head_of(&self, catalog: &Catalog) -> Result<Option<Head>, Error> {
+        let Some(changes) = catalog.needed().last() else {
+            return Ok(None);
+        };
+        Ok(self.read_changes(changes)?.last().map(|section| Head {
+            position: section.to,
+            run: section.run,
+            is_alone: section.is_alone,
+            tables: section.tables,
+        }))
     }
 
     fn position_at(&self, changes: Changes, sequence: u64) -> Result<Position, Error> {
         Ok(self.read_changes(changes)?[(sequence - changes.first) as usize].to)
     }
 
-    /// Reads an object or a few for each span. Those that can't be read are added to `problems`.
+    /// Reads the last part of a base, which has no events.
+    pub(crate) fn read_base_end(&self, base: &Base) -> Result<Position, Error> {
+        let name = base.part(base.last_part.unwrap_or(0));
+        let section = self.read(&name)?.pop();
+        section
+            .map(|it| it.to)
+            .ok_or_else(|| Error::damaged(&self.path(&name), "it has no section"))
+    }
+
+    /// Reads two objects or a few for each span. Those that can't be read are added to `problems`. A span begins with a
+    /// base that the present keys open.
     pub(crate) fn spans(&self, catalog: &Catalog, problems: &mut Vec<Error>) -> Result<Vec<Span>, Error> {
         let mut spans: Vec<Span> = Vec::new();
         for base in catalog.complete_bases() {
             match spans.last_mut() {
-                Some(span) if base.name.sequence <= span.last_sequence => span.bases.push(base.clone()),
-                _ => spans.push(self.span_from(base, catalog, problems)?),
+                Some(span) if base.name.sequence <= span.end.sequence => span.bases.push(base.clone()),
+                _ => {
+                    if let Some(start) = note_unreadable(self.read_base_end(base), problems)? {
+                        spans.push(self.span_from(base, start, catalog, problems)?);
+                    }
+                }
             }
         }
         Ok(spans)
     }
 
-    fn span_from(&self, base: &Base, catalog: &Catalog, problems: &mut Vec<Error>) -> Result<Span, Error> {
+    fn span_from(
+        &self,
+        base: &Base,
+        mut end: Position,
+        catalog: &Catalog,
+        problems: &mut Vec<Error>,
+    ) -> Result<Span, Error> {
         let start = base.name.sequence;
-        let first = Mark {
-            secs: base.name.secs,
-            revision: base.name.revision,
-            index: 0,
-        };
-        let mut span = Span {
-            first,
-            last: first,
-            bases: vec![base.clone()],
-            last_sequence: catalog.reach(start),
-        };
-        while let Some(changes) = catalog.following(start).find(|it| it.last >= span.last_sequence) {
-            if span.last_sequence <= start {
-                break;
-            }
-            match note_unreadable(self.position_at(changes, span.last_sequence), problems)? {
-                Some(end) if end.gap <= start => {
-                    (span.last.secs, span.last.revision) = (end.secs.max(first.secs), end.revision);
+        let mut last = catalog.reach(start);
+        while let Some(changes) = catalog
+            .following(start)
+            .find(|it| it.last >= last)
+            .filter(|_| last > start)
+        {
+            match note_unreadable(self.position_at(changes, last), problems)? {
+                Some(position) if position.gap <= start => {
+                    end = position;
                     break;
                 }
-                Some(end) => span.last_sequence = end.gap.min(span.last_sequence) - 1,
-                None if problems.last().is_some_and(Error::is_damage) => {
-                    span.last_sequence = start.max(changes.first - 1)
-                }
+                Some(position) => last = position.gap.min(last) - 1,
+                None if problems.last().is_some_and(Error::is_damage) => last = changes.first - 1,
                 // The key would fit none of the objects before it either.
-                None => span.last_sequence = start,
+                None => break,
             }
         }
-        Ok(span)
+        let first = base.mark();
+        Ok(Span {
+            first,
+            last: Mark {
+                secs: end.secs.max(first.secs),
+                revision: end.revision,
+                index: 0,
+            },
+            bases: vec![base.clone()],
+            end,
+        })
+    }
+
+    pub(crate) fn missing_section(&self, sequence: u64) -> Error {
+        Error::Missing(self.path(&Changes::single(sequence).to_string()))
     }
 
     pub(crate) fn path(&self, name: &str) -> String {
@@ -240,6 +281,14 @@ impl History {
             true => Ok(()),
             false => self.archive.bucket.remove(&names),
         }
+    }
+}
+
+impl Position {
+    /// The times that a clock has repeated, unless the retention has removed those sections.
+    pub(crate) fn repeated_in(&self, spans: &[Span]) -> Option<RepeatedTimes> {
+        let first = spans.first()?.bases.first()?.name.sequence;
+        self.repeated.filter(|it| first <= it.sequence)
     }
 }
 

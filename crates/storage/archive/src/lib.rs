@@ -13,21 +13,25 @@
 //! * an object never changes, and is created only if its name is free. That is the only lock between members;
 //! * a member continues a history only if its own store continues the last section;
 //! * an object is removed only after those that take its place were read back;
-//! * other histories than a member's own are never changed.
+//! * other histories than a member's own are never changed;
+//! * only the names of objects decide which history a restore means.
 //!
 //! All calls block. The clock is behind [`Member`], and the network behind [`Bucket`].
 
 mod bucket;
 mod catalog;
 mod check;
+mod descent;
 mod envelope;
 mod error;
 mod format;
 mod history;
 mod member;
+mod repeated;
 mod replay;
 mod restore;
 mod section;
+mod status;
 mod upkeep;
 mod uploader;
 
@@ -37,13 +41,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use bucket::{Bucket, Fault, Listed, MemoryBucket};
+pub use descent::{Fork, Selection};
 pub use envelope::{Keys, generate_key, is_secret_key};
 pub use error::Error;
 pub use history::{History, HistoryName, Span, Summary};
 pub use member::{Member, Now, Settings};
 pub use replay::{Report, Target};
 pub use restore::{Restore, Restored};
-pub use upkeep::{Upkeep, warn_cannot_remove};
+pub use status::Status;
+pub use upkeep::{Repair, Upkeep, warn_cannot_remove};
 pub use uploader::{Archived, Uploader};
 
 /// Begins the names of the objects that test a bucket.
@@ -77,45 +83,14 @@ impl Archive {
             .collect())
     }
 
-    /// The history with this name or generation. By default it is the newest, unless an older one has gone on beside it.
-    pub fn history(&self, name: Option<&str>) -> Result<History, Error> {
-        let mut histories = self.histories()?;
-        let names = histories
-            .iter()
-            .map(|it| it.name.to_string())
-            .collect::<Vec<_>>()
-            .join(", ");
-        if let Some(name) = name.filter(|_| !histories.is_empty()) {
-            histories.retain(|it| it.name.to_string() == name || name.parse() == Ok(it.name.generation));
-            let only = histories.pop().filter(|_| histories.is_empty());
-            return only.ok_or(Error::NoSuchHistory {
-                name: name.to_owned(),
-                names,
-            });
-        }
-        let newest = histories.pop().ok_or(Error::Empty)?;
-        // An older one may be unreadable because its key was replaced.
-        let end_of = |older: &History| older.head().ok().flatten().map_or(0, |head| head.secs);
-        let Some(end) = histories.iter().map(end_of).max() else {
-            return Ok(newest);
-        };
-        match newest
-            .catalog()?
-            .bases
-            .first()
-            .is_some_and(|base| base.name.secs >= end)
-        {
-            true => Ok(newest),
-            false => Err(Error::Ambiguous { names }),
-        }
-    }
-
     /// Checks that objects can be listed, written and read, and are never overwritten. `id` tells callers apart. Returns
     /// the error of the removal, which an archive can do without.
     pub fn probe(&self, id: u64) -> Result<Option<Error>, Error> {
         let (name, content) = (format!("{PROBE}{id:x}"), self.keys()?.seal(&[])?);
-        if self.histories()?.is_empty() {
-            self.check_no_other_files()?;
+        if self.histories()?.is_empty()
+            && let Some(name) = self.other_file()?
+        {
+            return Err(Error::OtherFiles(name));
         }
         self.bucket.create(&name, content.clone())?;
         let overwrites = self.bucket.create(&name, content)?;
@@ -128,7 +103,7 @@ impl Archive {
         }
     }
 
-    fn check_no_other_files(&self) -> Result<(), Error> {
+    fn other_file(&self) -> Result<Option<String>, Error> {
         // File systems and volumes bring directories of their own.
         let is_other = |name: &String| {
             !(name.starts_with(PROBE)
@@ -136,8 +111,7 @@ impl Archive {
                 || name == "lost+found"
                 || HistoryName::parse(name).is_some())
         };
-        let other = self.bucket.top_level()?.into_iter().find(is_other);
-        other.map_or(Ok(()), |name| Err(Error::OtherFiles(name)))
+        Ok(self.bucket.top_level()?.into_iter().find(is_other))
     }
 
     fn keys(&self) -> Result<Keys, Error> {

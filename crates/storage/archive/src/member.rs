@@ -6,15 +6,21 @@ use parking_lot::Mutex;
 use store::{Snapshot, Store};
 use timeline::Timeline;
 
-use crate::Error;
+use crate::{Error, HistoryName};
 
 pub struct Member<'a> {
     pub id: u64,
     pub cluster_id: u64,
     /// The identity of its history, if it has one.
     pub history_id: Option<u64>,
-    /// When its history began, in seconds since 1970. 0 if that is not known.
-    pub founded_secs: i64,
+    /// A random number for this start of the member. 0 if its data directory could not record it.
+    pub run: u64,
+    /// The numbers of the earlier starts from this very directory.
+    pub earlier_runs: &'a [u64],
+    /// Whether it has been the only member of its cluster since its start.
+    pub is_alone: bool,
+    /// The history that it has last continued with this data directory.
+    pub last_history: Option<HistoryName>,
     /// It must be [held](Store::hold) since it was opened.
     pub store: &'a Store,
     /// It must be locked while the commit for a mark is read.
@@ -57,14 +63,19 @@ impl Settings {
         }
     }
 
+    /// A multiple of the interval, in which a long one counts as a second.
+    pub fn intervals(&self, count: u32) -> Duration {
+        self.interval.min(Duration::from_secs(1)) * count
+    }
+
     /// The time for which a member relies on the end of the archive that it has seen.
     pub(crate) fn head_validity(&self) -> Duration {
-        self.interval.saturating_mul(30)
+        self.intervals(30)
     }
 
     /// The time between two rounds of upkeep. Merged sections are removed a round later. By then no uploader relies on
     /// their names being taken.
-    pub(crate) fn upkeep_period(&self) -> Duration {
+    pub fn upkeep_period(&self) -> Duration {
         self.head_validity().saturating_mul(2)
     }
 }

@@ -7,6 +7,7 @@ use types::{KeyRange, Revision};
 
 use crate::catalog::{Base, Catalog, Changes};
 use crate::format::{Kind, Position, Section};
+use crate::repeated::Place;
 use crate::{Error, History, Span};
 
 /// Objects that are fetched and decrypted at the same time.
@@ -36,62 +37,92 @@ pub(crate) struct Plan {
     pub bases: Vec<Base>,
     pub last_sequence: u64,
     pub target: Target,
+    /// Earlier marks do not count for a time, because their clock was wrong.
+    pub first_mark: Place,
+}
+
+/// The moment at which a replay has ended.
+#[derive(Clone, Copy)]
+pub(crate) struct Reached {
+    /// The revision, with the time of the last mark.
+    pub mark: Mark,
+    /// False if the leases, users and roles may be those of another moment.
+    pub has_tables: bool,
+    /// Whether it has passed on all events of the plan.
+    pub is_end: bool,
 }
 
 impl History {
     /// Finds the objects for a moment, or the nearest moments that have some.
     pub(crate) fn plan(&self, target: Target) -> Result<Plan, Error> {
-        let (catalog, mut problems) = (self.catalog()?, Vec::new());
+        self.plan_of(self.catalog()?, target)
+    }
+
+    pub(crate) fn plan_of(&self, catalog: Catalog, target: Target) -> Result<Plan, Error> {
+        let mut problems = Vec::new();
         let spans = self.spans(&catalog, &mut problems)?;
-        let newest = spans.last().ok_or(Error::NoBase)?;
-        let outside = |target: Target| {
-            let wrong_key = problems.iter().find(|it| !it.is_damage());
-            wrong_key.cloned().unwrap_or_else(|| target.outside(&spans))
+        self.plan_with(catalog, &spans, &problems, target)
+    }
+
+    /// `problems` are those that were met in finding the spans.
+    pub(crate) fn plan_with(
+        &self,
+        catalog: Catalog,
+        spans: &[Span],
+        problems: &[Error],
+        target: Target,
+    ) -> Result<Plan, Error> {
+        let wrong_key = problems.iter().rev().find(|it| !it.is_damage());
+        let Some(newest) = spans.last() else {
+            return Err(wrong_key.or(problems.first()).cloned().unwrap_or(Error::NoBase));
         };
-        if let Target::Time(secs) = target
-            && let Some(repeated) = self
-                .head_of(&catalog)
-                .ok()
-                .flatten()
-                .and_then(|head| head.repeated)
-            && (repeated.first..=repeated.last).contains(&secs)
-            && spans[0].bases[0].name.sequence <= repeated.sequence
-        {
-            return Err(Error::RepeatedTime {
-                first: repeated.first,
-                last: repeated.last,
-            });
-        }
+        let outside = |target: Target| wrong_key.cloned().unwrap_or_else(|| target.outside(spans));
+        // Restoring less than the archive has, or has had, must be the caller's decision.
+        let is_short =
+            newest.end.sequence < catalog.last_number() || newest.end.revision < catalog.highest_revision();
         let target = match target {
-            // Restoring less than the archive has must be the caller's decision.
-            Target::Latest if newest.last_sequence < catalog.last_sequence() => return Err(outside(target)),
+            Target::Latest if is_short => return Err(outside(target)),
             Target::Latest => Target::Revision(newest.last.revision),
             target => target,
         };
-        let has_target = |span: &&Span| target.cmp(span.first).is_ge() && target.cmp(span.last).is_le();
+        let repeated = newest.end.repeated_in(spans);
+        let first_mark = match (target, repeated) {
+            (Target::Time(secs), Some(it)) if (it.first..=it.last).contains(&secs) => {
+                Some(self.find_mark(&catalog, secs, it)?)
+            }
+            _ => None,
+        };
+        let is_before = |base: &Base| match first_mark {
+            Some(place) => base.name.sequence < place.sequence,
+            None => target.cmp(base.mark()).is_ge(),
+        };
+        let is_after = |span: &Span| match first_mark {
+            Some(place) => span.end.sequence >= place.sequence,
+            None => target.cmp(span.last).is_le(),
+        };
+        let has_target = |span: &&Span| span.bases.first().is_some_and(is_before) && is_after(span);
         let span = spans
             .iter()
             .rev()
             .find(has_target)
             .ok_or_else(|| outside(target))?;
-        let is_before = |base: &&Base| target.cmp(base.mark()).is_ge();
-        let bases = span.bases.iter().filter(is_before).cloned().collect();
         Ok(Plan {
+            bases: span.bases.iter().filter(|it| is_before(it)).cloned().collect(),
+            last_sequence: span.end.sequence,
+            first_mark: first_mark.unwrap_or_default(),
             catalog,
-            bases,
-            last_sequence: span.last_sequence,
             target,
         })
     }
 
-    /// Passes the events up to the plan's target to `sink`. Returns the revision there, with the time of the last mark.
+    /// Passes the events up to the plan's target to `sink`.
     pub(crate) fn replay(
         &self,
         plan: &Plan,
         base: &Base,
         sink: Sink<'_>,
         report: Report<'_>,
-    ) -> Result<Mark, Error> {
+    ) -> Result<Reached, Error> {
         let needed = |catalog: &Catalog, after| -> Vec<Changes> {
             catalog
                 .following(after)
@@ -100,7 +131,7 @@ impl History {
         };
         let mut objects = needed(&plan.catalog, base.name.sequence);
         let (mut done, total) = (0, base.bytes() + objects.iter().map(|it| it.bytes).sum::<u64>());
-        let mut replay = Replay::new(base, plan.target, sink);
+        let mut replay = Replay::new(base, plan, sink);
         for numbers in base
             .parts
             .keys()
@@ -143,19 +174,19 @@ impl History {
                     .into_iter()
                     .filter(|it| it.to.sequence <= plan.last_sequence)
                 {
-                    if let Some(reached) = replay.section(&name, section)? {
-                        return Ok(reached);
+                    if let Some(mark) = replay.section(&name, section)? {
+                        return Ok(replay.reached(mark, false));
                     }
                 }
                 done = total.min(done + changes.bytes);
                 report(done, total)?;
             }
         }
-        let missing = Changes::single(replay.position.sequence + 1);
-        match replay.position.sequence == plan.last_sequence {
-            true => replay.finish(),
-            false => Err(Error::Missing(self.path(&missing.to_string()))),
+        if replay.position.sequence != plan.last_sequence {
+            return Err(self.missing_section(replay.position.sequence + 1));
         }
+        let mark = replay.finish()?;
+        Ok(replay.reached(mark, true))
     }
 
     /// Yields the messages of the call `Archive.Read`. `send` returns false if the receiver is gone.
@@ -164,7 +195,7 @@ impl History {
         request: &ArchiveReadRequest,
         send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
     ) -> Result<(), Error> {
-        let plan = self.plan(match (request.revision, request.secs) {
+        let (history, plan) = self.locate(match (request.revision, request.secs) {
             (0, 0) => Target::Latest,
             (0, secs) => Target::Time(secs),
             (revision, _) => Target::Revision(revision),
@@ -208,9 +239,9 @@ impl History {
             send.borrow_mut()(std::mem::replace(&mut message, empty()))
         };
         // An empty message after each object shows whether the receiver is still there.
-        let reached = self.replay(&plan, base, &mut sink, &mut |_, _| send.borrow_mut()(empty()))?;
+        let reached = history.replay(&plan, base, &mut sink, &mut |_, _| send.borrow_mut()(empty()))?;
         send.borrow_mut()(ArchiveReadResponse {
-            revision: reached.revision,
+            revision: reached.mark.revision,
             ..message
         })
     }
@@ -222,20 +253,24 @@ fn in_parallel<T: Sync, R: Send>(
 ) -> Vec<Result<R, Error>> {
     std::thread::scope(|scope| {
         let read = &read;
-        let start = |item| std::thread::Builder::new().spawn_scoped(scope, move || read(item));
+        let start = |item| {
+            std::thread::Builder::new()
+                .name("archive-read".into())
+                .spawn_scoped(scope, move || read(item))
+        };
         let threads: Vec<_> = items.iter().map(start).collect();
         let results = threads.into_iter().map(|thread| {
             thread
                 .map_err(Error::of_store)?
                 .join()
-                .unwrap_or(Err(Error::Interrupted))
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         });
         results.collect()
     })
 }
 
 impl Base {
-    fn mark(&self) -> Mark {
+    pub(crate) fn mark(&self) -> Mark {
         Mark {
             secs: self.name.secs,
             revision: self.name.revision,
@@ -291,18 +326,30 @@ struct Replay<'a> {
     mark: Mark,
     /// Table changes wait for the next event, which may show that they are later than the target.
     rows: Vec<Kind>,
+    first_mark: Place,
+    has_tables: bool,
 }
 
 impl<'a> Replay<'a> {
-    fn new(base: &Base, target: Target, sink: Sink<'a>) -> Self {
+    fn new(base: &Base, plan: &Plan, sink: Sink<'a>) -> Self {
         Replay {
-            target,
+            target: plan.target,
+            first_mark: plan.first_mark,
+            has_tables: true,
             sink,
             position: Position::default(),
             last_change: Revision::new(Revision::FIRST, u32::MAX),
             revision: base.name.revision,
             mark: base.mark(),
             rows: Vec::new(),
+        }
+    }
+
+    fn reached(&self, mark: Mark, is_end: bool) -> Reached {
+        Reached {
+            mark,
+            has_tables: self.has_tables,
+            is_end,
         }
     }
 
@@ -328,8 +375,14 @@ impl<'a> Replay<'a> {
         if section.from != self.position || section.to.gap != section.from.gap {
             return Err(Error::damaged(name, "it does not continue the object before it"));
         }
-        for event in section.events {
-            match (self.check(name, event.kind)?, self.target) {
+        let (sequence, lacks_rows) = (section.to.sequence, section.lacks_rows());
+        self.has_tables &= !lacks_rows;
+        for (event, kind) in section.events.into_iter().enumerate() {
+            let target = match self.target {
+                Target::Time(_) if (Place { sequence, event }) < self.first_mark => Target::Latest,
+                target => target,
+            };
+            match (self.check(name, kind.kind)?, target) {
                 (Kind::Change(change), _) if !(0..=1).contains(&(change.main - self.revision)) => {
                     return Err(Error::damaged(name, "a revision is missing"));
                 }
@@ -346,10 +399,11 @@ impl<'a> Replay<'a> {
                         revision: self.revision,
                         index: 0,
                     };
-                    return match self.revision == self.mark.revision {
-                        true => Ok(Some(Mark { secs, ..self.mark })),
-                        false => Err(self.target.between(Some(self.mark), Some(after))),
-                    };
+                    if self.revision != self.mark.revision {
+                        return Err(self.target.between(Some(self.mark), Some(after)));
+                    }
+                    self.doubt_untimed_rows();
+                    return Ok(Some(Mark { secs, ..self.mark }));
                 }
                 (Kind::Mark(mark), target) => {
                     self.mark = Mark {
@@ -362,11 +416,21 @@ impl<'a> Replay<'a> {
                         return Ok(Some(self.mark));
                     }
                 }
-                (row, _) => self.rows.push(row),
+                (row, _) => {
+                    self.has_tables |= row == Kind::ClearTables(());
+                    self.rows.push(row);
+                }
             }
         }
+        // Another member may have had the rows that an earlier section lacks.
+        self.has_tables |= !lacks_rows && section.to.index > section.from.index;
         self.position = section.to;
         Ok(None)
+    }
+
+    /// Rows after the last mark may be earlier or later than a second between two marks.
+    fn doubt_untimed_rows(&mut self) {
+        self.has_tables &= !self.rows.iter().any(Kind::changes_client_tables);
     }
 
     fn pass_on(&mut self, kind: Kind) -> Result<(), Error> {
@@ -374,8 +438,11 @@ impl<'a> Replay<'a> {
     }
 
     fn finish(&mut self) -> Result<Mark, Error> {
-        if matches!(self.target, Target::Time(_)) && self.revision != self.mark.revision {
-            return Err(self.target.between(Some(self.mark), None));
+        if matches!(self.target, Target::Time(_)) {
+            if self.revision != self.mark.revision {
+                return Err(self.target.between(Some(self.mark), None));
+            }
+            self.doubt_untimed_rows();
         }
         self.rows.drain(..).try_for_each(&mut *self.sink)?;
         Ok(Mark {

@@ -9,18 +9,16 @@ use mvcc::{Batch, Head, KvFields, Table};
 use prost::Message;
 use proto::leasepb::Lease;
 use proto::storepb::Commit;
+use state_transfer::RESTORED_DIGEST_ROW;
 use store::{Snapshot, Store, Tables};
 use timeline::Mark;
 use types::Revision;
 
 use crate::catalog::Base;
+use crate::descent::{FORK_ROW, ORIGIN_ROW};
 use crate::format::Kind;
-use crate::replay::Plan;
-use crate::{Error, History, Report, Target};
-
-/// The row of table `meta` with the newest history that the archive had at the restore. It permits a cluster to add the
-/// next one.
-pub(crate) const ORIGIN_ROW: &[u8] = b"keelsonArchiveOrigin";
+use crate::replay::{Plan, Reached};
+use crate::{Error, Fork, History, HistoryName, Report, Target};
 
 /// For a lease that was granted and ended while no member could archive table changes one by one.
 const UNKNOWN_TTL_SECS: i64 = 60;
@@ -40,21 +38,21 @@ pub struct Restored {
     pub reached: Mark,
     /// The errors of newer bases than the one that was used.
     pub damage: Vec<Error>,
+    /// The history that has the moment: the one that was asked, or an ancestor.
+    pub history: HistoryName,
+    /// False if the leases, users and roles may be those of another moment.
+    pub has_tables: bool,
+    /// Whether that history has nothing later, so that the new one replaces it.
+    pub is_whole: bool,
 }
 
 impl History {
     pub fn restore(&self, restore: &Restore<'_>, report: Report<'_>) -> Result<Restored, Error> {
-        let plan = self.plan(restore.target)?;
+        let (history, plan) = self.locate(restore.target)?;
         let mut damage: Vec<Error> = Vec::new();
         for base in plan.bases.iter().rev() {
-            match self.load(restore, &plan, base, report) {
-                Ok((snapshot, reached)) => {
-                    return Ok(Restored {
-                        snapshot,
-                        reached,
-                        damage,
-                    });
-                }
+            match history.load(restore, &plan, base, report) {
+                Ok(restored) => return Ok(Restored { damage, ..restored }),
                 // An older base does not help with damaged changes.
                 Err(error) if error.is_damage() && error.to_string().contains(&base.name.to_string()) => {
                     damage.push(error)
@@ -71,7 +69,7 @@ impl History {
         plan: &Plan,
         base: &Base,
         report: Report<'_>,
-    ) -> Result<(Snapshot, Mark), Error> {
+    ) -> Result<Restored, Error> {
         let options = store::Options {
             compression: false,
             ..store::Options::default()
@@ -88,7 +86,18 @@ impl History {
                 Ok(())
             }
         };
-        let reached = self.replay(plan, base, &mut sink, report)?;
+        let Reached {
+            mark: reached,
+            mut has_tables,
+            is_end,
+        } = self.replay(plan, base, &mut sink, report)?;
+        let last_sequence = plan.catalog.last_number();
+        let is_whole = restore.target == Target::Latest || is_end && plan.last_sequence == last_sequence;
+        let fork = Fork {
+            parent: self.name,
+            revision: reached.revision,
+            secs: reached.secs,
+        };
 
         // Alarms are about the disks of members that the new cluster does not have.
         tables.remove(&Table::Alarm);
@@ -99,6 +108,10 @@ impl History {
             .map_or(self.name, |newest| newest.name);
         let meta = tables.entry(Table::Meta).or_default();
         meta.insert(ORIGIN_ROW.into(), newest.to_string().into());
+        meta.insert(
+            FORK_ROW.into(),
+            fork.with(if is_whole { last_sequence } else { 0 }).into(),
+        );
         let compacted = meta
             .get(Head::SCHEDULED_COMPACT)
             .and_then(|row| Revision::from_bolt_key(row));
@@ -123,6 +136,7 @@ impl History {
             .map_err(Error::of_store)?;
 
         for id in unknown_leases(&store, &empty.mvcc, &tables)? {
+            has_tables = false;
             let row = Lease {
                 id,
                 ttl: UNKNOWN_TTL_SECS,
@@ -135,8 +149,24 @@ impl History {
                 Some(&row.encode_to_vec()),
             );
         }
+        store.append(batch.seal(commit.clone()));
+        let snapshot = store.snapshot().map_err(Error::of_store)?;
+        let digest = state_transfer::digest_current(&snapshot, &empty.mvcc).map_err(Error::of_store)?;
+        batch.table(
+            commit.revision,
+            Table::Meta,
+            RESTORED_DIGEST_ROW,
+            Some(&digest.to_be_bytes()),
+        );
         store.append(batch.seal(commit));
-        Ok((store.snapshot().map_err(Error::of_store)?, reached))
+        Ok(Restored {
+            snapshot: store.snapshot().map_err(Error::of_store)?,
+            reached,
+            damage: Vec::new(),
+            history: self.name,
+            has_tables,
+            is_whole,
+        })
     }
 }
 

@@ -11,6 +11,9 @@ use crate::{Error, Member};
 /// A last mark that is further in the future shows that a clock was wrong.
 pub(crate) const CLOCK_SKEW_MAX_SECS: i64 = 60;
 
+/// A quiet cluster adds a mark after this time, which shows until when it has run.
+pub(crate) const QUIET_MARK_SECS: i64 = 300;
+
 /// An event that is not a change. It follows the changes of `revision`.
 struct Placed {
     revision: i64,
@@ -33,6 +36,12 @@ pub(crate) fn has_news(member: &Member<'_>, head: &Position) -> bool {
         || !head.is_timed && !marks(member, head).is_empty()
 }
 
+/// The seconds by which the member's last mark is later than the archive's, if it has a mark to add.
+pub(crate) fn unmarked_secs(member: &Member<'_>, head: &Position) -> Option<i64> {
+    let last = member.timeline.lock().marks().next_back()?;
+    is_new(&last, head, member).then(|| last.secs.saturating_sub(head.secs))
+}
+
 /// The section after `head`, which the snapshot must include. It is a gap if the store no longer has the next changes.
 pub(crate) fn next_section(
     member: &Member<'_>,
@@ -48,11 +57,18 @@ pub(crate) fn next_section(
     let mut section = Section {
         from: *head,
         to,
+        run: member.run,
+        is_alone: member.is_alone,
         ..Section::default()
     };
     match snapshot.all_changes_from(head.next()).filter(|_| head.gap > 0) {
         Some(changes) => section.fill(member, snapshot, changes, bytes_max)?,
         None => section.skip_to(snapshot, member.now().secs)?,
+    }
+    if section.to.index == snapshot.commit().applied_index
+        && section.to.revision == snapshot.commit().revision
+    {
+        section.tables = Some(state_transfer::digest_tables(snapshot.tables()));
     }
     Ok(section)
 }
@@ -98,6 +114,7 @@ impl Section {
     ) -> Result<(), Error> {
         let commit = snapshot.commit();
         let (placed, has_each_row) = rows_and_marks(member, snapshot, &self.from);
+        self.has_each_row = Some(has_each_row);
         let mut placed = placed.into_iter().peekable();
         let mut bytes = 0;
         for change in changes {
@@ -163,15 +180,24 @@ fn rows_and_marks(member: &Member<'_>, snapshot: &Snapshot, head: &Position) -> 
     (placed, has_each_row)
 }
 
+/// The second after which the member's marks are not in the archive.
+fn marked_until(member: &Member<'_>, head: &Position) -> i64 {
+    let is_ahead = head.secs > member.now().secs + CLOCK_SKEW_MAX_SECS;
+    if is_ahead { 0 } else { head.secs }
+}
+
+fn is_new(mark: &timeline::Mark, head: &Position, member: &Member<'_>) -> bool {
+    mark.secs > marked_until(member, head) && follows(mark, head)
+}
+
+fn follows(mark: &timeline::Mark, head: &Position) -> bool {
+    Revision::new(mark.revision + 1, 0) >= head.next() && mark.index >= head.index
+}
+
 fn marks(member: &Member<'_>, head: &Position) -> Vec<Placed> {
-    let after = if head.secs > member.now().secs + CLOCK_SKEW_MAX_SECS {
-        0
-    } else {
-        head.secs
-    };
+    let after = marked_until(member, head);
     let timeline = member.timeline.lock();
-    let marks = timeline.marks_after(after);
-    let later = marks.filter(|it| Revision::new(it.revision + 1, 0) >= head.next() && it.index >= head.index);
+    let later = timeline.marks_after(after).filter(|it| follows(it, head));
     let place = |timeline::Mark {
                      secs,
                      revision,

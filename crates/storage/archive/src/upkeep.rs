@@ -12,13 +12,13 @@ use proto::keelson::v1::ArchiveCheck;
 use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
 use crate::format::Section;
 use crate::uploader::{Aligned, End};
-use crate::{Error, History, Member, Settings, Summary, Uploader};
+use crate::{Error, History, Member, Settings, Uploader};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const CHECK_PERIOD_SECS: u64 = 24 * 3600;
 /// The uploader of an idle cluster may be gone unnoticed. Any member does a check that is overdue by this time.
 const CHECK_GRACE_SECS: u64 = 3600;
-/// A member that stands by lists the archive only for its metrics, once in this many periods.
+/// A member that stands by lists the archive only to find an overdue check, once in this many periods.
 const STANDBY_PERIODS: u32 = 10;
 /// The number of intervals after which a failed round is repeated.
 const RETRY_INTERVALS: u32 = 5;
@@ -32,6 +32,20 @@ pub struct Upkeep {
     damaged_bases: Vec<BaseName>,
     removal_failed_at: Option<Duration>,
     rechecked_at: Option<Duration>,
+    compared_at: Option<Duration>,
+    /// What has been asked for, and is not done yet.
+    repair: Repair,
+}
+
+/// Work that can't wait for the next round. Each includes the one before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Repair {
+    #[default]
+    None,
+    /// Find the end of the history anew, and write a base if none leads there.
+    Review,
+    /// Compare the archive with the store, unless that was asked for within the hour.
+    Compare,
 }
 
 #[derive(Clone, Copy)]
@@ -54,21 +68,24 @@ impl Upkeep {
             damaged_bases: Vec::new(),
             removal_failed_at: None,
             rechecked_at: None,
+            compared_at: None,
+            repair: Repair::None,
         }
     }
 
-    /// Does a round of work if one is due, and returns the state of the history after it.
-    pub fn step(
-        &mut self,
-        member: &Member<'_>,
-        uploader: &Mutex<Uploader>,
-    ) -> Result<Option<Summary>, Error> {
+    /// Makes the next step do a round.
+    pub fn request(&mut self, repair: Repair) {
+        self.repair = self.repair.max(repair);
+    }
+
+    /// Does a round of work if one is due, and returns whether it was. After that, no request is left.
+    pub fn step(&mut self, member: &Member<'_>, uploader: &Mutex<Uploader>) -> Result<bool, Error> {
         let end = uploader.lock().end();
         let Some(end) = end.filter(|end| end.position.gap > 0 && self.is_due(member, end)) else {
-            return Ok(None);
+            return Ok(false);
         };
-        let result = self.round(member, uploader, &end);
-        let has_failed_check = |it: &Summary| it.last_check.as_ref().is_some_and(|it| !it.failure.is_empty());
+        let result = self.round(member, uploader, end.clone());
+        let has_failed_check = |it: &Catalog| it.checks.last().is_some_and(|it| it.has_failed);
         self.last_round = Some(Round {
             at: member.now().uptime,
             sequence: end.position.sequence,
@@ -77,7 +94,9 @@ impl Upkeep {
             is_unfinished: !self.covered.is_empty() || result.as_ref().is_ok_and(has_failed_check),
             has_failed: result.is_err(),
         });
-        result.map(Some)
+        result?;
+        self.repair = Repair::None;
+        Ok(true)
     }
 
     fn is_due(&self, member: &Member<'_>, end: &End) -> bool {
@@ -86,8 +105,10 @@ impl Upkeep {
         };
         let (period, is_uploader) = (self.settings.upkeep_period(), end.position.uploader == member.id);
         let pause = if last.has_failed {
-            self.settings.interval.saturating_mul(RETRY_INTERVALS)
-        } else if is_uploader && (end.position.gap != last.gap || !last.is_uploader) {
+            self.settings.intervals(RETRY_INTERVALS)
+        } else if self.repair != Repair::None
+            || is_uploader && (end.position.gap != last.gap || !last.is_uploader)
+        {
             Duration::ZERO
         } else if end.position.sequence == last.sequence && !last.is_unfinished {
             HOUR.min(self.settings.retention).max(period)
@@ -101,16 +122,27 @@ impl Upkeep {
         &mut self,
         member: &Member<'_>,
         uploader: &Mutex<Uploader>,
-        end: &End,
-    ) -> Result<Summary, Error> {
+        mut end: End,
+    ) -> Result<Catalog, Error> {
+        if self.repair != Repair::None {
+            let mut uploader = uploader.lock();
+            uploader.review(member)?;
+            end = uploader.end().unwrap_or(end);
+        }
         let history = &end.history;
         let mut catalog = history.catalog()?;
         if catalog.last_sequence() < end.position.sequence {
             uploader.lock().forget_end();
-            return Err(Error::Missing(
-                history.path(&Changes::single(end.position.sequence).to_string()),
-            ));
+            return Err(history.missing_section(end.position.sequence));
         }
+        // After a loss, another member may go on far ahead, so that this one never finds a name taken.
+        let mut own = uploader.lock();
+        let is_passed =
+            |it: End| it.position.uploader == member.id && it.position.sequence < catalog.last_sequence();
+        if own.end().is_some_and(is_passed) {
+            own.forget_end();
+        }
+        drop(own);
         // A check may be in the future, if a clock was wrong.
         let ages = catalog
             .checks
@@ -118,9 +150,13 @@ impl Upkeep {
             .map(|check| member.now().secs.abs_diff(check.secs));
         let since_check = ages.min();
         let is_overdue = since_check.is_some_and(|secs| secs >= CHECK_PERIOD_SECS + CHECK_GRACE_SECS);
-        if end.position.uploader != member.id && !is_overdue {
+        let compares = self.repair == Repair::Compare
+            && catalog.complete_bases().next().is_some()
+            && self.compared_at.is_none_or(|at| member.since(at) >= HOUR);
+        let stands_in = self.repair != Repair::None && !(member.is_connected)(end.position.uploader);
+        if end.position.uploader != member.id && !(is_overdue || compares || stands_in) {
             self.covered.clear();
-            return history.summary_of(&catalog);
+            return Ok(catalog);
         }
         // This comes first, because a full bucket takes no base.
         if self.remove(member, history, &catalog)? {
@@ -133,21 +169,25 @@ impl Upkeep {
             base::write(member, uploader, &catalog, &self.settings)?;
             catalog = history.catalog()?;
         }
-        if is_check_due || rechecks {
+        if is_check_due || rechecks || compares {
             self.rechecked_at = rechecks.then_some(member.now().uptime).or(self.rechecked_at);
             self.check(member, uploader)?;
+            self.compared_at = compares.then_some(member.now().uptime).or(self.compared_at);
             catalog = history.catalog()?;
         }
         if merge::merge(member, history, &catalog, &self.settings)? {
             catalog = history.catalog()?;
         }
         self.covered = merge::covered(&catalog);
-        history.summary_of(&catalog)
+        Ok(catalog)
     }
 
     /// Reads the archive as a restore would, compares the result with the store, and records the outcome. If the
     /// comparison fails, a new base follows.
     pub fn check(&mut self, member: &Member<'_>, uploader: &Mutex<Uploader>) -> Result<ArchiveCheck, Error> {
+        if !(member.catch_up)() {
+            return Err(Error::Lagging);
+        }
         match self.check_newest_base(member, uploader) {
             Err(Error::NoBase) => self.check_newest_base(member, uploader),
             result => result,
@@ -160,7 +200,7 @@ impl Upkeep {
         member: &Member<'_>,
         uploader: &Mutex<Uploader>,
     ) -> Result<ArchiveCheck, Error> {
-        let Aligned { snapshot, secs, end } = uploader.lock().align(member)?;
+        let Aligned { snapshot, secs, end } = uploader.lock().align(member, true)?;
         let (history, position) = (end.history, end.position);
         let catalog = history.catalog()?;
         let is_written = |base: &&Base| {
@@ -247,6 +287,9 @@ impl Upkeep {
 }
 
 pub fn warn_cannot_remove(error: &Error) {
+    if *error == Error::Interrupted {
+        return;
+    }
     tracing::warn!(
         %error,
         cure = "permit the members to delete objects",

@@ -3,6 +3,10 @@
 //! The member that has written the last section writes the next. The others stand by: they look at the archive when that
 //! member is disconnected, or when their own changes have waited for long, and take over if nothing was added. If two try
 //! at once, one finds the name of the section taken.
+//!
+//! A copy of a data directory has the IDs of the original. So each start of a member has a random number, its *run*, which
+//! is in its sections and in its directory. A member that finds a run that should be its own and is not, begins a new
+//! history.
 
 use std::time::Duration;
 
@@ -11,19 +15,25 @@ use store::Snapshot;
 use types::Revision;
 
 use crate::catalog::{Catalog, Changes};
+use crate::descent::{Descent, ORIGIN_ROW, ParentName};
 use crate::format::{LastChange, Position};
-use crate::restore::ORIGIN_ROW;
-use crate::section::{has_news, next_section};
-use crate::{Archive, Error, History, HistoryName, Member, Settings};
+use crate::history::{Head, note_unreadable};
+use crate::section::{QUIET_MARK_SECS, has_news, next_section, unmarked_secs};
+use crate::{Archive, Error, Fork, History, HistoryName, Member, Settings};
 
 /// The number of intervals for which an unreadable section must be the last, before a gap follows it.
 const UNREADABLE_INTERVALS: u32 = 5;
+
+/// After a loss, this many more numbers are skipped. Another member may have used them, and still continue from there.
+const UNSEEN_SECTIONS_MAX: u64 = 1000;
 
 pub struct Uploader {
     archive: Archive,
     settings: Settings,
     is_probed: bool,
     end: Option<End>,
+    /// The last end that was seen, even if it no longer counts. No number up to it is used again.
+    last_seen: Option<End>,
     /// Since when this member has stood by with changes that it has not seen in the archive.
     waiting_since: Option<Duration>,
     /// The last section, if this member could only continue it with a gap when it last looked.
@@ -43,12 +53,14 @@ pub struct Archived {
     pub revision: i64,
     pub secs: i64,
     pub uploader: u64,
+    pub(crate) sequence: u64,
 }
 
 #[derive(Clone)]
 pub(crate) struct End {
     pub history: History,
     pub position: Position,
+    run: u64,
     seen_at: Duration,
 }
 
@@ -66,6 +78,7 @@ impl Uploader {
             settings,
             is_probed: false,
             end: None,
+            last_seen: None,
             waiting_since: None,
             gap_after: None,
             unreadable: None,
@@ -84,6 +97,7 @@ impl Uploader {
                 revision: position.revision,
                 secs: position.secs,
                 uploader: position.uploader,
+                sequence: position.sequence,
             },
         )
     }
@@ -99,25 +113,41 @@ impl Uploader {
 
     /// Uploads what the archive lacks, unless another member does. It makes no request if there is nothing new.
     pub fn step(&mut self, member: &Member<'_>) -> Result<(), Error> {
-        let end = self.find_end(member)?;
-        if !has_news(member, &end.position) {
+        self.step_with_mark_after(member, QUIET_MARK_SECS)
+    }
+
+    /// The step before a stop. It also records until when the cluster has run.
+    pub fn last_step(&mut self, member: &Member<'_>) -> Result<(), Error> {
+        self.step_with_mark_after(member, 1)
+    }
+
+    fn step_with_mark_after(&mut self, member: &Member<'_>, quiet_secs: i64) -> Result<(), Error> {
+        // A lone member shows each of its starts, so that a copy from before it can tell that it is one.
+        let is_signal_due = |end: &End| {
+            member.is_alone && end.run != member.run
+                || unmarked_secs(member, &end.position).is_some_and(|secs| secs >= quiet_secs)
+        };
+        let is_due = |end: &End| has_news(member, &end.position) || is_signal_due(end);
+        let seen = self.find_end(member)?;
+        if !is_due(&seen) {
             self.waiting_since = None;
             return Ok(());
         }
         let validity = self.settings.head_validity();
         let uploads_elsewhere =
             |it: &Position| it.uploader != member.id && (member.is_connected)(it.uploader);
-        if uploads_elsewhere(&end.position)
+        if uploads_elsewhere(&seen.position)
             && member.since(*self.waiting_since.get_or_insert(member.now().uptime)) < validity
         {
             return Ok(());
         }
-        let (mut head, gap_after) = (end.position, self.gap_after.take());
-        if head.uploader != member.id || member.since(end.seen_at) >= validity {
-            head = self.refresh(member, end.clone())?.position;
+        let (mut end, gap_after) = (seen.clone(), self.gap_after.take());
+        if end.position.uploader != member.id || member.since(end.seen_at) >= validity {
+            end = self.refresh(member, end)?;
         }
         self.waiting_since = None;
-        if (head.sequence > end.position.sequence && uploads_elsewhere(&head)) || !has_news(member, &head) {
+        let head = end.position;
+        if (head.sequence > seen.position.sequence && uploads_elsewhere(&head)) || !is_due(&end) {
             return Ok(());
         }
         // After an outage of the bucket, the uploader gets another period for the changes that this member lacks.
@@ -127,39 +157,60 @@ impl Uploader {
                 return Ok(());
             }
         }
-        self.upload(member).map(drop)
+        self.upload(member, is_signal_due(&end)).map(drop)
     }
 
-    /// Uploads the missing changes, even if another member is the uploader.
-    pub(crate) fn align(&mut self, member: &Member<'_>) -> Result<Aligned, Error> {
+    /// Looks for this member's history anew, and shows that it goes on if another one claims its place.
+    pub(crate) fn review(&mut self, member: &Member<'_>) -> Result<(), Error> {
+        self.forget_end();
+        let end = self.find_end(member)?;
+        if end.position.gap == 0 || self.archive.descent()?.is_replaced(end.history.name) {
+            self.upload(member, true)?;
+        }
+        Ok(())
+    }
+
+    /// Uploads the missing changes, and if `adds_mark` the time, even if another member is the uploader.
+    pub(crate) fn align(&mut self, member: &Member<'_>, adds_mark: bool) -> Result<Aligned, Error> {
         const ATTEMPTS_MAX: usize = 5;
         for _ in 0..ATTEMPTS_MAX {
             let end = self.find_end(member)?;
-            self.refresh(member, end)?;
-            if let Some(aligned) = self.upload(member)? {
+            let end = self.refresh(member, end)?;
+            let insists = adds_mark && unmarked_secs(member, &end.position).is_some();
+            if let Some(aligned) = self.upload(member, insists)? {
                 return Ok(aligned);
             }
         }
         Err(Error::Lagging)
     }
 
-    /// Returns `None` if another member was faster.
-    fn upload(&mut self, member: &Member<'_>) -> Result<Option<Aligned>, Error> {
-        let (snapshot, secs) = (member.snapshot()?, member.now().secs);
+    /// Returns `None` if another member was faster. If it `insists`, it writes a section even without changes.
+    fn upload(&mut self, member: &Member<'_>, insists: bool) -> Result<Option<Aligned>, Error> {
         let mut end = self.find_end(member)?;
+        // Nothing in the archive shows whether this member is behind what was lost.
+        if end.position.gap == 0 && !(member.catch_up)() {
+            return Err(Error::Lagging);
+        }
+        let (snapshot, secs) = (member.snapshot()?, member.now().secs);
         loop {
             let section = next_section(member, &snapshot, &end.position, self.settings.section_bytes)?;
             let (from, to) = (section.from, section.to);
             let is_gap = to.gap == to.sequence;
-            // After other events, a mark gives them a time. Alone it says nothing new.
-            if !is_gap && (section.events.is_empty() || from.is_timed && section.has_only_marks()) {
+            // After other events, a mark gives them a time. Alone it only says that the cluster still runs.
+            let is_idle = section.events.is_empty() || from.is_timed && section.has_only_marks();
+            if is_idle && !is_gap && !insists {
                 return Ok(Some(Aligned { snapshot, secs, end }));
             }
-            if !end
-                .history
-                .create(&Changes::single(to.sequence).to_string(), vec![section])?
-            {
-                return self.refresh(member, end).map(|_| None);
+            let name = Changes::single(to.sequence).to_string();
+            if !end.history.create(&name, vec![section])? {
+                let now = self.refresh(member, end.clone())?;
+                if (now.history.name, now.position.sequence) == (end.history.name, from.sequence) {
+                    let name = end.history.path(&name);
+                    return Err(Error::Bucket(format!(
+                        "the storage refuses to create {name}, but does not list it; look for a lock on the bucket"
+                    )));
+                }
+                return Ok(None);
             }
             if is_gap && to.sequence > 1 {
                 tracing::warn!(
@@ -170,7 +221,7 @@ impl Uploader {
             } else if from.uploader != member.id {
                 tracing::info!(history = %end.history.name, revision = to.revision, "this member uploads the archive");
             }
-            end = self.remember(member, end.history, to);
+            end = self.remember(member, end.history, to, member.run);
             if (to.revision, to.index) == (snapshot.commit().revision, snapshot.commit().applied_index) {
                 return Ok(Some(Aligned { snapshot, secs, end }));
             }
@@ -178,39 +229,47 @@ impl Uploader {
         }
     }
 
-    fn remember(&mut self, member: &Member<'_>, history: History, position: Position) -> End {
+    fn remember(&mut self, member: &Member<'_>, history: History, position: Position, run: u64) -> End {
         member.store.hold(position.revision, position.index);
-        self.end
-            .insert(End {
-                history,
-                position,
-                seen_at: member.now().uptime,
-            })
-            .clone()
+        let end = End {
+            history,
+            position,
+            run,
+            seen_at: member.now().uptime,
+        };
+        self.last_seen = Some(end.clone());
+        self.end.insert(end).clone()
+    }
+
+    /// The last position that this member has seen in a history.
+    fn seen_in(&self, name: HistoryName) -> Option<Position> {
+        let end = self.last_seen.as_ref().filter(|it| it.history.name == name)?;
+        Some(end.position)
     }
 
     /// Reads the end of the history again.
-    fn refresh(
-        &mut self,
-        member: &Member<'_>,
-        End {
-            history, position, ..
-        }: End,
-    ) -> Result<End, Error> {
-        let catalog = history.catalog_from(position.sequence)?;
-        let head = match catalog.last_sequence() {
-            last if last == position.sequence => Some(position),
-            last if last > position.sequence => self.continued_head(member, &history, &catalog)?,
-            _ => None,
+    fn refresh(&mut self, member: &Member<'_>, end: End) -> Result<End, Error> {
+        let catalog = end.history.catalog_from(end.position.sequence)?;
+        let head = match catalog.last_sequence().cmp(&end.position.sequence) {
+            std::cmp::Ordering::Less => None,
+            // Another section may have taken the number of a lost one.
+            std::cmp::Ordering::Equal => match end.history.head_of(&catalog) {
+                Ok(Some(head)) if head.position != end.position => None,
+                Err(error) if !error.is_damage() && !matches!(error, Error::WrongKey { .. }) => {
+                    return Err(error);
+                }
+                _ => return Ok(self.remember(member, end.history, end.position, end.run)),
+            },
+            std::cmp::Ordering::Greater => self.continued_head(member, &end.history, &catalog)?,
         };
         self.end = None;
         match head {
-            Some(head) => Ok(self.remember(member, history, head)),
+            Some(head) => Ok(self.remember(member, end.history, head.position, head.run)),
             None => self.find_end(member),
         }
     }
 
-    /// Finds the history that this member continues, or names a new one.
+    /// Finds the history that this member continues, or begins a new one.
     fn find_end(&mut self, member: &Member<'_>) -> Result<End, Error> {
         if let Some(end) = self.end() {
             return Ok(end);
@@ -222,68 +281,128 @@ impl Uploader {
                 .for_each(crate::warn_cannot_remove);
             self.is_probed = true;
         }
-        let histories = self.archive.histories()?;
-        let snapshot = member.snapshot()?;
+        let (descent, snapshot) = (self.archive.descent()?, member.snapshot()?);
+        let histories: Vec<_> = descent.histories().collect();
         let origin = snapshot
             .tables()
             .get(&Table::Meta)
             .and_then(|rows| rows.get(ORIGIN_ROW));
         let origin = histories
             .iter()
-            .position(|it| origin.is_some_and(|row| *row == it.name.to_string()));
-        let later = &histories[origin.map_or(0, |at| at + 1)..];
-        // If it can't continue its own history, the cluster has lost its last entries, as by --force-new-cluster.
-        let mut may_add_history = later.iter().any(|it| it.name.is_of(member));
-        for history in later.iter().rev().filter(|it| it.name.may_be_of(member)) {
-            let Some(head) = self.continued_head(member, history, &history.catalog()?)? else {
+            .position(|(it, _)| origin.is_some_and(|row| *row == it.name.to_string()));
+        let last_name = self.last_seen.as_ref().map(|it| it.history.name);
+        let last_name = last_name
+            .or(member.last_history)
+            .filter(|it| it.may_be_of(member));
+        // A history without an identity that was there before the restore is that of the former cluster.
+        let may_be_own = |at: usize, name: HistoryName| {
+            name.may_be_of(member)
+                && (name.is_of(member) || last_name == Some(name) || origin.is_none_or(|it| at > it))
+        };
+        let restored =
+            Fork::of_restored(snapshot.tables()).filter(|(it, _)| descent.catalog(it.parent).is_some());
+        let (mut fork, mut is_descendant) = (None, origin.is_some() || restored.is_some());
+        let mut own: Vec<_> = histories.iter().enumerate().rev().collect();
+        own.retain(|(at, (it, _))| may_be_own(*at, it.name));
+        own.sort_by_key(|(_, (it, _))| descent.is_replaced(it.name));
+        for (_, (history, catalog)) in own {
+            let name = history.name;
+            let is_own = last_name.map_or(name.is_of(member), |it| it == name);
+            let Some(head) = self.continued_head(member, history, catalog)? else {
+                if is_own && fork.is_none() {
+                    fork = Some(self.fork_of_copy(member, history, catalog)?);
+                }
                 continue;
             };
-            if history.name.is_of(member) || has_last_change(member, &head)? {
-                return Ok(self.remember(member, history.clone(), head));
+            // Any other history may be that of a copy, or of another cluster with the same flags.
+            let is_of_lone_copy = head.is_alone && !member.is_alone && last_name.is_some();
+            let has_lost_its_end = catalog.last_number() > head.position.sequence;
+            if is_own || !is_of_lone_copy && !has_lost_its_end && has_last_change(member, &head.position)? {
+                let position = self.skip_lost(name, catalog, head.position);
+                return Ok(self.remember(member, history.clone(), position, head.run));
             }
-            // It may be that of another cluster with the same flags, which the retention would remove.
-            may_add_history = true;
-            break;
+            is_descendant = true;
         }
-        if let Some(other) = later.last().filter(|_| !may_add_history) {
-            return Err(Error::OtherHistory(other.name.to_string()));
-        }
-        let name = HistoryName {
-            generation: histories
-                .last()
-                .map_or(1, |newest| newest.name.generation.saturating_add(1)),
-            cluster_id: member.cluster_id,
-            id: member.history_id.unwrap_or(0),
+        let is_lost = |name: &HistoryName| descent.catalog(*name).is_none();
+        let has_own = histories.iter().any(|(it, _)| it.name.is_of(member));
+        let other = histories
+            .last()
+            .filter(|_| !is_descendant && !has_own && fork.is_none());
+        let name = match (last_name.filter(is_lost), other) {
+            (_, Some((other, _))) => return Err(Error::OtherHistory(other.name.to_string())),
+            (Some(lost), None) => lost,
+            (None, None) => HistoryName {
+                generation: descent.next_generation(),
+                cluster_id: member.cluster_id,
+                id: member.history_id.unwrap_or(0),
+            },
         };
-        Ok(self.remember(
-            member,
-            History::new(self.archive.clone(), name),
-            Position::default(),
-        ))
+        let history = History::new(self.archive.clone(), name);
+        if let Some(parent) = fork.map(|it| (it, None)).or(restored) {
+            record_parent(&history, &descent, snapshot.commit().revision, parent)?;
+        }
+        let position = self.skip_lost(name, &Catalog::default(), Position::default());
+        Ok(self.remember(member, history, position, 0))
     }
 
-    /// The end of a history, unless the member's store contradicts it.
+    /// Returns a position after which a gap follows, if the numbers after `head` have been used before.
+    fn skip_lost(&self, name: HistoryName, catalog: &Catalog, head: Position) -> Position {
+        let seen = self.seen_in(name).unwrap_or_default();
+        if catalog.last_number().max(seen.sequence) <= head.sequence {
+            return head;
+        }
+        // A position without a gap is an earlier result of this function.
+        let after_seen = seen.sequence + if seen.gap == 0 { 0 } else { UNSEEN_SECTIONS_MAX };
+        let sequence = after_seen.max(catalog.last_number() + UNSEEN_SECTIONS_MAX);
+        Position {
+            sequence,
+            secs: head.secs,
+            repeated: head.repeated,
+            ..Position::default()
+        }
+    }
+
+    /// The place up to which this member is known to share a history that it can't continue.
+    fn fork_of_copy(&self, member: &Member<'_>, history: &History, catalog: &Catalog) -> Result<Fork, Error> {
+        let head = note_unreadable(history.head_of(catalog), &mut Vec::new())?;
+        let head = head.flatten().unwrap_or_default().position;
+        // The other cluster's marks may be later than its first own change of a table.
+        let shared = match self.seen_in(history.name) {
+            Some(seen) => seen,
+            None if has_last_change(member, &head)? => Position { secs: 0, ..head },
+            None => Position::default(),
+        };
+        Ok(Fork {
+            parent: history.name,
+            revision: shared.revision,
+            secs: shared.secs,
+        })
+    }
+
+    /// The end of a history, unless the member's store or its runs contradict it.
     fn continued_head(
         &mut self,
         member: &Member<'_>,
         history: &History,
         catalog: &Catalog,
-    ) -> Result<Option<Position>, Error> {
+    ) -> Result<Option<Head>, Error> {
         if self.diverged.contains(&history.name) {
             return Ok(None);
         }
         let head = match history.head_of(catalog) {
-            Ok(None) => return Ok(Some(Position::default())),
+            Ok(None) => return Ok(Some(Head::default())),
             Ok(Some(head)) => head,
             Err(error @ Error::WrongKey { .. }) if !history.name.is_of(member) => return Err(error),
             Err(error) => {
-                return self
-                    .skip_unreadable(member, catalog.last_sequence(), error)
-                    .map(Some);
+                let position = self.skip_unreadable(member, catalog.last_sequence(), error)?;
+                return Ok(Some(Head {
+                    position,
+                    ..Head::default()
+                }));
             }
         };
-        let is_older = history.name.id == 0 && head.secs < member.founded_secs - 1;
-        if is_older || !continues(member, &head)? {
+        let seen = self.seen_in(history.name).map(|it| it.sequence);
+        if !continues(member, &head, seen)? {
             self.diverged.push(history.name);
             return Ok(None);
         }
@@ -301,7 +420,7 @@ impl Uploader {
         let may_skip = matches!(error, Error::Damaged { .. }) || has_other_key && !self.has_skipped_other_key;
         self.unreadable.take_if(|(known, _)| *known != sequence);
         let (_, since) = *self.unreadable.get_or_insert((sequence, member.now().uptime));
-        if !may_skip || member.since(since) < self.settings.interval.saturating_mul(UNREADABLE_INTERVALS) {
+        if !may_skip || member.since(since) < self.settings.intervals(UNREADABLE_INTERVALS) {
             return Err(error);
         }
         self.has_skipped_other_key |= has_other_key;
@@ -323,8 +442,37 @@ impl HistoryName {
     }
 }
 
+/// Writes the parent of a new history, before its first section. With the parent's last section, it replaces the parent.
+fn record_parent(
+    history: &History,
+    descent: &Descent,
+    first_revision: i64,
+    (fork, last_sequence): (Fork, Option<u64>),
+) -> Result<(), Error> {
+    if last_sequence.is_none() {
+        tracing::warn!(
+            history = %history.name,
+            parent = %fork.parent,
+            "this cluster begins a second history in the archive; a restore has to be told which one is meant"
+        );
+    }
+    let name = ParentName { fork, first_revision };
+    history.create(&name.to_string(), Vec::new())?;
+    last_sequence.map_or(Ok(()), |it| descent.record_replaced(history, fork.parent, it))
+}
+
+/// Whether the member's cluster has written the last section, as far as it can tell. `seen` is the last one that the
+/// member has accepted since its start.
+pub(crate) fn continues(member: &Member<'_>, head: &Head, seen: Option<u64>) -> Result<bool, Error> {
+    let is_unknown_run = head.run != 0 && head.run != member.run && !member.earlier_runs.contains(&head.run);
+    let is_new = seen.is_some_and(|seen| head.position.sequence > seen);
+    // One member of several may return with an old copy of its directory, and catch up with the others.
+    let should_be_own = member.is_alone || head.position.uploader == member.id && is_new;
+    Ok(!(is_unknown_run && should_be_own) && includes(member, &head.position)?)
+}
+
 /// Whether the store includes a position, as far as it can tell.
-fn continues(member: &Member<'_>, head: &Position) -> Result<bool, Error> {
+fn includes(member: &Member<'_>, head: &Position) -> Result<bool, Error> {
     let has_reached = || {
         let commit = member.store.appended();
         commit.applied_index >= head.index && Revision::new(commit.revision + 1, 0) >= head.next()

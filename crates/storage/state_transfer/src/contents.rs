@@ -2,7 +2,9 @@
 //!
 //! They are equal on members with the same state, however each got it and whatever its files look like.
 
-use mvcc::{Cursor, KvFields, Mvcc, ReadError, Restored, Table};
+use std::sync::Arc;
+
+use mvcc::{Cursor, KvFields, Mvcc, RangeError, ReadError, Restored, Table};
 use store::{Snapshot, Tables};
 
 /// Number of keys that are visited while the index is locked once: some 50 µs.
@@ -121,6 +123,36 @@ pub fn digest_tables(tables: &Tables) -> u64 {
         }
     }
     sum
+}
+
+/// The row of table `meta` in which a restore from an archive leaves [`digest_current`].
+pub const RESTORED_DIGEST_ROW: &[u8] = b"keelsonRestoredDigest";
+
+/// The digest of the current keys, leases, users and roles. `mvcc` must be at the revision of the snapshot.
+pub fn digest_current(snapshot: &Snapshot, mvcc: &Arc<Mvcc>) -> Result<u64, RangeError> {
+    let (view, mut sum) = (mvcc.view(), digest_tables(snapshot.tables()));
+    let has_earlier = snapshot.commit().compact_revision < snapshot.commit().revision;
+    for change in snapshot.changes() {
+        let change = change?;
+        let kv = KvFields::parse(&change.kv).map_err(|error| ReadError::Damaged(error.to_string()))?;
+        if !change.tombstone
+            && (!has_earlier || view.get(kv.key)?.is_some_and(|key| key.mod_rev == change.rev))
+        {
+            sum = sum.wrapping_add(mix([word(&change.kv)]));
+        }
+    }
+    Ok(sum)
+}
+
+/// The digest that a restore from an archive has left, as a number that is not negative. 0 if there is none.
+pub fn restored_digest(tables: &Tables) -> i64 {
+    let row = tables
+        .get(&Table::Meta)
+        .and_then(|rows| rows.get(RESTORED_DIGEST_ROW));
+    let digest = row
+        .and_then(|row| row[..].try_into().ok())
+        .map_or(0, u64::from_be_bytes);
+    (digest >> 1) as i64
 }
 
 fn word(bytes: &[u8]) -> u64 {

@@ -34,7 +34,9 @@ mod records;
 mod source;
 
 pub use amount::Amount;
-pub use contents::{Contents, ContentsError, digest_tables};
+pub use contents::{
+    Contents, ContentsError, RESTORED_DIGEST_ROW, digest_current, digest_tables, restored_digest,
+};
 pub use format::{FormatError, Recipient, decode_position, decode_state, encode_position};
 pub use received::{Handled, LoadError, Progress, Received, Refusal};
 pub use records::{decode_records, read_records, record_requests};

@@ -128,13 +128,15 @@ pub struct Restore {
 pub enum ArchiveCommand {
     /// Restores a moment as the data directory of a member of a new cluster, or as a backup
     #[command(
-        after_help = "The revisions of a data directory are always moved ahead and marked compacted, by default by 1000000000."
+        after_help = "The revisions of a data directory are always moved ahead and marked compacted, by default by the first multiple of 1000000000 that passes those of all histories."
     )]
     Restore(Box<ArchiveRestore>),
     /// Shows from when to when each history can be restored
     List(ArchiveSource),
     /// Reads all objects, and names those that are missing or damaged
     Verify(ArchiveSource),
+    /// Records that a restore without flags means the history that --history names
+    Choose(ArchiveSource),
     /// Writes a new key for --archive-key-file
     Keygen {
         /// The file to create.
@@ -149,7 +151,7 @@ pub struct ArchiveSource {
     /// File with the keys of the archive. The default is the variable ETCD_ARCHIVE_KEY_FILE.
     #[arg(long, value_name = "FILE")]
     pub archive_key_file: Option<PathBuf>,
-    /// One history of the archive, by its name or its first number. A restore uses the newest by default.
+    /// One history of the archive, by its name or its first number. A restore needs it if several could be meant.
     #[arg(long)]
     pub history: Option<String>,
 }
@@ -167,7 +169,7 @@ pub struct ArchiveRestore {
     /// Write a backup instead of a data directory. Go's etcdutl restores it too.
     #[arg(long, value_name = "FILE", conflicts_with = "NewMember")]
     pub output: Option<PathBuf>,
-    /// Do nothing if the data directory has a member's data, or if the archive is empty.
+    /// Do nothing if the data directory has a member's data, the other members run, or the archive is empty.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
           action = clap::ArgAction::Set, value_parser = go_bool, hide_default_value = true, conflicts_with = "output")]
     pub if_empty: bool,

@@ -1,6 +1,7 @@
 //! The archive, with real processes: `--archive-url`, `etcdctl archive` and `etcdutl archive`.
 
 mod load;
+mod restore;
 mod s3;
 
 use std::fs;
@@ -53,6 +54,17 @@ pub fn trials() -> Vec<Trial> {
             "damaged_object_is_named_and_a_failed_restore_leaves_nothing",
             |tools: &Tools| trial::runtime()?.block_on(damage_an_object(&tools.with_our_tools())),
         ),
+        Trial::new(
+            "restored_members_are_equal_or_form_no_cluster",
+            |tools: &Tools| trial::runtime()?.block_on(restore::three_members(&tools.with_our_tools())),
+        ),
+        Trial::new(
+            "killed_restore_is_not_served_and_can_be_repeated",
+            |tools: &Tools| trial::runtime()?.block_on(restore::after_a_kill(&tools.with_our_tools())),
+        ),
+        Trial::new("key_in_place_of_its_file_is_never_shown", |tools: &Tools| {
+            trial::runtime()?.block_on(give_key_as_file(&tools.with_our_tools()))
+        }),
     ]
 }
 
@@ -261,9 +273,39 @@ async fn lose_everything(tools: &Tools) -> Result<(), String> {
     expect(left.contains("TTL(1000s)") && left.contains("[key]"), &left)?;
     expect_error(ctl("--user=root:secret get key --rev=2").await, "compacted")?;
     place.wait_for(1_000_000_002).await?;
+    expect(
+        ctl("--user=root:secret archive status").await.is_err(),
+        "status passes beside another history",
+    )?;
+    place.etcdutl("choose", &["--history=2"]).await?;
+    let earlier = ctl(&format!(
+        "--user=root:secret get key --rev=2 --from={} --archive-key-file={}",
+        place.url,
+        place.path("key")
+    ))
+    .await?;
+    expect(earlier.contains("precious"), "the parent is not read")?;
     let status = ctl("--user=root:secret archive status").await?;
     expect(status.contains("002-"), &status)?;
     place.etcdutl("verify", &[]).await.map(drop)
+}
+
+async fn give_key_as_file(tools: &Tools) -> Result<(), String> {
+    let (place, mut server) = (Place::directory(tools)?, new_server(&tools.ours)?);
+    let key = fs::read_to_string(place.path("key")).map_err(text)?;
+    let secret = key.lines().last().unwrap_or_default();
+    server.add_flag(format!("--archive-url={}", place.url));
+    server.set_variable("ETCD_ARCHIVE_KEY_FILE", &key);
+    server.launch().await?;
+    let report = eventually("doctor names the mistake", async || {
+        let report = crate::replacement::doctor(tools, &[&server])?;
+        expect(report.contains("a secret key was given"), &report).map(|()| report)
+    })
+    .await?;
+    expect(
+        !report.contains(secret) && !server.has_logged(secret),
+        "the key is shown",
+    )
 }
 
 async fn damage_an_object(tools: &Tools) -> Result<(), String> {

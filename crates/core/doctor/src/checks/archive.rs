@@ -11,8 +11,12 @@ pub(super) fn uploads(facts: &Facts) -> Vec<Finding> {
     each_member(facts, |member| {
         let archive = member.archive.as_ref()?;
         let (error, lag_secs) = (archive.error.clone(), archive.lag_secs);
-        (error.is_some() || lag_secs > LAG_MAX_SECS)
-            .then_some((Gravity::Warning, Problem::ArchiveFails { error, lag_secs }))
+        let problem = match archive.problem.clone() {
+            Some(problem) if error.is_none() => Problem::ArchiveUnconfirmed { problem },
+            _ if error.is_some() || lag_secs > LAG_MAX_SECS => Problem::ArchiveFails { error, lag_secs },
+            _ => return None,
+        };
+        Some((Gravity::Warning, problem))
     })
 }
 
@@ -80,6 +84,10 @@ mod tests {
             },
         ];
         assert_eq!(ids(failing), ["archive-fails"; 2]);
+        let metrics =
+            "keelson_archive_lag_seconds 0\nkeelson_archive_failing 1\nkeelson_archive_check_failed 0\n";
+        let of_metrics = Archive::from_metrics(metrics).unwrap();
+        assert_eq!(ids([of_metrics, fine()]), ["archive-unconfirmed"]);
         let damaged = Archive {
             damage: Some("missing".into()),
             is_check_failed: true,

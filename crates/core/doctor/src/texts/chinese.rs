@@ -58,6 +58,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             ),
             "修正後以 etcd check-config 測試。在此之前，成員最多保留 1 GiB 已壓縮的變更；超過後封存會出現缺口。".to_owned(),
         ),
+        Problem::ArchiveUnconfirmed { problem } => (
+            format!("{member} 無法確認封存能還原此叢集"),
+            format!("原因：{problem}。"),
+            "請執行 etcdctl archive status。在它通過之前，請勿依賴封存。".to_owned(),
+        ),
         Problem::ArchiveDamaged { damage } => (
             "部分時間點無法從封存還原".to_owned(),
             format!("原因：{damage}。新的基準備份會讓之後的時間點可以還原。"),

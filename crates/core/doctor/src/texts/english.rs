@@ -69,6 +69,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
              changes; after that the archive gets a gap."
                 .to_owned(),
         ),
+        Problem::ArchiveUnconfirmed { problem } => (
+            format!("{member} cannot confirm that the archive restores this cluster"),
+            format!("Reason: {problem}."),
+            "Run etcdctl archive status. Until that passes, do not rely on the archive.".to_owned(),
+        ),
         Problem::ArchiveDamaged { damage } => (
             "Some moments cannot be restored from the archive".to_owned(),
             format!("Reason: {damage}. A new base makes the later ones restorable again."),

@@ -1,81 +1,110 @@
 //! The state of the archive for `etcdctl archive status`, `doctor`, the console and the metrics.
 
-use archive::{Error, Summary};
+use std::time::Duration;
+
+use archive::{Error, Keys, Status};
 use metrics::Text;
 use proto::keelson::v1::{ArchiveSpan, ArchiveStatusResponse, Mark};
+use tokio::runtime::Handle;
 
 use super::{Archiver, State};
 use crate::node::Node;
 
+/// The time for which a request waits for the comparison after a first start.
+const COMPARISON_WAIT: Duration = Duration::from_secs(2);
+/// While uploads fail or hang, a request waits only this long for the storage. `etcdctl` waits for 5 s.
+const STORAGE_WAIT: Duration = Duration::from_secs(3);
+
 impl Archiver {
+    /// The time for which uploads have failed or not ended.
     pub(super) fn lag_secs(&self) -> i64 {
-        self.state
-            .lock()
-            .behind_since
-            .map_or(0, |since| since.elapsed().as_secs() as i64)
+        let since = self.state.lock().behind_since;
+        since.map_or(0, |since| since.elapsed().as_secs() as i64)
     }
 
-    /// Makes no request, so its spans are those of the last upkeep.
+    /// Makes no request. It has the last status, and what this member has uploaded or failed to upload since.
     pub fn facts(&self) -> doctor::Archive {
-        let lag_secs = self.lag_secs();
+        let (behind_secs, is_compared) = (self.lag_secs(), self.is_compared());
         let state = self.state.lock();
-        let Summary {
-            spans,
-            bytes,
-            last_check,
-            ..
-        } = &state.summary;
-        let first = spans.first().map(|span| span.first).unwrap_or_default();
-        let last = spans.last().map(|span| span.last).unwrap_or_default();
-        // If the last span reached the end of the archive, later uploads have extended it.
+        let unknown = Status::default();
+        let status = state.status.as_ref().map_or(&unknown, |(status, _)| status);
+        let summary = &status.summary;
+        let first = summary.spans.first().map(|span| span.first).unwrap_or_default();
+        let last = summary.spans.last().map(|span| span.last).unwrap_or_default();
         let later = state
             .archived
             .as_ref()
-            .filter(|_| !spans.is_empty() && last.revision == state.summary.revision);
-        let failure = last_check
+            .filter(|_| state.status.is_some() && status.problem.is_none());
+        let stuck = state
+            .status
             .as_ref()
-            .map(|check| check.failure.clone())
-            .filter(|it| !it.is_empty());
+            .filter(|(it, _)| it.problem.is_some() && it.lag_secs > 0);
+        let stuck_secs = stuck.map_or(0, |(it, at)| {
+            it.lag_secs.saturating_add_unsigned(at.elapsed().as_secs())
+        });
+        let check = summary.last_check.as_ref();
+        let failure = check.map(|it| it.failure.clone()).filter(|it| !it.is_empty());
         doctor::Archive {
             first_secs: first.secs,
             first_revision: first.revision,
             last_secs: later.map_or(0, |it| it.secs).max(last.secs),
             last_revision: later.map_or(0, |it| it.revision).max(last.revision),
-            gaps: spans.len().saturating_sub(1),
-            lag_secs,
-            bytes: *bytes,
-            checked_secs: last_check.as_ref().map_or(0, |check| check.secs),
+            gaps: summary.spans.len().saturating_sub(1),
+            lag_secs: behind_secs.max(stuck_secs),
+            bytes: summary.bytes,
+            checked_secs: check.map_or(0, |check| check.secs),
             is_check_failed: failure.is_some(),
-            error: state.errors().next(),
-            damage: failure.or_else(|| state.summary.problems.first().map(Error::to_string)),
+            error: state.errors().next().as_ref().map(Error::to_string),
+            problem: state.problem(is_compared).as_ref().map(Error::to_string),
+            damage: failure.or_else(|| summary.problems.first().map(Error::to_string)),
         }
     }
 
+    fn is_compared(&self) -> bool {
+        self.record.get().is_some_and(|record| record.is_compared())
+    }
+
     /// Lists the archive, which blocks.
-    pub fn status(&self, node: &Node) -> ArchiveStatusResponse {
+    pub fn status(&self, node: &Node, runtime: &Handle) -> ArchiveStatusResponse {
         let history = self.history();
-        let listed = history.clone().and_then(|history| history.summary());
-        let lag_secs = self.lag_secs();
-        let mut state = self.state.lock();
-        let mut problems: Vec<String> = state.errors().collect();
-        match listed {
-            Ok(summary) => state.summary = summary,
-            Err(error) if problems.is_empty() => problems.push(error.to_string()),
-            Err(_) => {}
-        }
-        let summary = state.summary.clone();
-        problems.extend(summary.problems.iter().map(Error::to_string));
+        let status = match &history {
+            Ok(_) => self.status_in_time(node, runtime),
+            Err(error) => self.state.lock().status_with(error.clone()),
+        };
+        let not_compared = (!self.is_compared()).then_some(Error::NotCompared);
+        let problem = status.problem.or(not_compared);
+        let mut problems: Vec<String> = self.state.lock().errors().map(|it| it.to_string()).collect();
+        // A storage that fails would be named twice.
+        let is_news = |it: &Error| problems.is_empty() || !matches!(it, Error::Bucket(_) | Error::NoResponse);
+        problems.extend(problem.filter(is_news).map(|it| it.to_string()));
+        problems.dedup();
+        let summary = status.summary;
+        let repeated = summary.repeated_secs.map(|secs| {
+            let [first, last] = secs.map(moment::format);
+            format!("a clock was set back from {last} to {first}; --at refuses the seconds that it has shown twice")
+        });
+        let in_data_dir = self.is_in_data_dir(node);
+        let mut notes: Vec<String> = summary
+            .problems
+            .iter()
+            .map(Error::to_string)
+            .chain(repeated)
+            .collect();
+        notes.extend(
+            in_data_dir.then(|| "the archive is in the data directory, and would be lost with it".into()),
+        );
+        notes.retain(|note| !problems.contains(note));
         let mark = |it: timeline::Mark| {
             Some(Mark {
                 secs: it.secs,
                 revision: it.revision,
             })
         };
-        let archived = state
-            .archived
-            .as_ref()
-            .map_or(0, |it| it.revision)
-            .max(summary.revision);
+        let keys = self
+            .config
+            .key_file
+            .as_deref()
+            .and_then(|file| Keys::read(file).ok());
         ArchiveStatusResponse {
             url: self.config.url.clone(),
             history: history
@@ -92,22 +121,61 @@ impl Archiver {
             bytes: summary.bytes,
             objects: summary.objects,
             uploader: summary.uploader,
-            lag_revisions: (node.mvcc.current() - archived).max(0),
-            lag_secs,
+            lag_revisions: status.lag_revisions,
+            lag_secs: status.lag_secs,
             last_check: summary.last_check,
             problems,
-            ..Default::default()
+            public_key: keys.map(|keys| keys.public_key()).unwrap_or_default(),
+            notes,
+        }
+    }
+
+    /// If the storage can't be listed, the lag is that against the last known end.
+    fn status_in_time(&self, node: &Node, runtime: &Handle) -> Status {
+        let is_failing = self.lag_secs() > 0;
+        let is_pending = |_: &mut State| !is_failing && !self.is_compared();
+        self.upload_ended
+            .wait_while_for(&mut self.state.lock(), is_pending, COMPARISON_WAIT);
+        let ((sender, receiver), member, runtime) =
+            (std::sync::mpsc::sync_channel(1), node.clone(), runtime.clone());
+        let compute = move || {
+            let status = member
+                .archiver
+                .as_ref()
+                .map(|it| it.compute_status(&member, &runtime));
+            let _ = sender.send(status);
+        };
+        // If the thread does not start or panics, the channel is closed.
+        let _ = std::thread::Builder::new()
+            .name("archive-status".to_owned())
+            .spawn(compute);
+        let status = match receiver.recv_timeout(if is_failing { STORAGE_WAIT } else { Duration::MAX }) {
+            Ok(Some(status)) => status,
+            Err(std::sync::mpsc::RecvTimeoutError::Timeout) => {
+                self.state.lock().status_with(Error::NoResponse)
+            }
+            _ => self.state.lock().status_with(Error::Panicked),
+        };
+        if !matches!(status.problem, Some(Error::Bucket(_) | Error::NoResponse)) {
+            return status;
+        }
+        let facts = self.facts();
+        Status {
+            lag_revisions: (node.mvcc.current() - self.revision().max(facts.last_revision)).max(0),
+            lag_secs: facts.lag_secs,
+            ..status
         }
     }
 }
 
 impl State {
-    fn errors(&self) -> impl Iterator<Item = String> {
-        self.upload_error
-            .iter()
-            .chain(&self.upkeep_error)
-            .take(1)
-            .map(Error::to_string)
+    /// Why a restore without flags is not known to give the data of the cluster.
+    fn problem(&self, is_compared: bool) -> Option<Error> {
+        match &self.status {
+            _ if self.has_no_leader => Some(Error::Lagging),
+            Some((status, _)) if is_compared || status.problem.is_some() => status.problem.clone(),
+            _ => Some(Error::NotCompared),
+        }
     }
 }
 
@@ -136,7 +204,7 @@ pub fn write_metrics(archive: &doctor::Archive, out: &mut Text) {
         ),
         (
             "keelson_archive_lag_seconds",
-            "Time for which uploads have failed or not ended.",
+            "Age of the first change that a restore would lack, if uploads fail or hang.",
             archive.lag_secs,
         ),
         (
@@ -146,8 +214,8 @@ pub fn write_metrics(archive: &doctor::Archive, out: &mut Text) {
         ),
         (
             "keelson_archive_failing",
-            "Whether this member cannot write the archive.",
-            flag(archive.error.is_some()),
+            "Whether this member cannot write the archive, or cannot confirm that a restore gives the data of the cluster.",
+            flag(archive.error.is_some() || archive.problem.is_some()),
         ),
         (
             "keelson_archive_check_time_seconds",

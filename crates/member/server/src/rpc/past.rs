@@ -19,7 +19,7 @@ use types::{ErrorKind, KeyRange};
 
 use super::{blocking, status};
 use crate::access;
-use crate::archiver::Archiver;
+use crate::archiver::{Archiver, contained};
 use crate::node::Node;
 
 /// Messages that may wait for a client that reads slowly.
@@ -54,9 +54,9 @@ impl archive_server::Archive for Past {
         &self,
         request: Request<ArchiveStatusRequest>,
     ) -> Result<Response<ArchiveStatusResponse>, Status> {
-        let (node, (head, _)) = (self.0.clone(), access::split(request));
+        let (node, (head, _), runtime) = (self.0.clone(), access::split(request), Handle::current());
         node.require_root(&head).await.map_err(status)?;
-        blocking(move || Ok(Response::new(archiver(&node)?.status(&node)))).await?
+        blocking(move || Ok(Response::new(archiver(&node)?.status(&node, &runtime)))).await?
     }
 
     async fn check(&self, request: Request<ArchiveCheckRequest>) -> Result<Response<ArchiveCheck>, Status> {
@@ -98,7 +98,7 @@ impl archive_server::Archive for Past {
         let reader = tasks::run_blocking(move || {
             let _turn = turn;
             let send = |message| runtime.block_on(sender.send_timeout(Ok(message), READ_STALL_MAX));
-            history.send_changes(&request, &mut |message| send(message).is_ok())
+            contained(|| history.send_changes(&request, &mut |message| send(message).is_ok()))
         });
         let failure = stream::once(reader).flat_map(move |result| {
             let error = result.unwrap_or(Err(Error::Interrupted)).err();
@@ -123,7 +123,7 @@ fn archiver(node: &Node) -> Result<&Archiver, Status> {
 /// Addresses and paths are only for root.
 fn refusal(error: &Error, is_root: bool) -> Status {
     match error {
-        Error::Outside { .. } | Error::RepeatedTime { .. } | Error::NoBase => {
+        Error::Outside { .. } | Error::Elsewhere { .. } | Error::RepeatedTime { .. } | Error::NoBase => {
             Status::out_of_range(error.to_string())
         }
         _ if is_root => Status::aborted(error.to_string()),

@@ -58,7 +58,7 @@ pub(super) fn write(
     catalog: &Catalog,
     settings: &Settings,
 ) -> Result<(), Error> {
-    let Aligned { snapshot, secs, end } = uploader.lock().align(member)?;
+    let Aligned { snapshot, secs, end } = uploader.lock().align(member, false)?;
     let same_section = catalog
         .bases
         .iter()

@@ -1,6 +1,6 @@
 //! Finds the objects that no moment within the retention needs.
 
-use crate::catalog::{Base, BaseName, Catalog};
+use crate::catalog::{Base, BaseName, Catalog, CheckName};
 use crate::history::note_unreadable;
 use crate::section::CLOCK_SKEW_MAX_SECS;
 use crate::{Error, History, Member};
@@ -33,16 +33,12 @@ pub(super) fn outdated(
         .filter(|it| oldest.is_some_and(|oldest| it.last < oldest.sequence));
     // A check with a wrong time would hide the later ones.
     let now = member.now().secs;
-    let (checks, future) = catalog.checks.split_at(
-        catalog
-            .checks
-            .partition_point(|it| it.secs <= now + CLOCK_SKEW_MAX_SECS),
-    );
-    let checks = checks
+    let (checks, future): (Vec<&CheckName>, Vec<&CheckName>) = catalog
+        .checks
         .iter()
-        .rev()
-        .skip(CHECKS_MAX)
-        .chain(future.iter().filter(|_| !checks.is_empty()));
+        .partition(|it| it.secs <= now + CLOCK_SKEW_MAX_SECS);
+    let future = future.iter().filter(|it| !checks.is_empty() && !it.has_failed);
+    let checks = checks.iter().rev().skip(CHECKS_MAX).chain(future);
     let rest = parts
         .chain(changes.map(ToString::to_string))
         .chain(checks.map(ToString::to_string));

@@ -35,7 +35,7 @@ fn clock_that_jumps_neither_ends_nor_stalls_the_retention() {
 
 #[test]
 fn time_that_a_clock_has_shown_twice_is_refused() {
-    for (error, twice) in [(3600, 330), (-200, 200)] {
+    for (error, twice) in [(100, 402), (-200, 103)] {
         let (_, archive) = new_archive();
         let mut node = Node::start(&archive);
         write(&mut node, 10);
@@ -45,7 +45,7 @@ fn time_that_a_clock_has_shown_twice_is_refused() {
         node.wait(1);
         write(&mut node, 5);
         node.clock_error = 0;
-        write(&mut node, 50);
+        write(&mut node, 150);
         let restored = restore(&node.history(), Target::Time(START_SECS + twice));
         assert!(
             matches!(restored, Err(Error::RepeatedTime { .. })),
@@ -54,4 +54,20 @@ fn time_that_a_clock_has_shown_twice_is_refused() {
         assert_eq!(restore(&node.history(), Target::Time(early)), Ok(state));
         assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
     }
+}
+
+#[test]
+fn time_that_a_clock_has_only_jumped_over_is_restored() {
+    let (_, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    write(&mut node, 10);
+    node.clock_error = 365 * DAY;
+    node.wait(1);
+    write(&mut node, 70);
+    node.clock_error = 0;
+    write(&mut node, 10);
+    let (secs, state) = (node.secs, node.state());
+    write(&mut node, 10);
+    assert_eq!(restore(&node.history(), Target::Time(secs)), Ok(state));
+    assert!(node.status().unwrap().summary.repeated_secs.is_some());
 }

@@ -4,21 +4,26 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use archive::{
-    Archive, Error, History, Member, MemoryBucket, Now, Restore, Settings, Target, Upkeep, Uploader,
+    Archive, Error, History, HistoryName, Member, MemoryBucket, Now, Repair, Restore, Restored, Settings,
+    Status, Target, Upkeep, Uploader,
 };
 use bytes::Bytes;
 use disk::SimDisk;
-use mvcc::{Cursor, Head, KvFields, Table};
+use mvcc::{Batch, Cursor, Head, KvFields, Table};
 use parking_lot::Mutex;
 use proto::keelson::v1::ArchiveCheck;
+use proto::storepb::Commit;
 use store::{Options, Rewriting, Snapshot, Store};
 use timeline::{Mark, Timeline};
 use types::{KeyRange, LeaseId};
 
 pub const START_SECS: i64 = 1000;
+
+pub const BUMP: i64 = 100_000;
 
 pub const SETTINGS: Settings = Settings {
     interval: Duration::from_secs(1),
@@ -38,6 +43,14 @@ pub struct Node {
     pub archive: TestArchive,
     /// Whether the other members are connected.
     pub has_peers: bool,
+    /// Members that are not connected even then.
+    pub unreachable: Vec<u64>,
+    pub is_alone: bool,
+    /// Whether it can confirm that it is up to date.
+    pub has_quorum: bool,
+    /// What its data directory records: its starts, of which this one is the last, and its history.
+    pub runs: Vec<u64>,
+    pub last_history: Option<HistoryName>,
     /// Two reads of a clock never have the same result.
     clock_reads: Cell<u32>,
     disk: SimDisk,
@@ -94,7 +107,37 @@ impl Node {
         Node::open(archive, id, SimDisk::new(), START_SECS)
     }
 
+    /// A member of a new cluster that begins with a restored state, some revisions later.
+    pub fn restored(archive: &TestArchive, id: u64, snapshot: &Snapshot, history_id: u64) -> Node {
+        let disk = SimDisk::new();
+        let (store, empty) = Store::open(Arc::new(disk.clone()), "/kv", Options::default()).unwrap();
+        let (mut load, mut batch) = (store.load().unwrap(), Batch::default());
+        for change in snapshot.changes().map(Result::unwrap) {
+            load.push_change(change.rev, change.tombstone, &change.kv)
+                .unwrap();
+        }
+        let revision = snapshot.commit().revision + BUMP;
+        for (table, rows) in snapshot.tables() {
+            rows.iter()
+                .for_each(|(key, value)| batch.table(revision, *table, key, Some(value)));
+        }
+        let commit = Commit {
+            revision,
+            compact_revision: revision,
+            ..snapshot.commit().clone()
+        };
+        load.push(&batch.seal(commit)).unwrap();
+        load.finish().unwrap().adopt(&empty.mvcc).unwrap();
+        drop((store, empty));
+        let secs = *archive.bucket.secs.lock();
+        Node {
+            history_id: Some(history_id),
+            ..Node::open(archive, id, disk, secs)
+        }
+    }
+
     fn open(archive: &TestArchive, id: u64, disk: SimDisk, secs: i64) -> Node {
+        static RUNS: AtomicU64 = AtomicU64::new(1);
         let options = Options {
             segment_bytes_min: 500,
             segment_bytes_max: 500,
@@ -112,6 +155,11 @@ impl Node {
             head: Head::new(recovered.mvcc),
             archive: archive.clone(),
             has_peers: true,
+            unreachable: Vec::new(),
+            is_alone: false,
+            has_quorum: true,
+            runs: vec![RUNS.fetch_add(1, Ordering::Relaxed)],
+            last_history: None,
             disk,
             index: recovered.commit.applied_index,
             timeline: Mutex::default(),
@@ -123,8 +171,47 @@ impl Node {
     pub fn restart(self) -> Node {
         let (archive, id, disk, secs) = (self.archive.clone(), self.id, self.disk.clone(), self.secs);
         self.store.sync_step().unwrap();
+        let (runs, last_history) = (self.runs.clone(), self.last_history);
+        let (history_id, is_alone, clock_error) = (self.history_id, self.is_alone, self.clock_error);
         drop(self);
-        Node::open(&archive, id, disk, secs)
+        let node = Node::open(&archive, id, disk, secs);
+        Node {
+            runs: [runs, node.runs.clone()].concat(),
+            last_history,
+            history_id,
+            is_alone,
+            clock_error,
+            ..node
+        }
+    }
+
+    /// Makes this a member that was started from a copy of the other's data directory. It must have the same writes.
+    pub fn copy_record_of(&mut self, other: &Node) {
+        self.runs.splice(..0, other.runs.iter().copied());
+        (self.last_history, self.history_id) = (other.last_history, other.history_id);
+        (self.is_alone, self.secs) = (other.is_alone, other.secs);
+    }
+
+    /// The last upload before a stop.
+    pub fn flush(&mut self) -> Result<(), Error> {
+        self.mark();
+        self.as_member(|member| self.uploader.lock().last_step(member))
+    }
+
+    /// Like a member, this sets off the repair, which the next tick does.
+    pub fn status(&self) -> Result<Status, Error> {
+        let archived = self.uploader.lock().archived().ok_or(Error::NoResponse)?;
+        let status = self.as_member(|member| archived.status(member, &SETTINGS))?;
+        self.request(status.repair());
+        Ok(status)
+    }
+
+    pub fn problem(&self) -> Option<Error> {
+        self.status().unwrap().problem
+    }
+
+    pub fn request(&self, repair: Repair) {
+        self.upkeep.lock().request(repair);
     }
 
     pub fn put(&mut self, key: &str, value: &str) {
@@ -174,6 +261,9 @@ impl Node {
     pub fn mark(&mut self) {
         self.secs += 1;
         *self.archive.bucket.secs.lock() = self.secs;
+        if !self.has_quorum {
+            return;
+        }
         self.timeline.lock().push(Mark {
             secs: self.secs + self.clock_error,
             revision: self.head.revision(),
@@ -184,10 +274,13 @@ impl Node {
     /// Begins the next second, uploads, and does the upkeep that is due.
     pub fn tick(&mut self) -> Result<(), Error> {
         self.mark();
-        self.as_member(|member| {
+        let result = self.as_member(|member| {
             self.uploader.lock().step(member)?;
             self.upkeep.lock().step(member, &self.uploader).map(drop)
-        })
+        });
+        let archived = self.uploader.lock().archived();
+        self.last_history = archived.map(|it| it.history.name).or(self.last_history);
+        result
     }
 
     pub fn wait(&mut self, secs: usize) {
@@ -195,8 +288,11 @@ impl Node {
     }
 
     pub fn check(&self) -> ArchiveCheck {
+        self.try_check().unwrap()
+    }
+
+    pub fn try_check(&self) -> Result<ArchiveCheck, Error> {
         self.as_member(|member| self.upkeep.lock().check(member, &self.uploader))
-            .unwrap()
     }
 
     fn as_member<T>(&self, work: impl FnOnce(&Member<'_>) -> T) -> T {
@@ -204,11 +300,14 @@ impl Node {
             id: self.id,
             cluster_id: 1,
             history_id: self.history_id,
-            founded_secs: 0,
+            run: self.runs[self.runs.len() - 1],
+            earlier_runs: &self.runs[..self.runs.len() - 1],
+            is_alone: self.is_alone,
+            last_history: self.last_history,
             store: &self.store,
             timeline: &self.timeline,
-            catch_up: &|| true,
-            is_connected: &|id| id != 0 && self.has_peers,
+            catch_up: &|| self.has_quorum,
+            is_connected: &|id| id != 0 && self.has_peers && !self.unreachable.contains(&id),
             proceed: &|| true,
             clock: &|| Now {
                 secs: self.secs + self.clock_error,
@@ -254,20 +353,27 @@ impl State {
     }
 }
 
-pub fn restore_snapshot(history: &History, target: Target) -> Result<Snapshot, Error> {
+pub fn load(history: &History, target: Target) -> Result<Restored, Error> {
     let restore = Restore {
         target,
         disk: Arc::new(SimDisk::new()),
         dir: Path::new("/kv"),
         compacts: false,
     };
-    history
-        .restore(&restore, &mut |_, _| Ok(()))
-        .map(|restored| restored.snapshot)
+    history.restore(&restore, &mut |_, _| Ok(()))
 }
 
 pub fn restore(history: &History, target: Target) -> Result<State, Error> {
-    restore_snapshot(history, target).map(|snapshot| State::of(&snapshot))
+    load(history, target).map(|restored| State::of(&restored.snapshot))
+}
+
+/// A restore without `--history`.
+pub fn restore_default(archive: &Archive, target: Target) -> Result<State, Error> {
+    restore(&archive.select(None, target)?.history, target)
+}
+
+pub fn remove_all(bucket: &MemoryBucket, part: &str) {
+    bucket.objects.lock().retain(|name, _| !name.contains(part));
 }
 
 /// The revisions that the error offers instead.

@@ -2,9 +2,8 @@
 
 use archive::{Archive, Bucket, Error, Fault, Listed, MemoryBucket, Target};
 use bytes::Bytes;
-use mvcc::Table;
 
-use crate::common::{Node, names, new_archive, restore, restore_snapshot};
+use crate::common::{Node, names, new_archive, restore};
 
 fn first_history(bucket: &MemoryBucket) -> Vec<String> {
     let mut names = names(bucket, "");
@@ -59,70 +58,6 @@ fn cluster_that_was_founded_again_is_refused_even_after_it_has_caught_up() {
         }
         assert_eq!(*bucket.objects.lock(), objects);
     }
-}
-
-#[test]
-fn restored_cluster_adds_a_history_beside_its_origin() {
-    let (bucket, archive) = new_archive();
-    let mut origin = Node::start(&archive);
-    origin.put("key", "origin");
-    origin.wait(2);
-    let objects = first_history(&bucket);
-    let snapshot = restore_snapshot(&origin.history(), Target::Latest).unwrap();
-    let restored = |history_id| {
-        let mut node = Node::new(&archive, 1);
-        (node.history_id, node.secs) = (history_id, origin.secs);
-        snapshot.tables()[&Table::Meta]
-            .iter()
-            .for_each(|(key, value)| node.head.table_put(Table::Meta, key, value));
-        node.put("key", "restored");
-        node
-    };
-    let (mut copy, mut second_copy) = (restored(None), restored(Some(9)));
-    copy.wait(2);
-    assert_eq!(
-        (copy.history().name.generation, first_history(&bucket)),
-        (2, objects)
-    );
-    assert_eq!(archive.history(None).unwrap().name, copy.history().name);
-    copy.put("key", "later");
-    copy.wait(1);
-    assert!(matches!(second_copy.tick(), Err(Error::OtherHistory(_))));
-
-    // The origin is still running.
-    origin.wait(5);
-    origin.put("key", "alive");
-    origin.wait(1);
-    assert!(matches!(archive.history(None), Err(Error::Ambiguous { .. })));
-    assert_eq!(
-        restore(&archive.history(Some("1")).unwrap(), Target::Latest),
-        Ok(origin.state())
-    );
-}
-
-#[test]
-fn newest_of_three_histories_is_no_default_while_the_oldest_goes_on() {
-    let (_, archive) = new_archive();
-    let mut nodes = vec![Node::start(&archive)];
-    for id in [8, 9] {
-        let last = nodes.last_mut().unwrap();
-        last.put("key", "value");
-        last.wait(2);
-        let snapshot = restore_snapshot(&last.history(), Target::Latest).unwrap();
-        let mut node = Node::new(&archive, 1);
-        (node.history_id, node.secs) = (Some(id), last.secs);
-        for (key, value) in &snapshot.tables()[&Table::Meta] {
-            node.head.table_put(Table::Meta, key, value);
-        }
-        node.put("key", "restored");
-        node.wait(2);
-        nodes.push(node);
-    }
-    assert_eq!(archive.history(None).unwrap().name.generation, 3);
-    nodes[0].wait(20);
-    nodes[0].put("key", "alive");
-    nodes[0].wait(1);
-    assert!(matches!(archive.history(None), Err(Error::Ambiguous { .. })));
 }
 
 #[test]
@@ -209,7 +144,7 @@ fn history_without_an_identity_is_continued_only_if_the_store_has_its_last_chang
     old.wait(2);
     old.compact();
     old = old.restart();
-    old.history_id = None;
+    old.last_history = None;
     old.wait(2);
     assert_eq!(old.history().name.generation, 1);
     let objects = first_history(&bucket);
@@ -245,4 +180,29 @@ fn standby_that_lacks_changes_leaves_them_to_the_uploader_after_an_outage() {
             .revision,
         20
     );
+}
+
+#[test]
+fn member_beside_go_continues_its_history_with_a_gap() {
+    let (_, archive) = new_archive();
+    let mut node = Node::new(&archive, 1);
+    node.history_id = None;
+    node.put("key", "precious");
+    node.wait(2);
+    let earlier = node.state();
+    node.store.hold(i64::MAX, 0);
+    (0..50).for_each(|_| node.put("key", "while it was down"));
+    node.compact();
+    let mut node = node.restart();
+    node.wait(2);
+    let status = node.status().unwrap();
+    assert_eq!(
+        (
+            node.history().name.generation,
+            status.summary.spans.len(),
+            status.problem
+        ),
+        (1, 2, None)
+    );
+    assert_eq!(restore(&node.history(), Target::Revision(2)), Ok(earlier));
 }

@@ -1,5 +1,8 @@
 mod clocks;
 mod common;
+mod descent;
+mod generator;
 mod histories;
 mod moments;
+mod status;
 mod upkeep;

@@ -5,7 +5,7 @@ use mvcc::Table;
 use proto::keelson::v1::ArchiveReadRequest;
 use types::LeaseId;
 
-use crate::common::{Node, START_SECS, nearest, new_archive, restore};
+use crate::common::{Node, START_SECS, load, nearest, new_archive, restore};
 
 #[test]
 fn archive_restores_each_revision_with_its_leases_despite_compactions() {
@@ -71,16 +71,16 @@ fn archive_refuses_a_time_at_which_no_member_has_noted_the_revision() {
 }
 
 #[test]
-fn archive_of_an_idle_cluster_makes_no_requests() {
+fn archive_of_an_idle_cluster_makes_no_requests_between_its_marks() {
     let (bucket, archive) = new_archive();
     let mut node = Node::start(&archive);
     node.put("key", "value");
-    node.wait(200);
+    node.wait(100);
     let objects = bucket.objects.lock().clone();
     bucket.faults.lock().push_back(Fault::LostRequest);
     // An entry without an effect, such as that of a new leader.
     node.commit();
-    node.wait(200);
+    node.wait(150);
     assert_eq!(
         (bucket.objects.lock().clone(), bucket.faults.lock().len()),
         (objects, 1)
@@ -188,4 +188,43 @@ fn archive_sends_only_the_changes_of_the_range() {
         true
     });
     assert_eq!((result, sent, revision), (Ok(()), vec![3], 4));
+}
+
+#[test]
+fn quiet_second_is_restored_up_to_the_last_check_stop_or_periodic_mark() {
+    let (_, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    node.put("key", "value");
+    let evidences: [fn(&mut Node); 3] = [|it| drop(it.check()), |it| it.flush().unwrap(), |it| it.wait(300)];
+    for add_evidence in evidences {
+        node.wait(20);
+        let wanted = Target::Time(node.secs - 5);
+        assert_eq!(nearest(restore(&node.history(), wanted)), [Some(2), None]);
+        add_evidence(&mut node);
+        assert_eq!(restore(&node.history(), wanted), Ok(node.state()));
+    }
+}
+
+#[test]
+fn moment_between_an_outage_and_a_restart_has_no_known_tables() {
+    let (_, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    node.set_row(Table::AuthUsers, b"dismissed", true);
+    node.put("key", "archived");
+    node.put("key", "archived too");
+    node.wait(1);
+    node.set_row(Table::AuthUsers, b"dismissed", false);
+    // These need several sections.
+    (0..40).for_each(|_| node.put("key", &"x".repeat(500)));
+    let mut node = node.restart();
+    node.wait(1);
+    let has_tables = |revision| {
+        load(&node.history(), Target::Revision(revision))
+            .unwrap()
+            .has_tables
+    };
+    assert_eq!(
+        [2, 3, 5, 42, 43].map(has_tables),
+        [true, false, false, false, true]
+    );
 }

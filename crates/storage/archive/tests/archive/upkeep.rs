@@ -198,6 +198,11 @@ fn key_is_replaced_while_the_member_runs() {
         restore(&node.history(), Target::Revision(2)),
         Err(Error::WrongKey { .. })
     ));
+    let spans = node.history().summary().unwrap().spans;
+    assert_eq!(
+        spans[0].first.revision, 3,
+        "only what the new key restores is listed"
+    );
     assert!(
         bucket
             .objects

@@ -1,6 +1,7 @@
 //! The commands `archive status` and `archive check`.
 
 use client::Client;
+use futures_util::future::join_all;
 use proto::etcdserverpb::{Member, MemberListRequest};
 use proto::keelson::v1::{
     ArchiveCheck, ArchiveCheckRequest, ArchiveStatusRequest, ArchiveStatusResponse, Mark,
@@ -33,14 +34,23 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
             )
         }
         Archive::Check => {
-            let client = context
+            let member = context
                 .connect_to(vec![endpoint], context.long_job_timeout().is_some())
                 .await?;
-            let check = client.archive_check(ArchiveCheckRequest {}).await?;
+            let check = member.archive_check(ArchiveCheckRequest {}).await?;
+            // The objects may be right, and a restore still give something else.
+            let (_, status, _) = find_archiver(&client).await?;
+            let mut json = check_json(&check);
+            json["problems"] = json!(status.problems);
+            let problems = status.problems.iter().map(|it| format!("Problem: {it}\n"));
             (
-                format!("The check {}\n", check_text(&check)),
-                check_json(&check),
-                check.failure.is_empty(),
+                format!(
+                    "The check {}\n{}",
+                    check_text(&check),
+                    problems.collect::<String>()
+                ),
+                json,
+                check.failure.is_empty() && status.problems.is_empty(),
             )
         }
     };
@@ -55,47 +65,79 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
     is_fine.then_some(()).ok_or(Failure::silent(Status::Error as u8))
 }
 
-/// Returns the endpoint and the report of the member that uploads, or else of any with an archive.
+/// Returns the endpoint and the report of the member that uploads, or else of any with an archive. The report
+/// also has the problems of all others.
 async fn find_archiver(client: &Client) -> Result<(String, ArchiveStatusResponse, Vec<Member>), Failure> {
     let members = client
         .member_list(MemberListRequest { linearizable: false })
-        .await
-        .map(|list| list.members);
-    let endpoints: Vec<(u64, String)> = match members::find(client).await {
-        Ok((found, _)) => found
-            .into_iter()
-            .filter_map(|it| Some((it.member.id, it.found.ok()?.endpoint)))
-            .collect(),
+        .await;
+    let members = members.map(|list| list.members).unwrap_or_default();
+    let (mut endpoints, mut notes) = (Vec::new(), Vec::new());
+    match members::find(client).await {
+        Ok((found, _)) => {
+            for it in found {
+                let name = it.member.name;
+                match it.found {
+                    Ok(responding) => endpoints.push((it.member.id, name, responding.endpoint)),
+                    Err(_) => notes.push(format!("member {:x} {name} does not respond", it.member.id)),
+                }
+            }
+        }
         // A learner lists no members.
-        Err(_) => client
-            .endpoints()
-            .into_iter()
-            .map(|endpoint| (0, endpoint))
-            .collect(),
-    };
-    let (mut found, mut failure) = (None, None);
-    for (id, endpoint) in endpoints {
-        match client
-            .at(&endpoint)?
-            .archive_status(ArchiveStatusRequest {})
-            .await
-        {
-            Ok(status) if found.is_none() || status.uploader == id => found = Some((endpoint, status)),
+        Err(_) => endpoints.extend(client.endpoints().into_iter().map(|it| (0, it.clone(), it))),
+    }
+    let ask = async |endpoint: &str| client.at(endpoint)?.archive_status(ArchiveStatusRequest {}).await;
+    let responses = join_all(endpoints.iter().map(|(_, _, endpoint)| ask(endpoint))).await;
+    let (mut reports, mut failures) = (Vec::new(), Vec::new());
+    for ((id, name, endpoint), response) in endpoints.into_iter().zip(responses) {
+        match response {
+            Ok(status) => reports.push((id, name, endpoint, status)),
             Err(client::Error::Server {
                 code: Code::Unimplemented | Code::FailedPrecondition,
                 ..
-            })
-            | Ok(_) => {}
-            Err(error) => failure = Some(error),
+            }) => {}
+            Err(error) => failures.push((name, error)),
         }
     }
-    match (found, failure) {
-        (Some((endpoint, status)), _) => Ok((endpoint, status, members.unwrap_or_default())),
-        (None, Some(error)) => Err(error.into()),
-        (None, None) => Err(
-            Failure::new(Status::Error, "no member that responds has an archive")
+    let main = reports
+        .iter()
+        .min_by_key(|(id, _, _, it)| (it.spans.is_empty(), it.uploader != *id));
+    let Some((_, _, endpoint, mut status)) = main.cloned() else {
+        return Err(match failures.pop() {
+            Some((_, error)) => error.into(),
+            None => Failure::new(Status::Error, "no member that responds has an archive")
                 .advice("Start members of Keelson with --archive-url."),
-        ),
+        });
+    };
+    let named: Vec<_> = reports
+        .iter()
+        .map(|(_, name, _, it)| (name.as_str(), it))
+        .collect();
+    add_others(&mut status, &named);
+    let failures = failures.iter().map(|(name, error)| format!("{name}: {error}"));
+    status.problems.extend(failures);
+    status.notes.extend(notes);
+    Ok((endpoint, status, members))
+}
+
+/// Gives a report the problems of all members. One that not all of them have begins with the member's name.
+fn add_others(status: &mut ArchiveStatusResponse, reports: &[(&str, &ArchiveStatusResponse)]) {
+    let is_common = |problem: &String| reports.iter().all(|(_, it)| it.problems.contains(problem));
+    status.problems.retain(is_common);
+    for (name, report) in reports {
+        let own = report.problems.iter().filter(|it| !is_common(it));
+        status.problems.extend(own.map(|it| format!("{name}: {it}")));
+        if status.public_key.is_empty() {
+            status.public_key.clone_from(&report.public_key);
+        } else if !report.public_key.is_empty() && report.public_key != status.public_key {
+            status
+                .notes
+                .push(format!("{name} encrypts with {}", report.public_key));
+        }
+    }
+    // Members of 0.3.0 do not report this.
+    if status.spans.is_empty() && status.problems.is_empty() {
+        status.problems.push("nothing can be restored yet".to_owned());
     }
 }
 
@@ -131,6 +173,7 @@ fn status_text(status: &ArchiveStatusResponse, members: &[Member]) -> String {
             "Uploader",
             uploader.map_or("unknown".to_owned(), |member| member.name.clone()),
         ),
+        ("Public key", status.public_key.clone()),
         (
             "Last check",
             status
@@ -140,6 +183,7 @@ fn status_text(status: &ArchiveStatusResponse, members: &[Member]) -> String {
         ),
     ]);
     rows.extend(status.problems.iter().map(|problem| ("Problem", problem.clone())));
+    rows.extend(status.notes.iter().map(|note| ("Note", note.clone())));
     rows.retain(|(_, value)| !value.is_empty());
     rows.iter()
         .map(|(name, value)| format!("{:13}{value}\n", format!("{name}:")))
@@ -167,9 +211,33 @@ fn status_json(status: &ArchiveStatusResponse) -> Value {
         "uploader": format!("{:x}", status.uploader),
         "last_check": status.last_check.as_ref().map(check_json),
         "problems": status.problems,
+        "notes": status.notes,
+        "public_key": status.public_key,
     })
 }
 
 fn check_json(check: &ArchiveCheck) -> Value {
     json!({ "secs": check.secs, "revision": check.revision, "failure": check.failure })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archive_status_has_the_problems_and_keys_of_all_members() {
+        let report = |key: &str, problems: &[&str]| ArchiveStatusResponse {
+            public_key: key.to_owned(),
+            problems: problems.iter().map(|it| it.to_string()).collect(),
+            ..Default::default()
+        };
+        let (first, second) = (
+            report("age1a", &["of all"]),
+            report("age1b", &["wrong key", "of all"]),
+        );
+        let mut status = first.clone();
+        add_others(&mut status, &[("a", &first), ("b", &second)]);
+        assert_eq!(status.problems, ["of all", "b: wrong key"]);
+        assert_eq!(status.notes, ["b encrypts with age1b"]);
+    }
 }

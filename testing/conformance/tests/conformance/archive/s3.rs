@@ -151,6 +151,13 @@ pub fn check_errors(tools: &Tools, place: &Place) -> Result<(), String> {
     for (flags, variable, expected) in [
         (vec![url.as_str(), key], None, None),
         (vec![url, "--archive-unencrypted"], None, None),
+        (vec![url, key], Some(("AWS_ACCESS_KEY_ID", "writer\n")), None),
+        (vec![url, key], Some(("AWS_CHECKSUM_ALGORITHM", "sha256")), None),
+        (
+            vec![url, key],
+            Some(("AWS_ENDPOINT_URL", "secret-in-the-wrong-place")),
+            Some("the variable AWS_ENDPOINT_URL must be a URL"),
+        ),
         (vec![url], None, Some("would leave this machine unencrypted")),
         (
             vec!["--archive-url=s3://other/prefix", key],

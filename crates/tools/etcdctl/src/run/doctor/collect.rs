@@ -82,7 +82,9 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
         let variables = local.as_ref().and_then(|local| local.variables.as_deref());
         let shown = || shown_flags(&http.command_line, variables, &member.measurements);
         member.flags = http.insight.flags.or_else(shown);
-        (member.set_aside, member.archive) = (http.insight.set_aside, http.insight.archive);
+        member.set_aside = http.insight.set_aside;
+        let of_metrics = || doctor::Archive::from_metrics(&http.metrics);
+        member.archive = http.insight.archive.or_else(of_metrics);
         member.future_watch = http.insight.future_watch;
         member.is_root_password_unused = http.insight.is_root_password_unused;
         collected.facts.is_on_member |= local.is_some();

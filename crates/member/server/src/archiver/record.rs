@@ -1,0 +1,114 @@
+//! What a data directory remembers of its archive. `docs/formats/archive.md` describes the file.
+//!
+//! It is among the files of the store, so a member whose store was fetched or replaced has none.
+
+use std::io::IoSlice;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use archive::HistoryName;
+use disk::{Disk, RealDisk};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+const FILE_NAME: &str = "ARCHIVE";
+/// A lone member that starts more often than this without an upload takes itself for a copy.
+const RUNS_MAX: usize = 1000;
+
+pub struct Record {
+    /// 0 if it could not be saved.
+    pub run: u64,
+    pub earlier_runs: Vec<u64>,
+    path: PathBuf,
+    content: Mutex<Content>,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Content {
+    runs: Vec<u64>,
+    history: String,
+    /// The inode of the directory while its member runs. In another one, this is a copy of a running member.
+    running_in: Option<u64>,
+    is_compared: bool,
+}
+
+impl Record {
+    /// Adds a run to the record in the directory of a store. A record that can't be read counts as none.
+    pub fn begin(dir: &Path, run: u64) -> Record {
+        let path = dir.join(FILE_NAME);
+        let read = || serde_json::from_slice(&disk::read_file(&*RealDisk.open(&path).ok()?).ok()?).ok();
+        let mut content: Content = read().unwrap_or_default();
+        let inode = dir.metadata().ok().map(|it| it.ino());
+        if content.running_in.is_some() && content.running_in != inode {
+            content.runs.clear();
+        }
+        let mut record = Record {
+            run,
+            earlier_runs: content.runs.clone(),
+            path,
+            content: Mutex::new(content),
+        };
+        let is_saved = record.change(|content| {
+            content
+                .runs
+                .drain(..content.runs.len().saturating_sub(RUNS_MAX - 1));
+            content.runs.push(run);
+            content.running_in = inode;
+        });
+        record.run = if is_saved { run } else { 0 };
+        record
+    }
+
+    /// From now on, the directory may be moved.
+    pub fn end(&self) {
+        self.change(|content| content.running_in = None);
+    }
+
+    pub fn history(&self) -> Option<HistoryName> {
+        HistoryName::parse(&self.content.lock().history)
+    }
+
+    pub fn set_history(&self, name: HistoryName) {
+        self.change(|content| content.history = name.to_string());
+    }
+
+    /// Whether the archive has been compared with this store, or had no base when the store was new.
+    pub fn is_compared(&self) -> bool {
+        self.content.lock().is_compared
+    }
+
+    pub fn set_compared(&self) {
+        self.change(|content| content.is_compared = true);
+    }
+
+    /// Returns false if the file could not be written. The change then lasts at least until the member stops.
+    fn change(&self, change: impl FnOnce(&mut Content)) -> bool {
+        let mut content = self.content.lock();
+        let before = content.clone();
+        change(&mut content);
+        let save = |json: Vec<u8>| disk::replace_file(&RealDisk, &self.path, &[IoSlice::new(&json)]).is_ok();
+        *content == before || serde_json::to_vec(&*content).is_ok_and(save)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archive_record_keeps_its_runs_unless_it_was_copied_from_a_running_member() {
+        let [origin, hot, cold] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let copy_to = |to: &Path| std::fs::copy(origin.path().join(FILE_NAME), to.join(FILE_NAME)).unwrap();
+        // The first run ends with a crash.
+        Record::begin(origin.path(), 1).set_compared();
+        let second = Record::begin(origin.path(), 2);
+        assert!(second.is_compared());
+        copy_to(hot.path());
+        second.end();
+        copy_to(cold.path());
+        assert_eq!(Record::begin(hot.path(), 3).earlier_runs, [0; 0]);
+        assert_eq!(Record::begin(cold.path(), 3).earlier_runs, [1, 2]);
+        assert_eq!(Record::begin(&origin.path().join("missing"), 3).run, 0);
+    }
+}

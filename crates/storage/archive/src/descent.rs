@@ -1,0 +1,338 @@
+//! How the histories of an archive descend from each other, and which of them a restore means.
+//!
+//! All of it is in the names of objects, so that no clock, key or failed read can choose among histories. A history that
+//! began with all of its parent *replaces* it, until the parent gets another section. A restore without flags needs
+//! exactly one history that is not replaced.
+
+use std::fmt;
+
+use mvcc::Table;
+use store::Tables;
+
+use crate::catalog::Catalog;
+use crate::replay::Plan;
+use crate::{Archive, Error, History, HistoryName, Target};
+
+/// The row of table `meta` with the newest history that the archive had at the restore. It permits a cluster to add one.
+pub(crate) const ORIGIN_ROW: &[u8] = b"keelsonArchiveOrigin";
+/// The row with the [`Fork`] from which a cluster was restored, and the parent's last section if nothing was left out.
+pub(crate) const FORK_ROW: &[u8] = b"keelsonArchiveFork";
+
+/// The place up to which a history shares the past of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fork {
+    pub parent: HistoryName,
+    /// Both are 0 if the place is not known. The time is that of the parent's marks.
+    pub revision: i64,
+    pub secs: i64,
+}
+
+/// The name of the object in which a history records its parent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ParentName {
+    pub fork: Fork,
+    /// The revision with which the history began, after the bump.
+    pub first_revision: i64,
+}
+
+/// The name of an object in which a history records that it takes the place of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReplacedName {
+    pub history: HistoryName,
+    /// The last section of that history then.
+    pub sequence: u64,
+    /// Higher than all before it in the archive, so that a later choice overrules an earlier one.
+    pub round: u64,
+}
+
+/// The histories of an archive that have objects, by generation.
+pub(crate) struct Descent(Vec<(History, Catalog)>);
+
+/// What a restore has to read and to know of the other histories.
+pub struct Selection {
+    pub history: History,
+    /// The highest revision in the names of any history.
+    pub highest_revision: i64,
+    /// Histories that were lost before their first base.
+    pub skipped: Vec<HistoryName>,
+}
+
+impl Archive {
+    /// The history with this name or generation. Without one, it is the only history that can be meant.
+    pub fn history(&self, name: Option<&str>) -> Result<History, Error> {
+        Ok(self.select(name, Target::Latest)?.history)
+    }
+
+    /// Like [`Self::history`], but several histories may be meant if they share the moment.
+    pub fn select(&self, name: Option<&str>, target: Target) -> Result<Selection, Error> {
+        let descent = self.descent()?;
+        if descent.0.is_empty() {
+            return Err(self.other_file()?.map_or(Error::Empty, Error::NoArchive));
+        }
+        let history = match (name, descent.default()) {
+            (Some(name), _) => descent.named(name)?,
+            (None, Err(error @ Error::Ambiguous { .. })) if target != Target::Latest => {
+                descent.common_ancestor(target)?.ok_or(error)?
+            }
+            (None, history) => history?,
+        };
+        let is_skipped = |(_, it): &&(History, Catalog)| name.is_none() && !it.has_begun();
+        Ok(Selection {
+            history,
+            highest_revision: descent
+                .0
+                .iter()
+                .map(|(_, it)| it.highest_revision())
+                .max()
+                .unwrap_or(0),
+            skipped: descent
+                .0
+                .iter()
+                .filter(is_skipped)
+                .map(|(it, _)| it.name)
+                .collect(),
+        })
+    }
+
+    /// Records that a restore without flags means this history, as long as no other one goes on.
+    pub fn choose(&self, name: &str) -> Result<HistoryName, Error> {
+        let (chosen, descent) = (self.history(Some(name))?, self.descent()?);
+        // This also shows that the key is that of the history.
+        chosen.plan(Target::Latest)?;
+        for (other, catalog) in descent.0.iter().filter(|(it, _)| it.name != chosen.name) {
+            descent.record_replaced(&chosen, other.name, catalog.last_number())?;
+        }
+        Ok(self.history(None)?.name)
+    }
+
+    pub(crate) fn descent(&self) -> Result<Descent, Error> {
+        let mut all = Vec::new();
+        for history in self.histories()? {
+            let catalog = history.catalog()?;
+            // Some storages go on listing a directory after its objects were removed.
+            all.extend((catalog.objects > 0).then_some((history, catalog)));
+        }
+        Ok(Descent(all))
+    }
+}
+
+impl Descent {
+    pub fn histories(&self) -> impl Iterator<Item = &(History, Catalog)> {
+        self.0.iter()
+    }
+
+    pub fn catalog(&self, name: HistoryName) -> Option<&Catalog> {
+        self.0.iter().find(|(it, _)| it.name == name).map(|(_, it)| it)
+    }
+
+    /// The history of a restore without flags.
+    pub fn default(&self) -> Result<History, Error> {
+        match &self.candidates()[..] {
+            [] => Err(Error::NoBase),
+            [(only, _)] => Ok(only.clone()),
+            several => {
+                let described: Vec<_> = several
+                    .iter()
+                    .map(|(it, catalog)| describe(it, catalog))
+                    .collect();
+                Err(Error::Ambiguous {
+                    names: described.join("; "),
+                })
+            }
+        }
+    }
+
+    fn candidates(&self) -> Vec<&(History, Catalog)> {
+        let is_meant =
+            |(it, catalog): &&(History, Catalog)| catalog.has_begun() && !self.is_replaced(it.name);
+        self.0.iter().filter(is_meant).collect()
+    }
+
+    pub fn is_replaced(&self, name: HistoryName) -> bool {
+        let Some(own) = self.catalog(name) else {
+            return false;
+        };
+        let begun = self.0.iter().filter(|(_, it)| it.has_begun());
+        begun
+            .flat_map(|(_, it)| &it.replaced)
+            .any(|it| it.history == name && it.sequence == own.last_number() && it.round > own.round())
+    }
+
+    fn named(&self, name: &str) -> Result<History, Error> {
+        let histories = || self.0.iter().map(|(it, _)| it);
+        let fits = |it: &&History| it.name.to_string() == name || name.parse() == Ok(it.name.generation);
+        match histories().filter(fits).collect::<Vec<_>>()[..] {
+            [only] => Ok(only.clone()),
+            _ => Err(Error::NoSuchHistory {
+                name: name.to_owned(),
+                names: join(histories().map(|it| it.name)),
+            }),
+        }
+    }
+
+    /// The history in which all that could be meant have this moment.
+    fn common_ancestor(&self, target: Target) -> Result<Option<History>, Error> {
+        let mut found: Option<History> = None;
+        for (candidate, _) in self.candidates() {
+            match candidate.follow_parents(target) {
+                Ok((history, _)) if found.as_ref().is_none_or(|it| it.name == history.name) => {
+                    found = Some(history)
+                }
+                Ok(_) | Err(Error::Outside { .. } | Error::NoBase) => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(found)
+    }
+
+    /// The generation of a new history. Those of removed histories that others still name are not used again.
+    pub fn next_generation(&self) -> u32 {
+        let names = self.0.iter().flat_map(|(history, catalog)| {
+            let named = catalog.replaced.iter().map(|it| it.history);
+            named.chain([history.name])
+        });
+        names.map(|it| it.generation).max().unwrap_or(0).saturating_add(1)
+    }
+
+    pub fn record_replaced(&self, by: &History, history: HistoryName, sequence: u64) -> Result<(), Error> {
+        let round = self.0.iter().map(|(_, it)| it.round()).max().unwrap_or(0);
+        let name = ReplacedName {
+            history,
+            sequence,
+            round: round.saturating_add(1),
+        };
+        by.create(&name.to_string(), Vec::new()).map(drop)
+    }
+}
+
+impl History {
+    /// Finds the objects for a moment, in this history or in the part of an ancestor that it shares.
+    pub(crate) fn locate(&self, target: Target) -> Result<(History, Plan), Error> {
+        let error = match self.follow_parents(target) {
+            Err(error) if error.precedes_history() => error,
+            result => return result,
+        };
+        let mut others = self.archive.histories()?;
+        others.retain(|it| it.name != self.name && it.plan(target).is_ok());
+        if others.is_empty() {
+            return Err(error);
+        }
+        Err(Error::Elsewhere {
+            error: Box::new(error),
+            names: join(others.iter().map(|it| it.name)),
+        })
+    }
+
+    fn follow_parents(&self, target: Target) -> Result<(History, Plan), Error> {
+        let (mut history, mut own_error) = (self.clone(), None);
+        loop {
+            let catalog = history.catalog()?;
+            let fork = catalog.parent.map(|it| it.fork);
+            let error = match history.plan_of(catalog, target) {
+                Err(error) if error.precedes_history() => error,
+                Err(error @ Error::Outside { .. }) => return Err(own_error.unwrap_or(error)),
+                plan => return Ok((history, plan?)),
+            };
+            let is_shared = |it: &Fork| it.includes(target) && it.parent.generation < history.name.generation;
+            match fork.filter(is_shared) {
+                Some(fork) => history = History::new(self.archive.clone(), fork.parent),
+                None => return Err(own_error.unwrap_or(error)),
+            }
+            own_error.get_or_insert(error);
+        }
+    }
+}
+
+impl Fork {
+    fn includes(&self, target: Target) -> bool {
+        match target {
+            Target::Latest => false,
+            Target::Revision(revision) => revision <= self.revision,
+            Target::Time(secs) => secs <= self.secs,
+        }
+    }
+
+    /// The fork of a restored cluster, and the parent's last section if the restore has left nothing out.
+    pub(crate) fn of_restored(tables: &Tables) -> Option<(Fork, Option<u64>)> {
+        let row = tables.get(&Table::Meta)?.get(FORK_ROW)?;
+        let (fork, sequence) = Fork::parse(str::from_utf8(row).ok()?)?;
+        Some((fork, u64::try_from(sequence).ok().filter(|it| *it > 0)))
+    }
+
+    pub(crate) fn with(&self, number: impl fmt::Display) -> String {
+        let (revision, secs) = (self.revision.max(0), self.secs.max(0));
+        format!("{}-{revision}-{secs}-{number}", self.parent)
+    }
+
+    fn parse(text: &str) -> Option<(Fork, i64)> {
+        let (parent, [revision, secs, number]) = name_and_numbers(text)?;
+        Some((
+            Fork {
+                parent,
+                revision,
+                secs,
+            },
+            number,
+        ))
+    }
+}
+
+impl ParentName {
+    pub fn parse(text: &str) -> Option<Self> {
+        Fork::parse(text).map(|(fork, first_revision)| ParentName { fork, first_revision })
+    }
+}
+
+impl fmt::Display for ParentName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "parent/{}", self.fork.with(self.first_revision))
+    }
+}
+
+impl ReplacedName {
+    pub fn parse(text: &str) -> Option<Self> {
+        let (history, [sequence, round]) = name_and_numbers(text)?;
+        Some(ReplacedName {
+            history,
+            sequence: sequence.unsigned_abs(),
+            round: round.unsigned_abs(),
+        })
+    }
+}
+
+impl fmt::Display for ReplacedName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "replaces/{}-{}-{}", self.history, self.sequence, self.round)
+    }
+}
+
+fn name_and_numbers<const N: usize>(mut text: &str) -> Option<(HistoryName, [i64; N])> {
+    let mut numbers = [0; N];
+    for number in numbers.iter_mut().rev() {
+        let (rest, last) = text.rsplit_once('-')?;
+        (text, *number) = (rest, last.parse().ok()?);
+    }
+    Some((HistoryName::parse(text)?, numbers))
+}
+
+fn describe(history: &History, catalog: &Catalog) -> String {
+    let parent = catalog
+        .parent
+        .map(|it| format!("{}, ", it.fork))
+        .unwrap_or_default();
+    let time = moment::format(catalog.written_secs);
+    format!("{} ({parent}last written at {time})", history.name)
+}
+
+impl fmt::Display for Fork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.revision {
+            0 => write!(f, "a copy of {}", self.parent),
+            revision => write!(f, "from revision {revision} of {}", self.parent),
+        }
+    }
+}
+
+fn join(names: impl Iterator<Item = HistoryName>) -> String {
+    names.map(|it| it.to_string()).collect::<Vec<_>>().join(", ")
+}

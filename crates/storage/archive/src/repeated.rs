@@ -1,0 +1,55 @@
+//! Finds a second among marks that are not in order, because a clock was set back.
+
+use crate::catalog::Catalog;
+use crate::format::{Kind, RepeatedTimes};
+use crate::section::QUIET_MARK_SECS;
+use crate::{Error, History};
+
+/// An event in a history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place {
+    pub sequence: u64,
+    pub event: usize,
+}
+
+impl History {
+    /// The mark with which the clock has reached or passed that second, if it has done so at one revision only. A clock
+    /// that has jumped over it has not shown it. This reads all sections up to there.
+    pub(crate) fn find_mark(
+        &self,
+        catalog: &Catalog,
+        secs: i64,
+        repeated: RepeatedTimes,
+    ) -> Result<Place, Error> {
+        let refusal = Error::RepeatedTime {
+            first: repeated.first,
+            last: repeated.last,
+        };
+        let (mut found, mut before) = (None, None);
+        for changes in catalog.needed() {
+            for section in self.read_changes(changes)? {
+                let sequence = section.to.sequence;
+                for (event, kind) in section.events.into_iter().enumerate() {
+                    let Some(Kind::Mark(mark)) = kind.kind else {
+                        continue;
+                    };
+                    let is_passed = before.replace(mark).is_some_and(|before| {
+                        before.revision == mark.revision
+                            && (before.secs..mark.secs).contains(&secs)
+                            && mark.secs.abs_diff(before.secs) <= 2 * QUIET_MARK_SECS.unsigned_abs()
+                    });
+                    if mark.secs == secs || is_passed {
+                        let (_, revision) = *found.get_or_insert((Place { sequence, event }, mark.revision));
+                        if revision != mark.revision {
+                            return Err(refusal);
+                        }
+                    }
+                    if sequence > repeated.sequence && mark.secs >= secs {
+                        return found.map(|(place, _)| place).ok_or(refusal);
+                    }
+                }
+            }
+        }
+        found.map(|(place, _)| place).ok_or(refusal)
+    }
+}

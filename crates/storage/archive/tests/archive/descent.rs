@@ -1,0 +1,211 @@
+//! Which history a restore means, and what it reads from ancestors.
+
+use archive::{Error, Target};
+use mvcc::Table;
+use state_transfer::restored_digest;
+
+use crate::common::{
+    BUMP, Node, TestArchive, flip_bit, load, names, new_archive, remove_all, restore, restore_default,
+};
+
+/// Has the revisions 2 and 3.
+fn production(archive: &TestArchive) -> Node {
+    let mut node = Node::new(archive, 1);
+    node.is_alone = true;
+    node.wait(1);
+    for value in ["yesterday", "today"] {
+        node.put("key", value);
+        node.wait(2);
+    }
+    node
+}
+
+fn restored(parent: &Node, target: Target, history_id: u64) -> Node {
+    let snapshot = load(&parent.history(), target).unwrap().snapshot;
+    Node::restored(&parent.archive, 1, &snapshot, history_id)
+}
+
+fn started(parent: &Node, target: Target, history_id: u64) -> Node {
+    let mut node = restored(parent, target, history_id);
+    node.put("key", &format!("of {history_id}"));
+    node.wait(2);
+    node
+}
+
+fn is_ambiguous(archive: &TestArchive) -> bool {
+    matches!(archive.history(None), Err(Error::Ambiguous { .. }))
+}
+
+#[test]
+fn history_that_began_with_all_of_its_parent_replaces_it_until_that_goes_on() {
+    let (bucket, archive) = new_archive();
+    let mut origin = production(&archive);
+    let objects = names(&bucket, "");
+    let copy = started(&origin, Target::Latest, 8);
+    assert_eq!(names(&bucket, "")[..objects.len()], objects);
+    assert_eq!(
+        (restore_default(&archive, Target::Latest), copy.problem()),
+        (Ok(copy.state()), None)
+    );
+
+    assert!(matches!(origin.problem(), Some(Error::Rivals(_))));
+    origin.wait(1);
+    assert!(is_ambiguous(&archive) && matches!(copy.problem(), Some(Error::Rivals(_))));
+}
+
+#[test]
+fn history_from_an_earlier_moment_is_no_default_until_it_is_chosen() {
+    let (bucket, archive) = new_archive();
+    let origin = production(&archive);
+    let staging = started(&origin, Target::Revision(2), 8);
+    assert!(is_ambiguous(&archive) && matches!(origin.problem(), Some(Error::Rivals(_))));
+    assert_eq!(
+        restore_default(&archive, Target::Revision(2)).unwrap().revision,
+        2
+    );
+    assert!(matches!(
+        restore_default(&archive, Target::Revision(3)),
+        Err(Error::Ambiguous { .. })
+    ));
+    assert_eq!(
+        archive
+            .select(Some("1"), Target::Latest)
+            .unwrap()
+            .highest_revision,
+        BUMP + 3
+    );
+    for (name, node) in [("2", &staging), ("1", &origin), ("2", &staging)] {
+        archive.choose(name).unwrap();
+        assert_eq!(
+            (restore_default(&archive, Target::Latest), node.problem()),
+            (Ok(node.state()), None)
+        );
+    }
+
+    remove_all(&bucket, "replaces/");
+    names(&bucket, "changes/")
+        .iter()
+        .for_each(|name| flip_bit(&bucket, name));
+    assert!(is_ambiguous(&archive), "an unreadable history still counts");
+}
+
+#[test]
+fn second_restore_of_one_moment_adds_a_history_too() {
+    let (_, archive) = new_archive();
+    let origin = production(&archive);
+    let mut real = restored(&origin, Target::Latest, 9);
+    started(&origin, Target::Latest, 8);
+    real.wait(2);
+    assert!(real.history().name.generation == 3 && is_ambiguous(&archive));
+}
+
+#[test]
+fn member_that_is_restored_late_joins_the_history_of_the_others() {
+    let (_, archive) = new_archive();
+    let origin = production(&archive);
+    let first = started(&origin, Target::Latest, 8);
+    let mut late = restored(&origin, Target::Revision(3), 8);
+    late.put("key", "of 8");
+    late.wait(1);
+    assert_eq!(late.history().name, first.history().name);
+}
+
+#[test]
+fn history_that_was_lost_before_its_first_base_is_skipped_but_no_later_one() {
+    for was_checked in [false, true] {
+        let (bucket, archive) = new_archive();
+        let origin = production(&archive);
+        let name = started(&origin, Target::Latest, 8).history().name;
+        remove_all(&bucket, &format!("{name}/bases"));
+        if was_checked {
+            let error = restore_default(&archive, Target::Latest).unwrap_err();
+            assert!(
+                error.to_string().contains(&origin.history().name.to_string()),
+                "{error}"
+            );
+        } else {
+            remove_all(&bucket, &format!("{name}/checks"));
+            assert_eq!(archive.select(None, Target::Latest).unwrap().skipped, [name]);
+            assert_eq!(restore_default(&archive, Target::Latest), Ok(origin.state()));
+        }
+    }
+}
+
+#[test]
+fn revision_and_time_follow_the_parents_up_to_the_fork() {
+    let (_, archive) = new_archive();
+    let origin = production(&archive);
+    let grandchild = started(&started(&origin, Target::Revision(2), 8), Target::Latest, 9);
+    for target in [
+        Target::Revision(1),
+        Target::Revision(2),
+        Target::Time(origin.secs - 2),
+    ] {
+        let expected = restore(&origin.history(), target).unwrap();
+        assert_eq!(restore(&grandchild.history(), target), Ok(expected));
+    }
+    for target in [Target::Revision(3), Target::Time(origin.secs - 1)] {
+        let Err(Error::Elsewhere { names, .. }) = restore(&grandchild.history(), target) else {
+            panic!("{target:?} is no moment of this cluster");
+        };
+        assert_eq!(names, origin.history().name.to_string());
+    }
+}
+
+#[test]
+fn copy_of_a_lone_member_never_writes_into_the_history_of_its_origin() {
+    let (bucket, archive) = new_archive();
+    let origin = production(&archive);
+    let mut copy = Node::new(&archive, 1);
+    copy.copy_record_of(&origin);
+    ["yesterday", "today"]
+        .iter()
+        .for_each(|value| copy.put("key", value));
+    let mut origin = origin.restart();
+    origin.wait(1);
+    let objects = names(&bucket, "");
+    copy.delete_all();
+    copy.wait(2);
+    let mut of_origin = names(&bucket, "");
+    of_origin.retain(|name| name.starts_with("001-"));
+    assert_eq!(of_origin, objects);
+    assert!(is_ambiguous(&archive) && matches!(origin.problem(), Some(Error::Rivals(_))));
+}
+
+#[test]
+fn origin_leaves_a_history_into_which_a_copy_of_the_whole_cluster_has_written() {
+    let (_, archive) = new_archive();
+    let (mut origin, mut copy) = (Node::start(&archive), Node::new(&archive, 1));
+    copy.put("key", "junk");
+    copy.wait(2);
+    assert!(matches!(origin.problem(), Some(Error::Diverged(_))));
+    origin.wait(2);
+    assert!(is_ambiguous(&archive));
+    assert_eq!(restore(&origin.history(), Target::Latest), Ok(origin.state()));
+}
+
+#[test]
+fn digest_of_a_restored_state_covers_keys_and_tables_but_not_the_way_to_it() {
+    let (_, archive) = new_archive();
+    let mut node = production(&archive);
+    node.set_row(Table::AuthRoles, b"role", true);
+    node.wait(2);
+    let with_role = node.secs;
+    node.set_row(Table::AuthRoles, b"role", false);
+    node.wait(2);
+    let digest = |target| restored_digest(load(&node.history(), target).unwrap().snapshot.tables());
+    assert_eq!(digest(Target::Revision(3)), digest(Target::Time(with_role - 2)));
+    assert_ne!(digest(Target::Revision(3)), digest(Target::Time(with_role)));
+    assert_ne!(digest(Target::Revision(3)), digest(Target::Revision(2)));
+}
+
+#[test]
+fn prefix_is_empty_only_without_other_files() {
+    let (bucket, archive) = new_archive();
+    assert_eq!(archive.history(None).err(), Some(Error::Empty));
+    bucket.objects.lock().insert("production/001".into(), "".into());
+    assert_eq!(
+        archive.history(None).err(),
+        Some(Error::NoArchive("production".into()))
+    );
+}

@@ -1,0 +1,544 @@
+//! Random sequences of writes, copies, restores and faults on one bucket. After each step:
+//!
+//! * if a member's status passes, a restore without flags gives the state of its cluster, up to the stated lag;
+//! * a restore that succeeds gives a state that its history has had, with the tables unless it warns.
+//!
+//! In the end the faults stop, and the status of the chosen cluster has to pass. `KEELSON_ARCHIVE_SEEDS=FIRST..END` selects
+//! other seeds.
+
+// The key files are real ones.
+#![allow(clippy::disallowed_methods)]
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use archive::{Archive, Bucket, Error, Fault, HistoryName, Listed, MemoryBucket, Target};
+use bytes::Bytes;
+use mvcc::Table;
+use parking_lot::Mutex;
+use store::Snapshot;
+
+use crate::common::{Node, START_SECS, State, TestArchive, load, names, remove_all};
+
+const SEEDS: std::ops::Range<u64> = 0..60;
+const STEPS: usize = 50;
+const CLUSTERS_MAX: usize = 3;
+
+#[test]
+fn generated_faults_never_let_a_wrong_archive_pass() {
+    let range = std::env::var("KEELSON_ARCHIVE_SEEDS").ok().map(|text| {
+        let (first, end) = text.split_once("..").expect("FIRST..END");
+        first.parse().unwrap()..end.parse().unwrap()
+    });
+    let (mut passes, mut restores, is_selected) = (0, 0, range.is_some());
+    for seed in range.unwrap_or(SEEDS) {
+        let mut world = World::new(seed);
+        for _ in 0..STEPS {
+            world.step();
+            passes += world.check_statuses();
+            restores += usize::from(world.check_restore());
+        }
+        world.check_recovery();
+    }
+    println!("{passes} statuses have passed, and {restores} restores have succeeded");
+    assert!(is_selected || passes > 0 && restores > 0);
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Storage {
+    #[default]
+    Works,
+    Away,
+    /// It says that each name is taken.
+    Conflicts,
+    /// It confirms writes, and drops them.
+    Forgets,
+    /// Reads of the first history fail.
+    FailsReads,
+}
+
+#[derive(Default)]
+struct Faulty {
+    inner: Arc<MemoryBucket>,
+    storage: Mutex<Storage>,
+}
+
+impl Faulty {
+    fn reach(&self) -> Result<&MemoryBucket, Error> {
+        let is_there = *self.storage.lock() != Storage::Away;
+        is_there
+            .then_some(&*self.inner)
+            .ok_or(Error::Bucket("503".into()))
+    }
+}
+
+impl Bucket for Faulty {
+    fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
+        let storage = *self.storage.lock();
+        match storage {
+            Storage::Conflicts => Ok(false),
+            Storage::Forgets => Ok(!self.inner.objects.lock().contains_key(name)),
+            _ => self.reach()?.create(name, content),
+        }
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
+        if *self.storage.lock() == Storage::FailsReads && name.starts_with("001-") {
+            return Err(Error::Bucket("503".into()));
+        }
+        self.reach()?.get(name)
+    }
+
+    fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {
+        self.reach()?.list(dir, after)
+    }
+
+    fn top_level(&self) -> Result<Vec<String>, Error> {
+        self.reach()?.top_level()
+    }
+
+    fn remove(&self, names: &[String]) -> Result<(), Error> {
+        self.reach()?.remove(names)
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Write {
+    Put(u64, u64),
+    DeleteAll,
+    Row(Table, u64, bool),
+    Compact,
+}
+
+struct Process {
+    node: Node,
+    /// The number of writes that it has applied.
+    applied: usize,
+}
+
+struct Cluster {
+    /// The restored state with which it began.
+    origin: Option<Arc<Snapshot>>,
+    /// The acknowledged writes.
+    log: Vec<Write>,
+    /// The state at first and after each write, and the second in which it began.
+    states: Vec<(i64, State)>,
+    members: Vec<Process>,
+    is_running: bool,
+    /// The histories that its members have continued.
+    histories: Vec<HistoryName>,
+}
+
+struct World {
+    seed: u64,
+    random: u64,
+    secs: i64,
+    bucket: Arc<Faulty>,
+    earlier_objects: Option<BTreeMap<String, Bytes>>,
+    /// None, or that of most members and another.
+    keys: Vec<PathBuf>,
+    clusters: Vec<Cluster>,
+    has_wrong_clocks: bool,
+    steps: Vec<String>,
+    _dir: tempfile::TempDir,
+}
+
+impl Process {
+    fn catch_up(&mut self, log: &[Write]) {
+        for write in &log[std::mem::replace(&mut self.applied, log.len())..] {
+            match *write {
+                Write::Put(key, value) => self.node.put(&key.to_string(), &value.to_string().repeat(40)),
+                Write::DeleteAll => self.node.delete_all(),
+                Write::Row(table, key, is_present) => {
+                    self.node.set_row(table, &key.to_be_bytes(), is_present)
+                }
+                Write::Compact if self.node.head.revision() > self.node.store.appended().compact_revision => {
+                    self.node.compact()
+                }
+                Write::Compact => self.node.commit(),
+            }
+        }
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let objects = names(&self.bucket.inner, "").join("\n");
+            eprintln!("seed {}:\n{}\n{objects}", self.seed, self.steps.join("\n"));
+        }
+    }
+}
+
+impl World {
+    fn new(seed: u64) -> World {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = ["first", "second"].map(|name| dir.path().join(name));
+        keys.iter()
+            .for_each(|path| std::fs::write(path, archive::generate_key()).unwrap());
+        let mut world = World {
+            seed,
+            random: seed,
+            secs: START_SECS,
+            bucket: Arc::default(),
+            earlier_objects: None,
+            keys: if seed % 8 == 0 { keys.into() } else { Vec::new() },
+            clusters: Vec::new(),
+            has_wrong_clocks: false,
+            steps: Vec::new(),
+            _dir: dir,
+        };
+        world.add_cluster(None);
+        world.wait(2);
+        world
+    }
+
+    fn below(&mut self, end: usize) -> usize {
+        (types::random::next(&mut self.random) % end as u64) as usize
+    }
+
+    fn note(&mut self, step: String) {
+        self.steps.push(format!("{}: {step}", self.secs));
+    }
+
+    fn archive(&self, key: usize) -> TestArchive {
+        let mut archive = TestArchive::new(self.bucket.inner.clone(), None);
+        archive.archive = Archive::new(self.bucket.clone(), self.keys.get(key).cloned());
+        archive
+    }
+
+    fn process(&self, origin: Option<&Snapshot>, id: u64, key: usize) -> Process {
+        let (archive, history_id) = (self.archive(key), 100 + self.clusters.len() as u64);
+        let node = match origin {
+            Some(snapshot) => Node::restored(&archive, id, snapshot, history_id),
+            None => Node::new(&archive, id),
+        };
+        Process { node, applied: 0 }
+    }
+
+    fn add_cluster(&mut self, origin: Option<Arc<Snapshot>>) {
+        let (size, has_other_key) = (1 + 2 * self.below(2) as u64, self.below(2) == 0);
+        let mut members = Vec::new();
+        for id in 1..=size {
+            let mut process = self.process(origin.as_deref(), id, usize::from(id == 3 && has_other_key));
+            process.node.is_alone = size == 1;
+            // The last member of a restored cluster comes late.
+            process.node.has_quorum = id < 3 || origin.is_none();
+            members.push(process);
+        }
+        self.note(format!("cluster {} has {size} members", self.clusters.len()));
+        self.clusters.push(Cluster {
+            states: vec![(self.secs, members[0].node.state())],
+            origin,
+            log: Vec::new(),
+            members,
+            is_running: true,
+            histories: Vec::new(),
+        });
+    }
+
+    /// Starts copies of the disks of all members.
+    fn copy_cluster(&mut self, at: usize) {
+        let origin = &self.clusters[at];
+        let copy = |it: &Process| {
+            let mut process = self.process(origin.origin.as_deref(), it.node.id, 0);
+            process.node.copy_record_of(&it.node);
+            process.catch_up(&origin.log);
+            process
+        };
+        let cluster = Cluster {
+            members: origin.members.iter().map(copy).collect(),
+            origin: origin.origin.clone(),
+            log: origin.log.clone(),
+            states: origin.states.clone(),
+            is_running: true,
+            histories: Vec::new(),
+        };
+        self.clusters.push(cluster);
+        self.note(format!("cluster {} is a copy of {at}", self.clusters.len() - 1));
+    }
+
+    fn write(&mut self, at: usize) {
+        let (key, value) = (self.below(4) as u64, self.below(1 << 40) as u64);
+        let write = match self.below(10) {
+            0 => Write::DeleteAll,
+            1 => Write::Compact,
+            2 | 3 => Write::Row(Table::AuthUsers, key, value % 2 == 0),
+            4 => Write::Row(Table::Lease, 10 + key, value % 2 == 0),
+            _ => Write::Put(key, value),
+        };
+        self.note(format!("cluster {at}: {write:?}"));
+        let cluster = &mut self.clusters[at];
+        cluster.log.push(write);
+        for process in cluster.members.iter_mut().filter(|it| it.node.has_quorum) {
+            process.catch_up(&cluster.log);
+        }
+        let current = cluster.members.iter().find(|it| it.node.has_quorum).unwrap();
+        cluster.states.push((self.secs, current.node.state()));
+    }
+
+    fn wait(&mut self, secs: usize) {
+        for _ in 0..secs {
+            for cluster in self.clusters.iter_mut().filter(|it| it.is_running) {
+                let cut_off = cluster.members.iter().filter(|it| !it.node.has_quorum);
+                let cut_off: Vec<u64> = cut_off.map(|it| it.node.id).collect();
+                for Process { node, .. } in &mut cluster.members {
+                    (node.secs, node.has_peers, node.unreachable) =
+                        (self.secs, node.has_quorum, cut_off.clone());
+                    let _ = node.tick();
+                    cluster
+                        .histories
+                        .extend(node.last_history.filter(|it| !cluster.histories.contains(it)));
+                }
+            }
+            self.secs += 1;
+        }
+    }
+
+    fn step(&mut self) {
+        let at = self.below(self.clusters.len());
+        if !self.clusters[at].is_running {
+            self.clusters[at].is_running = self.below(4) == 0;
+            return self.note(format!("cluster {at} runs: {}", self.clusters[at].is_running));
+        }
+        let (member, has_room) = (
+            self.below(self.clusters[at].members.len()),
+            self.clusters.len() < CLUSTERS_MAX,
+        );
+        match self.below(40) {
+            0..16 => (0..=self.below(3)).for_each(|_| self.write(at)),
+            16..19 => self.restart(at, member),
+            19 | 20 => self.cut_off(at, member),
+            21 | 22 => {
+                let faults = [
+                    Storage::Away,
+                    Storage::Away,
+                    Storage::Conflicts,
+                    Storage::Forgets,
+                    Storage::FailsReads,
+                ];
+                let storage = faults[self.below(faults.len())];
+                *self.bucket.storage.lock() = storage;
+                self.note(format!("{storage:?}"));
+            }
+            23..27 => {
+                *self.bucket.storage.lock() = Storage::Works;
+                self.note("the storage works".into());
+            }
+            27 | 28 => self.lose_objects(),
+            29 | 30 => self.roll_back(),
+            31 if self.seed % 3 == 0 => {
+                let error = [0, 0, -5000, -100, 20, 100, 1 << 25][self.below(7)].max(1 - START_SECS);
+                (
+                    self.clusters[at].members[member].node.clock_error,
+                    self.has_wrong_clocks,
+                ) = (error, true);
+                self.note(format!(
+                    "cluster {at}, member {member}: the clock is off by {error}"
+                ));
+            }
+            32 | 33 if has_room => self.restore_cluster(at),
+            34 if has_room => self.copy_cluster(at),
+            35 => {
+                let result = self.clusters[at].members[member].node.try_check();
+                self.note(format!("cluster {at}, member {member}: {result:?}"));
+            }
+            36 => {
+                let faults = [vec![Fault::None; self.below(6)], vec![Fault::LostResponse]].concat();
+                self.note(format!("{faults:?}"));
+                *self.bucket.inner.faults.lock() = faults.into();
+            }
+            _ => {}
+        }
+        let secs = [0, 1, 1, 1, 1, 2, 3, 70][self.below(8)];
+        self.wait(secs);
+        self.bucket.inner.faults.lock().clear();
+    }
+
+    fn restart(&mut self, at: usize, member: usize) {
+        let Process { node, applied } = self.clusters[at].members.remove(member);
+        let has_quorum = node.has_quorum;
+        let mut node = node.restart();
+        node.has_quorum = has_quorum;
+        self.clusters[at]
+            .members
+            .insert(member, Process { node, applied });
+        self.note(format!("cluster {at}, member {member}: restart"));
+    }
+
+    /// Connects all members, and cuts off one if none was.
+    fn cut_off(&mut self, at: usize, member: usize) {
+        let cluster = &mut self.clusters[at];
+        let cuts = cluster.members.len() > 1 && cluster.members.iter().all(|it| it.node.has_quorum);
+        for (number, process) in cluster.members.iter_mut().enumerate() {
+            process.catch_up(&cluster.log);
+            process.node.has_quorum = !cuts || number != member;
+        }
+        self.note(format!("cluster {at}, member {member}: is cut off: {cuts}"));
+    }
+
+    fn lose_objects(&mut self) {
+        let mut parts = names(&self.bucket.inner, "");
+        parts.drain(..self.below(parts.len() + 1));
+        parts.truncate(3);
+        parts.extend(["changes/", "changes/", "bases/", ""].map(String::from));
+        let part = parts.swap_remove(self.below(parts.len()));
+        remove_all(&self.bucket.inner, &part);
+        self.note(format!("lost: *{part}*"));
+    }
+
+    fn roll_back(&mut self) {
+        let bucket = self.bucket.inner.clone();
+        match self.earlier_objects.take() {
+            Some(objects) => *bucket.objects.lock() = objects,
+            None => self.earlier_objects = Some(bucket.objects.lock().clone()),
+        }
+        self.note(format!(
+            "the bucket is rolled back: {}",
+            self.earlier_objects.is_none()
+        ));
+    }
+
+    fn random_target(&mut self, at: usize) -> Target {
+        let state = self.below(self.clusters[at].states.len());
+        match self.below(3) {
+            0 => Target::Latest,
+            1 => Target::Revision(self.clusters[at].states[state].1.revision),
+            _ => Target::Time(self.clusters[at].states[state].0 + self.below(4) as i64),
+        }
+    }
+
+    /// Starts a new cluster from a moment of this one, which may be lost or go on.
+    fn restore_cluster(&mut self, at: usize) {
+        let (target, is_lost) = (self.random_target(at), self.below(2) == 0);
+        let name = self.clusters[at].histories.last().map(HistoryName::to_string);
+        let history = self.archive(0).history(name.as_deref());
+        if let Ok(restored) = history.and_then(|it| load(&it, target)) {
+            self.note(format!(
+                "{target:?} of {} is restored; cluster {at} is lost: {is_lost}",
+                restored.history
+            ));
+            self.clusters[at].is_running = !is_lost;
+            self.add_cluster(Some(Arc::new(restored.snapshot)));
+        }
+    }
+
+    /// Returns the number of members whose status passes.
+    fn check_statuses(&mut self) -> usize {
+        let mut passes = 0;
+        for (at, cluster) in self.clusters.iter().enumerate().filter(|(_, it)| it.is_running) {
+            for Process { node, .. } in &cluster.members {
+                let Some(status) = node.status().ok().filter(|it| it.passes()) else {
+                    continue;
+                };
+                passes += 1;
+                let who = format!("the status of cluster {at}, member {} passes", node.id - 1);
+                let restored = node
+                    .archive
+                    .history(None)
+                    .and_then(|it| load(&it, Target::Latest));
+                let restored = restored.unwrap_or_else(|error| panic!("{who}, but: {error}"));
+                let state = State::of(&restored.snapshot);
+                let found = cluster
+                    .states
+                    .iter()
+                    .rposition(|(_, it)| fits(it, &state, restored.has_tables));
+                let found = found.unwrap_or_else(|| panic!("{who}, but it never had the restored {state:?}"));
+                let newest = &cluster.states[cluster.states.len() - 1].1;
+                assert_eq!(state.revision, newest.revision - status.lag_revisions, "{who}");
+                if let Some((since, _)) = cluster.states.get(found + 1) {
+                    let age = if self.has_wrong_clocks {
+                        1
+                    } else {
+                        node.secs - since
+                    };
+                    assert!(
+                        status.lag_secs >= age,
+                        "{who} with {status:?}, but the lag is {age} s"
+                    );
+                }
+            }
+        }
+        passes
+    }
+
+    /// Restores a random moment, and returns whether that has succeeded.
+    fn check_restore(&mut self) -> bool {
+        let at = self.below(self.clusters.len());
+        let (target, is_named, key) = (
+            self.random_target(at),
+            self.below(2) == 0,
+            usize::from(self.below(4) == 0),
+        );
+        let name = self.clusters[at]
+            .histories
+            .last()
+            .filter(|_| is_named)
+            .map(HistoryName::to_string);
+        let selection = self.archive(key).select(name.as_deref(), target);
+        let Ok(restored) = selection.and_then(|it| load(&it.history, target)) else {
+            return false;
+        };
+        let state = State::of(&restored.snapshot);
+        let has_had = |cluster: &Cluster| {
+            let is_at_target = |number: usize| match target {
+                Target::Time(secs) if !self.has_wrong_clocks => {
+                    let lasts = |it: &(i64, State)| it.0 >= secs || !restored.has_tables;
+                    cluster.states[number].0 <= secs && cluster.states.get(number + 1).is_none_or(lasts)
+                }
+                Target::Revision(revision) => revision == state.revision,
+                _ => true,
+            };
+            let mut states = cluster.states.iter().enumerate();
+            states.any(|(number, (_, it))| fits(it, &state, restored.has_tables) && is_at_target(number))
+        };
+        let mut writers = self
+            .clusters
+            .iter()
+            .filter(|it| it.histories.contains(&restored.history));
+        assert!(
+            writers.any(has_had),
+            "{target:?} of {} gives {state:?}",
+            restored.history
+        );
+        true
+    }
+
+    /// Leaves one cluster running without faults. Its archive has to become the default, unless the prefix is another's.
+    fn check_recovery(&mut self) {
+        let at = self.below(self.clusters.len());
+        self.note(format!("only cluster {at} goes on"));
+        *self.bucket.storage.lock() = Storage::Works;
+        let archive = self.archive(0);
+        for (number, cluster) in self.clusters.iter_mut().enumerate() {
+            cluster.is_running = number == at;
+        }
+        let cluster = &mut self.clusters[at];
+        for process in &mut cluster.members {
+            process.catch_up(&cluster.log);
+            (process.node.has_quorum, process.node.clock_error) = (true, 0);
+            process.node.archive = archive.clone();
+        }
+        (0..cluster.members.len()).for_each(|member| self.restart(at, member));
+        for _ in 0..4 {
+            self.wait(70);
+            self.check_statuses();
+        }
+        self.wait(2);
+        let node = &mut self.clusters[at].members[0].node;
+        if matches!(node.tick(), Err(Error::OtherHistory(_))) {
+            return;
+        }
+        archive.choose(&node.history().name.to_string()).unwrap();
+        node.check();
+        let status = node.status().unwrap();
+        assert!(status.passes(), "{status:?}");
+        self.check_statuses();
+    }
+}
+
+fn fits(real: &State, restored: &State, has_tables: bool) -> bool {
+    (real.revision, &real.keys) == (restored.revision, &restored.keys)
+        && (real.rows == restored.rows || !has_tables)
+}

@@ -1,0 +1,98 @@
+//! Status passes only if a restore would give the cluster's data, and sets off the repair otherwise.
+
+use std::time::Duration;
+
+use archive::{Error, Repair, Settings, Target};
+
+use crate::common::{Node, names, new_archive, remove_all, restore_default};
+
+fn write(node: &mut Node, secs: usize) {
+    for number in 0..secs {
+        node.put("key", &number.to_string());
+        node.wait(1);
+    }
+}
+
+#[test]
+fn lost_objects_fail_the_status_until_the_next_round_has_repaired_them() {
+    for part in [
+        "changes/",
+        "changes/0/000000000006",
+        "changes/0/000000000003",
+        "bases/",
+        "",
+    ] {
+        let (bucket, archive) = new_archive();
+        let mut node = Node::start(&archive);
+        write(&mut node, 5);
+        assert_eq!(node.problem(), None);
+        remove_all(&bucket, part);
+        assert!(node.problem().is_some(), "{part}");
+        node.wait(1);
+        assert_eq!(node.problem(), None, "{part}");
+        assert_eq!(restore_default(&archive, Target::Latest), Ok(node.state()));
+    }
+}
+
+#[test]
+fn number_of_a_lost_section_is_not_used_again_after_a_restart() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    write(&mut node, 5);
+    remove_all(&bucket, "bases/");
+    node.check();
+    remove_all(&bucket, "changes/");
+    let mut node = node.restart();
+    write(&mut node, 1);
+    assert!(names(&bucket, "changes/")[0].ends_with("/000000001007"));
+    assert_eq!(restore_default(&archive, Target::Latest), Ok(node.state()));
+}
+
+#[test]
+fn lag_is_the_age_of_the_first_revision_that_a_restore_lacks() {
+    let (_, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    node.wait(100);
+    for (secs, passes) in [(10, true), (40, false)] {
+        node.put("key", "value");
+        (0..secs).for_each(|_| node.mark());
+        node.put("key", "value");
+        let status = node.status().unwrap();
+        assert_eq!(
+            (status.lag_revisions, status.lag_secs, status.passes()),
+            (2, secs, passes)
+        );
+        node.wait(1);
+    }
+}
+
+#[test]
+fn member_that_is_cut_off_passes_neither_status_nor_check() {
+    let (_, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    node.has_quorum = false;
+    assert_eq!(
+        (node.problem(), node.try_check()),
+        (Some(Error::Lagging), Err(Error::Lagging))
+    );
+}
+
+#[test]
+fn member_with_a_fetched_store_replaces_the_base_of_the_wrong_one() {
+    let (_, archive) = new_archive();
+    let (mut wrong, mut fetched) = (Node::new(&archive, 1), Node::new(&archive, 1));
+    for (node, value) in [(&mut wrong, "wrong"), (&mut fetched, "right")] {
+        node.put("key", value);
+        node.put("last", "");
+    }
+    wrong.wait(2);
+    fetched.request(Repair::Compare);
+    fetched.wait(1);
+    assert_eq!(restore_default(&archive, Target::Latest), Ok(fetched.state()));
+}
+
+#[test]
+fn long_interval_does_not_stretch_the_upkeep() {
+    let hour = Duration::from_secs(3600);
+    assert_eq!(Settings::new(hour, hour).upkeep_period(), Duration::from_secs(60));
+}

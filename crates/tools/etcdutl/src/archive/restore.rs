@@ -1,0 +1,388 @@
+//! `archive restore`.
+
+use std::io::IoSlice;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
+
+use archive::{Error, Restored, Selection, Target};
+use bytes::Bytes;
+use data_dir::removal::NewDir;
+use data_dir::restore::{Restore, Workspace, is_unfinished};
+use data_dir::{DataDir, Storage};
+use disk::{Disk, RealDisk, Unsynced};
+use initial_cluster::{Url, show_cluster};
+use serde_json::json;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use snapshot_db::Export;
+use tempfile::TempPath;
+use types::print::Format;
+
+use super::{check_free, peers, report};
+use crate::arguments::{ArchiveRestore, ArchiveSource, NewMember};
+use crate::database::scratch;
+use crate::owner::KeepOwner;
+use crate::progress::Progress;
+use crate::{Failure, restore_failure, restore_request};
+
+/// As in `recover`: more revisions than the old cluster can have created after the restored one.
+const BUMP_STEP: u64 = 1_000_000_000;
+
+pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
+    let target = match (&flags.at, flags.revision) {
+        (Some(time), _) => Target::Time(moment::parse(time, SystemTime::now()).map_err(Failure::arguments)?),
+        (None, Some(revision)) => Target::Revision(revision),
+        (None, None) => Target::Latest,
+    };
+    let (source, mut progress) = (&flags.source, Interruptible::new()?);
+    if let Some(file) = &flags.output {
+        return create_backup(source, target, file, &mut progress).map(|done| done.report(format));
+    }
+    let ignored = check_variables(&flags.member);
+    let mut request = restore_request(flags.member, PathBuf::new())?;
+    let dir = DataDir::new(&request.data_dir, request.wal_dir.as_deref());
+    let skipped = |why: &str| {
+        Ok(report(
+            format,
+            json!({ "skipped": why }),
+            format!("Nothing was restored: {why}.\n"),
+        ))
+    };
+    if flags.if_empty {
+        if Storage::is_initialized(&RealDisk, &dir)? && !is_unfinished(&RealDisk, &dir) {
+            return skipped("the data directory has a member's data");
+        }
+        ignored?;
+    }
+    let _owner = KeepOwner::of_empty(&dir);
+    let workspace = Workspace::begin(&request).map_err(|error| restore_failure(&error))?;
+    const JOINS: &str = "a quorum of the other members runs, and this one gets its data from them";
+    let joins = || flags.if_empty && peers::have_quorum(&request);
+    if joins() {
+        return skipped(JOINS);
+    }
+    let selection = match select(source, target, &progress) {
+        Err(Error::Empty) if flags.if_empty => return skipped("the archive is empty"),
+        selection => selection?,
+    };
+    // They may have started meanwhile, and the selected history may be theirs.
+    if joins() {
+        return skipped(JOINS);
+    }
+    let scratch = workspace.scratch()?;
+    let restored = load(&selection, target, &scratch, true, &mut progress)?;
+    let revision = restored.reached.revision;
+    let least = bump_above(revision, selection.highest_revision);
+    let bump = *request.bump_revision.get_or_insert(least);
+    let first = revision.saturating_add_unsigned(bump);
+    if first < selection.highest_revision {
+        eprintln!(
+            "Warning: another history has served revisions after {first}; --bump-revision={least} avoids them."
+        );
+    }
+    let mut done = Done::new(&restored, target, &dir.path);
+    done.text += &format!(
+        "Created {}. Revisions continue after {first}, and all before are compacted.\n",
+        dir.path.display()
+    );
+    let commands = commands_for_others(source, target, &restored, &request);
+    if !commands.is_empty() {
+        done.text += &format!(
+            "To give the other members the same state, run on their machines:\n  {}\n",
+            commands.join("\n  ")
+        );
+    }
+    done.json["other_members"] = json!(commands);
+    request.backup = restored.history.to_string().into();
+    workspace.finish(&request, |db, new_cluster| {
+        let export = Export::for_new_cluster(restored.snapshot, new_cluster);
+        let (unfinished, mut left) = (disk::with_suffix(db, ".tmp"), export.len());
+        write_file(&unfinished, &mut progress, |send| {
+            let written = export.write(|piece| {
+                left -= piece.len() as u64;
+                send(left, piece)
+            });
+            written.map(drop)
+        })?;
+        drop(scratch);
+        persist(unfinished, db)
+    })?;
+    Ok(done.report(format))
+}
+
+/// An init container often shares the variables of its server, but this tool reads only flags.
+fn check_variables(member: &NewMember) -> Result<(), Failure> {
+    let is_lacking = |variable, value: &str, default| {
+        value == default && std::env::var(variable).is_ok_and(|it| !it.is_empty() && it != default)
+    };
+    let lacking = [
+        ("--data-dir", member.data_dir.is_empty()),
+        ("--wal-dir", is_lacking("ETCD_WAL_DIR", &member.wal_dir, "")),
+        ("--name", is_lacking("ETCD_NAME", &member.name, "default")),
+        (
+            "--initial-cluster",
+            is_lacking(
+                "ETCD_INITIAL_CLUSTER",
+                &member.initial_cluster,
+                "default=http://localhost:2380",
+            ),
+        ),
+    ];
+    match lacking.iter().find(|(_, is_lacking)| *is_lacking) {
+        Some((flag, _)) => Err(Failure::arguments(format!(
+            "--if-empty needs {flag}: the variables of the server are not read"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The bump after which no revision of any history comes again. It changes rarely, so members that are restored at
+/// different times get the same. Half a step covers the revisions that `highest` does not show.
+fn bump_above(revision: i64, highest: i64) -> u64 {
+    let distance = highest.saturating_sub(revision).max(0).unsigned_abs();
+    (distance + BUMP_STEP / 2).next_multiple_of(BUMP_STEP)
+}
+
+fn create_backup(
+    source: &ArchiveSource,
+    target: Target,
+    file: &Path,
+    progress: &mut Interruptible,
+) -> Result<Done, Failure> {
+    check_free(file)?;
+    let selection = select(source, target, progress)?;
+    let scratch = scratch(&file.to_string_lossy())?;
+    let restored = load(&selection, target, &scratch, false, progress)?;
+    let mut done = Done::new(&restored, target, file);
+    let bump = bump_above(restored.reached.revision, selection.highest_revision);
+    done.text += &format!(
+        "Created the backup {}. Its revisions are not moved ahead: restore it with --bump-revision={bump} --mark-compacted.\n",
+        file.display()
+    );
+    let (backup, id) = (scratch.path().join("backup"), restored.history.id);
+    let compacted = restored.snapshot.commit().compact_revision;
+    write_file(&backup, progress, |send| {
+        snapshot_db::backup(restored.snapshot, compacted, Some(id).filter(|id| *id != 0), send)
+    })?;
+    persist(backup, file)?;
+    Ok(done)
+}
+
+fn select(source: &ArchiveSource, target: Target, progress: &Interruptible) -> Result<Selection, Error> {
+    let is_interrupted = progress.is_interrupted.clone();
+    let archive = source.open_with_retries(move || !is_interrupted.load(Ordering::Relaxed))?;
+    archive.select(source.history.as_deref(), target)
+}
+
+/// Loads a moment into a temporary store below `scratch`.
+fn load(
+    selection: &Selection,
+    target: Target,
+    scratch: &NewDir,
+    compacts: bool,
+    progress: &mut Interruptible,
+) -> Result<Restored, Failure> {
+    let dir = scratch.path().join("store");
+    RealDisk.create_dir_all(&dir).map_err(disk::error_at(&dir))?;
+    let restore = archive::Restore {
+        target,
+        disk: Arc::new(Unsynced(RealDisk)),
+        dir: &dir,
+        compacts,
+    };
+    let restored = selection.history.restore(&restore, &mut |done, total| {
+        progress.update("reading", done, total)
+    })?;
+    for name in &selection.skipped {
+        eprintln!("Warning: history {name} has no complete base, so its writes are not restored.");
+    }
+    for error in &restored.damage {
+        eprintln!("Warning: {error}; an older base was used instead.");
+    }
+    if !restored.has_tables {
+        eprintln!(
+            "Warning: the leases, users and roles may be those of an earlier or later moment, because no member has \
+             archived their changes around this one. Check them before clients connect."
+        );
+    }
+    Ok(restored)
+}
+
+/// The output of a restore.
+struct Done {
+    text: String,
+    json: serde_json::Value,
+}
+
+impl Done {
+    fn new(restored: &Restored, target: Target, created: &Path) -> Self {
+        let (history, revision) = (restored.history, restored.reached.revision);
+        let time = moment::format(restored.reached.secs);
+        let mut text = match target {
+            Target::Time(_) => {
+                format!("Restored revision {revision} of history {history}, the state at {time}.\n")
+            }
+            _ => format!(
+                "Restored revision {revision} of history {history}. The last time that the archive has before it ends is {time}.\n"
+            ),
+        };
+        if !restored.is_whole {
+            text += "That history goes on. If the new cluster keeps the URL, name the one that counts with `etcdutl archive choose`.\n";
+        }
+        let json = json!({
+            "history": history.to_string(),
+            "revision": revision,
+            "time": time,
+            "created": created.to_string_lossy(),
+            "has_exact_tables": restored.has_tables,
+        });
+        Done { text, json }
+    }
+
+    fn report(self, format: Format) -> String {
+        report(format, self.json, self.text)
+    }
+}
+
+/// For each other member, the command that restores the same state, whatever is added to the archive meanwhile.
+fn commands_for_others(
+    source: &ArchiveSource,
+    target: Target,
+    restored: &Restored,
+    request: &Restore,
+) -> Vec<String> {
+    let path = |flag, path: &Path| format!("--{flag}={}", path.display());
+    let mut shared = vec![source.url.clone()];
+    shared.extend(
+        source
+            .archive_key_file
+            .iter()
+            .map(|it| path("archive-key-file", it)),
+    );
+    shared.push(format!("--history={}", restored.history));
+    shared.push(match target {
+        Target::Time(secs) => format!("--at={}", moment::format(secs)),
+        _ => format!("--revision={}", restored.reached.revision),
+    });
+    shared.extend(
+        request
+            .bump_revision
+            .map(|bump| format!("--bump-revision={bump}")),
+    );
+    shared.push(format!(
+        "--initial-cluster={}",
+        show_cluster(&request.initial_cluster)
+    ));
+    shared.push(format!("--initial-cluster-token={}", request.token));
+    let others = request
+        .initial_cluster
+        .iter()
+        .filter(|(name, _)| **name != request.name);
+    let command = |(name, urls): (&String, &Vec<Url>)| {
+        let urls: Vec<_> = urls.iter().map(Url::as_str).collect();
+        let mut own = vec![
+            format!("--name={name}"),
+            format!("--initial-advertise-peer-urls={}", urls.join(",")),
+        ];
+        if request.data_dir != Path::new(&format!("{}.etcd", request.name)) {
+            own.push(path("data-dir", &request.data_dir));
+        }
+        own.extend(request.wal_dir.iter().map(|it| path("wal-dir", it)));
+        let words: Vec<_> = shared.iter().chain(&own).map(|word| quoted(word)).collect();
+        format!("etcdutl archive restore {}", words.join(" "))
+    };
+    others.map(command).collect()
+}
+
+/// A word as a shell reads it.
+fn quoted(word: &str) -> String {
+    if word
+        .chars()
+        .all(|it| it.is_ascii_alphanumeric() || "-_=+:/.,@%".contains(it))
+    {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// Shows the progress, and turns a signal into an error, so that the files are removed.
+struct Interruptible {
+    progress: Progress,
+    is_interrupted: Arc<AtomicBool>,
+    _handled: cli::signals::Handled,
+}
+
+impl Interruptible {
+    fn new() -> std::io::Result<Self> {
+        let is_interrupted = Arc::new(AtomicBool::new(false));
+        for signal in [SIGINT, SIGTERM, SIGHUP] {
+            // A second signal ends the process at once.
+            cli::signals::end_if(signal, is_interrupted.clone())?;
+            signal_hook::flag::register(signal, is_interrupted.clone())?;
+        }
+        Ok(Interruptible {
+            progress: Progress::default(),
+            is_interrupted,
+            _handled: cli::signals::handle(),
+        })
+    }
+
+    fn update(&mut self, step: &'static str, done: u64, total: u64) -> Result<(), Error> {
+        self.progress.update(step, done, total);
+        if self.is_interrupted.load(Ordering::Relaxed) {
+            return Err(Error::Interrupted);
+        }
+        Ok(())
+    }
+}
+
+/// Gives a complete file its name, durably. Fails if that name is taken.
+fn persist(file: PathBuf, name: &Path) -> Result<(), Failure> {
+    let moved = TempPath::try_from_path(file)
+        .and_then(|file| Ok(file.persist_noclobber(name)?))
+        .and_then(|()| RealDisk.sync_dir(disk::parent(name)));
+    Ok(moved.map_err(disk::error_at(name))?)
+}
+
+/// Creates a durable file. `export` sends its pieces, each with the number of bytes that follow it, until one is refused.
+fn write_file<E: std::error::Error>(
+    path: &Path,
+    progress: &mut Interruptible,
+    export: impl FnOnce(&mut dyn FnMut(u64, Bytes) -> bool) -> Result<(), E>,
+) -> Result<(), Failure> {
+    let file = RealDisk.create(path).map_err(disk::error_at(path))?;
+    let (mut done, mut result) = (0, Ok(()));
+    export(&mut |left, piece| {
+        let written = file.write_at(&[IoSlice::new(&piece)], done);
+        done += piece.len() as u64;
+        result = written
+            .map_err(|error| Failure::from(disk::error_at(path)(error)))
+            .and_then(|()| Ok(progress.update("writing", done, done + left)?));
+        result.is_ok()
+    })?;
+    result?;
+    Ok(file.sync_data().map_err(disk::error_at(path))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bump_passes_all_histories_and_is_the_same_for_a_late_member() {
+        assert_eq!([1, 2, 5000].map(|highest| bump_above(2, highest)), [BUMP_STEP; 3]);
+        assert_eq!(bump_above(3, 1_000_000_004), 2 * BUMP_STEP);
+        assert_eq!(bump_above(1_000_000_054, 1_000_000_004), BUMP_STEP);
+        assert!(bump_above(1, i64::MAX) > i64::MAX as u64);
+    }
+
+    #[test]
+    fn printed_command_keeps_text_as_text() {
+        assert_eq!(
+            quoted("--at=2026-12-26T14:05:00+01:00"),
+            "--at=2026-12-26T14:05:00+01:00"
+        );
+        assert_eq!(quoted("--name=a b'$(c)"), r"'--name=a b'\''$(c)'");
+    }
+}

@@ -1,0 +1,106 @@
+//! Restores of several members, and one that was killed.
+
+use std::fs;
+
+use conformance::command::etcdctl;
+use testkit::eventually;
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+
+use super::{Place, expect, expect_error, member_flags, new_server, text};
+
+async fn start_archived(tools: &Tools, place: &Place) -> Result<Server, String> {
+    let mut server = new_server(&tools.ours)?;
+    place.add_to(&mut server);
+    server.launch().await?;
+    for words in [["role", "add", "app"], ["put", "key", "precious"]] {
+        etcdctl(tools, server.address(), &words).await?;
+    }
+    etcdctl(tools, server.address(), &["archive", "check"]).await?;
+    Ok(server)
+}
+
+/// The first member is restored before a role is deleted, at the same revision as the others.
+pub async fn three_members(tools: &Tools) -> Result<(), String> {
+    let place = Place::directory(tools)?;
+    let mut old = start_archived(tools, &place).await?;
+    let ports = [(); 3].map(|()| Ports::free());
+    let url = |number: usize| format!("m{number}=http://{}", ports[number].at(ports[number].peer));
+    let cluster = [0, 1, 2].map(url).join(",");
+    let new = |number: usize| {
+        let config = MemberConfig {
+            name: format!("m{number}"),
+            initial_cluster: cluster.clone(),
+            ..MemberConfig::alone(ports[number])
+        };
+        Server::new(&tools.ours, &place.flags(), ports[number], config)
+    };
+    let mut members = [new(0)?, new(1)?, new(2)?];
+    let restore = async |server: &Server| {
+        let [data_dir, name, _, peer_url] = member_flags(server);
+        let cluster = format!("--initial-cluster={cluster}");
+        let flags = [&data_dir, &name, &peer_url, &cluster, "--if-empty"];
+        place.etcdutl("restore", &flags).await
+    };
+    restore(&members[0]).await?;
+    etcdctl(tools, old.address(), &["role", "delete", "app"]).await?;
+    old.stop().await?;
+    let printed = restore(&members[1]).await?;
+    let command = printed.lines().find(|line| line.contains("--name=m2"));
+    let data_dir = format!("--data-dir={}", members[2].data_dir().display());
+    let flags = command.ok_or(printed.clone())?.split(' ');
+    let flags =
+        flags.filter(|it| it.starts_with("--") && !it.starts_with("--data-dir") && !it.contains("key-file"));
+    place
+        .etcdutl("restore", &flags.chain([&*data_dir]).collect::<Vec<_>>())
+        .await?;
+
+    members.iter_mut().try_for_each(Server::spawn)?;
+    for member in &mut members[1..] {
+        member.ready().await?;
+    }
+    eventually("the member with the role is refused", async || {
+        let is_refused = members[0].has_logged("restored backup that has not served yet");
+        expect(is_refused, &members[0].log_end())
+    })
+    .await?;
+    members[0].kill();
+    members[0].remove_data()?;
+    let skipped = restore(&members[0]).await?;
+    expect(skipped.contains("a quorum of the other members runs"), &skipped)?;
+    members[0].launch().await?;
+    for member in &members {
+        let roles = etcdctl(tools, member.address(), &["role", "list"]).await?;
+        let key = etcdctl(tools, member.address(), &["get", "key"]).await?;
+        expect(
+            !roles.contains("app") && key.contains("precious"),
+            &(roles + &key),
+        )?;
+    }
+    Ok(())
+}
+
+pub async fn after_a_kill(tools: &Tools) -> Result<(), String> {
+    let place = Place::directory(tools)?;
+    start_archived(tools, &place).await?.stop().await?;
+    let mut server = new_server(&tools.ours)?;
+    let workspace = server.data_dir().join("unfinished-restore");
+    fs::create_dir_all(workspace.join("member/snap")).map_err(text)?;
+    fs::write(workspace.join("member/snap/db.tmp"), "half").map_err(text)?;
+    server.spawn()?;
+    server.wait_for_exit().await?;
+    expect(server.has_logged("has not ended"), &server.log_end())?;
+
+    expect_error(
+        place.etcdutl("restore", &["--if-empty"]).await,
+        "needs --data-dir",
+    )?;
+    let [data_dir, name, cluster, peer_url] = member_flags(&server);
+    let flags = [&data_dir, &name, &cluster, &peer_url, "--if-empty"];
+    place.etcdutl("restore", &flags).await?;
+    expect(!workspace.exists(), "the files of the killed restore are left")?;
+    server.launch().await?;
+    let key = etcdctl(tools, server.address(), &["get", "key"]).await?;
+    expect(key.contains("precious"), &key)
+}
