@@ -195,11 +195,7 @@ impl History {
         request: &ArchiveReadRequest,
         send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
     ) -> Result<(), Error> {
-        let (history, plan) = self.locate(match (request.revision, request.secs) {
-            (0, 0) => Target::Latest,
-            (0, secs) => Target::Time(secs),
-            (revision, _) => Target::Revision(revision),
-        })?;
+        let (history, plan) = self.locate(Target::of(request))?;
         let is_early =
             |base: &&Base| request.since_revision == 0 || base.name.revision <= request.since_revision;
         let base = plan
@@ -280,6 +276,14 @@ impl Base {
 }
 
 impl Target {
+    pub fn of(request: &ArchiveReadRequest) -> Target {
+        match (request.revision, request.secs) {
+            (0, 0) => Target::Latest,
+            (0, secs) => Target::Time(secs),
+            (revision, _) => Target::Revision(revision),
+        }
+    }
+
     /// Whether this moment is before or after a mark.
     fn cmp(self, mark: Mark) -> std::cmp::Ordering {
         match self {

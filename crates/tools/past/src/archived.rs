@@ -104,7 +104,8 @@ fn read(
     send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
 ) -> Result<(), archive::Error> {
     let archive = archive::Archive::new(bucket::open(&location.url)?, location.key_file);
-    let history = archive.history(location.history.as_deref())?;
+    let target = archive::Target::of(request);
+    let history = archive.select(location.history.as_deref(), target)?.history;
     cluster_id.get_or_init(|| history.name.cluster_id);
     history.send_changes(request, send)
 }
