@@ -257,6 +257,11 @@ impl Archiver {
         })
     }
 
+    fn note_leader(&self, node: &Node) {
+        let has_no_leader = node.leader().is_none();
+        self.state.lock().has_no_leader = has_no_leader;
+    }
+
     /// Shows what the upkeep has uploaded, without waiting for the next upload.
     fn note_end(&self, opened: &Opened) {
         if let Some(archived) = opened.uploader.try_lock().and_then(|it| it.archived()) {
@@ -273,12 +278,8 @@ impl Archiver {
         let status = computed.unwrap_or_else(|error| state.status_with(error));
         let has_failed_before = state.status.as_ref().is_some_and(|(it, _)| !it.passes());
         state.status_pause = if status.passes() {
-            period
-                * if status.summary.uploader == node.id.0 {
-                    1
-                } else {
-                    STANDBY_PERIODS
-                }
+            let is_uploader = status.summary.uploader == node.id.0;
+            period * if is_uploader { 1 } else { STANDBY_PERIODS }
         } else if has_failed_before {
             (state.status_pause * 2).clamp(self.settings().intervals(1), period)
         } else {
@@ -334,8 +335,7 @@ impl Archiver {
                 }
                 Ok(archived)
             };
-            let has_no_leader = node.leader().is_none();
-            self.state.lock().has_no_leader = has_no_leader;
+            self.note_leader(node);
             self.end_upload(self.as_member(node, runtime, false, step), is_last);
             if is_last {
                 return;
@@ -362,6 +362,7 @@ impl Archiver {
             let Some(opened) = self.opened.get() else {
                 continue;
             };
+            self.note_leader(node);
             let (record, mut upkeep) = (self.record(node), opened.upkeep.lock());
             let repair = std::mem::take(&mut self.state.lock().repair);
             upkeep.request(repair);

@@ -183,7 +183,11 @@ impl World {
             secs: START_SECS,
             bucket: Arc::default(),
             earlier_objects: None,
-            keys: if seed % 8 == 0 { keys.into() } else { Vec::new() },
+            keys: if seed.is_multiple_of(8) {
+                keys.into()
+            } else {
+                Vec::new()
+            },
             clusters: Vec::new(),
             has_wrong_clocks: false,
             steps: Vec::new(),
@@ -264,8 +268,8 @@ impl World {
         let write = match self.below(10) {
             0 => Write::DeleteAll,
             1 => Write::Compact,
-            2 | 3 => Write::Row(Table::AuthUsers, key, value % 2 == 0),
-            4 => Write::Row(Table::Lease, 10 + key, value % 2 == 0),
+            2 | 3 => Write::Row(Table::AuthUsers, key, value.is_multiple_of(2)),
+            4 => Write::Row(Table::Lease, 10 + key, value.is_multiple_of(2)),
             _ => Write::Put(key, value),
         };
         self.note(format!("cluster {at}: {write:?}"));
@@ -328,7 +332,7 @@ impl World {
             }
             27 | 28 => self.lose_objects(),
             29 | 30 => self.roll_back(),
-            31 if self.seed % 3 == 0 => {
+            31 if self.seed.is_multiple_of(3) => {
                 let error = [0, 0, -5000, -100, 20, 100, 1 << 25][self.below(7)].max(1 - START_SECS);
                 (
                     self.clusters[at].members[member].node.clock_error,
