@@ -358,6 +358,22 @@ impl Drop for NewDir {
     }
 }
 
+/// Whether this is a directory with nothing but such directories.
+pub(crate) fn has_no_files(path: &Path) -> bool {
+    let names = RealDisk.list(path).ok().filter(|_| !path.is_symlink());
+    names.is_some_and(|names| names.iter().all(|name| has_no_files(&path.join(name))))
+}
+
+/// Removes a directory if it [has no files](has_no_files). It can't remove one that gets a file meanwhile.
+pub(crate) fn remove_empty_dirs(path: &Path) {
+    if has_no_files(path) {
+        for name in RealDisk.list(path).unwrap_or_default() {
+            remove_empty_dirs(&path.join(name));
+        }
+        let _ = std::fs::remove_dir(path);
+    }
+}
+
 /// Appends the time to `prefix`, and a number if that path exists.
 fn free_name(disk: &dyn Disk, prefix: &Path, now: SystemTime) -> io::Result<PathBuf> {
     let time = logging::timestamp(now.duration_since(UNIX_EPOCH).unwrap_or_default());

@@ -140,10 +140,10 @@ pub fn restore(restore: &Restore, report: Report<'_>) -> Result<(), RestoreError
 
 /// Whether a restore into this directory is running, or was killed before the member had its place.
 pub fn is_unfinished(disk: &dyn Disk, dir: &DataDir) -> bool {
-    let (workspace, exists) = (dir.path.join(WORKSPACE), |path: &Path| {
-        disk.exists(path).unwrap_or(false)
-    });
-    exists(&workspace) && (exists(&workspace.join("member")) || !exists(&dir.member()))
+    let workspace = dir.path.join(WORKSPACE);
+    let exists = |path: &Path| disk.exists(path).unwrap_or(false);
+    exists(&workspace)
+        && (exists(&workspace.join("member")) || !Wal::exists(disk, &dir.wal()).unwrap_or(false))
 }
 
 /// The directory in which a restore works. It is within the data directory, so it is on the same volume, and a member
@@ -244,6 +244,7 @@ fn create<E: From<RestoreError>>(
     let place = restore.data_dir.join("member");
     disk.sync_dir(member).map_err(error_at(member))?;
     disk.sync_dir(disk::parent(member)).map_err(error_at(member))?;
+    removal::remove_empty_dirs(&place);
     removal::move_to_free_name(&**disk, member, &place).map_err(moving)?;
     new_log.into_iter().for_each(NewDir::keep);
     disk.sync_dir(&restore.data_dir).map_err(error_at(&place))?;
@@ -269,18 +270,21 @@ fn create<E: From<RestoreError>>(
 fn check_no_data(disk: &dyn Disk, restore: &Restore) -> Result<(), RestoreError> {
     let exists = |path: &Path| disk.exists(path).map_err(error_at(path));
     let data_dir = &restore.data_dir;
+    // A member that an unfinished restore has refused leaves empty directories.
+    let is_unfinished = exists(&data_dir.join(WORKSPACE))?;
+    let counts = |path: &Path| !(is_unfinished && removal::has_no_files(path));
     // A new volume has this directory.
     if exists(data_dir)?
         && disk
             .list(data_dir)
             .map_err(error_at(data_dir))?
             .iter()
-            .any(|name| name != "lost+found" && name != WORKSPACE)
+            .any(|name| name != "lost+found" && name != WORKSPACE && counts(&data_dir.join(name)))
     {
         return Err(RestoreError::DataDirNotEmpty(data_dir.clone()));
     }
     match &restore.wal_dir {
-        Some(wal_dir) if exists(wal_dir)? && !has_left_log(disk, restore) => {
+        Some(wal_dir) if exists(wal_dir)? && counts(wal_dir) && !has_left_log(disk, restore) => {
             Err(RestoreError::WalDirExists(wal_dir.clone()))
         }
         _ => Ok(()),

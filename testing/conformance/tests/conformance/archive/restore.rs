@@ -86,8 +86,8 @@ pub async fn after_a_kill(tools: &Tools) -> Result<(), String> {
     start_archived(tools, &place).await?.stop().await?;
     let mut server = new_server(&tools.ours)?;
     let workspace = server.data_dir().join("unfinished-restore");
-    fs::create_dir_all(workspace.join("member/snap")).map_err(text)?;
-    fs::write(workspace.join("member/snap/db.tmp"), "half").map_err(text)?;
+    fs::create_dir_all(workspace.join("scratch/store")).map_err(text)?;
+    fs::write(workspace.join("scratch/store/segment"), "half").map_err(text)?;
     server.spawn()?;
     server.wait_for_exit().await?;
     expect(server.has_logged("has not ended"), &server.log_end())?;
