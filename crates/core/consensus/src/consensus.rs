@@ -189,6 +189,7 @@ impl Consensus {
             _ => {}
         }
         let from = message.from;
+        self.served.receive_message(from);
         let result = self.node.step(message);
         self.finish_input();
         result.map_err(|error| match error {

@@ -3,32 +3,47 @@
 //! Such a follower needs every entry after that snapshot. If the log were compacted as usual while the snapshot is sent
 //! and installed, the follower would need the next one, and under steady writes it would never catch up.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use raft::{ProgressState, Raft};
 use types::Index;
 
 use crate::log::Log;
 
+/// Election timeouts without a message after which the log is no longer kept for a follower. One that installs a snapshot
+/// still responds to heartbeats.
+const SILENT_TIMEOUTS_MAX: usize = 5;
+
+/// The followers, each with the ticks since its last message.
 #[derive(Default)]
-pub(crate) struct ServedFollowers(BTreeSet<u64>);
+pub(crate) struct ServedFollowers(BTreeMap<u64, usize>);
 
 impl ServedFollowers {
     /// Adds the followers that wait for a snapshot, and removes those that have all committed entries.
     pub(crate) fn update(&mut self, leader: &Raft<Log>) {
         for (id, progress) in leader.prs().iter() {
             if progress.state == ProgressState::Snapshot {
-                self.0.insert(*id);
+                self.0.entry(*id).or_default();
             } else if progress.matched >= leader.raft_log.committed {
                 self.0.remove(id);
             }
         }
     }
 
-    /// The index after which they need all entries. Those that need another snapshot anyway do not count.
+    pub(crate) fn receive_message(&mut self, from: u64) {
+        self.0.entry(from).and_modify(|silent_ticks| *silent_ticks = 0);
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.0.values_mut().for_each(|silent_ticks| *silent_ticks += 1);
+    }
+
+    /// The index after which they need all entries. Those that are silent, or need another snapshot anyway, do not count.
     pub(crate) fn needed_after(&self, leader: &Raft<Log>) -> Option<Index> {
         let base = leader.store().first() - 1;
-        let followers = self.0.iter().filter_map(|id| leader.prs().get(*id));
+        let silent_ticks_max = SILENT_TIMEOUTS_MAX * leader.election_timeout();
+        let responding = self.0.iter().filter(|(_, ticks)| **ticks < silent_ticks_max);
+        let followers = responding.filter_map(|(id, _)| leader.prs().get(*id));
         let needed = followers.map(|progress| match progress.state {
             // The driver sends the state as of the end of the transfer, which may be much later than this index.
             ProgressState::Snapshot => progress.pending_snapshot.max(base),

@@ -23,6 +23,7 @@ impl Consensus {
     /// durable, and a member whose disk hangs would be a poor leader.
     pub fn tick(&mut self) {
         self.write_commit();
+        self.served.tick();
         let raft = &self.node.raft;
         let election_due =
             raft.state != StateRole::Leader && raft.election_elapsed + 1 >= self.election_timeout;

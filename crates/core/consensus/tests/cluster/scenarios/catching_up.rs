@@ -94,6 +94,18 @@ fn follower_catches_up_after_one_snapshot_under_steady_writes() {
 }
 
 #[test]
+fn follower_that_is_silent_after_its_snapshot_keeps_no_entries() {
+    let mut transfer = Transfer::begin();
+    transfer.arrive();
+    assert_eq!(transfer.write_and_compact(CATCH_UP), 20);
+    for _ in 0..100 {
+        transfer.cluster.tick(transfer.leader);
+        transfer.cluster.settle();
+    }
+    assert_eq!(transfer.write_and_compact(CATCH_UP), CATCH_UP);
+}
+
+#[test]
 fn failed_snapshot_keeps_no_entries() {
     let mut transfer = Transfer::begin();
     let leader = transfer.cluster.raft(transfer.leader);
