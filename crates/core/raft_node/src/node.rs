@@ -79,6 +79,15 @@ struct Transfer {
     deadline_ms: u64,
 }
 
+/// An append to the log that is not yet durable.
+struct PendingAppend {
+    number: u64,
+    /// When it was handed out.
+    since_ms: u64,
+    /// The index of the last entry at that time.
+    last: Index,
+}
+
 /// One member's control plane. See the crate's documentation for how to drive it.
 pub struct RaftNode {
     config: Config,
@@ -92,8 +101,7 @@ pub struct RaftNode {
     is_gathering: bool,
     reads: Reads,
     transfers: Vec<Transfer>,
-    /// Numbers of the appends that are not yet durable, with the time when they were handed out.
-    appending: VecDeque<(u64, u64)>,
+    appending: VecDeque<PendingAppend>,
     disk_comparison: Option<DiskComparison>,
     stalls: StallDetector,
     leader_proposals: LeaderProposals,
@@ -154,7 +162,7 @@ impl RaftNode {
             Input::ReadIndex { id } => self.add_read(id, true),
             Input::ConfirmLeader { id } => self.add_read(id, false),
             Input::Persisted(number) => {
-                let durable = self.appending.partition_point(|(append, _)| *append <= number);
+                let durable = self.appending.partition_point(|append| append.number <= number);
                 self.appending.drain(..durable);
                 if let Some(disks) = &mut self.disk_comparison {
                     disks.persisted(number, self.now_ms);
@@ -228,7 +236,11 @@ impl RaftNode {
         self.published = self.status();
         effects.status = self.published;
         if let Some(append) = &raft.append {
-            self.appending.push_back((append.number, self.now_ms));
+            self.appending.push_back(PendingAppend {
+                number: append.number,
+                since_ms: self.now_ms,
+                last: self.published.last,
+            });
             self.raft.set_batching(Batching::RequestsAndCommits);
             if let (Some(disks), Some(last), Role::Leader) = (
                 &mut self.disk_comparison,
@@ -274,7 +286,7 @@ impl RaftNode {
 
     fn batching(&self) -> Batching {
         match self.appending.front() {
-            Some((_, since)) if self.now_ms - since < BATCH_WAIT_MS => Batching::RequestsAndCommits,
+            Some(append) if self.now_ms - append.since_ms < BATCH_WAIT_MS => Batching::RequestsAndCommits,
             // Clients of followers send their next requests only after the commit.
             _ if self.is_gathering => Batching::Requests,
             _ => Batching::Off,
@@ -319,7 +331,7 @@ impl RaftNode {
         let raft = self.raft.status();
         let is_committing = raft.leadership.role == Role::Leader && raft.last > raft.committed;
         let waits = Waits {
-            appending_since_ms: self.appending.front().map(|(_, since_ms)| *since_ms),
+            appending_since_ms: self.appending.front().map(|append| append.since_ms),
             committing_after: is_committing.then_some(raft.committed),
         };
         self.stalls
@@ -462,12 +474,17 @@ impl RaftNode {
         let candidates = progress.iter().filter(|(id, progress)| {
             **id != own && !progress.learner && progress.recently_active && !progress.awaits_snapshot
         });
-        let hangs = self
-            .appending
-            .front()
-            .is_some_and(|(_, since)| self.now_ms - since >= self.config.disk_timeout_ms);
+        let older_than = |age_ms| {
+            let appends = self.appending.iter();
+            appends.take_while(move |append| self.now_ms - append.since_ms >= age_ms)
+        };
+        let hangs = older_than(self.config.disk_timeout_ms).next().is_some();
+        // A member whose own disk hangs too responds to heartbeats, but acknowledges no entries.
+        let overdue = older_than(self.config.disk_timeout_ms / 2).last();
+        let overdue = overdue.map_or(0, |append| append.last);
         let handover = match &mut self.disk_comparison {
             _ if hangs => candidates
+                .filter(|(_, progress)| progress.matched >= overdue)
                 .max_by_key(|(_, progress)| progress.matched)
                 .map(|(successor, _)| Handover {
                     to: *successor,

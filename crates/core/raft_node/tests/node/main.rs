@@ -816,6 +816,22 @@ fn leader_with_a_hanging_disk_transfers_its_leadership() {
 }
 
 #[test]
+fn leader_with_a_hanging_disk_keeps_its_leadership_if_all_disks_hang() {
+    let (mut cluster, leader) = Cluster::with_leader(3, 0);
+    let term = cluster.at(leader).node.status().term;
+    (1..=3).for_each(|id| cluster.at(id).disk_stopped = true);
+    cluster.propose(leader, 1);
+    for _ in 0..40 {
+        cluster.tick();
+        assert_eq!(cluster.at(leader).node.consensus().status().transferring_to, None);
+    }
+    (1..=3).for_each(|id| cluster.at(id).disk_stopped = false);
+    cluster.ticks(30);
+    assert_eq!(cluster.at(leader).node.status().term, term);
+    assert_eq!(cluster.times_applied(leader, 1), 1);
+}
+
+#[test]
 fn lone_leader_with_a_hanging_disk_keeps_its_leadership() {
     let (mut cluster, leader) = Cluster::with_leader(1, 0);
     cluster.at(leader).disk_stopped = true;
