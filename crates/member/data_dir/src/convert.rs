@@ -17,13 +17,11 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use disk::{Disk, RealDisk};
-use proto::raftpb::{HardState, Snapshot, SnapshotMetadata};
-use proto::walpb;
-use snapshot_db::{Export, v2store};
+use snapshot_db::Export;
 pub use state_machine::Version;
 use store::Store;
 use thiserror::Error;
-use wal::{SnapDir, Wal};
+use wal::Wal;
 
 use crate::removal::{self, CONVERTED};
 use crate::survey::ReadLog;
@@ -51,10 +49,6 @@ pub enum ConvertError {
         cluster: Version,
         target: Version,
     },
-    #[error("cannot read the store's list of members: {0}")]
-    Members(#[from] serde_json::Error),
-    #[error("cannot write the log: {0}")]
-    Log(#[from] wal::WriteError),
     #[error("cannot read the store: {0}")]
     Read(#[from] mvcc::ReadError),
     #[error(transparent)]
@@ -111,16 +105,11 @@ pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Resul
         return nothing_to_do(&*disk, dir, db);
     }
     // If there is a database too, it is judged as at a start, and not overwritten.
-    let (storage, _) = Storage::open_existing(disk.clone(), dir, &Options::default(), now)?;
-    let Storage {
-        mut wal,
-        snaps,
-        store,
-        recovered,
-        restored,
-        ..
-    } = storage;
-    let export = Export::new(store.snapshot()?, recovered.commit.compact_revision);
+    let (mut storage, _) = Storage::open_existing(disk.clone(), dir, &Options::default(), now)?;
+    let export = Export::new(
+        storage.store.snapshot()?,
+        storage.recovered.commit.compact_revision,
+    );
     let cluster_version = cluster_version(&export);
     if let (Some(cluster), Some(target)) = (cluster_version, target)
         && cluster.minor_version() > target.minor_version()
@@ -131,9 +120,12 @@ pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Resul
             target,
         });
     }
-    begin_log_at(&export, dir, &snaps, &mut wal, restored.hard_state)?;
+    if storage.restored.applied > 0 {
+        storage.begin_log_after_store()?;
+    }
     write_db(&*disk, export, &db)?;
-    drop((store, recovered));
+    // The log stays locked.
+    drop((storage.store, storage.recovered));
     let old = removal::keep_original(&*disk, &dir.store(), CONVERTED, now)?;
     Ok(Report {
         database: db,
@@ -146,43 +138,6 @@ fn cluster_version(export: &Export) -> Option<Version> {
     let rows = export.snapshot().tables().get(&mvcc::Table::Cluster)?;
     let version = rows.get(&b"clusterVersion"[..])?;
     Version::parse(std::str::from_utf8(version).ok()?)
-}
-
-/// Saves a snapshot at the applied index of the exported data, so that the log begins there.
-fn begin_log_at(
-    export: &Export,
-    dir: &DataDir,
-    snaps: &SnapDir,
-    log: &mut Wal,
-    state: HardState,
-) -> Result<(), ConvertError> {
-    let commit = export.snapshot().commit();
-    if commit.applied_index == 0 {
-        return Ok(());
-    }
-    let snapshot = Snapshot {
-        data: Some(v2store::of_tables(export.snapshot().tables())?.into()),
-        metadata: Some(SnapshotMetadata {
-            conf_state: commit.conf_state.clone(),
-            index: commit.applied_index,
-            term: commit.term,
-        }),
-    };
-    snaps.save(&snapshot).map_err(error_at(&dir.snapshots()))?;
-    // Applied entries are committed, even if the log has no record of that yet. Go ignores snapshots above
-    // the commit index.
-    let state = HardState {
-        commit: state.commit.max(commit.applied_index),
-        ..state
-    };
-    log.append(&[], Some(&state));
-    log.save_snapshot(&walpb::Snapshot {
-        index: commit.applied_index,
-        term: commit.term,
-        conf_state: commit.conf_state.clone(),
-    });
-    log.sync()?;
-    Ok(())
 }
 
 /// Converts a directory to Keelson's layout.

@@ -97,7 +97,8 @@ pub enum StorageError {
     /// The log does not continue the store or the database.
     #[error(
         "{state} does not belong to the raft log in {}, which {how}. Put the files of one member and one time \
-         together; a backup needs `etcdutl snapshot restore`. Otherwise {REPLACE}", wal.display()
+         together; a backup needs `etcdutl snapshot restore`. `etcdutl recover DIRECTORY --data-dir=NEW` makes a new cluster \
+         of what there is. Otherwise {REPLACE}", wal.display()
     )]
     Misfit { state: Found, how: String, wal: PathBuf },
     #[error(

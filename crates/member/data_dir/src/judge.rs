@@ -27,6 +27,8 @@ pub struct Facts {
 
 #[derive(Clone, Debug, Default)]
 pub struct Log {
+    /// The ID of this member.
+    pub id: u64,
     /// The index of the snapshot that the log continues; 0 if it has all entries.
     pub start: Index,
     /// The terms of the entry at `start` and of all later ones.
@@ -50,6 +52,8 @@ pub struct State {
     pub term: Option<Term>,
     /// The IDs of the members. Empty if they are not known for certain.
     pub members: BTreeSet<u64>,
+    /// The ID of the voter, if the store has only one.
+    pub sole_voter: Option<u64>,
     /// The identity of its lineage. A database has none.
     pub lineage: Option<u64>,
     /// Whether it has neither keys nor an applied entry.
@@ -63,6 +67,9 @@ pub enum Plan {
     Create,
     /// The store is used, or an empty one. A state that has arrived from the leader is installed in it.
     UseStore,
+    /// The store is used, and the log begins anew after it. A copy of a running member is like that if its log was copied
+    /// first. Only the sole voter may do so, because no other member relies on its votes and acknowledgements.
+    UseStoreAfterLog,
     ImportDatabase,
 }
 
@@ -108,10 +115,17 @@ pub fn judge(facts: &Facts) -> Result<Plan, Refusal> {
     match (store, database) {
         (None, None) if log.has_received_start || (log.start == 0 && !log.is_restored) => Ok(Plan::UseStore),
         (None, None) => Err(Refusal::LogWithoutState),
-        (Some(store), None) => log
-            .continues(store)
-            .map(|()| Plan::UseStore)
-            .map_err(Refusal::Store),
+        (Some(store), None) => match log.continues(store) {
+            Ok(()) => Ok(Plan::UseStore),
+            Err(Misfit::Ahead)
+                if log.lineage.is_some()
+                    && store.lineage == log.lineage
+                    && store.sole_voter == Some(log.id) =>
+            {
+                Ok(Plan::UseStoreAfterLog)
+            }
+            Err(misfit) => Err(Refusal::Store(misfit)),
+        },
         (None, Some(database)) => {
             let fit = log.continues(database);
             fit.map(|()| plan_for(database)).map_err(Refusal::Database)
@@ -164,6 +178,7 @@ mod tests {
     /// Entries 10 to 20 of term 2.
     fn log() -> Log {
         Log {
+            id: 1,
             start: 10,
             terms: vec![2; 11],
             members: [1, 2].into(),
@@ -246,6 +261,24 @@ mod tests {
                     fit.map(|()| ImportDatabase).map_err(Refusal::Database)
                 );
             }
+        }
+    }
+
+    #[test]
+    fn data_dir_uses_a_store_ahead_of_its_log_only_for_the_sole_voter_of_its_lineage() {
+        for (sole_voter, lineage, expected) in [
+            (Some(1), Some(7), Ok(Plan::UseStoreAfterLog)),
+            (Some(1), None, Err(Refusal::Store(Ahead))),
+            (Some(1), Some(8), Err(Refusal::Store(Foreign))),
+            (Some(2), Some(7), Err(Refusal::Store(Ahead))),
+            (None, Some(7), Err(Refusal::Store(Ahead))),
+        ] {
+            let store = at(25, 2).map(|state| State {
+                sole_voter,
+                lineage,
+                ..state
+            });
+            assert_eq!(judge(&facts(log(), store, None)), expected);
         }
     }
 

@@ -14,7 +14,8 @@ use consensus::Restored;
 use disk::{Disk, Pinned};
 use initial_cluster::Bootstrap;
 use prost::Message;
-use proto::{etcdserverpb, raftpb};
+use proto::{etcdserverpb, raftpb, walpb};
+use snapshot_db::v2store;
 use state_machine::membership::bootstrap_entries;
 use state_transfer::Received;
 use store::{Recovered, Store, UnopenedStore};
@@ -123,6 +124,8 @@ impl Storage {
             let disk: Arc<dyn Disk> = pinned.clone();
             Self::check_no_data(&disk, dir)?;
             create_pinned(&pinned, &dir.member())?;
+            // `cp` copies in the order of creation, and the copy of a running member needs a log that is not older than its store.
+            create_pinned(&pinned, &dir.store())?;
             create_pinned(&pinned, &dir.wal())?;
             // A volume with data may have been mounted between the first check and the pins.
             Self::check_no_data(&disk, dir)?;
@@ -231,7 +234,7 @@ impl Storage {
             applied: recovered.commit.applied_index,
             conf_state,
         };
-        let storage = Storage {
+        let mut storage = Storage {
             disk,
             id: log.id,
             cluster_id: log.cluster_id,
@@ -242,7 +245,38 @@ impl Storage {
             recovered,
             restored,
         };
+        if plan == Plan::UseStoreAfterLog {
+            tracing::warn!(
+                "applied-index" = storage.restored.applied,
+                "the store is newer than the raft log, as in a copy of a running member; continuing after the store"
+            );
+            storage.begin_log_after_store()?;
+        }
         Ok((storage, database))
+    }
+
+    /// Saves a snapshot at the applied index of the store, so that the log begins there.
+    pub(crate) fn begin_log_after_store(&mut self) -> Result<(), StorageError> {
+        let snapshot = v2store::raft_snapshot(&self.store.snapshot()?);
+        let snapshot = snapshot.map_err(|error| StorageError::Snapshots(error.into()))?;
+        self.snaps.save(&snapshot).map_err(StorageError::Snapshots)?;
+        let start = snapshot.metadata.unwrap_or_default();
+        // Applied entries are committed, even if the log has no record of that. A snapshot above the commit index is ignored.
+        let state = &mut self.restored.hard_state;
+        state.commit = state.commit.max(start.index);
+        if state.term < start.term {
+            (state.term, state.vote) = (start.term, self.id.0);
+        }
+        self.wal.save_snapshot(&walpb::Snapshot {
+            index: start.index,
+            term: start.term,
+            conf_state: start.conf_state.clone(),
+        });
+        self.wal.append(&[], Some(state));
+        self.wal.sync()?;
+        self.restored.entries.retain(|entry| entry.index > start.index);
+        self.restored.snapshot = start;
+        Ok(())
     }
 
     fn force_new_cluster(&mut self) -> Result<(), StorageError> {

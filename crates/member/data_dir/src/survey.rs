@@ -122,10 +122,7 @@ impl ReadLog {
     pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<ReadLog, StorageError> {
         let recorded = Wal::snapshots(&**disk, &dir.wal())?;
         let newest = SnapDir::find_newest(&**disk, &dir.snapshots(), &recorded);
-        let snapshot = newest
-            .map_err(StorageError::Snapshots)?
-            .snapshot
-            .unwrap_or_default();
+        let snapshot = newest_snapshot(newest.map_err(StorageError::Snapshots)?.snapshot, &recorded);
         let metadata = snapshot.metadata.clone().unwrap_or_default();
         let start = walpb::Snapshot {
             index: metadata.index,
@@ -172,6 +169,7 @@ impl ReadLog {
         let has_changes = Received::new(disk.clone(), &dir.store()).has(start.index);
         let has_database = exists(&**disk, &snapshot_db::received(&dir.snapshots(), start.index))?;
         Ok(Log {
+            id: self.id.0,
             start: start.index,
             terms: [start.term]
                 .into_iter()
@@ -187,6 +185,24 @@ impl ReadLog {
             has_received_start: has_changes.map_err(StorageError::Snapshots)? || has_database,
             is_restored: self.recorded.iter().any(is_of_restore),
         })
+    }
+}
+
+/// The snapshot of the log's last record. Its `file` is not needed: etcd 3.8 writes none, and it only adds the URLs of the
+/// members. Records of etcd 3.4 lack the raft group, so there the newest file counts.
+fn newest_snapshot(file: Option<raftpb::Snapshot>, recorded: &[walpb::Snapshot]) -> raftpb::Snapshot {
+    let file = file.unwrap_or_default();
+    let index = file.metadata.as_ref().map_or(0, |metadata| metadata.index);
+    match recorded.iter().max_by_key(|record| record.index) {
+        Some(record) if record.index > index && record.conf_state.is_some() => raftpb::Snapshot {
+            data: None,
+            metadata: Some(raftpb::SnapshotMetadata {
+                conf_state: record.conf_state.clone(),
+                index: record.index,
+                term: record.term,
+            }),
+        },
+        _ => file,
     }
 }
 
@@ -208,6 +224,13 @@ fn store_state(store: &UnopenedStore, files: &LineageFiles) -> State {
         index: commit.applied_index,
         term: Some(commit.term).filter(|term| *term != 0),
         members: ids(commit.conf_state.as_ref()).collect(),
+        sole_voter: commit
+            .conf_state
+            .as_ref()
+            .and_then(|group| match group.voters[..] {
+                [only] => Some(only),
+                _ => None,
+            }),
         lineage: files.of_store().map(|lineage| lineage.id),
         is_blank: commit.applied_index == 0 && commit.revision <= Revision::FIRST,
     }

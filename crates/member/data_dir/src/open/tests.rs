@@ -7,7 +7,6 @@ use disk::SimDisk;
 use disk::sim::{Keep, crash_everywhere};
 use initial_cluster::parse_initial_cluster;
 use mvcc::{Head, Table};
-use proto::walpb;
 use raftpb::{ConfState, SnapshotMetadata};
 use types::LeaseId;
 
@@ -356,6 +355,48 @@ fn data_dir_is_unchanged_after_a_refused_start() {
         );
         assert!(changes.is_empty(), "{reason}: {changes:?}");
     }
+}
+
+#[test]
+fn copy_of_a_running_sole_voter_starts_after_its_store_despite_power_loss() {
+    let (early, _) = used("ours", 2, 2);
+    let (disk, _) = used("ours", 6, 5);
+    let storage = open(Arc::new(disk.clone())).unwrap();
+    let group = ConfState {
+        voters: vec![storage.id.0],
+        ..ConfState::default()
+    };
+    let batch = Head::new(storage.recovered.mvcc.clone()).seal(7, 3, Some(group));
+    storage.store.append(batch);
+    storage.store.sync_step().unwrap();
+    drop(storage);
+    let copied = disk.after_crash(Keep::All);
+    copy(&early, "/data/member/wal", &copied);
+    identify(&copied, 1);
+    crash_everywhere(
+        1,
+        || copied.after_crash(Keep::All),
+        |disk| drop(open(Arc::new(disk.clone()))),
+        |(), disk| {
+            let Restored {
+                hard_state,
+                snapshot,
+                entries,
+                applied,
+                ..
+            } = open(Arc::new(disk)).unwrap().restored;
+            assert_eq!((snapshot.index, applied, entries), (7, 7, vec![]));
+            assert_eq!((hard_state.term, hard_state.commit), (3, 7));
+        },
+    );
+}
+
+#[test]
+fn log_begins_at_its_last_snapshot_record_without_a_snapshot_file() {
+    let disk = member();
+    assert_eq!(receive(&disk, &database()).unwrap(), "installed");
+    disk.remove_dir_all(&dir().snapshots()).unwrap();
+    assert_eq!(open(Arc::new(disk)).unwrap().restored.snapshot, metadata());
 }
 
 #[test]
