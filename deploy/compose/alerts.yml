@@ -1,5 +1,5 @@
-# What should wake somebody up, and what should be looked at in the morning. All series but that of etcdMemberReplaced are
-# etcd's, so these rules watch Go members as well; there is none about fragmentation, which the store takes care of itself.
+# What should wake somebody up, and what should be looked at in the morning. Rules without a series keelson_* use
+# etcd's, so they watch Go members as well; there is none about fragmentation, which the store takes care of itself.
 groups:
   - name: etcd
     rules:
@@ -31,6 +31,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} had no data, and was replaced by a new member"
           description: If no disk was lost, check --data-dir and the mounts before any other member is restarted.
+      - alert: etcdContentsDiffer
+        expr: keelson_contents_differ{job=~".*etcd.*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has other data than other members"
+          description: Clients get different answers. Find the right data, and run etcdctl endpoint refetch at the wrong member.
       - alert: etcdLeaderChangesOften
         expr: increase(etcd_server_leader_changes_seen_total{job=~".*etcd.*"}[15m]) >= 4
         for: 5m

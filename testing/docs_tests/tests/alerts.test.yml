@@ -69,6 +69,14 @@ tests:
         eval_time: 3m
         exp_samples:
           - {labels: '{alertname="etcdNoLeader", severity="critical"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'keelson_contents_differ{job="etcd", instance="etcd1"}', values: '1x10'}
+    promql_expr_test:
+      - expr: group by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="etcdContentsDiffer", severity="critical"}', value: 1}
   # A replacement in the first minute is reported for an hour.
   - interval: 1m
     input_series:

@@ -83,13 +83,14 @@ fn messages(dir: &Path) -> Result<(), Box<dyn Error>> {
 }
 
 /// The .proto files of the services in crate `grpc`.
-const SERVICE_FILES: [&str; 6] = [
+const SERVICE_FILES: [&str; 7] = [
     "etcdserverpb",
     "v3lockpb",
     "v3electionpb",
     "health",
     "progress",
     "past",
+    "repair",
 ];
 
 /// Packages whose messages are in crate `proto`.

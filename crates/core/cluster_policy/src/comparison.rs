@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
+use serde::{Deserialize, Serialize};
 use types::MemberId;
 
 /// Listing alarms ignores the member ID. This one is the text `contents`.
@@ -28,61 +29,121 @@ pub fn is_request(data: Bytes) -> bool {
     InternalRaftRequest::decode(data).is_ok_and(|request| request.alarm == Some(MARK))
 }
 
-/// The meaning of the results for one member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// No other voter's contents differ, or this member's are those of a majority.
-    Right,
-    /// These voters are a majority, and agree on other contents.
-    Wrong(Vec<MemberId>),
-    /// Some differ, and there is no majority.
-    Undecided,
+/// The digests of a member's contents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Digests {
+    pub changes: u64,
+    pub index: u64,
+    pub tables: u64,
+    /// Release 0.3.0 lacks this.
+    pub tables_without_passwords: Option<u64>,
 }
 
-/// Judges a member's `own` digest by those of the voters that have one, itself included if it votes. `voters` is the number
-/// of all.
-///
-/// Learners do not count, because they may all have the contents of one leader. A single voter overrules no member.
-pub fn judge<D: PartialEq>(own: &D, digests: &[(MemberId, D)], voters: usize) -> Verdict {
-    let agreeing = |digest: &D| -> Vec<MemberId> {
-        let same = digests.iter().filter(|(_, other)| other == digest);
-        same.map(|(id, _)| *id).collect()
-    };
-    let is_majority = |ids: &Vec<MemberId>| ids.len() > (voters / 2).max(1);
-    let same = agreeing(own);
-    if same.len() == digests.len() || is_majority(&same) {
-        return Verdict::Right;
+/// A part of the contents. Each is judged by itself, so that a lasting difference in one does not hide the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    Keys,
+    /// Leases, alarms, users and roles. Passwords do not count, because etcd up to 3.4 salted them on each member.
+    Tables,
+}
+
+impl Part {
+    pub const ALL: [Part; 2] = [Part::Keys, Part::Tables];
+
+    fn is_equal(self, one: &Digests, other: &Digests) -> bool {
+        match (
+            self,
+            one.tables_without_passwords.zip(other.tables_without_passwords),
+        ) {
+            (Part::Keys, _) => (one.changes, one.index) == (other.changes, other.index),
+            (Part::Tables, Some((one, other))) => one == other,
+            (Part::Tables, None) => one.tables == other.tables,
+        }
     }
-    let mut groups = digests.iter().map(|(_, digest)| agreeing(digest));
-    groups
-        .find(is_majority)
-        .map_or(Verdict::Undecided, Verdict::Wrong)
+}
+
+/// The meaning of the results for one member. It decides only what the member reports. A majority need not be right: a member
+/// that has installed another one's state has its faults too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// A majority of the voters has what this member has.
+    Confirmed,
+    /// These voters have something else, and no majority agrees with this member.
+    Differs(Vec<MemberId>),
+    /// Too few voters have responded.
+    Unknown,
+}
+
+/// Judges a member's `own` digests by those of the voters that have some, itself included if it votes. `voters` is the number
+/// of all.
+pub fn judge(part: Part, own: &Digests, digests: &[(MemberId, Digests)], voters: usize) -> Verdict {
+    let others = digests.iter().filter(|(_, other)| !part.is_equal(own, other));
+    let others: Vec<MemberId> = others.map(|(id, _)| *id).collect();
+    if digests.len() - others.len() > voters / 2 {
+        Verdict::Confirmed
+    } else if others.is_empty() {
+        Verdict::Unknown
+    } else {
+        Verdict::Differs(others)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn with_keys(keys: u8) -> Digests {
+        Digests {
+            changes: keys.into(),
+            index: 0,
+            tables: 0,
+            tables_without_passwords: Some(0),
+        }
+    }
+
     #[test]
-    fn comparison_overrules_a_member_only_with_a_majority_of_at_least_two() {
-        let wrong = |ids: &[u64]| Verdict::Wrong(ids.iter().copied().map(MemberId).collect());
+    fn comparison_reports_a_member_that_no_majority_confirms() {
+        let differs = |ids: &[u64]| Verdict::Differs(ids.iter().copied().map(MemberId).collect());
         for (digests, voters, expected) in [
-            ("a", 1, Verdict::Right),
-            ("a", 3, Verdict::Right),
-            ("aab", 3, Verdict::Right),
-            ("abb", 3, wrong(&[1, 2])),
-            ("ab", 2, Verdict::Undecided),
-            ("ab", 3, Verdict::Undecided),
-            ("abc", 3, Verdict::Undecided),
-            ("aabb", 4, Verdict::Undecided),
-            ("abb", 5, Verdict::Undecided),
-            ("aabbb", 5, wrong(&[2, 3, 4])),
+            ("a", 1, Verdict::Confirmed),
+            ("a", 3, Verdict::Unknown),
+            ("aab", 3, Verdict::Confirmed),
+            ("abb", 3, differs(&[1, 2])),
+            ("ab", 2, differs(&[1])),
+            ("ab", 3, differs(&[1])),
+            ("abc", 3, differs(&[1, 2])),
+            ("aabb", 4, differs(&[2, 3])),
+            ("aa", 5, Verdict::Unknown),
             // The member is a learner.
-            ("b", 1, Verdict::Undecided),
-            ("bb", 3, wrong(&[0, 1])),
+            ("b", 1, differs(&[0])),
         ] {
-            let listed: Vec<_> = (0..).map(MemberId).zip(digests.chars()).collect();
-            assert_eq!(judge(&'a', &listed, voters), expected, "{digests} of {voters}");
+            let listed: Vec<_> = (0..).map(MemberId).zip(digests.bytes().map(with_keys)).collect();
+            let verdict = judge(Part::Keys, &with_keys(b'a'), &listed, voters);
+            assert_eq!(verdict, expected, "{digests} of {voters}");
+        }
+    }
+
+    #[test]
+    fn comparison_judges_keys_and_tables_apart_and_without_passwords() {
+        let own = with_keys(0);
+        for (changes, tables, tables_without_passwords, equal) in [
+            (1, 0, Some(0), [false, true]),
+            (0, 1, Some(1), [true, false]),
+            (0, 1, Some(0), [true, true]),
+            (0, 1, None, [true, false]),
+            (0, 0, None, [true, true]),
+        ] {
+            let other = Digests {
+                changes,
+                index: 0,
+                tables,
+                tables_without_passwords,
+            };
+            assert_eq!(
+                Part::ALL.map(|part| part.is_equal(&own, &other)),
+                equal,
+                "{other:?}"
+            );
         }
     }
 

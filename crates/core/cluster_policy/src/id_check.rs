@@ -25,7 +25,7 @@
 
 use std::fmt;
 
-use crate::lineage::{Identity, Origin};
+use crate::lineage::Identity;
 use state_machine::Member;
 use types::{ClusterId, MemberId};
 
@@ -112,8 +112,6 @@ pub enum Reason {
     RunsAlready(Vec<String>),
     /// It has no data, and the flags of the member with this ID, which is running.
     IdIsAlive(MemberId),
-    /// It would found a cluster, but is expected in one with other founders, whose members have these URLs.
-    ExpectedElsewhere(Vec<String>),
 }
 
 /// A member that may not take part in raft. The error text says what to do.
@@ -158,6 +156,16 @@ impl PeerReport {
         self.members.iter().find(|member| member.id == id)
     }
 
+    /// The listed member that has the peer URLs of the member that has asked.
+    pub fn at_own_urls(&self) -> Option<&Member> {
+        self.find(self.owner_of_urls?)
+    }
+
+    /// Whether a listed member has taken part in raft.
+    pub fn has_taken_part(&self, member: &Member) -> bool {
+        has_published(member) || self.promised_by.contains(&member.id)
+    }
+
     /// The ID of the reporting member.
     pub fn reporter(&self) -> Option<MemberId> {
         let mut members = self.members.iter();
@@ -178,31 +186,20 @@ impl PeerReport {
             LocalData::Restored => Err(Reason::FoundedAgain(id)),
             _ => Err(Reason::DataLost(id)),
         };
-        let has_taken_part = |member: &Member| has_published(member) || self.promised_by.contains(&member.id);
         let is_same_cluster = self.cluster_id == member.cluster_id;
-        // Without data, the cluster ID is computed from the flags. These may list other members than those
-        // that founded the cluster.
+        // As in etcd, the member ID alone counts without data: the flags may list other members than the founders.
         let own = self
             .find(member.id)
             .filter(|_| is_same_cluster || member.data == LocalData::Empty);
-        let here = self.owner_of_urls.and_then(|id| self.find(id));
-        match own {
-            Some(own) if has_taken_part(own) && !self.may_be_about(member.progress, own) => lost(own.id),
-            Some(_) => Ok(true),
-            // The cluster may have been restored with another token, or founded by other members than the flags list.
-            None if member.data != LocalData::Restored && here.is_some_and(has_taken_part) => {
-                lost(here.map_or(member.id, |here| here.id))
+        match (own, self.at_own_urls()) {
+            (Some(own), _) if self.has_taken_part(own) && !self.may_be_about(member.progress, own) => {
+                lost(own.id)
             }
-            None if member.data == LocalData::New && !is_same_cluster && self.expects(member) => {
-                Err(Reason::ExpectedElsewhere(self.other_urls().cloned().collect()))
-            }
-            // A report lists all founders, unless the reporting member has just started and not read its log
-            // yet.
-            None if !is_same_cluster || !self.members.iter().any(has_published) => Ok(false),
-            None => match here {
-                Some(here) if has_taken_part(here) => lost(here.id),
-                here => Err(Reason::Removed(here.map(|member| member.id))),
-            },
+            (Some(_), _) => Ok(true),
+            // A report lists all founders, unless the reporting member has just started and not read its log yet.
+            (None, _) if !is_same_cluster || !self.members.iter().any(has_published) => Ok(false),
+            (None, Some(here)) if self.has_taken_part(here) => lost(here.id),
+            (None, here) => Err(Reason::Removed(here.map(|member| member.id))),
         }
     }
 
@@ -213,14 +210,6 @@ impl PeerReport {
             (Progress::MayHaveVoted, None) => !has_published(own),
             (Progress::Proposed(proposed), reported) => reported.is_none_or(|it| it.id == proposed),
         }
-    }
-
-    /// Whether the reporting cluster has run or was restored, and has a member with these peer URLs and no other name.
-    fn expects(&self, member: &UnconfirmedMember) -> bool {
-        let origin = self.lineage.and_then(Identity::origin);
-        let exists = self.members.iter().any(has_published) || matches!(origin, Some(Origin::Backup { .. }));
-        let here = self.owner_of_urls.and_then(|id| self.find(id));
-        exists && here.is_some_and(|here| here.name.is_empty() || here.name == member.name)
     }
 
     /// Whether this report confirms a member whose peer URLs have changed.
@@ -251,7 +240,7 @@ impl PeerReport {
 }
 
 /// Whether a member has published its client URLs. It does so as soon as it takes part in raft.
-fn has_published(member: &Member) -> bool {
+pub(crate) fn has_published(member: &Member) -> bool {
     !member.client_urls.is_empty()
 }
 
@@ -316,12 +305,6 @@ impl fmt::Display for Refusal {
                  own and add it with `etcdctl member add`. If it is to take the place of that member, stop the member \
                  first"
             ),
-            Reason::ExpectedElsewhere(urls) => write!(
-                f,
-                "the cluster at {} exists already, and waits for this member: move its data directory away, and start \
-                 it with --initial-cluster-state=existing and the members that `etcdctl member list` shows",
-                urls.join(",")
-            ),
             Reason::RunsAlready(urls) => write!(
                 f,
                 "the data directory belongs to member {id}, which is already running at {}. Two processes \
@@ -340,7 +323,7 @@ impl std::error::Error for Refusal {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lineage::Lineage;
+    use crate::lineage::{Lineage, Origin};
 
     const CLUSTER: ClusterId = ClusterId(0xc);
     /// The unconfirmed member, with the peer URL `http://c`.
@@ -463,25 +446,17 @@ mod tests {
     }
 
     #[test]
-    fn id_check_finds_a_member_without_data_in_a_cluster_with_another_id() {
-        let other = PeerReport {
-            cluster_id: ClusterId(9),
-            ..report(vec![member(7, "http://c", true)])
+    fn id_check_takes_another_token_for_another_cluster() {
+        let listing = |id| {
+            [PeerReport {
+                cluster_id: ClusterId(9),
+                ..report(vec![member(id, "http://c", true)])
+            }]
         };
-        let reports = [other];
-        for data in [LocalData::Empty, LocalData::New] {
-            assert_eq!(verdict(data, &reports), Err(Reason::DataLost(MemberId(7))));
+        for data in [LocalData::Empty, LocalData::New, LocalData::Restored] {
+            assert_eq!(verdict(data, &listing(7)), Ok(false));
         }
-        assert_eq!(
-            verdict(LocalData::Restored, &reports),
-            Ok(false),
-            "it waits for the restore of the others"
-        );
-        let strangers = PeerReport {
-            cluster_id: ClusterId(9),
-            ..report(vec![member(7, "http://d", true)])
-        };
-        assert_eq!(verdict(LocalData::New, &[strangers]), Ok(false));
+        assert_eq!(verdict(LocalData::Empty, &listing(3)), Err(Reason::DataLost(C)));
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! | module | decides |
 //! |---|---|
 //! | [`id_check`] | whether a member may take part in raft under its ID |
-//! | [`lineage`] | which lineage a member has, and what it does when it meets another one |
-//! | [`replacement`] | the steps by which a member without data gets a new ID |
+//! | [`lineage`], [`meeting`] | which lineage a member has, and what it does when it meets another one |
+//! | [`rejoin`], [`replacement`] | whether a member without data joins, waits or is replaced, and the steps of that |
 //! | [`promotion`] | when a learner becomes a voter |
 //! | [`state_hash`], [`comparison`], [`comparison_schedule`] | whether the members have the same data, and when that is checked |
 //! | [`quota`], [`full_disk`] | when alarm NOSPACE is raised and cleared |
@@ -17,7 +17,9 @@ pub mod comparison_schedule;
 pub mod full_disk;
 pub mod id_check;
 pub mod lineage;
+pub mod meeting;
 pub mod promotion;
 pub mod quota;
+pub mod rejoin;
 pub mod replacement;
 pub mod state_hash;

@@ -1,7 +1,8 @@
-//! The identity of a lineage, and what a member does when it meets another one.
+//! The identity of a lineage: the descent of a cluster from one founding or one restore.
 //!
 //! Cluster and member IDs follow from flags, and raft compares logs only by index and term. So neither can tell a
-//! cluster from one that was founded again, or from its restored backup. `docs/formats/lineage.md` has the design.
+//! cluster from one that was founded again, or from its restored backup. `docs/formats/lineage.md` has the design,
+//! and [`meeting`](crate::meeting) decides what follows when two lineages meet.
 //!
 //! The identity is not part of the replicated state, because Go members would neither keep nor send it.
 
@@ -112,85 +113,8 @@ pub struct Summary {
     pub identity: Identity,
     pub revision: i64,
     pub keys: i64,
-    /// Whether it began with a backup, or has had a key, a lease or a change of users.
+    /// Whether it has had a key or a change of users, or has a lease.
     pub is_written: bool,
-    /// When the backup was restored, in seconds since 1970. It counts while the lineage has no identity.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restored_secs: Option<u64>,
-}
-
-/// The reaction of a member to a peer with a different lineage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reaction {
-    Continue,
-    /// Refuse writes and linearizable reads.
-    Halt,
-    /// Give up the own lineage, and join the other.
-    Yield,
-}
-
-impl Summary {
-    /// The reaction to another lineage. `other` is `None` for a member in Go or of an older release.
-    ///
-    /// Only a lineage that began empty can have been founded by mistake: a restore is an operator's order. Of two
-    /// lineages, at most one gives way.
-    pub fn reaction(&self, other: Option<&Summary>) -> Reaction {
-        let (own, theirs) = (
-            self.identity,
-            other.map_or(Identity::Unknown, |other| other.identity),
-        );
-        if own.lineage().is_some() && own == theirs {
-            // The other member is a stranger because this one has an old copy of the membership.
-            return Reaction::Halt;
-        }
-        let is_other_written = other.is_none_or(|other| other.is_written);
-        let is_other_older = other.is_none_or(|other| other.age_key() < self.age_key());
-        match own.origin() {
-            Some(Origin::Nothing) if !self.is_written && (is_other_written || is_other_older) => {
-                Reaction::Yield
-            }
-            Some(Origin::Nothing) if is_other_written && is_other_older => Reaction::Halt,
-            _ => Reaction::Continue,
-        }
-    }
-
-    /// The reaction of the only voter to a caller that is not among its members. If both lineages are older than their
-    /// identities, these prove nothing, and this member probably has an old copy of the membership.
-    pub fn reaction_to_stranger(&self, other: Option<&Summary>) -> Reaction {
-        let is_earlier = |it: &Summary| matches!(it.identity.origin(), None | Some(Origin::Earlier));
-        match is_earlier(self) && other.is_none_or(is_earlier) {
-            true => Reaction::Halt,
-            false => self.reaction(other),
-        }
-    }
-
-    /// The reaction to a lineage with another cluster ID, which is deliberate, as with a new token. The exception is a
-    /// single voter beside a restored backup: it may be the first member of a cluster that had grown, whose flags list only
-    /// itself. If the backup has a higher revision, it is not a backup of this lineage, whichever is older.
-    pub fn reaction_to_other_cluster(&self, other: Option<&Summary>, is_alone: bool) -> Reaction {
-        match other.and_then(|other| other.identity.origin()) {
-            Some(Origin::Backup { revision, .. }) if is_alone => match self.reaction(other) {
-                Reaction::Continue
-                    if self.identity.origin() == Some(Origin::Nothing) && self.revision < revision =>
-                {
-                    Reaction::Halt
-                }
-                reaction => reaction,
-            },
-            _ => Reaction::Continue,
-        }
-    }
-
-    /// Sorts the oldest lineage first.
-    fn age_key(&self) -> (u64, u64) {
-        match self.identity {
-            Identity::Known(lineage) if lineage.origin != Origin::Earlier => {
-                (lineage.founded_secs, lineage.id)
-            }
-            Identity::Known(_) | Identity::Unknown => (0, 0),
-            Identity::Founding(_) => (self.restored_secs.unwrap_or(u64::MAX), u64::MAX),
-        }
-    }
 }
 
 /// The identity on which these members agree, for one that does not know it. `None` if none knows it, or they differ.
@@ -268,16 +192,6 @@ mod tests {
         }
     }
 
-    fn summary(identity: Identity, is_written: bool) -> Summary {
-        Summary {
-            identity,
-            revision: 1,
-            keys: 0,
-            is_written,
-            restored_secs: None,
-        }
-    }
-
     #[test]
     fn lineage_of_the_first_entry_counts() {
         let (first, second) = (lineage(1, Nothing), lineage(2, Nothing));
@@ -318,94 +232,6 @@ mod tests {
         ] {
             assert_eq!(one.differs_from(other), differ, "{one:?} {other:?}");
             assert_eq!(other.differs_from(one), differ, "{other:?} {one:?}");
-        }
-    }
-
-    #[test]
-    fn lineage_that_was_founded_by_mistake_yields_or_halts() {
-        let real = summary(Known(lineage(5, Nothing)), true);
-        let again = |is_written| summary(Known(lineage(7, Nothing)), is_written);
-        for other in [Some(&real), None] {
-            assert_eq!(summary(Founding(Nothing), false).reaction(other), Reaction::Yield);
-            assert_eq!(again(false).reaction(other), Reaction::Yield);
-            assert_eq!(again(true).reaction(other), Reaction::Halt);
-            let restored = summary(Known(lineage(7, BACKUP)), true);
-            assert_eq!(restored.reaction(other), Reaction::Continue);
-        }
-        assert_eq!(real.reaction(Some(&again(true))), Reaction::Continue);
-        assert_eq!(real.reaction(Some(&real)), Reaction::Halt, "an old copy");
-    }
-
-    #[test]
-    fn lineage_halts_beside_a_backup_that_was_restored_before_its_founding() {
-        let founded = summary(Known(lineage(7, Nothing)), true);
-        for (restored_secs, expected) in [
-            (Some(6), Reaction::Halt),
-            (Some(7), Reaction::Continue),
-            (None, Reaction::Continue),
-        ] {
-            let restored = Summary {
-                restored_secs,
-                ..summary(Founding(BACKUP), true)
-            };
-            assert_eq!(founded.reaction(Some(&restored)), expected, "{restored_secs:?}");
-            assert_eq!(restored.reaction(Some(&founded)), Reaction::Continue);
-        }
-    }
-
-    #[test]
-    fn lineage_gives_way_to_another_cluster_only_if_it_is_alone_beside_a_backup_of_other_data() {
-        let (restored, founded) = (
-            summary(Founding(BACKUP), true),
-            summary(Known(lineage(1, Nothing)), true),
-        );
-        let own = |revision| Summary {
-            revision,
-            ..summary(Known(lineage(7, Nothing)), revision > 1)
-        };
-        for (revision, other, is_alone, expected) in [
-            (1, restored, true, Reaction::Yield),
-            (8, restored, true, Reaction::Halt),
-            (9, restored, true, Reaction::Continue),
-            (1, restored, false, Reaction::Continue),
-            (1, founded, true, Reaction::Continue),
-        ] {
-            let reaction = own(revision).reaction_to_other_cluster(Some(&other), is_alone);
-            assert_eq!(reaction, expected, "{revision} {other:?} {is_alone}");
-        }
-    }
-
-    #[test]
-    fn lineage_from_before_identities_halts_beside_a_stranger_of_that_time() {
-        let (own, restored) = (
-            summary(Known(lineage(7, Earlier)), true),
-            summary(Known(lineage(8, BACKUP)), true),
-        );
-        assert_eq!(own.reaction_to_stranger(None), Reaction::Halt);
-        assert_eq!(
-            own.reaction_to_stranger(Some(&summary(Unknown, true))),
-            Reaction::Halt
-        );
-        assert_eq!(own.reaction_to_stranger(Some(&restored)), Reaction::Continue);
-        assert_eq!(restored.reaction_to_stranger(None), Reaction::Continue);
-    }
-
-    #[test]
-    fn at_most_one_of_two_lineages_gives_way_and_never_with_its_data() {
-        let mut identities = vec![Unknown, Founding(Nothing), Founding(BACKUP)];
-        let origins = [Nothing, BACKUP, Earlier, Nothing, BACKUP, Earlier];
-        identities.extend((1..).zip(origins).map(|(id, origin)| Known(lineage(id, origin))));
-        let all = || {
-            identities
-                .iter()
-                .flat_map(|identity| [false, true].map(|written| summary(*identity, written)))
-        };
-        for (one, other) in all().flat_map(|one| all().map(move |other| (one, other))) {
-            if one.identity.differs_from(other.identity) {
-                let reactions = [one.reaction(Some(&other)), other.reaction(Some(&one))];
-                assert!(reactions.contains(&Reaction::Continue), "{one:?} {other:?}");
-                assert!(!(one.is_written && reactions[0] == Reaction::Yield), "{one:?}");
-            }
         }
     }
 

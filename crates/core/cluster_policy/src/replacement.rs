@@ -30,9 +30,8 @@ use types::MemberId;
 use state_machine::membership::member_id;
 use state_machine::{Member, MemberChange};
 
-/// By default, a cluster replaces one member in this time. Losses in quick succession rather come from a mistake,
-/// such as a wrong data directory in a rollout, and each replacement makes the real data of a member useless.
-pub const INTERVAL: Duration = Duration::from_secs(3600);
+/// Time within which the clocks of two processes of one member are taken to agree.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
 
 /// The replacement of one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,7 +119,8 @@ pub struct Limits {
     pub delay: Duration,
     /// The limit of learners in a cluster.
     pub learners_max: usize,
-    /// Time after the replacement of another member in which this one needs an operator. `None`: it never does.
+    /// Time after the replacement of another member in which this one needs an operator. `None`: it never does. Losses in
+    /// quick succession rather come from a mistake, such as a wrong data directory in a rollout.
     pub interval: Option<Duration>,
     /// Time after which members no longer list the connections of a process that has ended.
     pub connection_timeout: Duration,
@@ -149,6 +149,9 @@ pub enum Obstacle {
     LostIdIsUsed,
     /// Another member was replaced within [`Limits::interval`].
     ReplacedRecently,
+    /// The flags do not show that this server is the lost member: see [`may_replace`](crate::rejoin::may_replace).
+    OtherFlags,
+    TwoLineages,
     /// The other voters do not form a quorum.
     NoQuorum,
     /// The cluster has as many learners as it may have. Another member may be being replaced.
@@ -160,7 +163,7 @@ impl Replacement {
     /// The replacement of `lost` at the time `now_secs`, by a member with these peer URLs.
     pub fn new(lost: &Member, peer_urls: Vec<String>, now_secs: u64) -> Self {
         // An ID can't be used twice, so the time has to differ from that of the previous replacement.
-        let previous = Stamp::of(lost).filter(|stamp| stamp.is_within(INTERVAL, now_secs));
+        let previous = Stamp::of(lost).filter(|stamp| stamp.is_within(CLOCK_TOLERANCE, now_secs));
         let earliest = previous.map_or(0, |stamp| stamp.unix_secs.saturating_add(1));
         let stamp = Stamp {
             unix_secs: earliest.max(now_secs as u32),
@@ -269,9 +272,9 @@ impl fmt::Display for Obstacle {
         f.write_str(match self {
             Obstacle::Delay => "an operator may replace the member first (--auto-replace-delay)",
             Obstacle::LostIdIsUsed => "the other members still have connections of the lost member ID",
-            Obstacle::ReplacedRecently => {
-                "another member was replaced within an hour; an operator has to decide"
-            }
+            Obstacle::ReplacedRecently => "another member was replaced recently; an operator has to decide",
+            Obstacle::OtherFlags => "the flags have another name or cluster; an operator has to decide",
+            Obstacle::TwoLineages => "the other members have two histories",
             Obstacle::NoQuorum => "the other voters have no quorum",
             Obstacle::TooManyLearners => "the cluster has another learner (--max-learners)",
             Obstacle::CatchingUp => "the member is catching up",
@@ -283,6 +286,7 @@ impl fmt::Display for Obstacle {
 mod tests {
     use super::*;
 
+    const INTERVAL: Duration = Duration::from_secs(3600);
     const LIMITS: Limits = Limits {
         delay: Duration::from_secs(30),
         learners_max: 1,

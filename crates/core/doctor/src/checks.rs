@@ -54,6 +54,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
     let checks = [
         damaged_stores,
         split::histories,
+        split::contents,
         split::leaders,
         split::member_lists,
         responses,

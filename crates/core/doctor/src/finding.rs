@@ -52,6 +52,10 @@ pub enum Problem {
         sides: String,
     },
     DamagedStore,
+    ContentsDiffer {
+        /// What differs from which members, in English, as the member reports it.
+        how: String,
+    },
     ArchiveFails {
         /// `None` if an upload does not end.
         error: Option<String>,
@@ -191,6 +195,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::MemberListsDiffer { .. } => "member-lists-differ",
         Problem::TwoHistories { .. } => "two-histories",
         Problem::DamagedStore => "damaged-store",
+        Problem::ContentsDiffer { .. } => "contents-differ",
         Problem::ArchiveFails { .. } => "archive-fails",
         Problem::ArchiveUnconfirmed { .. } => "archive-unconfirmed",
         Problem::ArchiveDamaged { .. } => "archive-damaged",

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     /// Methods without a route. Those of etcd have no route there either.
-    const WITHOUT_A_ROUTE: [&str; 9] = [
+    const WITHOUT_A_ROUTE: [&str; 11] = [
         "/etcdserverpb.KV/RangeStream",
         "/grpc.health.v1.Health/Check",
         "/grpc.health.v1.Health/List",
@@ -167,6 +167,8 @@ mod tests {
         "/keelson.v1.Archive/Read",
         "/keelson.v1.Archive/Status",
         "/keelson.v1.Progress/Watch",
+        "/keelson.v1.Repair/Keep",
+        "/keelson.v1.Repair/Refetch",
         "/keelson.v1.Times/Get",
     ];
 

@@ -474,9 +474,11 @@ impl RaftNode {
         let candidates = progress.iter().filter(|(id, progress)| {
             **id != own && !progress.learner && progress.recently_active && !progress.awaits_snapshot
         });
+        let (appends, now_ms) = (&self.appending, self.now_ms);
         let older_than = |age_ms| {
-            let appends = self.appending.iter();
-            appends.take_while(move |append| self.now_ms - append.since_ms >= age_ms)
+            appends
+                .iter()
+                .take_while(move |it| now_ms - it.since_ms >= age_ms)
         };
         let hangs = older_than(self.config.disk_timeout_ms).next().is_some();
         // A member whose own disk hangs too responds to heartbeats, but acknowledges no entries.

@@ -11,21 +11,21 @@
 //! because a registered member is expected to start.
 //!
 //! In all cases the member first requests reports from running members, because it may have taken part before
-//! and lost its data. See [`cluster_policy::id_check`]. Then it is replaced by a new member, if the flags permit it: see
-//! [`replacement`].
+//! and lost its data: see [`cluster_policy::id_check`]. Then it stores what it has learned, and [`rejoin`] takes over.
 //!
 //! A member that has data takes its IDs from its log, whatever the flags say.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
-use cluster_policy::id_check::{LocalData, PeerReport, Refusal, UnconfirmedMember, confirm, most_current};
+use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal, confirm, most_current};
 use cluster_policy::lineage::{self, Identity};
+use cluster_policy::rejoin::Affiliation;
 use cluster_policy::replacement::Stamp;
 use dialer::Dns;
 use discovery::srv::{self, SrvError};
 use initial_cluster::{Bootstrap, has_duplicate_url, same_addresses};
-use proto::etcdserverpb;
+use replica::{Replica, StartError, unconfirmed_member};
 use settings::{
     ClusterState, Config, Discovery, InitialCluster, InitialClusterError, Scheme, Url, UrlError, VERSION,
     parse_initial_cluster, show_cluster,
@@ -34,21 +34,15 @@ use state_machine::Member;
 use thiserror::Error;
 use types::{ClusterId, MemberId};
 
-use crate::id_check::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
 use crate::member_client::MemberClient;
-use crate::waiting::{Reminder, Waiting};
-use crate::{replacement, versions};
+use crate::rejoin::rejoin;
+use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
+use crate::{Context, affiliation, versions};
 
 pub use discovery::service::JoinError;
 
-/// Pause between two attempts to reach a cluster that has connected to this member.
-const REJOIN_PAUSE: Duration = Duration::from_millis(500);
-
-const NO_RESPONSE: &str = "this member has no data, and the members of its cluster do not respond; start them, and \
-    open the peer ports between them. To found a new cluster instead, stop them and restart this member";
-
 /// Why a member without data can't start.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[derive(Debug, Error)]
 #[allow(missing_docs)]
 pub enum BootstrapError {
     #[error(transparent)]
@@ -87,10 +81,11 @@ pub enum BootstrapError {
     )]
     NoMatch(String),
     #[error(
-        "the cluster runs already at {0}, and has no member with the peer URLs of this one; add it with `etcdctl member \
-         add`, or stop that cluster"
+        "cannot use {path}, in which this member remembers its cluster: {error}. If the file is damaged, remove it, and start the member again while the others run"
     )]
-    NotListed(String),
+    Affiliation { path: String, error: std::io::Error },
+    #[error(transparent)]
+    DataDir(#[from] StartError),
     #[error(transparent)]
     Srv(#[from] SrvError),
     #[error("failed to join discovery cluster ({0})")]
@@ -111,9 +106,12 @@ impl From<Refusal> for BootstrapError {
     }
 }
 
-/// This member with an empty disk, to be checked by [`confirm`].
-fn unconfirmed(bootstrap: &Bootstrap, config: &Config) -> UnconfirmedMember {
-    replica::unconfirmed_member(config, bootstrap.id, bootstrap.cluster_id, LocalData::Empty)
+impl BootstrapError {
+    /// For `map_err`.
+    pub(crate) fn of_affiliation(config: &Config) -> impl FnOnce(std::io::Error) -> Self {
+        let path = affiliation::path(config).display().to_string();
+        |error| BootstrapError::Affiliation { path, error }
+    }
 }
 
 /// Removes the members' names. Each founder that uses DNS assigns other names to the others, but all must
@@ -126,79 +124,90 @@ fn without_names(mut bootstrap: Bootstrap) -> Bootstrap {
     bootstrap
 }
 
-fn other_members(bootstrap: &Bootstrap) -> Vec<etcdserverpb::Member> {
-    let others = bootstrap
-        .members
-        .iter()
-        .filter(|member| member.id != bootstrap.id);
-    others.map(etcdserverpb::Member::from).collect()
+/// The result of asking the members in the flags.
+enum Contact {
+    Start(Bootstrap),
+    /// A running cluster knows that this member has taken part.
+    Rejoin(Affiliation),
 }
 
-/// Determines the IDs and members with which this member starts. `refusal` is that of an earlier attempt to
-/// found a cluster.
+/// Determines the IDs and members with which this member starts.
 ///
 /// # Errors
-/// If the flags contradict each other or the running cluster, or if no member of the running cluster
-/// responds.
-pub async fn begin(
-    config: &Config,
-    client: &peer::Client,
-    waiting: &Waiting,
-    refusal: Option<Refusal>,
-) -> Result<Bootstrap, BootstrapError> {
-    waiting.set("this member has no data, and looks for the other members");
-    match (&config.discovery, config.initial_cluster_state) {
-        (None, ClusterState::New) => found_cluster(config, client, waiting, refusal).await,
-        (None, ClusterState::Existing) => join_cluster(config, client, waiting).await,
-        (Some(Discovery::Srv { domain, service_name }), state) => {
-            let config = &with_members(config, look_up_members(config, domain, service_name).await?);
-            match state {
-                ClusterState::New => Ok(without_names(
-                    found_cluster(config, client, waiting, refusal).await?,
-                )),
-                ClusterState::Existing => join_cluster(config, client, waiting).await,
+/// If the flags contradict each other or the running cluster, or if no member of the running cluster responds.
+pub async fn begin(context: &Context) -> Result<Bootstrap, BootstrapError> {
+    context
+        .waiting
+        .set("this member has no data, and looks for the other members");
+    let mut context = context.clone();
+    if let Some(Discovery::Srv { domain, service_name }) = &context.config.discovery {
+        let members = look_up_members(&context.config, domain, service_name).await?;
+        context.config = Arc::new(with_members(&context.config, members));
+    }
+    let (context, config) = (&context, &*context.config);
+    config.check_initial_cluster()?;
+    let mut stored = affiliation::load(config).map_err(BootstrapError::of_affiliation(config))?;
+    let bootstrap = loop {
+        let contact = match (stored.take(), founder(config)) {
+            (Some(affiliation), _) => Contact::Rejoin(affiliation),
+            (None, Some(founder)) => found_cluster(context, founder).await?,
+            (None, None) => join_cluster(context).await?,
+        };
+        match contact {
+            Contact::Start(bootstrap) => break bootstrap,
+            Contact::Rejoin(affiliation) => {
+                affiliation::save(config, &affiliation).map_err(BootstrapError::of_affiliation(config))?;
+                if let Some(bootstrap) = rejoin(context, affiliation).await? {
+                    break bootstrap;
+                }
+                affiliation::remove(config).map_err(BootstrapError::of_affiliation(config))?;
             }
         }
-        (Some(Discovery::Service(settings)), ClusterState::New) => {
-            let alone = found_cluster(config, client, waiting, None).await?;
-            let own = show_cluster(&config.initial_cluster);
-            let members = discovery::service::join(settings, alone.id, &own).await?;
-            let config = with_members(config, parse_registrations(&members)?);
-            config.check_initial_cluster()?;
-            Ok(founder_bootstrap(&config))
-        }
-        (Some(Discovery::Service(_)), ClusterState::Existing) => Err(BootstrapError::DiscoveryOfExisting),
+    };
+    if !bootstrap.is_new_cluster {
+        check_versions(context, &bootstrap).await?;
+    }
+    Ok(bootstrap)
+}
+
+fn affiliate(cluster_id: ClusterId, urls: Vec<String>, lost: Option<MemberId>) -> Affiliation {
+    Affiliation {
+        cluster_id: cluster_id.0,
+        urls: urls.into_iter().collect(),
+        lost: lost.map(|id| id.0),
+        ..Affiliation::default()
     }
 }
 
-/// Determines the ID and members with which this member joins the cluster at `urls`, which its flags need not list.
-/// It has given up a cluster of its own for that one.
-///
-/// # Errors
-/// If that cluster has no member with this one's peer URLs, or has one that must not be replaced.
-pub async fn rejoin(
-    config: &Config,
-    client: &peer::Client,
-    waiting: &Waiting,
-    urls: &[String],
-) -> Result<Bootstrap, BootstrapError> {
-    waiting.set(NO_RESPONSE);
-    let mut reminder = Reminder::new(Instant::now());
-    loop {
-        let received = request_reports(config, client, urls, RUNNING_TIMEOUT, true).await;
-        if !received.reports.is_empty() {
-            let listed = find_by_own_urls(&received.reports);
-            let listed = listed.ok_or_else(|| BootstrapError::NotListed(urls.join(",")))?;
-            return join_as(config, client, waiting, urls, listed, received.reports).await;
-        }
-        if reminder.is_due(Instant::now()) {
-            tracing::warn!(
-                error = received.describe_failures(),
-                cure = NO_RESPONSE,
-                "failed to list the members of the cluster to join"
-            );
-        }
-        tokio::time::sleep(REJOIN_PAUSE).await;
+/// What a member knows that the members at `urls` have refused.
+pub fn affiliate_refused(refusal: &Refusal, urls: Vec<String>) -> Affiliation {
+    let lost = match refusal.reason {
+        Reason::DataLost(id) => id,
+        _ => refusal.member.id,
+    };
+    affiliate(refusal.member.cluster_id, urls, Some(lost))
+}
+
+/// What a member knows that yields to the cluster of this report.
+pub fn affiliate_reported(report: &PeerReport) -> Affiliation {
+    let lost = report.at_own_urls().filter(|own| report.has_taken_part(own));
+    affiliate(
+        report.cluster_id,
+        report.other_urls().cloned().collect(),
+        lost.map(|own| own.id),
+    )
+}
+
+/// Warns if the flags list several founders, but the data is of a cluster of one.
+pub fn warn_if_list_is_ignored(replica: &Replica) {
+    let config = &replica.config;
+    if founder(config).is_some() && config.initial_cluster.len() > 1 && replica.members().len() == 1 {
+        tracing::warn!(
+            "initial-cluster" = show_cluster(&config.initial_cluster),
+            cure = "the flag counts only for an empty data directory. To form one cluster, keep the data of one \
+                    member, and add the others to it with `etcdctl member add` and empty data directories",
+            "this member is a cluster of one, although --initial-cluster lists others"
+        );
     }
 }
 
@@ -254,53 +263,35 @@ fn parse_registrations(members: &[String]) -> Result<InitialCluster, BootstrapEr
     }
 }
 
-/// The bootstrap of a founder, unless running members know that it has taken part before.
-async fn found_cluster(
-    config: &Config,
-    client: &peer::Client,
-    waiting: &Waiting,
-    refusal: Option<Refusal>,
-) -> Result<Bootstrap, BootstrapError> {
-    config.check_initial_cluster()?;
-    let bootstrap = founder_bootstrap(config);
+/// Founds a cluster, unless running members know that this one has taken part before.
+async fn found_cluster(context: &Context, founder: Bootstrap) -> Result<Contact, BootstrapError> {
+    let config = &*context.config;
+    // Usually no other member runs yet. Module `id_check` requests reports again before this member takes part in raft.
     let urls = other_peer_urls(config);
-    if let Some(resumed) = replacement::resume(config, client, waiting, &urls).await {
-        return check_versions(client, resumed).await;
+    let received = ReportQuery::before_start(context, STARTING_TIMEOUT, false)
+        .send(&urls)
+        .await;
+    if let Err(refusal) = confirm_id(config, &founder, &received.reports) {
+        return Ok(Contact::Rejoin(affiliate_refused(&refusal, urls)));
     }
-    let refusal = match refusal {
-        Some(refusal) => Some(refusal),
-        // Usually no other member runs yet. `id_check` requests reports again before this member takes
-        // part in raft.
-        None => {
-            let received = request_reports(config, client, &urls, STARTING_TIMEOUT, false).await;
-            confirm(&unconfirmed(&bootstrap, config), &received.reports).err()
+    Ok(Contact::Start(match &config.discovery {
+        None => founder,
+        Some(Discovery::Srv { .. }) => without_names(founder),
+        Some(Discovery::Service(settings)) => {
+            let own = show_cluster(&config.initial_cluster);
+            let members = discovery::service::join(settings, founder.id, &own).await?;
+            let config = with_members(config, parse_registrations(&members)?);
+            config.check_initial_cluster()?;
+            founder_bootstrap(&config)
         }
-    };
-    match refusal {
-        None => Ok(bootstrap),
-        Some(refusal) => {
-            let replaced = replacement::replace(config, client, waiting, &urls, refusal).await?;
-            check_versions(client, replaced).await
-        }
-    }
+    }))
 }
 
-async fn request_reports(
-    config: &Config,
-    client: &peer::Client,
-    urls: &[String],
-    timeout: Duration,
-    wants_current: bool,
-) -> Reports {
-    let query = ReportQuery {
-        client,
-        peer_urls: &config.advertise_peer,
-        recorded_urls: &[],
-        process: None,
-        timeout,
-        wants_current,
-    };
-    query.send(urls).await
+fn confirm_id(config: &Config, bootstrap: &Bootstrap, reports: &[PeerReport]) -> Result<bool, Refusal> {
+    confirm(
+        &unconfirmed_member(config, bootstrap.id, bootstrap.cluster_id, LocalData::Empty),
+        reports,
+    )
 }
 
 /// The peer URLs of the other members in `--initial-cluster`.
@@ -323,25 +314,27 @@ pub fn founder_bootstrap(config: &Config) -> Bootstrap {
     )
 }
 
-/// The bootstrap of a member that was added to a running cluster.
-async fn join_cluster(
-    config: &Config,
-    client: &peer::Client,
-    waiting: &Waiting,
-) -> Result<Bootstrap, BootstrapError> {
-    config.check_initial_cluster()?;
+/// The IDs and members that the flags give. `None` with `--initial-cluster-state=existing`.
+pub fn founder(config: &Config) -> Option<Bootstrap> {
+    (config.initial_cluster_state == ClusterState::New).then(|| founder_bootstrap(config))
+}
+
+/// Joins a running cluster to which this member was added.
+async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
+    let config = &*context.config;
+    if matches!(config.discovery, Some(Discovery::Service(_))) {
+        return Err(BootstrapError::DiscoveryOfExisting);
+    }
     let urls = other_peer_urls(config);
     if urls.is_empty() {
         return Err(BootstrapError::NoOtherMember);
     }
-    if let Some(resumed) = replacement::resume(config, client, waiting, &urls).await {
-        return check_versions(client, resumed).await;
-    }
     // Once this member is added to a cluster of one, there is no quorum until it runs, so no report can be up
     // to date.
     let wants_current = config.initial_cluster.len() > 2;
-    let Reports { reports, failures } =
-        request_reports(config, client, &urls, RUNNING_TIMEOUT, wants_current).await;
+    let Reports { reports, failures } = ReportQuery::before_start(context, RUNNING_TIMEOUT, wants_current)
+        .send(&urls)
+        .await;
     for (url, error) in failures {
         tracing::warn!(
             "remote-peer-url" = url,
@@ -357,11 +350,20 @@ async fn join_cluster(
     let is_returning = |member: &Member| member.name == config.name || Stamp::of(member).is_some();
     let has_lost_data = |listed: &Bootstrap| {
         let own = listed.members.iter().find(|member| member.id == listed.id);
-        own.is_some_and(is_returning) || confirm(&unconfirmed(listed, config), &reports).is_err()
+        own.is_some_and(is_returning) || confirm_id(config, listed, &reports).is_err()
     };
-    let bootstrap = find_added_member(config, &most_current(&reports))
+    let mut bootstrap = find_added_member(config, &most_current(&reports))
         .or_else(|error| find_by_own_urls(&reports).filter(has_lost_data).ok_or(error))?;
-    join_as(config, client, waiting, &urls, bootstrap, reports).await
+    let knows = |report: &PeerReport| report.members.iter().any(|member| member.id == bootstrap.id);
+    let reports: Vec<PeerReport> = reports.into_iter().filter(knows).collect();
+    if let Err(refusal) = confirm_id(config, &bootstrap, &reports) {
+        return Ok(Contact::Rejoin(affiliate_refused(&refusal, urls)));
+    }
+    let own = reports
+        .iter()
+        .filter(|report| report.cluster_id == bootstrap.cluster_id);
+    bootstrap.lineage = lineage::inherited(own.filter_map(|report| report.lineage));
+    Ok(Contact::Start(bootstrap))
 }
 
 /// The bootstrap of the member that has this one's peer URLs.
@@ -377,36 +379,15 @@ fn find_by_own_urls(reports: &[PeerReport]) -> Option<Bootstrap> {
     })
 }
 
-/// Returns `bootstrap`, or that of a new member if its ID has taken part before.
-async fn join_as(
-    config: &Config,
-    client: &peer::Client,
-    waiting: &Waiting,
-    urls: &[String],
-    mut bootstrap: Bootstrap,
-    reports: Vec<PeerReport>,
-) -> Result<Bootstrap, BootstrapError> {
-    let knows = |report: &PeerReport| report.members.iter().any(|member| member.id == bootstrap.id);
-    let reports: Vec<PeerReport> = reports.into_iter().filter(knows).collect();
-    match confirm(&unconfirmed(&bootstrap, config), &reports) {
-        Ok(_) => {
-            let own = reports
-                .iter()
-                .filter(|report| report.cluster_id == bootstrap.cluster_id);
-            bootstrap.lineage = lineage::inherited(own.filter_map(|report| report.lineage));
-        }
-        Err(refusal) => bootstrap = replacement::replace(config, client, waiting, urls, refusal).await?,
-    }
-    check_versions(client, bootstrap).await
-}
-
 /// Checks that this member can join a running cluster.
-async fn check_versions(client: &peer::Client, bootstrap: Bootstrap) -> Result<Bootstrap, BootstrapError> {
-    let member_client = MemberClient::new(bootstrap.cluster_id, client.clone());
-    match versions::may_join(&member_client, &other_members(&bootstrap)).await {
-        true => Ok(bootstrap),
-        false => Err(BootstrapError::Incompatible),
-    }
+async fn check_versions(context: &Context, bootstrap: &Bootstrap) -> Result<(), BootstrapError> {
+    let client = MemberClient::new(bootstrap.cluster_id, context.client.clone());
+    let others = bootstrap
+        .members
+        .iter()
+        .filter(|member| member.id != bootstrap.id);
+    let may_join = versions::may_join(&client, &others.map(Into::into).collect::<Vec<_>>()).await;
+    may_join.then_some(()).ok_or(BootstrapError::Incompatible)
 }
 
 /// Finds this member in the reports. Reports that lack it are ignored if others have it, because they may be
@@ -577,10 +558,10 @@ mod tests {
         };
         let behind = report(vec![member(7, "http://127.0.0.1:2")]);
         let id = |reports: &[PeerReport]| find_added_member(&config, reports).map(|bootstrap| bootstrap.id);
-        assert_eq!(id(&[behind.clone(), added(9)]), Ok(MemberId(9)));
-        assert_eq!(
-            id(&[added(8), added(9)]),
-            Err(BootstrapError::IdsDiffer(vec![MemberId(8), MemberId(9)]))
+        assert_eq!(id(&[behind.clone(), added(9)]).unwrap(), MemberId(9));
+        let differing = id(&[added(8), added(9)]);
+        assert!(
+            matches!(differing, Err(BootstrapError::IdsDiffer(ids)) if ids == [MemberId(8), MemberId(9)])
         );
         assert!(matches!(id(&[behind]), Err(BootstrapError::UnequalCount { .. })));
     }

@@ -1,19 +1,23 @@
 //! Compares everything that this member holds with the others: once a day, and after it has installed a snapshot.
 //! `docs/formats/comparison.md` describes it, and [`cluster_policy::comparison`] has the rules.
 //!
-//! Each member judges only itself. No alarm is raised, so the cluster goes on writing.
+//! Each member judges only itself, and only reports a difference. An operator decides which member is right.
 
+use std::io::IoSlice;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_policy::comparison::{self, Verdict, judge};
+use cluster_policy::comparison::{self, Digests, Part, Verdict, judge};
+use cluster_policy::comparison_schedule::Schedule;
+use disk::{Disk, RealDisk};
 use http::StatusCode;
 use peer::LINEAGE_HEADER;
 use replica::comparisons::{Digest, Requested};
 use replica::pacer::Pacer;
 use replica::request_ids::random_seed;
-use serde::{Deserialize, Serialize};
+use replica::{Replica, data_dir_of};
 use state_machine::Member;
 use state_transfer::{Contents, ContentsError};
 use tasks::join_all;
@@ -21,10 +25,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use types::{Index, MemberId};
 
 use crate::member_client::MemberClient;
-use crate::refetch::FetchStore;
 use crate::response::{self, HttpResponse};
-use cluster_policy::comparison_schedule::Schedule;
-use replica::Replica;
 
 /// Returns the digests at an entry. Members in Go and older releases respond with 404.
 pub const CONTENTS_PATH: &str = "/keelson/contents";
@@ -36,24 +37,18 @@ const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3600);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+const CURE: &str = "Compare the data of the members with `etcdctl get --consistency=s`. Then run `etcdctl endpoint refetch \
+    --from=NAME` at each wrong member, with the name of a right one. A majority is no proof, because a new member copies the leader";
+
 /// Pause after each step of reading. It limits a comparison to some 50 MB/s, also while no client writes.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
 
-/// The body of a response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Digests {
-    changes: u64,
-    index: u64,
-    tables: u64,
-}
-
-impl From<Contents> for Digests {
-    fn from(contents: Contents) -> Self {
-        Digests {
-            changes: contents.changes,
-            index: contents.index,
-            tables: contents.tables,
-        }
+fn to_digests(contents: Contents) -> Digests {
+    Digests {
+        changes: contents.changes,
+        index: contents.index,
+        tables: contents.tables,
+        tables_without_passwords: Some(contents.tables_without_passwords),
     }
 }
 
@@ -68,49 +63,55 @@ enum Reply {
     Absent,
 }
 
-/// The result of a comparison for this member.
-enum Outcome {
-    Finished,
-    Repeat,
-    Differs(FetchStore),
-}
-
-/// Requests and does comparisons. Returns only if the contents of this member differ from those of a majority.
-pub async fn wait_for_difference(replica: &Replica, client: &MemberClient) -> FetchStore {
-    let mut schedule = Schedule::new(replica.started.elapsed(), random_seed());
+/// Requests and does comparisons, as long as the member runs.
+pub async fn run(replica: Replica, client: MemberClient) {
+    let now = || replica.started.elapsed();
+    let mut schedule = Schedule::new(now(), random_seed());
+    let stored = RealDisk
+        .open(&difference_file(&replica))
+        .and_then(|file| disk::read_file(&*file));
+    if let Some(text) = stored
+        .ok()
+        .and_then(|bytes| String::from_utf8(bytes).ok())
+        .filter(|it| !it.is_empty())
+    {
+        publish(&replica, Some(text));
+        schedule.on_install(now());
+    }
     loop {
-        // In this order, so that a comparison that was requested before an installation does not stand for the one after it.
+        // Biased: a comparison that was requested before an installation must not count as the one that is due after it.
         tokio::select! {
             biased;
-            requested = replica.comparisons.next() => match compare(replica, client, requested).await {
-                Outcome::Differs(order) => return order,
-                Outcome::Finished => schedule.on_result(replica.started.elapsed(), random_seed()),
-                Outcome::Repeat => schedule.on_no_result(replica.started.elapsed(), random_seed()),
-            },
-            () = replica.comparisons.wait_for_install() => schedule.on_install(replica.started.elapsed()),
+            requested = replica.comparisons.next() => {
+                if compare(&replica, &client, requested).await {
+                    schedule.on_result(now(), random_seed());
+                } else {
+                    schedule.on_no_result(now(), random_seed());
+                }
+            }
+            () = replica.comparisons.wait_for_install() => schedule.on_install(now()),
             () = sleep_until((replica.started + schedule.due()).into()) => {
                 // The barrier keeps a member that lags or has no leader from filling the log with requests.
                 if replica.read_barrier().await.is_ok() && !replica.comparisons.has_next() {
                     let _ = replica.propose(comparison::request()).await;
                 }
-                schedule.on_request(replica.started.elapsed());
+                schedule.on_request(now());
             }
         }
     }
 }
 
-async fn compare(replica: &Replica, client: &MemberClient, requested: Requested) -> Outcome {
+/// Returns whether an early repetition would be of no use.
+async fn compare(replica: &Replica, client: &MemberClient, requested: Requested) -> bool {
     let index = requested.index;
     let read = read_contents(replica, requested).await;
-    replica.comparisons.finish(
-        index,
-        read.as_ref().map_or(Digest::Unavailable, |it| Digest::Done(*it)),
-    );
+    let digest = read.as_ref().map_or(Digest::Unavailable, |it| Digest::Done(*it));
+    replica.comparisons.finish(index, digest);
     let own = match read {
         Ok(own) => own,
         Err(error) => {
             tracing::info!("applied-index" = index, %error, "postponed the comparison of contents");
-            return Outcome::Repeat;
+            return false;
         }
     };
     if !own.is_index_consistent {
@@ -119,72 +120,112 @@ async fn compare(replica: &Replica, client: &MemberClient, requested: Requested)
             "the key index of this member does not match its records"
         );
     }
-    let (own, mut pause) = (Digests::from(own), POLL_PAUSE_MIN);
-    let deadline = Instant::now() + POLL_TIMEOUT;
+    let own = to_digests(own);
+    let replies = collect_replies(replica, client, own, index).await;
+    let digests = replies.iter().filter_map(|(id, reply)| match reply {
+        Reply::Done(digests) => Some((*id, *digests)),
+        _ => None,
+    });
+    let digests: Vec<(MemberId, Digests)> = digests.collect();
+    let verdicts = Part::ALL.map(|part| (part, judge(part, &own, &digests, replies.len())));
+    if let Some(text) = describe(index, &verdicts) {
+        tracing::error!(
+            "applied-index" = index,
+            ?own,
+            ?digests,
+            cure = CURE,
+            "the contents of this member differ from those of others"
+        );
+        record(replica, Some(text));
+        return false;
+    }
+    match digests.iter().filter(|(id, _)| *id != replica.id).count() {
+        0 => tracing::info!(
+            "applied-index" = index,
+            "found no member to compare the contents with"
+        ),
+        others => tracing::info!(
+            "applied-index" = index,
+            "number-of-peers-checked" = others,
+            "compared the contents with other members"
+        ),
+    }
+    let is_confirmed = verdicts.iter().all(|(_, verdict)| *verdict == Verdict::Confirmed);
+    if is_confirmed && replica.comparisons.difference().is_some() {
+        record(replica, None);
+    }
+    is_confirmed
+        || !replies
+            .iter()
+            .any(|(_, it)| matches!(it, Reply::Pending | Reply::Unavailable))
+}
+
+/// Asks all voters until a majority agrees with this member, or none is still reading.
+async fn collect_replies(
+    replica: &Replica,
+    client: &MemberClient,
+    own: Digests,
+    index: Index,
+) -> Vec<(MemberId, Reply)> {
+    let (mut pause, deadline) = (POLL_PAUSE_MIN, Instant::now() + POLL_TIMEOUT);
     loop {
         let mut voters = replica.members();
         voters.retain(|member| !member.is_learner);
-        let requests = voters.iter().map(async |member| match member.id == replica.id {
-            true => Reply::Done(own),
-            false => request_digests(replica, client, member, index).await,
+        let requests = voters.iter().map(async |member| {
+            if member.id == replica.id {
+                return (member.id, Reply::Done(own));
+            }
+            (member.id, request_digests(replica, client, member, index).await)
         });
         let replies = join_all(requests).await;
-        let digests = voters
-            .iter()
-            .zip(&replies)
-            .filter_map(|(member, reply)| match reply {
-                Reply::Done(digests) => Some((member.id, *digests)),
-                _ => None,
-            });
-        let digests: Vec<(MemberId, Digests)> = digests.collect();
-        let is_confirmed = digests.iter().filter(|(_, it)| *it == own).count() > voters.len() / 2;
-        let may_wait = !is_confirmed && !replica.comparisons.has_next() && Instant::now() < deadline;
-        match judge(&own, &digests, voters.len()) {
-            Verdict::Wrong(majority) => {
-                voters.retain(|member| majority.contains(&member.id));
-                let reason =
-                    format!("the contents of this member at entry {index} differ from those of a majority");
-                tracing::error!(
-                    "applied-index" = index,
-                    ?own,
-                    ?digests,
-                    "the contents of this member differ from those of a majority; it stops serving"
-                );
-                let donors = Some(voters.into_iter().flat_map(|member| member.peer_urls).collect());
-                return Outcome::Differs(FetchStore { reason, donors });
-            }
-            _ if may_wait && replies.contains(&Reply::Pending) => {}
-            Verdict::Undecided => {
-                tracing::error!(
-                    "applied-index" = index,
-                    ?own,
-                    ?digests,
-                    "the contents of members differ, and no majority agrees"
-                );
-                return Outcome::Repeat;
-            }
-            Verdict::Right => {
-                match digests.iter().filter(|(id, _)| *id != replica.id).count() {
-                    0 => tracing::info!(
-                        "applied-index" = index,
-                        "found no member to compare the contents with"
-                    ),
-                    others => tracing::info!(
-                        "applied-index" = index,
-                        "number-of-peers-checked" = others,
-                        "compared the contents with other members"
-                    ),
-                }
-                let may_confirm = |reply: &Reply| matches!(reply, Reply::Pending | Reply::Unavailable);
-                return match !is_confirmed && replies.iter().any(may_confirm) {
-                    true => Outcome::Repeat,
-                    false => Outcome::Finished,
-                };
-            }
+        let count = |reply| replies.iter().filter(|(_, it)| *it == reply).count();
+        let is_over = replica.comparisons.has_next() || deadline <= Instant::now();
+        if count(Reply::Done(own)) > voters.len() / 2 || count(Reply::Pending) == 0 || is_over {
+            return replies;
         }
         sleep(pause).await;
         pause = (2 * pause).min(POLL_PAUSE_MAX);
     }
+}
+
+/// The text for the member's status, if a part differs. Crate `doctor` recognizes its beginning.
+fn describe(index: Index, verdicts: &[(Part, Verdict)]) -> Option<String> {
+    let describe_part = |(part, verdict): &(Part, Verdict)| {
+        let Verdict::Differs(others) = verdict else {
+            return None;
+        };
+        let others: Vec<String> = others.iter().map(ToString::to_string).collect();
+        let part = match part {
+            Part::Keys => "keys",
+            Part::Tables => "leases, alarms, users or roles",
+        };
+        Some(format!("other {part} than {}", others.join(" and ")))
+    };
+    let parts: Vec<String> = verdicts.iter().filter_map(describe_part).collect();
+    (!parts.is_empty()).then(|| {
+        format!(
+            "CONTENTS DIFFER: at entry {index}, this member had {}. {CURE}",
+            parts.join(", and ")
+        )
+    })
+}
+
+/// Has the text of a known difference, or nothing. It is moved aside with the store.
+fn difference_file(replica: &Replica) -> PathBuf {
+    data_dir_of(&replica.config).store().join("DIFFERS")
+}
+
+fn record(replica: &Replica, difference: Option<String>) {
+    let text = difference.as_deref().unwrap_or_default().as_bytes();
+    if let Err(error) = disk::replace_file(&RealDisk, &difference_file(replica), &[IoSlice::new(text)]) {
+        tracing::warn!(%error, "cannot store the result of the comparison");
+    }
+    publish(replica, difference);
+}
+
+fn publish(replica: &Replica, difference: Option<String>) {
+    replica.metrics.contents_differ.set(difference.is_some().into());
+    replica.comparisons.set_difference(difference);
 }
 
 async fn read_contents(replica: &Replica, requested: Requested) -> Result<Contents, ContentsError> {
@@ -231,7 +272,7 @@ pub fn contents(replica: &Replica, body: &[u8]) -> HttpResponse {
     let may_follow = replica.status.applied() < index;
     let mut response = match replica.comparisons.digest(index) {
         Digest::Done(contents) => {
-            let body = serde_json::to_vec(&Digests::from(contents)).expect("numbers are JSON");
+            let body = serde_json::to_vec(&to_digests(contents)).expect("numbers are JSON");
             response::typed(StatusCode::OK, "application/json", body)
         }
         Digest::Unavailable if !may_follow => response::text(StatusCode::GONE, "no digest at this entry\n"),

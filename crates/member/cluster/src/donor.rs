@@ -90,6 +90,11 @@ async fn respond(
     };
     let response = match body.await {
         Ok(body) => {
+            tracing::info!(
+                "remote-peer-id" = peer::sender(headers).map(tracing::field::display),
+                bytes = body.len(),
+                "sent data of the store to a member that has requested it"
+            );
             let mut response = Response::new(body);
             if let Some(lineage) = replica.lineages.header() {
                 response.headers_mut().insert(LINEAGE_HEADER, lineage);

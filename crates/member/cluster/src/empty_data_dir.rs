@@ -6,11 +6,15 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use cluster_policy::lineage::Lineage;
-use data_dir::{Storage, removal};
+use cluster_policy::lineage::Origin;
+use cluster_policy::rejoin::Affiliation;
+use data_dir::{BOOTSTRAP_TERM, Storage, removal};
 use disk::{Disk, RealDisk};
-use replica::{StartError, data_dir_of};
+use replica::{Replica, StartError, data_dir_of};
 use settings::Config;
+
+use crate::affiliation;
+use crate::bootstrap::BootstrapError;
 
 /// Pause between two looks at the directory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,23 +35,23 @@ pub async fn wait_for_data(config: &Config) -> StartError {
     }
 }
 
-/// Removes a log that has only the founding members, and its empty store. Returns an error if there is other data.
-pub fn discard_unused(config: &Config) -> Result<(), StartError> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    Ok(removal::discard_unused(
-        &disk,
-        &data_dir_of(config),
-        SystemTime::now(),
-    )?)
-}
-
-/// Moves the data of a lineage aside that was never written to. Returns an error if there is other data.
-pub fn give_up(config: &Config, lineage: Option<Lineage>) -> Result<(), StartError> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    Ok(removal::give_up(
-        &disk,
-        &data_dir_of(config),
-        lineage,
-        SystemTime::now(),
-    )?)
+/// Empties the directory of a member that has stopped, and whose lineage was never written to, so that it joins the cluster
+/// of this `affiliation`.
+///
+/// # Errors
+/// If there is other data.
+pub fn leave(replica: &Replica, affiliation: &Affiliation) -> Result<(), BootstrapError> {
+    let (disk, config): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), &*replica.config);
+    let (dir, now) = (data_dir_of(config), SystemTime::now());
+    affiliation::save(config, affiliation).map_err(BootstrapError::of_affiliation(config))?;
+    // After an election, its log may have an entry that only other members have applied.
+    let emptied = if replica.status.raft().term > BOOTSTRAP_TERM
+        || replica.lineages.identity().origin() != Some(Origin::Nothing)
+    {
+        removal::check_room_aside(&*disk, &dir)
+            .and_then(|()| removal::give_up(&disk, &dir, replica.lineages.identity().lineage(), now))
+    } else {
+        removal::discard_unused(&disk, &dir, now)
+    };
+    Ok(emptied.map_err(StartError::from)?)
 }

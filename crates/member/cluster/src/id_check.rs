@@ -1,49 +1,18 @@
-//! Requests other members' reports for [`cluster_policy::id_check`], which decides whether this member may use its
-//! ID.
-//!
-//! * `GET /members` returns the members. All releases of etcd have it. The list may be outdated, because a
-//!   member returns what it has applied.
-//! * `GET /downgrade/enabled` succeeds only after the member has heard from a quorum. The list that it
-//!   returns next is up to date.
-//! * [`CONTACTS_PATH`] returns the members whose votes and acknowledgements a member has received, and those
-//!   that are connected to it. Only Keelson has it.
+//! Has other members confirm the ID of a running one. [`cluster_policy::id_check`] has the rules.
 
 use std::collections::BTreeSet;
 use std::slice;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use cluster_policy::lineage::Identity;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use http::{Method, Request, Response, StatusCode};
-use serde::{Deserialize, Serialize};
-use state_machine::Member;
-use types::{ClusterId, MemberId};
-
-use crate::bootstrap::other_peer_urls;
-use crate::response::{self, CLUSTER_ID};
-use crate::versions::DOWNGRADE_ENABLED;
-use crate::waiting::{CATCHING_UP, Reminder, Waiting};
 use cluster_policy::id_check::{LocalData, PeerReport, Progress, Refusal, UnconfirmedMember, confirm};
-use initial_cluster::{Url, has_peer_urls, peer_urls};
+use cluster_policy::lineage::Identity;
 use replica::Replica;
 
-/// Returns the `Contacts` of a member. Members in Go respond with 404.
-pub const CONTACTS_PATH: &str = "/keelson/contacts";
+use crate::bootstrap::other_peer_urls;
+use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
+use crate::waiting::{CATCHING_UP, Reminder, Waiting};
 
-/// Timeout for a member to hear from a quorum. If there is no quorum, perhaps because the member that starts
-/// is missing, the whole timeout passes.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the remaining reports, once one of them suffices.
-const OTHERS_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout for members that may be starting at the same time and don't serve yet.
-pub const STARTING_TIMEOUT: Duration = Duration::from_millis(300);
-/// Timeout for members that should be running.
-pub const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Enough for some thousand members.
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Pause between rounds of requests.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
@@ -56,152 +25,13 @@ const OTHER_ORIGIN: &str = "another member founds this cluster from other data, 
     members. Then restore the same backup on each, or remove their data and set --initial-cluster-state=new to begin \
     with an empty cluster";
 
-/// The other members that a member has heard from.
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Contacts {
-    /// A random number that identifies the process.
-    process: u64,
-    /// Those that have sent votes or acknowledgements since the process started.
-    #[serde(rename = "relied_on")]
-    promised_by: Vec<u64>,
-    /// Those that are connected now.
-    #[serde(default)]
-    connected: Vec<u64>,
-    /// `None` in older releases.
-    #[serde(rename = "history")]
-    lineage: Option<Identity>,
-    /// See [`PeerReport::has_replayed`].
-    has_replayed: Option<bool>,
-}
-
-/// Requests reports about this member from others.
-pub struct ReportQuery<'a> {
-    pub client: &'a peer::Client,
-    /// The peer URLs in this member's flags.
-    pub peer_urls: &'a [Url],
-    /// The peer URLs that the cluster has for this member, if requests are sent to them too.
-    pub recorded_urls: &'a [String],
-    /// The number of this process, which recognizes its own response by it.
-    pub process: Option<u64>,
-    /// Timeout of each request.
-    pub timeout: Duration,
-    /// Whether to wait for a report that is up to date.
-    pub wants_current: bool,
-}
-
-#[derive(Debug, Default)]
-pub struct Reports {
-    pub reports: Vec<PeerReport>,
-    /// URLs without a usable response, and the errors.
-    pub failures: Vec<(String, String)>,
-}
-
-impl Reports {
-    /// Each URL that has no report, with its error, for the log.
-    pub fn describe_failures(&self) -> String {
-        let failures = self.failures.iter().map(|(url, error)| format!("{url}: {error}"));
-        failures.collect::<Vec<_>>().join("; ")
-    }
-}
-
-impl ReportQuery<'_> {
-    /// Sends the requests to all URLs at the same time.
-    pub async fn send(&self, urls: &[String]) -> Reports {
-        let requests = urls.iter().map(async |url| (url, self.request_report(url).await));
-        let mut requests: FuturesUnordered<_> = requests.collect();
-        let mut received = Reports::default();
-        loop {
-            let is_enough = |report: &PeerReport| report.is_current || !self.wants_current;
-            let next = match received.reports.iter().any(is_enough) {
-                true => tokio::time::timeout(OTHERS_TIMEOUT, requests.next()).await,
-                false => Ok(requests.next().await),
-            };
-            match next {
-                Ok(Some((_, Ok(report)))) => received.reports.extend(report),
-                Ok(Some((url, Err(error)))) => received.failures.push((url.clone(), error)),
-                Ok(None) | Err(_) => return received,
-            }
-        }
-    }
-
-    /// The report of the member at `url`. `None` if that is this process.
-    async fn request_report(&self, url: &str) -> Result<Option<PeerReport>, String> {
-        let is_current = self.wants_current
-            && self
-                .get(url, DOWNGRADE_ENABLED, CONFIRM_TIMEOUT)
-                .await
-                .is_ok_and(|response| response.status() == StatusCode::OK);
-        // This comes first, so that the list of members is not older than `has_replayed`.
-        let contacts = self.get(url, CONTACTS_PATH, self.timeout).await?;
-        let response = self.get(url, "/members", self.timeout).await?;
-        let (cluster_id, members) = read_members(&response)?;
-        let contacts = Some(contacts)
-            .filter(|response| response.status() == StatusCode::OK)
-            .and_then(|response| serde_json::from_slice::<Contacts>(response.body()).ok());
-        if contacts.is_some() && contacts.as_ref().map(|contacts| contacts.process) == self.process {
-            return Ok(None);
-        }
-        let contacts = contacts.unwrap_or_default();
-        let to_ids = |ids: Vec<u64>| ids.into_iter().map(MemberId).collect();
-        Ok(Some(PeerReport {
-            cluster_id,
-            owner_of_urls: owner(&members, self.peer_urls),
-            members,
-            promised_by: to_ids(contacts.promised_by),
-            connected: to_ids(contacts.connected),
-            lineage: contacts.lineage,
-            has_replayed: contacts.has_replayed,
-            url: url.to_owned(),
-            is_current,
-            is_at_recorded_url: self.recorded_urls.iter().any(|recorded| recorded == url),
-        }))
-    }
-
-    async fn get(&self, url: &str, path: &str, timeout: Duration) -> Result<Response<Bytes>, String> {
-        let request = Request::builder()
-            .method(Method::GET)
-            .uri(path)
-            .body(Bytes::new());
-        let request = request.map_err(|error| error.to_string())?;
-        let response = self.client.call(url, request, timeout, RESPONSE_BYTES_MAX).await;
-        response.map_err(|error| error.to_string())
-    }
-}
-
-/// The member with these peer URLs. Host names are resolved only if no member has the same URLs literally.
-fn owner(members: &[Member], urls: &[Url]) -> Option<MemberId> {
-    let same = members.iter().find(|member| peer_urls(member) == urls);
-    let same = same.or_else(|| members.iter().find(|member| has_peer_urls(member, urls)));
-    same.map(|member| member.id)
-}
-
-/// Serves [`CONTACTS_PATH`].
-pub fn contacts(replica: &Replica) -> Response<Bytes> {
-    let replicated = replica.status.replicated();
-    let members = replicated.members.iter().map(|member| member.id);
-    let contacts = Contacts {
-        process: replica.process,
-        promised_by: replica.peers.promised_by().iter().map(|id| id.0).collect(),
-        connected: members
-            .filter(|id| replica.peers.active_since(MemberId(*id)).is_some())
-            .collect(),
-        lineage: Some(replica.lineages.identity()),
-        has_replayed: Some(replica.status.applied() >= replica.commit_at_start),
-    };
-    let body = serde_json::to_vec(&contacts).expect("numbers are JSON");
-    response::with_cluster_id(
-        response::typed(StatusCode::OK, "application/json", body),
-        replica.cluster_id,
-    )
-}
-
 /// The check of a running member's ID.
 pub struct IdCheck<'a> {
     replica: &'a Replica,
     waiting: &'a Waiting,
     member: UnconfirmedMember,
     /// The peer URLs of the other members. A late founder learns of members that were added from the reports.
-    pub urls: BTreeSet<String>,
+    urls: BTreeSet<String>,
 }
 
 impl<'a> IdCheck<'a> {
@@ -217,6 +47,10 @@ impl<'a> IdCheck<'a> {
             member,
             urls: urls.into_iter().collect(),
         }
+    }
+
+    pub fn urls(&self) -> Vec<String> {
+        self.urls.iter().cloned().collect()
     }
 
     /// Whether the member has a log with only the founders.
@@ -303,14 +137,11 @@ impl<'a> IdCheck<'a> {
         let has_moved = member.data == LocalData::UrlsChanged;
         let recorded = own.first().filter(|_| has_moved);
         let recorded_urls = recorded.map_or(&[][..], |recorded| &recorded.peer_urls);
+        // In a cluster of two there is no quorum without this member, so no report can be up to date.
+        let wants_current = has_moved && self.urls.len() > 1;
         let query = ReportQuery {
-            client: replica.peers.client(),
-            peer_urls: &replica.config.advertise_peer,
             recorded_urls,
-            process: Some(replica.process),
-            timeout,
-            // In a cluster of two there is no quorum without this member, so no report can be up to date.
-            wants_current: has_moved && self.urls.len() > 1,
+            ..ReportQuery::of(replica, timeout, wants_current)
         };
         let urls: Vec<String> = self.urls.iter().chain(recorded_urls).cloned().collect();
         let received = query.send(&urls).await;
@@ -364,7 +195,7 @@ fn log_delay(member: &UnconfirmedMember, own: Identity, received: &Reports) {
             "remote-peer-cluster-id" = %other.cluster_id,
             cure = "to restore a backup, stop all members, and restore it on each with the same \
                     --initial-cluster and --initial-cluster-token; to add only this member to the running \
-                    cluster, start it with an empty data directory",
+                    cluster, start it with an empty data directory and run `etcdctl member replace` for it",
             "the data directory of this member belongs to another cluster than the other members"
         ),
         None => tracing::warn!(
@@ -373,19 +204,5 @@ fn log_delay(member: &UnconfirmedMember, own: Identity, received: &Reports) {
             cure = if has_other_origin { OTHER_ORIGIN } else { cure(member) },
             "waiting for another member to confirm this member's ID"
         ),
-    }
-}
-
-fn read_members(response: &Response<Bytes>) -> Result<(ClusterId, Vec<Member>), String> {
-    if response.status() != StatusCode::OK {
-        return Err(format!("unexpected status {}", response.status()));
-    }
-    let id = response.headers().get(CLUSTER_ID).and_then(|id| id.to_str().ok());
-    let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-    let id = id.ok_or("the response has no cluster ID")?;
-    let members: Vec<Member> = serde_json::from_slice(response.body()).map_err(|error| error.to_string())?;
-    match members.is_empty() {
-        true => Err("it does not know the members yet".into()),
-        false => Ok((ClusterId(id), members)),
     }
 }

@@ -293,8 +293,6 @@ mod tests {
     use settings::Config;
 
     use super::*;
-    use crate::bootstrap;
-    use crate::waiting::Waiting;
 
     const LEASE: LeaseId = LeaseId(7);
 
@@ -305,9 +303,6 @@ mod tests {
             ..Config::default()
         };
         let client = peer::Client::new(None, Duration::from_secs(1));
-        let bootstrap = bootstrap::begin(&config, &client, &Waiting::default(), None)
-            .await
-            .unwrap();
         let options = StartOptions {
             metrics: Arc::new(Metrics::new(&config)),
             runtimes: 1,
@@ -315,7 +310,7 @@ mod tests {
             client,
             tls: None,
             tokens: None,
-            bootstrap: Some(bootstrap),
+            bootstrap: crate::bootstrap::founder(&config),
         };
         let running = start(Arc::new(config), options).unwrap();
         let replica = &running.replica;

@@ -13,6 +13,7 @@ use proto::etcdserverpb;
 use state_machine::{MemberChange, Outcome};
 use types::{ErrorKind, MemberId};
 
+use crate::Context;
 use crate::full_disk::STORE_SIZE_PATH;
 use crate::leader_requests;
 use crate::member_client::MemberClient;
@@ -23,7 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two requests to a leader in Go.
 const GO_LEADER_INTERVAL: Duration = Duration::from_secs(5);
 
-pub async fn promote_when_ready(replica: Replica, client: MemberClient) {
+pub async fn promote_when_ready(replica: Replica, client: MemberClient, context: Context) {
     loop {
         tasks::next_period(INTERVAL).await;
         let replicated = replica.status.replicated();
@@ -45,6 +46,7 @@ pub async fn promote_when_ready(replica: Replica, client: MemberClient) {
         };
         match promoted {
             Ok(Some(learner)) => {
+                (context.audit)(&MemberChange::Promote(learner));
                 tracing::info!("member-id" = %learner, "promoted a learner that has caught up");
             }
             Ok(None) | Err(ErrorKind::LearnerNotReady | ErrorKind::NotLeader) => {}

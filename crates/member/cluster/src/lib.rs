@@ -1,25 +1,29 @@
-//! Requests between the members of a cluster, apart from raft messages.
+//! How a member founds or joins its cluster, and looks after it. This crate sends all requests between members except
+//! raft's, collects facts from them, and carries out what crate [`cluster_policy`] decides.
 //!
-//! * [`member_client`] sends a request to another member's peer port.
-//! * [`leader_requests`] has operations that only the leader can carry out. Other members send them to the
-//!   leader.
-//! * [`id_check`] checks with other members whether this one may use its ID, before it takes part in raft.
-//! * [`lineage`] learns the identity of the cluster's lineage, and reports members that have another one.
-//! * [`replacement`] has this member replaced by a new one if it has lost its data.
-//! * [`versions`] maintains the cluster version, and lowers it for a downgrade.
-//! * [`corruption`] compares hashes of the members, and raises alarm CORRUPT. [`comparison`] compares their whole
-//!   contents, and has this member fetch the state if it differs.
-//! * [`damage`] reports a damaged store, [`repair`] repairs it while the member runs, and [`refetch`] replaces files from
-//!   which it cannot start. [`donor`] serves both on the other members.
-//! * [`learners`] promotes learners that have caught up, if that was requested when they were added.
-//! * [`full_disk`] raises alarm NOSPACE before full disks stop a quorum.
-//! * [`nospace`] clears alarm NOSPACE when all members have room again.
+//! | before the member runs | |
+//! |---|---|
+//! | [`bootstrap`] | founds a cluster or joins one, without data |
+//! | [`rejoin`], [`affiliation`] | waits for a cluster that counts on this member, and has the member replaced |
+//! | [`preflight`] | asks the others before a start changes a directory in a way that is hard to undo |
+//! | [`refetch`] | replaces the store by the state of another member |
 //!
-//! The other end of these requests is `PeerEndpoints` in crate `server`.
+//! | while it runs | |
+//! |---|---|
+//! | [`id_check`] | has other members confirm its ID before it takes part in raft |
+//! | [`lineage`], [`meetings`] | learns the identity of its lineage, and reacts to members of another one |
+//! | [`leader_requests`], [`learners`] | passes requests to the leader, and promotes learners |
+//! | [`versions`] | maintains the cluster version, and lowers it for a downgrade |
+//! | [`corruption`], [`comparison`] | compares hashes and whole contents with the others |
+//! | [`damage`], [`repair`], [`donor`] | reports and repairs damaged records, and provides them to others |
+//! | [`full_disk`], [`nospace`] | raises and clears alarm NOSPACE |
+//!
+//! `docs/formats/peer.md` lists the requests. `PeerEndpoints` in crate `server` routes them to these modules.
 
 // This crate uses clocks and sockets.
 #![allow(clippy::disallowed_methods)]
 
+pub mod affiliation;
 pub mod bootstrap;
 pub mod comparison;
 pub mod corruption;
@@ -31,19 +35,43 @@ pub mod id_check;
 pub mod leader_requests;
 pub mod learners;
 pub mod lineage;
+pub mod meetings;
 pub mod member_client;
 pub mod nospace;
+pub mod preflight;
 pub mod refetch;
+pub mod rejoin;
 pub mod repair;
-pub mod replacement;
+pub mod reports;
 pub mod response;
 pub mod versions;
 pub mod waiting;
 
-/// The texts about another lineage and about damage, for `/health` and `endpoint status`.
-pub fn notices(replica: &replica::Replica) -> Vec<String> {
-    lineage::notice(replica)
-        .into_iter()
-        .chain(damage::notice(replica))
-        .collect()
+use std::sync::Arc;
+
+use replica::Replica;
+use settings::Config;
+use state_machine::MemberChange;
+
+use crate::waiting::Waiting;
+
+/// What this crate needs of a process, whether its member runs or not. Cheap to clone.
+#[derive(Clone)]
+pub struct Context {
+    pub config: Arc<Config>,
+    /// For requests to other members.
+    pub client: peer::Client,
+    pub waiting: Waiting,
+    /// Records a change of the membership that this member has made by itself.
+    pub audit: Arc<dyn Fn(&MemberChange) + Send + Sync>,
+}
+
+/// The problems that need an operator, for `/health`.
+pub fn notices(replica: &Replica) -> Vec<String> {
+    let texts = [
+        meetings::notice(replica),
+        damage::notice(replica),
+        replica.comparisons.difference(),
+    ];
+    texts.into_iter().flatten().collect()
 }

@@ -139,7 +139,6 @@ fn identify_stopped(id: MemberId, lineage: Lineage, headers: &mut HeaderMap) {
         revision: 0,
         keys: 0,
         is_written: true,
-        restored_secs: None,
     };
     let summary = serde_json::to_string(&summary).unwrap_or_default();
     if let (Ok(lineage), Ok(id)) = (summary.try_into(), id.to_string().try_into()) {

@@ -1,77 +1,97 @@
-//! Gets a member going again whose files cannot be used. It does not serve or vote meanwhile.
+//! Replaces the store of a member that does not run by the state of another one: see [`data_dir::Refetch`]. A member does so
+//! by itself if it can't use its store, and on an operator's order if its contents are wrong.
 //!
-//! * If the log is intact, the store is replaced by the state of another member ([`data_dir::Refetch`]).
-//! * If it is damaged, the data is moved aside so that the member can be replaced ([`data_dir::DamagedLog`]).
-//!
-//! Both need another member of the same lineage. Without one, the member's data stays as it is.
+//! It needs a member of the same lineage that has a quorum. Without one, the store stays as it is.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use cluster_policy::id_check::PeerReport;
-use cluster_policy::lineage::Identity;
-use data_dir::{DamagedLog, Fetched, Fetching, Refetch, StorageError};
-use disk::{Disk, RealDisk};
+use data_dir::{Fetched, Fetching, Refetch, StorageError, removal};
+use disk::RealDisk;
 use http::StatusCode;
-use replica::data_dir_of;
+use parking_lot::Mutex;
+use replica::{Replica, data_dir_of};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use settings::Config;
+use tokio::sync::Notify;
+use types::MemberId;
 
+use crate::Context;
 use crate::donor::{STATE_PATH, STATE_TIMEOUT};
-use crate::id_check::{RUNNING_TIMEOUT, ReportQuery};
 use crate::member_client::MemberClient;
-use crate::waiting::Waiting;
+use crate::reports::{RUNNING_TIMEOUT, ReportQuery};
 
 /// Time without progress after which the member ends. Other members that were started with it respond by then.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(20);
 
+/// The same for a member that can return with its own store. The cluster may need its vote.
+const ORDER_ENDS_AFTER: Duration = Duration::from_secs(2);
+
 /// Pause after a request that was of no use.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-const FETCHING: &str = "the store of this member cannot be used; it fetches the state of another member";
-const ASKING: &str =
-    "the raft log of this member is damaged; it asks whether the other members can replace it";
+const FETCHING: &str = "this member fetches the state of another member";
 
-/// The order to replace the store.
-pub struct FetchStore {
-    /// The fault of the store. The member ends with this text if the store cannot be replaced.
-    pub reason: String,
-    /// The peer URLs of the members that may be asked. `None`: all in the log.
-    pub donors: Option<Vec<String>>,
+/// The reason to replace the store.
+pub enum FetchStore {
+    /// The store can't be used because of this fault. Any member may provide the state.
+    Unusable(String),
+    /// An operator has chosen the member with these peer URLs.
+    Ordered(Vec<String>),
 }
 
-impl FetchStore {
-    pub fn from_any_member(reason: impl ToString) -> Self {
-        FetchStore {
-            reason: reason.to_string(),
-            donors: None,
-        }
+/// Passes an operator's order from its handler to the code that restarts the member.
+#[derive(Default)]
+pub struct OrderSlot {
+    order: Mutex<Option<FetchStore>>,
+    given: Notify,
+}
+
+impl OrderSlot {
+    pub fn give(&self, order: FetchStore) {
+        *self.order.lock() = Some(order);
+        self.given.notify_one();
     }
 
-    /// Records the order in the store, so that it holds after a crash or a failed fetch.
-    pub fn record(&self, config: &Config) {
-        if let Err(error) = disk::replace_file(&RealDisk, &overruled_file(config), &[]) {
-            tracing::warn!(%error, "cannot record that the store has to be replaced");
+    pub async fn wait(&self) -> FetchStore {
+        loop {
+            self.given.notified().await;
+            if let Some(order) = self.order.lock().take() {
+                return order;
+            }
         }
-    }
-
-    /// The order that an earlier process has recorded.
-    pub fn recorded(config: &Config) -> Option<Self> {
-        let path = overruled_file(config);
-        path.exists().then(|| {
-            FetchStore::from_any_member(format_args!(
-                "the contents of this member differ from those of a majority; to serve them anyway, remove {}",
-                path.display()
-            ))
-        })
     }
 }
 
-/// Exists while the store is known to differ from those of a majority. It is moved aside with the store.
-fn overruled_file(config: &Config) -> PathBuf {
-    data_dir_of(config).store().join("OVERRULED")
+/// Checks that this member can fetch the state of `donor` while the cluster goes on. The error says why not.
+pub async fn order(replica: &Replica, donor: MemberId) -> Result<FetchStore, String> {
+    let replicated = replica.status.replicated();
+    let listed = replicated.membership.get(donor).filter(|_| donor != replica.id);
+    let urls = listed
+        .ok_or(format!("{donor} is not another member of this cluster"))?
+        .peer_urls
+        .clone();
+    let reports = ReportQuery::of(replica, RUNNING_TIMEOUT, true)
+        .send(&urls)
+        .await
+        .reports;
+    let own = replica.lineages.identity();
+    let can_provide =
+        |report: &PeerReport| report.is_current && own.lineage().is_some() && report.lineage == Some(own);
+    let others = replica.connected_since(Instant::now()) - usize::from(!replica.is_learner());
+    let problem = if !reports.iter().any(can_provide) {
+        "it does not respond, has no quorum, or runs etcd or a release before 0.3.0"
+    } else if others <= replicated.membership.voters().count() / 2 {
+        "the other members would have no quorum meanwhile"
+    } else if is_store_mounted(&replica.config) {
+        "the store of this member is a mount point"
+    } else {
+        removal::check_room_aside(&RealDisk, &data_dir_of(&replica.config))
+            .map_err(|error| error.to_string())?;
+        return Ok(FetchStore::Ordered(urls));
+    };
+    Err(format!("cannot fetch the state of {donor}: {problem}"))
 }
 
 /// Whether the store is a mount point. Then the new one can't take its place.
@@ -85,37 +105,43 @@ fn is_store_mounted(config: &Config) -> bool {
 }
 
 /// Replaces the store. The error is a message for the operator.
-pub async fn fetch_store(
-    config: &Config,
-    client: &peer::Client,
-    waiting: &Waiting,
-    order: &FetchStore,
-) -> Result<(), String> {
-    let failed = |error: StorageError| format!("{}. It cannot be replaced: {error}", order.reason);
-    let refetch = Refetch::of(Arc::new(RealDisk), &data_dir_of(config)).map_err(failed)?;
-    let Some(refetch) = refetch.filter(|_| !is_store_mounted(config)) else {
-        return Err(order.reason.clone());
+pub async fn fetch_store(context: &Context, why: &FetchStore) -> Result<(), String> {
+    let (config, dir) = (&context.config, data_dir_of(&context.config));
+    let reason = match why {
+        FetchStore::Unusable(fault) => fault.as_str(),
+        FetchStore::Ordered(_) => "an operator has requested the state of another member",
     };
-    let mut donors = order.donors.clone().unwrap_or_else(|| refetch.peer_urls());
+    let failed = |error: StorageError| format!("{reason}. The store cannot be replaced: {error}");
+    let refetch = Refetch::of(Arc::new(RealDisk), &dir).map_err(failed)?;
+    let refetch = refetch.filter(|_| !is_store_mounted(config)).ok_or(reason)?;
+    let (mut donors, patience) = match why {
+        FetchStore::Unusable(_) => (refetch.peer_urls(), GIVE_UP_AFTER),
+        FetchStore::Ordered(urls) => (urls.clone(), ORDER_ENDS_AFTER),
+    };
     if donors.is_empty() {
-        return Err(order.reason.clone());
+        return Err(reason.to_owned());
     }
+    removal::check_room_aside(&RealDisk, &dir).map_err(failed)?;
     tracing::warn!(
-        error = order.reason,
+        error = reason,
         "cannot use the store; fetching the state of another member"
     );
-    waiting.set(FETCHING);
-    let client = MemberClient::of_stopped(refetch.cluster_id, refetch.id, refetch.lineage, client.clone());
+    context.waiting.set(FETCHING);
+    let client = MemberClient::of_stopped(
+        refetch.cluster_id,
+        refetch.id,
+        refetch.lineage,
+        context.client.clone(),
+    );
     let fetching = refetch.begin().map_err(failed)?;
-    match receive_state(&fetching, &client, &mut donors).await {
+    match receive_state(&fetching, &client, &mut donors, patience).await {
         Ok(snapshot) => {
-            fetching
-                .finish(
-                    &snapshot,
-                    "the state of another member has replaced it",
-                    SystemTime::now(),
-                )
-                .map_err(failed)?;
+            let finished = fetching.finish(
+                &snapshot,
+                "the state of another member has replaced it",
+                SystemTime::now(),
+            );
+            finished.map_err(failed)?;
             let index = snapshot.metadata.map_or(0, |state| state.index);
             tracing::info!(
                 "applied-index" = index,
@@ -126,13 +152,12 @@ pub async fn fetch_store(
         Err(error) => {
             tracing::warn!(error, "no other member has provided its state");
             fetching.abandon().map_err(failed)?;
-            let advice = match donors.is_empty() {
-                true => "the other members run etcd or an older release, and can't provide their state",
-                false => {
-                    "no member with a quorum has provided its state, so keep this data directory until the other members serve"
-                }
+            let advice = if donors.is_empty() {
+                "the other members run etcd or an older release, and can't provide their state"
+            } else {
+                "no member with a quorum has provided its state, so keep this data directory until the other members serve"
             };
-            Err(format!("{advice}: {}", order.reason))
+            Err(format!("{advice}: {reason}"))
         }
     }
 }
@@ -143,9 +168,10 @@ async fn receive_state(
     fetching: &Fetching,
     client: &MemberClient,
     donors: &mut Vec<String>,
+    patience: Duration,
 ) -> Result<proto::raftpb::Snapshot, String> {
     // Members that don't respond can take all the time, but each gets a request.
-    let (mut deadline, mut not_asked) = (Instant::now() + GIVE_UP_AFTER, donors.len());
+    let (mut deadline, mut not_asked) = (Instant::now() + patience, donors.len());
     loop {
         let request = fetching.request().map_err(|error| error.to_string())?;
         let response = client
@@ -165,7 +191,7 @@ async fn receive_state(
         });
         match fetched {
             Ok(Fetched::All(snapshot)) => return Ok(snapshot),
-            Ok(Fetched::Part) => (deadline, not_asked) = (Instant::now() + GIVE_UP_AFTER, donors.len()),
+            Ok(Fetched::Part) => (deadline, not_asked) = (Instant::now() + patience, donors.len()),
             Err(error) => {
                 let url = donors.remove(0);
                 let error = format!("{url}: {error}");
@@ -178,50 +204,4 @@ async fn receive_state(
             }
         }
     }
-}
-
-/// Moves the data aside if the log is damaged and the others have a quorum without this member. Returns their peer URLs,
-/// or `None` if nothing was changed.
-pub async fn give_up_log(
-    config: &Config,
-    client: &peer::Client,
-    waiting: &Waiting,
-    error: &StorageError,
-) -> Result<Option<Vec<String>>, StorageError> {
-    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir_of(config));
-    let Some(log) = config
-        .auto_replace_delay
-        .and_then(|_| DamagedLog::of(&disk, &dir))
-    else {
-        return Ok(None);
-    };
-    let own: BTreeSet<String> = config.advertise_peer.iter().map(ToString::to_string).collect();
-    let mut urls = log.peer_urls.clone();
-    urls.retain(|url| !own.contains(url));
-    // A member that is not listed as started would be taken for a new one, and keep its ID.
-    let can_replace = |report: &PeerReport| {
-        let mut members = report.members.iter();
-        report.is_current
-            && report.lineage == Some(Identity::Known(log.lineage))
-            && members.any(|member| Some(member.id) == report.owner_of_urls && !member.client_urls.is_empty())
-    };
-    let query = ReportQuery {
-        client,
-        peer_urls: &config.advertise_peer,
-        recorded_urls: &[],
-        process: None,
-        timeout: RUNNING_TIMEOUT,
-        wants_current: true,
-    };
-    waiting.set(ASKING);
-    let deadline = Instant::now() + GIVE_UP_AFTER;
-    while !urls.is_empty() && Instant::now() < deadline {
-        if query.send(&urls).await.reports.iter().any(can_replace) {
-            tracing::warn!(%error, "cannot use the raft log; moving the data aside so that this member is replaced");
-            log.give_up(&disk, &dir, SystemTime::now())?;
-            return Ok(Some(urls));
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
-    Ok(None)
 }

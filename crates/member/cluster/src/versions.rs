@@ -198,7 +198,14 @@ pub async fn check_other_members(replica: &Replica, client: &MemberClient) -> Re
         .members
         .iter()
         .filter(|member| member.id != replica.id.0);
-    let versions = others.map(async |member| (MemberId(member.id), fetch_versions(client, member).await));
+    check_none_is_too_old(client, others.cloned()).await
+}
+
+pub(crate) async fn check_none_is_too_old(
+    client: &MemberClient,
+    others: impl Iterator<Item = Member>,
+) -> Result<(), String> {
+    let versions = others.map(async |member| (MemberId(member.id), fetch_versions(client, &member).await));
     for (id, versions) in join_all(versions).await {
         if let Some(versions) = versions.filter(MemberVersions::is_too_old) {
             return Err(format!(

@@ -92,6 +92,10 @@ pub enum StorageError {
     /// A snapshot from the leader can't be installed.
     #[error(transparent)]
     Install(#[from] InstallError),
+    #[error(
+        "{0} has {1} stores that were moved aside earlier: move them out of the data directory, and start it again"
+    )]
+    TooManyAside(PathBuf, usize),
     #[error(transparent)]
     Group(#[from] GroupMismatch),
     /// The log does not continue the store or the database.

@@ -9,7 +9,8 @@
 //! * [`Storage::open`] opens the directory when a member starts, or creates it for a new member. It reads all of it
 //!   (`survey`) and decides what to do (`judge`) before it changes anything. It also converts the directory of a Go
 //!   member (`go_data`), and installs a snapshot that the leader had sent before a crash.
-//! * [`Refetch`] replaces a damaged store by the state of another member, and [`DamagedLog`] gives up a damaged log.
+//! * [`Refetch`] replaces a damaged store by the state of another member. [`LoggedCluster`] reads the members
+//!   of a directory without opening it.
 //! * [`removal`] does every removal of a member's data, and moves aside what may be the only copy.
 //! * [`load_state`] restores the state that a member keeps in memory from the store. [`Installer`] replaces
 //!   the content of the store by a snapshot from the leader.
@@ -18,13 +19,13 @@
 //!   [`maintain`] changes a directory that no server has open. `etcdutl` uses these modules.
 
 pub mod convert;
-mod damaged_log;
 mod error;
 mod force_new_cluster;
 mod go_data;
 mod install;
 mod judge;
 mod lineage_files;
+mod logged_cluster;
 pub mod maintain;
 mod open;
 mod overlap;
@@ -39,10 +40,10 @@ mod survey;
 
 use std::path::{Path, PathBuf};
 
-pub use damaged_log::DamagedLog;
 pub use error::{Found, StorageError};
 pub use install::{InstallError, Installer};
 pub use lineage_files::LineageFiles;
+pub use logged_cluster::LoggedCluster;
 pub use open::{Options, Storage, founder_count};
 pub use raft_group::GroupMismatch;
 pub use refetch::{FetchError, Fetched, Fetching, Refetch};

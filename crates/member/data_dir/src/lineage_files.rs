@@ -1,5 +1,6 @@
 //! The files with the identity of a member's lineage: one beside the store, and one beside the log.
 
+use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use serde::de::DeserializeOwned;
 use crate::DataDir;
 
 pub(crate) const NAME: &str = "HISTORY";
+const DISMISSED: &str = "DISMISSED";
 
 #[derive(Clone)]
 pub struct LineageFiles {
@@ -62,6 +64,19 @@ impl LineageFiles {
             (Some(log), Some(store)) => (log.id == store.id).then_some(store),
             (log, store) => log.or(store),
         }
+    }
+
+    /// The other lineages that an operator has declared obsolete.
+    pub fn dismissed(&self) -> BTreeSet<u64> {
+        read(&*self.disk, &self.of_store.with_file_name(DISMISSED)).unwrap_or_default()
+    }
+
+    pub fn save_dismissed(&self, dismissed: &BTreeSet<u64>) -> io::Result<()> {
+        let (path, json) = (
+            self.of_store.with_file_name(DISMISSED),
+            serde_json::to_vec(dismissed)?,
+        );
+        disk::replace_file(&*self.disk, &path, &[IoSlice::new(&json)])
     }
 
     /// The log's file comes first: after a crash in between, the store has none, so the two never differ.

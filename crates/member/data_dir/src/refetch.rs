@@ -5,7 +5,6 @@
 //! leader. Only then is the old store moved aside, and the new one renamed. After a crash at any step, the next start finds
 //! a store that the log continues, or one that is damaged, behind or missing, and begins again.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -13,10 +12,8 @@ use bytes::Bytes;
 use cluster_policy::lineage::Lineage;
 use disk::{Disk, Pinned};
 use mvcc::Mvcc;
-use proto::raftpb::{ConfChangeType, Snapshot, SnapshotMetadata};
+use proto::raftpb::{Snapshot, SnapshotMetadata};
 use proto::walpb;
-use snapshot_db::v2store;
-use state_machine::Member;
 use state_transfer::{Received, Refusal, decode_state, encode_position};
 use store::Store;
 use thiserror::Error;
@@ -24,7 +21,7 @@ use types::{ClusterId, Index, MemberId};
 use wal::SnapDir;
 
 use crate::survey::ReadLog;
-use crate::{DataDir, InstallError, LineageFiles, Options, StorageError, exists, removal};
+use crate::{DataDir, InstallError, LineageFiles, LoggedCluster, Options, StorageError, exists, removal};
 
 /// A directory whose store is to be replaced. Its log is locked, and nothing is changed yet.
 pub struct Refetch {
@@ -94,23 +91,7 @@ impl Refetch {
     /// The peer URLs of the other members at the end of the log. Removed ones must not be asked: after
     /// `--force-new-cluster`, they may continue another lineage with the same identity.
     pub fn peer_urls(&self) -> Vec<String> {
-        let earlier = v2store::members(self.log.snapshot.data.as_deref().unwrap_or_default());
-        let mut urls: BTreeMap<u64, Vec<String>> =
-            earlier.into_iter().map(|it| (it.id.0, it.peer_urls)).collect();
-        let entries = self.log.wal.replay.entries.iter();
-        for change in entries.filter_map(|entry| consensus::change_of(entry)?.ok()) {
-            let member = serde_json::from_slice::<Member>(change.context.as_deref().unwrap_or_default());
-            // A promotion has no URLs.
-            let member = member.ok().filter(|member| !member.peer_urls.is_empty());
-            urls.extend(member.map(|member| (member.id.0, member.peer_urls)));
-            for single in &change.changes {
-                if single.r#type() == ConfChangeType::ConfChangeRemoveNode {
-                    urls.remove(&single.node_id);
-                }
-            }
-        }
-        urls.remove(&self.id.0);
-        urls.into_values().flatten().collect()
+        LoggedCluster::of(&self.log).other_peer_urls()
     }
 
     /// Creates the new store.

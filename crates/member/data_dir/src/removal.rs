@@ -27,6 +27,9 @@ use crate::{BOOTSTRAP_TERM, DataDir, LineageFiles, StorageError, exists, lineage
 /// Precedes the time in the name of what was moved aside.
 const MARK: &str = ".set-aside.";
 
+/// The most stores that a member moves aside by itself. Beyond it, the start is refused before the disk is full.
+const STORES_ASIDE_MAX: usize = 4;
+
 /// The names of the originals that the first conversion in each direction keeps.
 pub(crate) const IMPORTED: &str = "db.imported";
 pub(crate) const CONVERTED: &str = "kv.converted";
@@ -50,6 +53,24 @@ pub fn list_set_aside(disk: &dyn Disk, dir: &DataDir) -> Vec<SetAside> {
         }
     }
     found
+}
+
+/// Returns an error if a member must not move another store aside by itself.
+pub fn check_room_aside(disk: &dyn Disk, dir: &DataDir) -> Result<(), StorageError> {
+    let names = disk.list(&dir.member()).unwrap_or_default();
+    let is_store = |name: &&String| {
+        disk.exists(&dir.member().join(name).join("MANIFEST"))
+            .unwrap_or(false)
+    };
+    match names
+        .iter()
+        .filter(|name| name.contains(MARK))
+        .filter(is_store)
+        .count()
+    {
+        ..STORES_ASIDE_MAX => Ok(()),
+        count => Err(StorageError::TooManyAside(dir.member(), count)),
+    }
 }
 
 /// Whether this is the name of a copy that no member reads.
@@ -145,7 +166,7 @@ pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> R
         locked.map_err(StorageError::unchecked(dir))?.ok_or_else(appeared)
     };
     let locked = check(&dir.wal(), &dir.store())?;
-    let [moved_store, moved_log] = move_store_and_log(&**disk, dir, Order::NewestFirst, now)?;
+    let [moved_store, moved_log] = move_store_and_log(&**disk, dir, now)?;
     drop(locked);
     // The directories may have been exchanged since the first check. Under the new names, no other data can appear.
     drop(check(&moved_log, &moved_store)?);
@@ -180,27 +201,9 @@ pub fn give_up(
     if disk.list(&dir.snapshots()).is_ok_and(|names| !names.is_empty()) {
         set_aside(&**disk, &dir.snapshots(), REASON, now)?;
     }
-    let moved = move_store_and_log(&**disk, dir, Order::NewestFirst, now)?;
+    let moved = move_store_and_log(&**disk, dir, now)?;
     for (path, aside) in [dir.store(), dir.wal()].iter().zip(&moved) {
         log_move(&**disk, path, aside, REASON);
-    }
-    Ok(())
-}
-
-/// Moves the data of a member aside whose log is damaged, so that it can be replaced.
-pub(crate) fn set_damaged_member_aside(
-    disk: &dyn Disk,
-    dir: &DataDir,
-    now: SystemTime,
-) -> Result<(), StorageError> {
-    const REASON: &str = "the raft log is damaged";
-    discard_fetched(disk, dir)?;
-    let moved = move_store_and_log(disk, dir, Order::OldestFirst, now)?;
-    for (path, aside) in [dir.store(), dir.wal()].iter().zip(&moved) {
-        log_move(disk, path, aside, REASON);
-    }
-    if disk.list(&dir.snapshots()).is_ok_and(|names| !names.is_empty()) {
-        set_aside(disk, &dir.snapshots(), REASON, now)?;
     }
     Ok(())
 }
@@ -211,23 +214,9 @@ pub(crate) fn discard_fetched(disk: &dyn Disk, dir: &DataDir) -> Result<(), Stor
     disk::remove_dir_if_exists(disk, &path).map_err(StorageError::at(&path))
 }
 
-/// The order in which the segments of a log are moved. It decides what a crash leaves.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Order {
-    /// The first segments are a log too, which can start. It lacks the last votes and entries.
-    NewestFirst,
-    /// The last segments may be unable to start, but never start without the last votes and entries.
-    OldestFirst,
-}
-
 /// Moves the store aside, and the files of the log into a directory within their own. Returns the two new paths. The
 /// store comes first, because a log needs no store.
-fn move_store_and_log(
-    disk: &dyn Disk,
-    dir: &DataDir,
-    order: Order,
-    now: SystemTime,
-) -> Result<[PathBuf; 2], StorageError> {
+fn move_store_and_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result<[PathBuf; 2], StorageError> {
     let (store, log) = (dir.store(), dir.wal());
     let (moved_store, moved_log) = (
         aside_name(disk, &store, now)?,
@@ -240,9 +229,8 @@ fn move_store_and_log(
         .map_err(StorageError::at(&moved_log))?;
     disk.sync_dir(&log).map_err(StorageError::at(&log))?;
     let mut names = disk.list(&log).map_err(StorageError::at(&log))?;
-    if order == Order::NewestFirst {
-        names.reverse();
-    }
+    // After a crash, the first segments are a log too.
+    names.reverse();
     let segments = names.iter().filter(|name| name.ends_with(".wal"));
     for name in segments.chain(names.iter().filter(|name| *name == lineage_files::NAME)) {
         move_to_free_name(disk, &log.join(name), &moved_log.join(name))?;
@@ -439,10 +427,10 @@ mod tests {
             "disk.remove(",
             "Disk.remove(",
         ];
-        // These remove no data: a Unix socket, and the note about a replacement that is over.
+        // These remove no data: a Unix socket, and the note of a member that has its data again.
         let exceptions = [
             ("server/src/listen", "remove_file("),
-            ("cluster/src/replacement", "Disk.remove("),
+            ("cluster/src/affiliation", "Disk.remove("),
             ("data_dir/src/removal.rs", ""),
         ];
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");

@@ -64,6 +64,8 @@ macro_rules! metrics {
             replaced_secs: Gauge,
             /// `keelson_store_damaged`, which etcd lacks.
             pub store_damaged: Gauge,
+            /// `keelson_contents_differ`, which etcd lacks.
+            pub contents_differ: Gauge,
         }
 
         impl Metrics {
@@ -78,6 +80,7 @@ macro_rules! metrics {
                     grpc: grpc::Grpc::new(extensive),
                     log_syncs: Latencies::default(),
                     replaced_secs: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
+                    contents_differ: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
                     store_damaged: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
                 }
             }
@@ -406,6 +409,11 @@ impl Metrics {
             let help = "Whether this member has found damaged records in its store.";
             text.family("keelson_store_damaged", Gauge::KIND, help);
             self.store_damaged.write(&mut text);
+        }
+        if self.contents_differ.get() > 0 {
+            let help = "Whether the contents of this member differ from those of other members.";
+            text.family("keelson_contents_differ", Gauge::KIND, help);
+            self.contents_differ.write(&mut text);
         }
         self.grpc.write(&mut text);
         for (metric, value) in diagnostics::process::values() {

@@ -22,9 +22,6 @@ pub use self::quota::warn_before_full;
 
 /// Pause between two attempts to publish this member. An attempt may fail immediately.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
-/// Time for which the only founder of a cluster listens for others. It may be the first member of a cluster that has
-/// grown since, and have lost its data. Then the other members try to connect twice or more in this time.
-const LONE_FOUNDER_DELAY: Duration = Duration::from_millis(400);
 /// Time that a removed member keeps running.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 /// Time without a leader after which the log names the way out. Elections take less.
@@ -34,9 +31,6 @@ const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
 /// has applied everything that was committed before.
 pub async fn publish(replica: Replica) {
     failpoint::hit_async("beforePublishing").await;
-    if replica.lineages.is_founding_alone() {
-        tokio::time::sleep(LONE_FOUNDER_DELAY).await;
-    }
     replica.status.wait_leader().await;
     let own = attributes(&replica);
     let is_known = || {
@@ -48,7 +42,12 @@ pub async fn publish(replica: Replica) {
     };
     loop {
         let published = match replica.lineages.identity() {
-            Identity::Founding(origin) => propose_publication(&replica, Some(origin)).await.map(|_| true),
+            Identity::Founding(origin) => {
+                // A leader that is founding too drops the proposals of members that have not confirmed it yet.
+                let proposed = propose_publication(&replica, Some(origin));
+                let timed = tokio::time::timeout(replica.config.election_timeout, proposed).await;
+                timed.map_or(Ok(false), |result| result.map(|_| true))
+            }
             _ if is_known() => replica.read_barrier().await.map(|()| is_known()),
             _ => propose_publication(&replica, None).await.map(|_| true),
         };
@@ -103,11 +102,11 @@ fn attributes(replica: &Replica) -> Attributes {
     }
 }
 
-/// Waits until the log of this member has contradicted its leader's for a whole request timeout. Such a member does
-/// not catch up, and may have the only copy of a write.
-pub async fn wait_for_contradiction(replica: &Replica) {
+/// Waits until this member has halted, or its log has contradicted its leader's for a whole request timeout. Such a member
+/// does not catch up, and may have the only copy of a write.
+pub async fn wait_for_conflict(replica: &Replica) {
     let mut was_contradicted = false;
-    loop {
+    while !replica.status.is_halted() {
         let is_contradicted = replica.status.raft().contradicted;
         if is_contradicted && was_contradicted {
             return;

@@ -23,6 +23,7 @@ pub struct Comparisons {
 struct State {
     next: Option<Requested>,
     digests: BTreeMap<Index, Digest>,
+    difference: Option<String>,
 }
 
 /// A comparison whose entry this member has applied.
@@ -80,6 +81,15 @@ impl Comparisons {
     pub fn digest(&self, index: Index) -> Digest {
         let state = self.state.lock();
         state.digests.get(&index).copied().unwrap_or(Digest::Unavailable)
+    }
+
+    /// Describes how the contents of this member differ from those of others, if they do.
+    pub fn difference(&self) -> Option<String> {
+        self.state.lock().difference.clone()
+    }
+
+    pub fn set_difference(&self, difference: Option<String>) {
+        self.state.lock().difference = difference;
     }
 
     /// Reports that this member has installed a snapshot, which the rolling hash does not cover.

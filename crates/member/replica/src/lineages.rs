@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_policy::lineage::{Identity, Lineage, Origin, Reaction, Summary};
+use cluster_policy::lineage::{Identity, Lineage, Summary};
+use cluster_policy::meeting::Reaction;
 use data_dir::LineageFiles;
 use http::HeaderValue;
 use lease::Lessor;
@@ -27,9 +28,8 @@ const CONTACTS_MAX: usize = 64;
 pub struct Lineages {
     sources: Sources,
     state: Mutex<State>,
-    met: Notify,
+    called: Notify,
     entry_applied: Notify,
-    called_by_other_cluster: Notify,
 }
 
 /// The parts of a member that describe its lineage.
@@ -43,8 +43,6 @@ pub struct Sources {
     pub founds_alone: bool,
     /// Whether this process began with a log that has at most the founders.
     pub began_empty: bool,
-    /// See [`Summary::restored_secs`].
-    pub restored_secs: Option<u64>,
 }
 
 struct State {
@@ -53,14 +51,19 @@ struct State {
     entries: u64,
     /// See [`Identity::after_entry`].
     has_asked: bool,
-    contacts: BTreeMap<MemberId, Contact>,
+    /// Those with this cluster ID, and those with another. A member ID can be in both.
+    contacts: Contacts,
+    of_other_clusters: Contacts,
     /// The members whose data has turned out to differ, although no identity shows it.
     refused: BTreeSet<MemberId>,
     /// The members that have confirmed the ID of this one.
     confirmers: Confirmers,
-    /// The last caller with another cluster ID, until it is asked for its members.
-    other_cluster: Option<Contact>,
+    /// See [`Contact::lineage_key`].
+    dismissed: BTreeSet<u64>,
+    meetings: Vec<Meeting>,
 }
+
+type Contacts = BTreeMap<MemberId, Contact>;
 
 /// The last request or response of another member.
 #[derive(Clone, Debug)]
@@ -69,8 +72,7 @@ pub struct Contact {
     pub urls: Vec<String>,
     /// `None` for a member in Go or of an older release.
     pub summary: Option<Summary>,
-    /// Whether its cluster has another ID, and lists a member with the name and the peer URLs of this one.
-    is_of_other_cluster: bool,
+    pub is_of_other_cluster: bool,
     at: Instant,
 }
 
@@ -85,12 +87,17 @@ impl Contact {
             at: Instant::now(),
         }
     }
+
+    /// The ID of its lineage. Those without an identity can't be told apart, and all have 0.
+    fn lineage_key(&self) -> u64 {
+        let lineage = self.summary.and_then(|summary| summary.identity.lineage());
+        lineage.map_or(0, |lineage| lineage.id)
+    }
 }
 
 /// A contact with a member that has another lineage.
 #[derive(Clone, Debug)]
 pub struct Meeting {
-    pub own: Summary,
     pub other: Contact,
     pub reaction: Reaction,
 }
@@ -104,14 +111,15 @@ impl Lineages {
             contacts: BTreeMap::new(),
             refused: BTreeSet::new(),
             confirmers: Confirmers::default(),
-            other_cluster: None,
+            of_other_clusters: BTreeMap::new(),
+            dismissed: sources.files.dismissed(),
+            meetings: Vec::new(),
         };
         Lineages {
             sources,
             state: Mutex::new(state),
-            met: Notify::new(),
+            called: Notify::new(),
             entry_applied: Notify::new(),
-            called_by_other_cluster: Notify::new(),
         }
     }
 
@@ -126,7 +134,7 @@ impl Lineages {
 
     /// Whether this member is the only voter. Then it has applied every change of the membership, which no other member
     /// can be sure of.
-    fn is_alone(&self) -> bool {
+    pub fn is_alone(&self) -> bool {
         self.is_founding_alone() || self.sources.status.raft().lone_leader
     }
 
@@ -150,10 +158,8 @@ impl Lineages {
             revision,
             keys: sources.metrics.debugging_mvcc_keys_total.get(),
             is_written: revision > Revision::FIRST
-                || matches!(identity.origin(), Some(Origin::Backup { .. } | Origin::Earlier))
                 || sources.status.auth().revision() > auth::Auth::default().revision()
                 || !sources.lessor.lock().is_empty(),
-            restored_secs: sources.restored_secs,
         }
     }
 
@@ -264,61 +270,24 @@ impl Lineages {
     /// Records a request or a response of another member. Returns whether it may have the same lineage.
     pub fn admit(&self, id: MemberId, urls: Vec<String>, header: Option<&HeaderValue>) -> bool {
         // A server that proposes its replacement has no URLs and no lineage.
-        urls.is_empty() && header.is_none() || self.record(Contact::new(id, urls, header))
+        if urls.is_empty() && header.is_none() {
+            return true;
+        }
+        let contact = Contact::new(id, urls, header);
+        let has_other_lineage = self.has_other_lineage(&contact);
+        remember(&mut self.state.lock().contacts, contact);
+        if has_other_lineage {
+            self.called.notify_one();
+        }
+        !has_other_lineage
     }
 
     /// Records a request of a member with another cluster ID. That ID follows from the founders, so it also differs between
     /// a cluster that has grown and its restored backup.
-    pub fn record_other_cluster(&self, contact: Contact) {
-        let mut state = self.state.lock();
-        let earlier = state.contacts.get(&contact.id);
-        if earlier.is_some_and(|it| it.is_of_other_cluster && it.at.elapsed() < MEETING_TIMEOUT) {
-            drop(state);
-            self.meet(contact);
-        } else {
-            state.other_cluster = Some(contact);
-            self.called_by_other_cluster.notify_one();
-        }
-    }
-
-    /// Waits for a request of a member with another cluster ID, whose cluster may have this member too.
-    pub async fn wait_for_other_cluster(&self) -> Contact {
-        loop {
-            self.called_by_other_cluster.notified().await;
-            if let Some(contact) = self.state.lock().other_cluster.take() {
-                return contact;
-            }
-        }
-    }
-
-    /// Treats a member with another cluster ID as one with another lineage of this cluster.
-    pub fn meet(&self, contact: Contact) {
-        self.record(Contact {
-            is_of_other_cluster: true,
-            ..contact
-        });
-    }
-
-    /// Returns whether the contact may have the same lineage.
-    fn record(&self, contact: Contact) -> bool {
-        let has_other_lineage = self.has_other_lineage(&contact);
-        let mut state = self.state.lock();
-        state.contacts.insert(contact.id, contact);
-        if state.contacts.len() > CONTACTS_MAX
-            && let Some(silent) = state
-                .contacts
-                .values()
-                .min_by_key(|contact| contact.at)
-                .map(|contact| contact.id)
-        {
-            state.contacts.remove(&silent);
-        }
-        drop(state);
-        if has_other_lineage {
-            self.react();
-            self.met.notify_one();
-        }
-        !has_other_lineage
+    pub fn record_other_cluster(&self, mut contact: Contact) {
+        contact.is_of_other_cluster = true;
+        remember(&mut self.state.lock().of_other_clusters, contact);
+        self.called.notify_one();
     }
 
     /// Treats a member as one with another lineage until this process ends.
@@ -354,36 +323,48 @@ impl Lineages {
                 .is_some_and(|other| other.identity.differs_from(self.identity()))
     }
 
-    /// The members with another lineage that this one is in contact with.
-    pub fn meetings(&self) -> Vec<Meeting> {
-        let mut contacts: Vec<Contact> = self.state.lock().contacts.values().cloned().collect();
-        contacts.retain(|contact| contact.at.elapsed() < MEETING_TIMEOUT && self.has_other_lineage(contact));
-        let own = self.summary();
-        let meeting = |other: Contact| Meeting {
-            own,
-            reaction: match other.is_of_other_cluster {
-                true => own.reaction_to_other_cluster(other.summary.as_ref(), self.is_alone()),
-                false if self.is_stranger(other.id) => own.reaction_to_stranger(other.summary.as_ref()),
-                false => own.reaction(other.summary.as_ref()),
-            },
-            other,
-        };
-        contacts.into_iter().map(meeting).collect()
-    }
-
-    /// Halts this member or lets it continue, as the current meetings require, and returns them.
-    pub fn react(&self) -> Vec<Meeting> {
-        let meetings = self.meetings();
-        let gives_way = meetings
-            .iter()
-            .any(|meeting| meeting.reaction != Reaction::Continue);
-        self.sources.status.set_halted(gives_way);
-        meetings
+    /// The members of other lineages that this one is in contact with, except those that are dismissed.
+    pub fn callers(&self) -> Vec<Contact> {
+        let state = self.state.lock();
+        let all = state.contacts.values().chain(state.of_other_clusters.values());
+        let is_current =
+            |it: &&Contact| it.at.elapsed() < MEETING_TIMEOUT && !state.dismissed.contains(&it.lineage_key());
+        let mut callers: Vec<Contact> = all.filter(is_current).cloned().collect();
+        drop(state);
+        callers.retain(|contact| self.has_other_lineage(contact));
+        callers
     }
 
     /// Waits until a member with another lineage has been refused.
-    pub async fn wait_for_meeting(&self) {
-        self.met.notified().await;
+    pub async fn wait_for_caller(&self) {
+        self.called.notified().await;
+    }
+
+    /// The [`callers`](Self::callers) that concern this member, as of the last check.
+    pub fn meetings(&self) -> Vec<Meeting> {
+        self.state.lock().meetings.clone()
+    }
+
+    pub fn set_meetings(&self, meetings: Vec<Meeting>) {
+        self.state.lock().meetings = meetings;
+    }
+
+    /// Records durably that the lineages of the current meetings are obsolete. Returns their members.
+    pub fn dismiss(&self) -> std::io::Result<Vec<MemberId>> {
+        let (meetings, mut dismissed) = (self.meetings(), self.state.lock().dismissed.clone());
+        dismissed.extend(meetings.iter().map(|meeting| meeting.other.lineage_key()));
+        self.sources.files.save_dismissed(&dismissed)?;
+        self.state.lock().dismissed.extend(dismissed);
+        Ok(meetings.iter().map(|meeting| meeting.other.id).collect())
+    }
+}
+
+fn remember(contacts: &mut Contacts, contact: Contact) {
+    contacts.insert(contact.id, contact);
+    if contacts.len() > CONTACTS_MAX
+        && let Some(silent) = contacts.values().min_by_key(|it| it.at).map(|it| it.id)
+    {
+        contacts.remove(&silent);
     }
 }
 

@@ -28,21 +28,38 @@ pub struct Failure(Arc<FailureState>);
 
 #[derive(Default)]
 struct FailureState {
-    reason: Mutex<Option<String>>,
+    reason: Mutex<Option<FailureReason>>,
     reported: Notify,
+}
+
+#[derive(Clone, Debug)]
+pub struct FailureReason {
+    pub text: String,
+    /// Whether a log entry could not be applied. Another store may permit that.
+    pub is_of_entry: bool,
 }
 
 impl Failure {
     /// Reports an error. Only the first one is kept.
     pub fn report(&self, what: &str, error: impl std::fmt::Display) {
-        let reason = format!("{what}: {error}");
+        self.report_as(false, what, error);
+    }
+
+    /// Like [`report`](Self::report), for a log entry that can't be applied.
+    pub fn report_entry(&self, error: impl std::fmt::Display) {
+        self.report_as(true, "cannot apply a log entry", error);
+    }
+
+    fn report_as(&self, is_of_entry: bool, what: &str, error: impl std::fmt::Display) {
+        let text = format!("{what}: {error}");
         tracing::error!(error = %error, "{what}; this member stops");
+        let reason = FailureReason { text, is_of_entry };
         self.0.reason.lock().get_or_insert(reason);
         self.0.reported.notify_one();
     }
 
     /// Waits for an error.
-    pub async fn wait(&self) -> String {
+    pub async fn wait(&self) -> FailureReason {
         loop {
             if let Some(reason) = self.0.reason.lock().clone() {
                 return reason;

@@ -252,11 +252,15 @@ impl SharedStatus {
         self.removed.notify_waiters();
     }
 
+    pub fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Acquire)
+    }
+
     /// Waits until this member is removed from its cluster.
     pub async fn wait_removed(&self) {
         loop {
             let removed = self.removed.notified();
-            if self.is_removed.load(Ordering::Acquire) {
+            if self.is_removed() {
                 return;
             }
             removed.await;

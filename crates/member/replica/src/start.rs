@@ -8,14 +8,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use auth::Tokens;
-use cluster_policy::lineage::{Identity, Origin};
+use cluster_policy::lineage::Identity;
 use cluster_policy::state_hash::StateHashes;
 use disk::{Disk, RealDisk, Unsynced};
 use initial_cluster::Bootstrap;
 use mvcc::Head;
 use parking_lot::Mutex;
 use peer::Transport;
-use proto::raftpb::SnapshotMetadata;
 use thiserror::Error;
 use tokio::runtime::Handle;
 use types::{ClusterId, MemberId};
@@ -233,10 +232,6 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         metrics: metrics.clone(),
         founds_alone: founding.is_some_and(|it| it.founders == 1),
         began_empty: lineage.is_founding() || restored.entries.is_empty() && commit.applied_index == 0,
-        restored_secs: match lineage {
-            Identity::Founding(Origin::Backup { .. }) => written_secs(&dir, &restored.snapshot),
-            _ => None,
-        },
     };
     let lineages = Arc::new(Lineages::new(lineage, sources));
 
@@ -494,17 +489,6 @@ impl Running {
         self.sync.close();
         join("store-sync", self.sync_thread);
     }
-}
-
-/// When the file of a raft snapshot was written. Go's `etcdutl` leaves no other record of the time of a restore.
-fn written_secs(dir: &DataDir, snapshot: &SnapshotMetadata) -> Option<u64> {
-    // Images and archives set all files to times such as 1970 or 1980. etcd's backups exist since 2016.
-    const PLAUSIBLE_SECS_MIN: u64 = 1_451_606_400;
-    let file = dir
-        .snapshots()
-        .join(wal::snap_file_name(snapshot.index, snapshot.term));
-    let modified = file.metadata().ok()?.modified().ok()?;
-    Some(modified.duration_since(UNIX_EPOCH).ok()?.as_secs()).filter(|secs| *secs >= PLAUSIBLE_SECS_MIN)
 }
 
 fn unix_ms() -> u64 {

@@ -84,7 +84,7 @@ pub enum TokenProvider {
     /// Random tokens, which all members store.
     Simple(Arc<Mutex<Tokens>>),
     /// Signed tokens that contain the user's name. Members store nothing.
-    Jwt(Box<Jwt>),
+    Jwt(Arc<Jwt>),
     /// Nobody can log in.
     None,
 }
@@ -92,20 +92,31 @@ pub enum TokenProvider {
 impl TokenProvider {
     pub fn new(config: &Config) -> Result<Self, JwtError> {
         Ok(match &config.auth_token {
-            AuthToken::Simple => {
-                let tokens = Tokens::new(config.auth_token_ttl.as_millis() as u64);
-                TokenProvider::Simple(Arc::new(Mutex::new(tokens)))
-            }
+            AuthToken::Simple => TokenProvider::simple(config),
             AuthToken::Jwt(options) => match Jwt::new(options) {
                 // etcd starts with such a key, and fails only when it uses it.
                 Err(error @ JwtError::OtherCurve(_)) => {
                     tracing::warn!(%error, "nobody can log in, because the JWT key does not fit its method");
                     TokenProvider::None
                 }
-                jwt => TokenProvider::Jwt(Box::new(jwt?)),
+                jwt => TokenProvider::Jwt(Arc::new(jwt?)),
             },
             AuthToken::None => TokenProvider::None,
         })
+    }
+
+    fn simple(config: &Config) -> Self {
+        let tokens = Tokens::new(config.auth_token_ttl.as_millis() as u64);
+        TokenProvider::Simple(Arc::new(Mutex::new(tokens)))
+    }
+
+    /// The provider for a member that starts: it has the same keys, and no user is logged in.
+    pub fn without_sessions(&self, config: &Config) -> Self {
+        match self {
+            TokenProvider::Simple(_) => TokenProvider::simple(config),
+            TokenProvider::Jwt(jwt) => TokenProvider::Jwt(jwt.clone()),
+            TokenProvider::None => TokenProvider::None,
+        }
     }
 
     /// The table of simple tokens, for the apply loop.

@@ -17,6 +17,7 @@
 
 mod line;
 mod methods;
+mod own_changes;
 mod subject;
 
 use std::net::IpAddr;
@@ -46,6 +47,7 @@ use methods::Kind;
 use subject::Details;
 
 pub use methods::{AUTHENTICATE, MEMBER_PROMOTE, TXN};
+pub use own_changes::add_own_change;
 pub use subject::Subject;
 
 /// The way by which a call has arrived.

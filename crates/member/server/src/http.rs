@@ -46,7 +46,10 @@ pub use cluster::response::HttpResponse;
 pub use debug::{RaftProgress, RaftStatus};
 pub use early::EarlyEndpoints;
 pub use peer_endpoints::PeerEndpoints;
-pub use policy::{Caller, Decision, Denial, Distance, Login, decide, warn_about_open_peer_port};
+pub use policy::{
+    Caller, Decision, Denial, Distance, Login, decide, warn_about_open_peer_port,
+    warn_about_peer_port_beside_users,
+};
 use request_checks::RequestChecks;
 pub use routes::{ConsoleRoute, KeysRoute, ROUTES, Route};
 

@@ -34,15 +34,16 @@ mod secure;
 mod serve;
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dialer::NameError;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use thiserror::Error;
 
 #[cfg(test)]
@@ -115,7 +116,8 @@ pub enum ListenError {
     FileLimit(u64),
 }
 
-/// The bound sockets of all ports.
+/// The bound sockets of all ports. Clones share them, and a socket is closed with its last clone.
+#[derive(Clone)]
 pub struct Listeners {
     pub peer: Vec<Listener>,
     /// For gRPC and HTTP. If there are `client_http` listeners, for gRPC only.
@@ -171,6 +173,28 @@ impl Listeners {
             metrics,
             client_connections_max,
         })
+    }
+
+    /// Has TCP connections to the client ports refused until they are served. The ports stay bound.
+    pub fn refuse_clients(&self) {
+        for listener in self.client.iter().chain(&self.client_http) {
+            // Only Linux can do that, and it would lose a port that the system has chosen. Otherwise clients wait.
+            if let (BoundSocket::Tcp(socket), Some(1..)) = (&*listener.socket, listener.url.port()) {
+                let _ = SockRef::from(socket).shutdown(Shutdown::Read);
+            }
+        }
+    }
+
+    /// Drops this handle's share of all sockets.
+    pub fn close(&mut self) {
+        for listeners in [
+            &mut self.peer,
+            &mut self.client,
+            &mut self.client_http,
+            &mut self.metrics,
+        ] {
+            listeners.clear();
+        }
     }
 }
 
@@ -292,9 +316,10 @@ fn raise_file_limit() -> u64 {
     limit.unwrap_or(u64::MAX)
 }
 
+#[derive(Clone)]
 pub struct Listener {
     url: Url,
-    socket: BoundSocket,
+    socket: Arc<BoundSocket>,
     security: Security,
 }
 
@@ -341,7 +366,7 @@ impl Listener {
         })?;
         Ok(Listener {
             url: url.clone(),
-            socket,
+            socket: Arc::new(socket),
             security,
         })
     }
@@ -352,7 +377,7 @@ impl Listener {
 
     /// The address of the socket. It differs from the URL if that has port 0 or a host name.
     pub fn address(&self) -> String {
-        match &self.socket {
+        match &*self.socket {
             BoundSocket::Tcp(listener) => listener
                 .local_addr()
                 .map_or_else(|_| self.url.address().into(), |a| a.to_string()),

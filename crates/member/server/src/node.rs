@@ -21,6 +21,7 @@ use crate::http::{RaftProgress, RaftStatus};
 use crate::insight::Insight;
 use crate::rpc::status;
 use crate::times::Times;
+use cluster::refetch::OrderSlot;
 use cluster::waiting::Waiting;
 
 /// This member, for request handlers. Cheap to clone.
@@ -38,6 +39,7 @@ pub struct Inner {
     pub times: Times,
     pub archiver: Option<Archiver>,
     pub waiting: Waiting,
+    pub refetch_order: OrderSlot,
     pub audit_log: Option<Arc<QueuedLog>>,
     /// Whether this member started before it had seen its cluster founded, and without a backup.
     pub is_founder: bool,
@@ -83,6 +85,7 @@ impl Node {
             writes,
             insight: Insight::default(),
             waiting,
+            refetch_order: OrderSlot::default(),
             audit_log,
         }))
     }

@@ -14,6 +14,7 @@ mod lock;
 mod lock_steps;
 mod maintenance;
 mod past;
+mod repair;
 mod require_leader;
 mod services;
 mod watch;
@@ -37,6 +38,7 @@ pub use lease::Leases;
 pub use lock::Lock;
 pub use maintenance::Maintenance;
 pub use past::Past;
+pub use repair::Repair;
 pub use services::Services;
 pub use watch::Watches;
 

@@ -112,8 +112,8 @@ pub struct Config {
     /// Time after which a member that has lost its data has itself replaced by a new one.
     /// `None`: it ends with an error instead.
     pub auto_replace_delay: Option<Duration>,
-    /// Whether that needs an operator if another member was replaced within an hour.
-    pub limits_replacements: bool,
+    /// Time after the replacement of another member in which that needs an operator. `None`: it never does.
+    pub auto_replace_interval: Option<Duration>,
     /// Whether to refuse membership changes that could cost the quorum.
     pub strict_reconfig_check: bool,
 
@@ -237,7 +237,7 @@ impl Default for Config {
             force_new_cluster: false,
             max_learners: 1,
             auto_replace_delay: Some(Duration::from_secs(30)),
-            limits_replacements: true,
+            auto_replace_interval: Some(Duration::from_secs(3600)),
             strict_reconfig_check: true,
             tick: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),

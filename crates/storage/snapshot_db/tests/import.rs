@@ -370,8 +370,8 @@ fn databases_of_all_releases_survive_import_and_export() {
     ] {
         origin.head.table_delete(table, row.as_bytes());
     }
-    for id in [1, 2, 7] {
-        let member = format!(r#"{{"id":{id},"peerURLs":["http://{id}"],"name":"m{id}"}}"#);
+    for (id, role) in [(1, ""), (2, ""), (7, r#""isLearner":true,"#)] {
+        let member = format!(r#"{{"id":{id},"peerURLs":["http://{id}"],{role}"name":"m{id}"}}"#);
         let key = id.to_string();
         origin
             .head

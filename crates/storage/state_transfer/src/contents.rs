@@ -5,6 +5,8 @@
 use std::sync::Arc;
 
 use mvcc::{Cursor, KvFields, Mvcc, RangeError, ReadError, Restored, Table};
+use prost::Message;
+use proto::authpb::User;
 use store::{Snapshot, Tables};
 
 /// Number of keys that are visited while the index is locked once: some 50 µs.
@@ -24,6 +26,7 @@ pub struct Contents {
     pub index: u64,
     /// Of leases, alarms, users and roles.
     pub tables: u64,
+    pub tables_without_passwords: u64,
     /// Whether the index has the keys, revisions and versions of the records.
     pub is_index_consistent: bool,
 }
@@ -91,6 +94,7 @@ impl Contents {
             changes,
             index,
             tables: digest_tables(snapshot.tables()),
+            tables_without_passwords: digest_tables(&without_passwords(snapshot.tables())),
             is_index_consistent: index == indexed,
         })
     }
@@ -153,6 +157,17 @@ pub fn restored_digest(tables: &Tables) -> i64 {
         .and_then(|row| row[..].try_into().ok())
         .map_or(0, u64::from_be_bytes);
     (digest >> 1) as i64
+}
+
+fn without_passwords(tables: &Tables) -> Tables {
+    let mut tables = tables.clone();
+    for (_, row) in tables.get_mut(&Table::AuthUsers).into_iter().flatten() {
+        if let Ok(mut user) = User::decode(row.clone()) {
+            user.password.clear();
+            *row = user.encode_to_vec().into();
+        }
+    }
+    tables
 }
 
 fn word(bytes: &[u8]) -> u64 {

@@ -135,6 +135,10 @@ calls! {
     archive_status(ArchiveStatusRequest) -> ArchiveStatusResponse = "keelson.v1.Archive/Status", call Always;
     /// Has a member compare its archive with its store; [`Client::at`] selects it.
     archive_check(ArchiveCheckRequest) -> ArchiveCheck = "keelson.v1.Archive/Check", call IfUnsent;
+    /// Has a member replace its store by the state of another one; [`Client::at`] selects it.
+    refetch(RefetchRequest) -> RefetchResponse = "keelson.v1.Repair/Refetch", call IfUnsent;
+    /// Has a member ignore the other lineages that it meets now; [`Client::at`] selects it.
+    keep(KeepRequest) -> KeepResponse = "keelson.v1.Repair/Keep", call Always;
 }
 
 /// The metadata of a response to `Status` that has a notice.

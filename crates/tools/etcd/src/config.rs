@@ -101,7 +101,6 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         _ => listed_members(flags).unwrap_or_default(),
     };
     let path = |text: &str| (!text.is_empty()).then(|| PathBuf::from(text));
-    let positive = |duration: Duration| (!duration.is_zero()).then_some(duration);
     let unless_zero = |count: u64| (count > 0).then_some(count as usize);
     Ok(Config {
         name: flags.name.clone(),
@@ -129,7 +128,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         max_learners: usize::try_from(flags.max_learners)
             .map_err(|_| Invalid::NotNegative("max-learners", flags.max_learners))?,
         auto_replace_delay: positive(flags.auto_replace_delay),
-        limits_replacements: !settings.is_given("auto_replace_delay"),
+        auto_replace_interval: auto_replace_interval(settings),
         strict_reconfig_check: flags.strict_reconfig_check,
         tick: Duration::from_millis(flags.heartbeat_interval),
         election_timeout: Duration::from_millis(flags.election_timeout),
@@ -447,6 +446,19 @@ fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompaction, Invali
             period => Ok(AutoCompaction::Periodic(period)),
         },
     }
+}
+
+fn positive(duration: Duration) -> Option<Duration> {
+    (!duration.is_zero()).then_some(duration)
+}
+
+/// Release 0.3.0 had no flag for this, and advised a delay of at most the default to lift the limit.
+fn auto_replace_interval(settings: &Settings) -> Option<Duration> {
+    let flags = &settings.flags;
+    let is_hurried = settings.is_given("auto_replace_delay")
+        && positive(flags.auto_replace_delay) <= Config::default().auto_replace_delay;
+    positive(flags.auto_replace_interval)
+        .filter(|_| settings.is_given("auto_replace_interval") || !is_hurried)
 }
 
 #[cfg(test)]

@@ -623,6 +623,14 @@ pub enum Endpoint {
         #[arg(long, default_value = "0", value_parser = integer)]
         rev: i64,
     },
+    /// Replaces the data of one member by that of another
+    Refetch {
+        /// Name or ID of a member that has the right data.
+        #[arg(long)]
+        from: OsString,
+    },
+    /// Declares each endpoint's history of the cluster the right one, if it reports two
+    Keep,
 }
 
 #[derive(Args, Debug)]

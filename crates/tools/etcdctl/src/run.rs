@@ -26,6 +26,7 @@ mod moved;
 mod pages;
 mod progress;
 mod prompt;
+mod repair;
 mod replace_member;
 mod shell;
 mod snapshot;

@@ -107,6 +107,8 @@ const TIMES: &str = "keelson.v1.Times/Get";
 const ARCHIVE_STATUS: &str = "keelson.v1.Archive/Status";
 const ARCHIVE_CHECK: &str = "keelson.v1.Archive/Check";
 const ARCHIVE_READ: &str = "keelson.v1.Archive/Read";
+const REFETCH: &str = "keelson.v1.Repair/Refetch";
+const KEEP: &str = "keelson.v1.Repair/Keep";
 const AUTH_DISABLE: &str = "etcdserverpb.Auth/AuthDisable";
 
 /// All rows.
@@ -137,6 +139,8 @@ fn past() -> Vec<Row> {
         row(TIMES, "", (), USERS),
         row(ARCHIVE_STATUS, "", (), ROOT),
         row(ARCHIVE_CHECK, "", (), ROOT),
+        row(REFETCH, "", (), ROOT),
+        row(KEEP, "", (), ROOT),
         row(ARCHIVE_READ, "a key", read("k", ""), KEYED),
         row(ARCHIVE_READ, "a key to write only", read("w", ""), ROOT),
         row(ARCHIVE_READ, "all keys", read("\0", "\0"), ROOT),
@@ -760,7 +764,9 @@ const ROUTES: [(&str, &str); 48] = [
 ];
 
 /// RPCs that the gateway does not have.
-const WITHOUT_ROUTE: [&str; 9] = [
+const WITHOUT_ROUTE: [&str; 11] = [
+    REFETCH,
+    KEEP,
     TIMES,
     ARCHIVE_STATUS,
     ARCHIVE_CHECK,

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
-use conformance::command::convert_to_etcd;
+use conformance::command::{convert_to_etcd, etcdctl};
 use conformance::grpc_client::channel;
 use conformance::trial::{self, Trial};
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -21,6 +21,10 @@ use proto::etcdserverpb::*;
 use testkit::eventually;
 use testkit::tools::Tools;
 use tonic::Response;
+
+use crate::damage::{expect, get};
+use crate::lineages::wait_for_health;
+use crate::replacement::doctor;
 
 pub fn trials() -> Vec<Trial> {
     vec![
@@ -51,7 +55,7 @@ pub fn trials() -> Vec<Trial> {
             3,
         ),
         Trial::new(
-            "comparison_after_an_install_replaces_differing_contents",
+            "comparison_reports_differing_contents_until_endpoint_refetch",
             |tools: &Tools| trial::runtime()?.block_on(check_comparison(tools)),
         ),
     ]
@@ -132,7 +136,7 @@ pub async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: Check) 
 
 /// A member with a wrong value lags, and gets the changes that it lacks. Neither that nor the rolling hash shows the value.
 async fn check_comparison(tools: &Tools) -> Result<(), String> {
-    const DIFFERS: &str = "differ from those of a majority";
+    const DIFFERS: &str = "the contents of this member differ";
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"].map(str::to_owned);
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
     let (corrupt, id) = (2, cluster.id(2));
@@ -154,6 +158,34 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
     }
     cluster.launch(corrupt).await?;
 
+    // The second round shows that the member remembers it.
+    for _ in 0..2 {
+        wait_for_health(cluster.server(corrupt), &["\"true\"", "CONTENTS DIFFER"]).await?;
+        let metrics = get(cluster.server(corrupt), "/metrics").await?;
+        expect(
+            metrics.contains("\nkeelson_contents_differ 1\n"),
+            "the metric is not set",
+        )?;
+        cluster.stop(corrupt).await?;
+        cluster.launch(corrupt).await?;
+    }
+    let report = doctor(tools, &[cluster.server(0)])?;
+    expect(report.contains("contents-differ"), &report)?;
+    let ours = tools.with_our_tools();
+    let read = async |cluster: &Cluster| etcdctl(&ours, cluster.address(corrupt), &["get", KEY]).await;
+    expect(
+        read(&cluster).await?.contains(CORRUPT_VALUE),
+        "the member was overruled",
+    )?;
+    eventually("the order is accepted", async || {
+        etcdctl(
+            &ours,
+            cluster.address(corrupt),
+            &["endpoint", "refetch", "--from=m2"],
+        )
+        .await
+    })
+    .await?;
     eventually("the member has fetched the state", async || {
         put(&cluster, "meanwhile", "").await?;
         match cluster
@@ -167,6 +199,12 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
     .await?;
     cluster.ready(corrupt).await?;
     cluster.wait_for_equal_hashes().await?;
+    expect(
+        read(&cluster).await?.contains(CORRECT_VALUE),
+        "the value is still wrong",
+    )?;
+    let health = get(cluster.server(corrupt), "/health").await?;
+    expect(!health.contains("CONTENTS DIFFER"), &health)?;
     let alarms = request_alarm(&cluster, AlarmAction::Get, 0).await?;
     let accused: Vec<usize> = (0..3)
         .filter(|it| cluster.server(*it).has_logged(DIFFERS))

@@ -24,6 +24,7 @@ use testkit::{eventually, http};
 use tonic::{Code, Status};
 
 use crate::lineages::wait_for_health;
+use crate::lost_data::{Members, content};
 
 const VICTIMS: [&str; 2] = ["victim/0", "victim/1"];
 
@@ -49,11 +50,31 @@ pub fn trials() -> Vec<Trial> {
             "damaged_leader_lets_a_lagging_member_catch_up",
             |tools: &Tools| trial::runtime()?.block_on(damage_what_a_member_lacks(tools)),
         ),
+        Trial::new("damaged_store_needs_a_donor_with_a_quorum", |tools: &Tools| {
+            trial::runtime()?.block_on(replace_a_store_without_a_quorum(tools))
+        }),
         Trial::new(
-            "damaged_or_overruled_store_needs_a_donor_with_a_quorum",
-            |tools: &Tools| trial::runtime()?.block_on(replace_a_store_without_a_quorum(tools)),
+            "damaged_log_is_refused_and_names_member_replace",
+            |tools: &Tools| trial::runtime()?.block_on(damage_the_log(tools)),
         ),
     ]
+}
+
+/// The flags of a grown cluster's first member would found an empty cluster.
+async fn damage_the_log(tools: &Tools) -> Result<(), String> {
+    let flags = ["--strict-reconfig-check=false".to_owned()];
+    let mut members = Members::grow(tools, &tools.ours, &flags).await?;
+    let first = &mut members.0[0];
+    first.stop().await?;
+    flip_bit(
+        &files_ending(&first.data_dir().join("member/wal"), ".wal")?[0],
+        40,
+    )?;
+    let before = content(&first.data_dir())?;
+    first.spawn()?;
+    let is_refused = !first.wait_for_exit().await?.success() && first.has_logged("etcdctl member replace");
+    expect(is_refused, &first.log_end())?;
+    expect(content(&first.data_dir())? == before, "the directory has changed")
 }
 
 /// A donor without a quorum may lack acknowledged writes, and the member's log may have lost them too.
@@ -62,8 +83,7 @@ async fn replace_a_store_without_a_quorum(tools: &Tools) -> Result<(), String> {
     put_until_acknowledged(cluster.server(0), "key", Bytes::new()).await?;
     cluster.stop(1).await?;
     cluster.stop(2).await?;
-    let overruled = cluster.server(1).data_dir().join("member/kv/OVERRULED");
-    fs::write(&overruled, "").map_err(|error| error.to_string())?;
+    flip_bit(&cluster.server(1).data_dir().join("member/kv/MANIFEST"), 10)?;
     cluster.spawn(1).await?;
     cluster.server_mut(1).wait_for_exit().await?;
     let is_refused = cluster
@@ -73,12 +93,11 @@ async fn replace_a_store_without_a_quorum(tools: &Tools) -> Result<(), String> {
     cluster.kill(1);
     cluster.launch(2).await?;
     cluster.launch(1).await?;
-    expect(!overruled.exists(), "the store is not replaced")?;
     cluster.wait_for_equal_hashes().await.map(drop)
 }
 
 async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {
-    let flags = ["--snapshot-count=20", "--auto-replace-delay=1ms"].map(str::to_owned);
+    let flags = ["--snapshot-count=20".to_owned()];
     let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
     put_victims(cluster.server(0)).await?;
     let load = Load::start(&cluster.addresses(), 1);
@@ -98,7 +117,6 @@ async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {
             ("kv", ".ckpt"),
             ("kv", "MANIFEST"),
             ("snap", ".snap"),
-            ("wal", ".wal"),
         ] {
             let id = cluster.id(number);
             cluster.stop(number).await?;
@@ -112,16 +130,14 @@ async fn damage_each_kind_of_file(tools: &Tools) -> Result<(), String> {
             load.wait_for_writes(10).await?;
             cluster.launch(number).await?;
             cluster.wait_for_equal_hashes_under_load().await?;
-            // A member that began at its last snapshot has no older one, and is replaced too.
-            let has_expected_id = dir == "snap" || (cluster.id(number) == id) == (dir == "kv");
             expect(
-                has_expected_id,
-                &format!("the ID after damage in {ending} is wrong"),
+                cluster.id(number) == id,
+                &format!("the ID has changed after damage in {ending}"),
             )?;
         }
         let aside = files_ending(&data, "")?.into_iter();
         let stores = aside.filter(|path| path.to_string_lossy().contains("kv.set-aside."));
-        expect(stores.count() >= 4, "a damaged store was not moved aside")?;
+        expect(stores.count() >= 2, "a damaged store was not moved aside")?;
     }
     load.finish().await?;
     cluster.wait_for_equal_hashes().await.map(drop)
@@ -272,12 +288,12 @@ async fn wait_until_intact(server: &Server) -> Result<(), String> {
     .await
 }
 
-async fn get(server: &Server, path: &str) -> Result<String, String> {
+pub async fn get(server: &Server, path: &str) -> Result<String, String> {
     let response = http::request(server.ports.at(server.ports.metrics), "GET", path, "").await;
     Ok(String::from_utf8_lossy(&response.map_err(|error| error.to_string())?.body).into_owned())
 }
 
-fn expect(holds: bool, otherwise: &str) -> Result<(), String> {
+pub fn expect(holds: bool, otherwise: &str) -> Result<(), String> {
     holds.then_some(()).ok_or_else(|| otherwise.to_owned())
 }
 
@@ -365,7 +381,7 @@ async fn locate_victim(server: &Server, key: &str) -> Result<(PathBuf, u64), Str
     eventually("the value is in a segment", async || find(key)).await
 }
 
-fn files_ending(dir: &Path, ending: &str) -> Result<Vec<PathBuf>, String> {
+pub fn files_ending(dir: &Path, ending: &str) -> Result<Vec<PathBuf>, String> {
     let entries = fs::read_dir(dir).map_err(|error| error.to_string())?;
     let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     paths.retain(|path| path.to_string_lossy().ends_with(ending));
@@ -373,7 +389,7 @@ fn files_ending(dir: &Path, ending: &str) -> Result<Vec<PathBuf>, String> {
     Ok(paths)
 }
 
-fn flip_bit(path: &Path, at: u64) -> Result<(), String> {
+pub fn flip_bit(path: &Path, at: u64) -> Result<(), String> {
     let flip = || {
         let (file, mut byte) = (File::options().read(true).write(true).open(path)?, [0]);
         file.read_exact_at(&mut byte, at)?;

@@ -1,8 +1,6 @@
 //! Members with different histories of one cluster: neither is changed, and both say so.
 
-use std::fs::{self, File};
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
 
 use conformance::command::run;
 use conformance::trial::{self, Trial};
@@ -17,16 +15,16 @@ const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 
 pub fn trials() -> Vec<Trial> {
     let mut trials = vec![
-        Trial::new("history_founded_again_halts_beside_the_older_one", |tools| {
-            trial::runtime()?.block_on(found_again(tools, true))
-        }),
-        Trial::new("history_founded_again_yields_if_it_is_empty", |tools| {
+        Trial::new(
+            "lineage_founded_again_serves_beside_a_forgotten_member",
+            |tools| trial::runtime()?.block_on(found_again(tools, true)),
+        ),
+        Trial::new("lineage_founded_again_yields_if_it_is_empty", |tools| {
             trial::runtime()?.block_on(found_again(tools, false))
         }),
-        Trial::new(
-            "history_founded_after_a_restore_halts_beside_the_backup",
-            |tools| trial::runtime()?.block_on(found_after_a_restore(tools)),
-        ),
+        Trial::new("lineage_founded_after_a_restore_reports_the_backup", |tools| {
+            trial::runtime()?.block_on(found_after_a_restore(tools))
+        }),
         Trial::new(
             "empty_founder_gets_the_backup_that_the_others_restored",
             |tools| trial::runtime()?.block_on(restore_on_some(tools, 2, false)),
@@ -35,7 +33,7 @@ pub fn trials() -> Vec<Trial> {
             trial::runtime()?.block_on(restore_on_some(tools, 1, true))
         }),
         Trial::new(
-            "member_of_a_cluster_restored_with_another_token_is_replaced",
+            "member_of_a_cluster_restored_with_another_token_waits_for_member_replace",
             |tools| trial::runtime()?.block_on(wipe_after_restore(tools)),
         ),
         Trial::new(
@@ -65,16 +63,20 @@ pub fn trials() -> Vec<Trial> {
             "member_that_joins_a_restored_one_elects_no_member_of_the_former_history",
             |tools| trial::runtime()?.block_on(join_restored_while_the_others_are_down(tools)),
         ),
+        Trial::new(
+            "member_restored_as_a_cluster_of_one_halts_until_it_is_kept",
+            |tools| trial::runtime()?.block_on(restore_one_member_alone(tools)),
+        ),
         Trial::new("late_founder_follows_a_leader_that_was_added", |tools| {
             trial::runtime()?.block_on(start_founder_late(tools))
         }),
         Trial::new("forced_cluster_gives_its_former_members_no_hashes", |tools| {
             trial::runtime()?.block_on(request_hashes_after_force(tools))
         }),
-        Trial::new("backup_knows_its_history", |tools| {
+        Trial::new("backup_knows_its_lineage", |tools| {
             trial::runtime()?.block_on(compare_backups_of_two_restores(tools))
         }),
-        Trial::new("history_gets_an_identity_after_an_upgrade", |tools| {
+        Trial::new("lineage_gets_an_identity_after_an_upgrade", |tools| {
             trial::runtime()?.block_on(draw_identity_later(tools))
         }),
     ];
@@ -91,27 +93,8 @@ pub fn trials() -> Vec<Trial> {
     trials
 }
 
-/// Grows a cluster as kubeadm does, so that each member's flags list only those before it, and wipes one.
 async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> Result<(), String> {
-    let (mut members, mut listed) = (Members(Vec::new()), Vec::new());
-    for number in 0..=LAST {
-        let (name, ports) = (format!("m{}", number + 1), Ports::free());
-        listed.push(format!("{name}={}", ports.peer_url()));
-        let member = MemberConfig {
-            initial_cluster: listed.join(","),
-            joins: number > 0,
-            ..MemberConfig::discovered(&name, ports)
-        };
-        if number > 0 {
-            let urls = format!("--peer-urls={}", ports.peer_url());
-            eventually("a member is added", async || {
-                members.etcdctl(tools, 0, &["member", "add", &name, &urls]).await
-            })
-            .await?;
-        }
-        members.0.push(Server::new(others, &[], ports, member)?);
-        members.0[number].launch().await?;
-    }
+    let mut members = Members::grow(tools, others, &[]).await?;
     members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
     let lost_id = members.id_of(tools, wiped).await?;
     members.0[wiped].kill();
@@ -148,12 +131,9 @@ async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
     }
     members.0[0].spawn()?;
     if is_written {
-        for server in &members.0 {
-            wait_for_health(
-                server,
-                &["\"false\"", "TWO HISTORIES", "revision 2,", "revision 21,"],
-            )
-            .await?;
+        let both = ["TWO HISTORIES", "revision 2,", "revision 21,"];
+        for (server, health) in members.0.iter().zip(["\"false\"", "\"true\"", "\"true\""]) {
+            wait_for_health(server, &[&both[..], &[health]].concat()).await?;
         }
         let report = crate::replacement::doctor(tools, &[&members.0[LAST]])?;
         if !["two-histories", "revision 21,"]
@@ -162,22 +142,13 @@ async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
         {
             return Err(report);
         }
-        match members.etcdctl(tools, LAST, &["put", "later", "1"]).await {
-            Err(error) if error.contains("a different history") => {}
-            other => return Err(format!("a write beside the older history: {other:?}")),
-        }
+        has_keys(tools, &members, LAST, "new\n1\n").await?;
     } else {
         for server in &members.0[1..] {
             wait_for_health(server, &["the other voters have no quorum", "etcdutl recover"]).await?;
         }
     }
     members.0[0].stop().await?;
-    if is_written {
-        eventually("the younger history continues", async || {
-            has_keys(tools, &members, LAST, "new\n1\n").await
-        })
-        .await?;
-    }
     members.0[1..].iter_mut().for_each(Server::kill);
     members.0[0].add_flag("--force-new-cluster".to_owned());
     members.0[0].launch().await?;
@@ -193,27 +164,50 @@ async fn found_after_a_restore(tools: &Tools) -> Result<(), String> {
         &backup.path().display().to_string(),
         &[],
     )?;
-    // A restore in the same second as the founding would not count as older.
-    let backdate = || {
-        for entry in fs::read_dir(members.0[0].data_dir().join("member/snap"))? {
-            File::open(entry?.path())?.set_modified(UNIX_EPOCH + Duration::from_secs(1_700_000_000))?;
-        }
-        Ok(())
-    };
-    backdate().map_err(|error: std::io::Error| error.to_string())?;
     members.0[1].spawn()?;
     members.0[LAST].launch().await?;
     members.etcdctl(tools, LAST, &["put", "new", "1"]).await?;
     members.0[0].spawn()?;
     wait_for_health(
         &members.0[LAST],
-        &["\"false\"", "TWO HISTORIES", "a restored backup"],
+        &["\"true\"", "TWO HISTORIES", "a restored backup"],
     )
     .await?;
-    match members.etcdctl(tools, LAST, &["get", "saved"]).await {
-        Err(error) if error.contains("a different history") => Ok(()),
-        other => Err(format!("a read beside the restored backup: {other:?}")),
-    }
+    has_keys(tools, &members, LAST, "new\n1\n").await
+}
+
+/// The last member is restored without `--initial-cluster`, while the others run.
+async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
+    let tools = &tools.with_our_tools();
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    let backup = members.0[0].directory().join("backup.db").display().to_string();
+    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
+    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    let last = &mut members.0[LAST];
+    last.kill();
+    last.remove_data()?;
+    let data_dir = format!("--data-dir={}", last.data_dir().display());
+    run(&tools.etcdutl, &["snapshot", "restore", &backup, &data_dir])?;
+    last.spawn()?;
+    wait_for_health(last, &["\"false\"", "TWO HISTORIES"]).await?;
+    let write = async |members: &Members| members.etcdctl(tools, LAST, &["put", "alone", "1"]).await;
+    eventually("the restored member refuses a write", async || {
+        match write(&members).await {
+            Err(error) if error.contains("a different history") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await?;
+    eventually("the others write", async || {
+        members.etcdctl(tools, 0, &["put", "shared", "1"]).await
+    })
+    .await?;
+
+    members.etcdctl(tools, LAST, &["endpoint", "keep"]).await?;
+    write(&members).await?;
+    members.0[LAST].stop().await?;
+    members.0[LAST].launch().await?;
+    has_keys(tools, &members, LAST, "alone\n1\nsaved\nkept\n").await
 }
 
 /// The first member lacks a write, and would get the votes of the two that have lost it.
@@ -421,7 +415,16 @@ async fn wipe_after_restore(tools: &Tools) -> Result<(), String> {
     members.0[LAST].kill();
     members.0[LAST].remove_data()?;
     members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
-    members.0[LAST].launch().await?;
+    members.0[LAST].spawn()?;
+    // Its flags give another member ID, so it takes itself for a founder.
+    wait_for_health(&members.0[LAST], &["`etcdctl member replace`"]).await?;
+    eventually("the member is replaced", async || {
+        members
+            .etcdctl(&tools.with_our_tools(), 0, &["member", "replace", "m3"])
+            .await
+    })
+    .await?;
+    members.0[LAST].ready().await?;
     has_keys(tools, &members, LAST, "saved\nkept\n").await
 }
 
@@ -521,7 +524,7 @@ pub async fn wait_for_health(server: &Server, parts: &[&str]) -> Result<(), Stri
     .await
 }
 
-async fn has_keys(tools: &Tools, members: &Members, number: usize, expected: &str) -> Result<(), String> {
+pub async fn has_keys(tools: &Tools, members: &Members, number: usize, expected: &str) -> Result<(), String> {
     match members.etcdctl(tools, number, &["get", "", "--prefix"]).await? {
         keys if keys == expected => Ok(()),
         keys => Err(format!("member {number} has {keys:?}")),

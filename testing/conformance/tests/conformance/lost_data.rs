@@ -697,6 +697,28 @@ impl Members {
         Ok(members)
     }
 
+    /// Grows a cluster of three as kubeadm does: each member's flags list only itself and those before it.
+    pub async fn grow(tools: &Tools, binary: &Path, flags: &[String]) -> Result<Self, String> {
+        let (mut members, mut listed) = (Members(Vec::new()), Vec::new());
+        for number in 0..=LAST {
+            let (name, ports) = (format!("m{}", number + 1), Ports::free());
+            listed.push(format!("{name}={}", ports.peer_url()));
+            let member = MemberConfig {
+                initial_cluster: listed.join(","),
+                joins: number > 0,
+                ..MemberConfig::discovered(&name, ports)
+            };
+            if number > 0 {
+                let urls = format!("--peer-urls={}", ports.peer_url());
+                let add = async || members.etcdctl(tools, 0, &["member", "add", &name, &urls]).await;
+                eventually("a member is added", add).await?;
+            }
+            members.0.push(Server::new(binary, flags, ports, member)?);
+            members.0[number].launch().await?;
+        }
+        Ok(members)
+    }
+
     /// Starts all members, and waits until they are ready.
     pub async fn launch(&mut self) -> Result<(), String> {
         self.0.iter_mut().try_for_each(Server::spawn)?;

@@ -21,6 +21,7 @@ mod data_dir;
 mod discovery;
 mod etcdctl;
 mod etcdutl;
+mod founding;
 mod full_disk;
 mod jwt;
 mod lineages;
@@ -61,6 +62,7 @@ fn main() -> ExitCode {
         ("discovery", discovery::trials()),
         ("etcdctl", etcdctl::trials()),
         ("etcdutl", etcdutl::trials()),
+        ("founding", founding::trials()),
         ("full_disk", full_disk::trials()),
         ("lineages", lineages::trials()),
         ("json_gateway", script::trials::of_directory("gateway")),

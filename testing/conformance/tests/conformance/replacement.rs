@@ -31,9 +31,10 @@ pub fn trials() -> Vec<Trial> {
         "promotion_finds_a_learner_that_was_just_added",
         |tools| trial::runtime()?.block_on(promote_at_once(tools)),
     ));
-    trials.push(Trial::new("membership_changes_are_logged_once", |tools| {
-        trial::runtime()?.block_on(log_membership(tools))
-    }));
+    trials.push(Trial::new(
+        "membership_changes_are_logged_and_audited_once",
+        |tools| trial::runtime()?.block_on(log_membership(tools)),
+    ));
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
         let name = |name: &str| format!("{name}_beside_{beside}");
         let each = [
@@ -73,7 +74,7 @@ fn contains(text: &str, parts: &[&str]) -> Result<(), String> {
     }
 }
 
-fn wipe(server: &mut Server) -> Result<(), String> {
+pub fn wipe(server: &mut Server) -> Result<(), String> {
     server.kill();
     server.remove_data()
 }
@@ -231,7 +232,17 @@ async fn log_membership(tools: &Tools) -> Result<(), String> {
     let lost = members.id_of(tools, LAST).await?;
     wipe(&mut members.0[LAST])?;
     members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
+    let audit_log = members.0[LAST].directory().join("audit.log");
+    members.0[LAST].add_flag(format!("--audit-log={}", audit_log.display()));
     members.0[LAST].launch().await?;
+    eventually("the changes are in the audit log", async || {
+        let text = std::fs::read_to_string(&audit_log).map_err(|error| error.to_string())?;
+        let counts = ["MemberRemove", "MemberAdd"].map(|method| text.matches(method).count());
+        (counts == [1, 1] && text.contains(&lost))
+            .then_some(())
+            .ok_or(text)
+    })
+    .await?;
     let new = members.id_of(tools, LAST).await?;
     let urls = format!("--peer-urls={},http://127.0.0.1:1", members.0[LAST].peer_url());
     eventually("the member is updated", async || {

@@ -27,6 +27,16 @@ pub fn histories(facts: &Facts) -> Vec<Finding> {
     servers(facts).filter_map(finding).collect()
 }
 
+pub fn contents(facts: &Facts) -> Vec<Finding> {
+    let finding = |member: &Member| {
+        let mut errors = member.status.as_ref()?.errors.iter();
+        let notice = errors.find_map(|error| error.strip_prefix("CONTENTS DIFFER: "))?;
+        let how = notice.split_once(". ").map_or(notice, |(how, _)| how).to_owned();
+        Some(super::about(member, Critical, Problem::ContentsDiffer { how }))
+    };
+    facts.members.iter().filter_map(finding).collect()
+}
+
 /// Finds two leaders that can't belong to one cluster. Leaders of different terms can, during an election.
 pub fn leaders(facts: &Facts) -> Vec<Finding> {
     let leaders = servers(facts).filter_map(|member| Some((member, member.status.as_ref()?)));

@@ -220,6 +220,20 @@ fn damaged_store_is_critical() {
 }
 
 #[test]
+fn contents_that_differ_are_critical() {
+    let notice = "CONTENTS DIFFER: at entry 9, this member had other keys than 1 and 3. Compare the data";
+    let plant = |facts: &mut Facts, at: usize| {
+        facts.members[at]
+            .status
+            .as_mut()
+            .unwrap()
+            .errors
+            .push(notice.into())
+    };
+    assert_eq!(found(plant), second("contents-differ", Critical));
+}
+
+#[test]
 fn two_histories_are_reported_with_both_sides() {
     let notice = "TWO HISTORIES: this member has A; member 1 has B. Choose one history. Stop the others";
     let plant = |facts: &mut Facts, at: usize| {

@@ -44,6 +44,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             format!("兩方不交換任何資料。它回報：{sides}"),
             CHOOSE_HISTORY.to_owned(),
         ),
+        Problem::ContentsDiffer { how } => (
+            format!("{member} 的資料與其他成員不同"),
+            format!("用戶端會從它們得到不同的結果。它回報：{how}"),
+            "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料；多數不代表正確。再對每個錯誤的成員執行：etcdctl endpoint refetch --from=NAME".to_owned(),
+        ),
         Problem::DamagedStore => (
             format!("{member} 的儲存區已損壞"),
             "磁碟上有紀錄未通過校驗。讀取這些鍵會傳回錯誤，它也無法備份，或將狀態傳送給其他成員。".to_owned(),
@@ -87,8 +92,8 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             match (is_silent, has_quorum) {
                 (true, true) => MAY_BE_WAITING.to_owned(),
                 (true, false) => format!("{MAY_BE_WAITING}{WITHOUT_QUORUM}"),
-                (false, true) => format!("檢查它的程序與日誌。若它的資料已遺失，請執行：etcdctl member replace {member}"),
-                (false, false) => format!("檢查它的程序與日誌。{WITHOUT_QUORUM}"),
+                (false, true) => format!("檢查它的程序、日誌，以及監控連接埠的 /health。若它的資料已遺失，請執行：etcdctl member replace {member}"),
+                (false, false) => format!("檢查它的程序、日誌，以及監控連接埠的 /health。{WITHOUT_QUORUM}"),
             },
         ),
         Problem::OutOfReach { why, witness } => (

@@ -49,6 +49,13 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             format!("The two sides exchange nothing. It reports: {sides}"),
             CHOOSE_HISTORY.to_owned(),
         ),
+        Problem::ContentsDiffer { how } => (
+            format!("The data of {member} differs from that of other members"),
+            format!("Clients get different answers from them. It reports: {how}."),
+            "Find the right data with `etcdctl get --consistency=s` at each member; a majority is no proof. Then run at each \
+             wrong one: etcdctl endpoint refetch --from=NAME"
+                .to_owned(),
+        ),
         Problem::DamagedStore => (
             format!("The store of {member} is damaged"),
             "Records on its disk fail their checksums. It returns errors for their keys, and can neither be backed up \
@@ -103,9 +110,9 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
                 (true, true) => MAY_BE_WAITING.to_owned(),
                 (true, false) => format!("{MAY_BE_WAITING} {WITHOUT_QUORUM}"),
                 (false, true) => format!(
-                    "Look at its process and log. If its data is lost, run: etcdctl member replace {member}"
+                    "Look at its process, its log, and /health on its metrics port. If its data is lost, run: etcdctl member replace {member}"
                 ),
-                (false, false) => format!("Look at its process and log. {WITHOUT_QUORUM}"),
+                (false, false) => format!("Look at its process, its log, and /health on its metrics port. {WITHOUT_QUORUM}"),
             },
         ),
         Problem::OutOfReach { why, witness } => (

@@ -149,3 +149,17 @@ pub struct ProgressResponse {
     #[prost(uint64, tag = "2")]
     pub total: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefetchRequest {
+    #[prost(uint64, tag = "1")]
+    pub donor: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefetchResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepResponse {
+    #[prost(uint64, repeated, tag = "1")]
+    pub dismissed: ::prost::alloc::vec::Vec<u64>,
+}

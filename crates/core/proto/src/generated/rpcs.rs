@@ -50,6 +50,8 @@ pub const RPCS: &[&str] = &[
     "keelson.v1.Archive/Check",
     "keelson.v1.Archive/Read",
     "keelson.v1.Progress/Watch",
+    "keelson.v1.Repair/Refetch",
+    "keelson.v1.Repair/Keep",
     "v3electionpb.Election/Campaign",
     "v3electionpb.Election/Proclaim",
     "v3electionpb.Election/Leader",

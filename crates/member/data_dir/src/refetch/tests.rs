@@ -12,7 +12,7 @@ use state_transfer::{Source, decode_position};
 use types::LeaseId;
 
 use super::*;
-use crate::{DamagedLog, Storage};
+use crate::Storage;
 
 const LINEAGE: Lineage = Lineage {
     id: 7,
@@ -238,37 +238,4 @@ fn refetch_survives_power_loss_at_every_step() {
     };
     let setup = || damaged.after_crash(Keep::None);
     crash_everywhere(1, setup, |disk| refetch(disk, state).is_ok(), check);
-}
-
-#[test]
-fn damaged_log_is_moved_aside_and_never_starts_without_its_last_entries() {
-    let intact: Arc<dyn Disk> = Arc::new(member());
-    assert!(DamagedLog::of(&intact, &dir()).is_none());
-    let logs = files_ending(&member(), ".wal");
-    assert!(logs.len() > 2, "{logs:?}");
-    for log in &logs {
-        let damaged = member();
-        damaged.flip_bit(log, 600, 0);
-        damaged.sync_all();
-        let work = |disk: &SimDisk| {
-            let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-            DamagedLog::of(&disk, &dir()).is_some_and(|log| log.give_up(&disk, &dir(), UNIX_EPOCH).is_ok())
-        };
-        let check = |is_done: &bool, disk: SimDisk| {
-            assert!(open(&disk).is_err());
-            assert!(disk.files().values().any(|bytes| *bytes == damaged.contents(log)));
-            let disk: Arc<dyn Disk> = Arc::new(disk);
-            assert!(!is_done || Storage::check_no_data(&disk, &dir()).is_ok());
-        };
-        assert!(work(&damaged.after_crash(Keep::None)), "{log:?}");
-        crash_everywhere(1, || damaged.after_crash(Keep::None), work, check);
-    }
-}
-
-#[test]
-fn damaged_log_stays_if_the_store_cannot_name_the_members() {
-    let disk = damaged_member("MANIFEST");
-    disk.flip_bit(&files_ending(&disk, ".wal")[0], 600, 0);
-    let disk: Arc<dyn Disk> = Arc::new(disk);
-    assert!(DamagedLog::of(&disk, &dir()).is_none());
 }

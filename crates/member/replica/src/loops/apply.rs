@@ -23,6 +23,7 @@ use proto::raftpb::{Entry, Snapshot};
 use crate::queue::Queue;
 
 pub use self::applier::Applier;
+use self::applier::ApplyError;
 
 /// Maximum number of queued entries. It is larger than the backlog at which requests are refused. So clients
 /// get an error before the raft loop has to wait. After a snapshot there may be more, see `raft::apply_queue`.
@@ -32,9 +33,6 @@ pub const COMMITTED_MAX: usize = 2 * raft_node::BACKLOG_MAX as usize;
 /// millisecond, in which the next group commit is still gathering its proposals.
 const LOG_THREAD_ENTRIES_MAX: usize = 128;
 const LOG_THREAD_BYTES_MAX: usize = 96 << 10;
-
-/// Begins the reason of the [`Failure`](super::Failure) after an entry could not be applied.
-pub const CANNOT_APPLY: &str = "cannot apply a log entry";
 
 /// An entry that needs a damaged value tries again after each pause, for ten seconds in all. Then the loop fails.
 const REPAIR_PAUSE: Duration = Duration::from_millis(20);
@@ -93,10 +91,14 @@ impl ApplyLoop {
     }
 
     fn apply_or_stop(&self, applier: &mut Applier, committed: &mut Vec<Committed>) {
-        if let Err((what, error)) = applier.apply_committed(committed.drain(..)) {
-            applier.failure.report(what, error);
-            self.queue.close();
+        match applier.apply_committed(committed.drain(..)) {
+            Ok(()) => return,
+            Err(ApplyError::Entry(error)) => applier.failure.report_entry(error),
+            Err(ApplyError::Snapshot(error)) => applier
+                .failure
+                .report("cannot install the snapshot from the leader", error),
         }
+        self.queue.close();
     }
 }
 

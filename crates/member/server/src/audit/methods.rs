@@ -63,6 +63,7 @@ const AUDITED: &[(&str, Kind, &[&str])] = &[
         &["Campaign", "Proclaim", "Resign"],
     ),
     ("keelson.v1.Archive", Kind::Single, &["Check"]),
+    ("keelson.v1.Repair", Kind::Single, &["Refetch", "Keep"]),
 ];
 
 /// The name in the log and the kind of the method at a gRPC path. `None` if its calls are not logged.

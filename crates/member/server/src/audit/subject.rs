@@ -271,6 +271,7 @@ subjects! {
     };
     MemberPromoteRequest: |promote, details| details.member(promote.id);
     Member: |member, details| details.member(member.id);
+    proto::keelson::v1::RefetchRequest: |refetch, details| details.member(refetch.donor);
     MoveLeaderRequest: |transfer, details| details.member(transfer.target_id);
     AlarmRequest: |alarm, details| {
         details.is_read = alarm.action == AlarmAction::Get as i32;

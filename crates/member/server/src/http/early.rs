@@ -1,4 +1,4 @@
-//! The port for monitoring while the member opens its data, or waits to be replaced.
+//! The ports for monitoring and for other members while the member opens its data, or waits to be replaced.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,6 +16,8 @@ pub struct EarlyEndpoints<M = Node> {
     waiting: Waiting,
     metrics: Arc<Metrics>,
     started: Arc<OnceLock<HttpEndpoints<M>>>,
+    /// If set, every request gets status 503 with this text.
+    only: Option<&'static str>,
 }
 
 impl<M> EarlyEndpoints<M> {
@@ -24,6 +26,15 @@ impl<M> EarlyEndpoints<M> {
             waiting,
             metrics,
             started: Arc::default(),
+            only: None,
+        }
+    }
+
+    /// Endpoints that refuse every request with this text.
+    pub fn with_only(&self, text: &'static str) -> Self {
+        EarlyEndpoints {
+            only: Some(text),
+            ..EarlyEndpoints::new(self.waiting.clone(), self.metrics.clone())
         }
     }
 
@@ -37,6 +48,9 @@ impl<M> EarlyEndpoints<M> {
     }
 
     pub fn respond(&self, request: &Parts) -> HttpResponse {
+        if let Some(only) = self.only {
+            return text(StatusCode::SERVICE_UNAVAILABLE, only);
+        }
         let path = request.uri.path();
         let reason = health::starting(self.waiting.reason().unwrap_or(CATCHING_UP));
         match Route::of(path) {

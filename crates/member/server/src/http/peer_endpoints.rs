@@ -4,13 +4,8 @@
 //! |---|---|---|
 //! | `/members` | GET | the members, for a member that joins |
 //! | `/downgrade/enabled` | GET | whether a downgrade is enabled, so that a member of an older version may join |
-//! | `/members/hashkv` | GET, with a body | the hash of the key-value lineage at a revision |
-//! | `/keelson/oldest` | GET | the oldest cluster version that this member supports |
-//! | `/keelson/contacts` | GET | the members whose votes and acknowledgements this member has received, and the connected ones |
-//! | `/keelson/storesize` | GET | the size of this member's store, its quota, and whether its disk is full |
-//! | `/keelson/statehash` | GET, with a body | checksums of the effects of entries |
-//! | `/keelson/contents` | GET, with a body | digests of everything that this member holds |
-//! | `/keelson/records`, `/keelson/state` | GET, with a body | changes or the whole state, for a member with a damaged store |
+//! | `/members/hashkv` | GET, with a body | the hash of the key-value history at a revision |
+//! | `/keelson/...` | GET | see `docs/formats/peer.md` |
 //! | `/members/promote/<id>` | POST | a promotion, forwarded to the leader |
 //! | `/leases`, `/leases/internal` | POST | lease renewals and lease queries, forwarded to the leader |
 //! | `/raft`, `/raft/...` | | see crate `peer` |
@@ -39,10 +34,10 @@ use cluster::comparison::{self, CONTENTS_PATH};
 use cluster::corruption::{self, HASH_KV_PATH, STATE_HASH_PATH};
 use cluster::donor::{self, RECORDS_PATH, STATE_PATH};
 use cluster::full_disk::STORE_SIZE_PATH;
-use cluster::id_check::{self, CONTACTS_PATH};
 use cluster::leader_requests;
 use cluster::member_client::is_from_other_lineage;
 use cluster::nospace;
+use cluster::reports::{self, CONTACTS_PATH};
 use cluster::versions::{self, DOWNGRADE_ENABLED, OLDEST_PATH};
 
 /// Maximum size of a request body. Requests contain only a few numbers.
@@ -81,7 +76,7 @@ impl PeerEndpoints {
                 Err(refusal) => refusal,
             },
             (OLDEST_PATH, &Method::GET) => versions::oldest(&self.0),
-            (CONTACTS_PATH, &Method::GET) => id_check::contacts(&self.0),
+            (CONTACTS_PATH, &Method::GET) => reports::contacts(&self.0),
             (STORE_SIZE_PATH, &Method::GET) => nospace::store_size(&self.0),
             (
                 OLDEST_PATH | CONTACTS_PATH | HASH_KV_PATH | STATE_HASH_PATH | CONTENTS_PATH

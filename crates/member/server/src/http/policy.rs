@@ -143,13 +143,26 @@ fn requires_client_certificates(config: &Config) -> bool {
     config.client_tls.settings.requires_certificate && urls.any(|url| url.scheme().is_tls())
 }
 
+const PROTECT_PEER_PORT: &str = "use an https URL with --peer-client-cert-auth and --peer-trusted-ca-file";
+
 /// Warns if other machines can avoid the certificates for clients by acting as a member.
 pub fn warn_about_open_peer_port(config: &Config) {
-    if let Some(url) = open_peer_url(config) {
+    if let Some(url) = open_peer_url(config).filter(|_| requires_client_certificates(config)) {
         tracing::warn!(
             "peer-url" = url.as_str(),
-            cure = "use an https URL with --peer-client-cert-auth and --peer-trusted-ca-file",
+            cure = PROTECT_PEER_PORT,
             "clients need a certificate, but whoever reaches the peer port can read all data without one"
+        );
+    }
+}
+
+/// Warns if other machines can avoid the login of users in the same way.
+pub fn warn_about_peer_port_beside_users(config: &Config) {
+    if let Some(url) = open_peer_url(config).filter(|_| !requires_client_certificates(config)) {
+        tracing::warn!(
+            "peer-url" = url.as_str(),
+            cure = PROTECT_PEER_PORT,
+            "clients need a password, but the peer port gives all data to callers without one"
         );
     }
 }
@@ -157,8 +170,7 @@ pub fn warn_about_open_peer_port(config: &Config) {
 fn open_peer_url(config: &Config) -> Option<&Url> {
     let is_protected = |url: &Url| url.scheme().is_tls() && config.peer_tls.settings.requires_certificate;
     let is_open = |url: &&Url| Distance::served_by(url) == Distance::Network && !is_protected(url);
-    let open = config.listen_peer.iter().find(is_open);
-    open.filter(|_| requires_client_certificates(config))
+    config.listen_peer.iter().find(is_open)
 }
 
 impl Distance {
@@ -327,7 +339,7 @@ mod tests {
             config.listen_peer = Url::parse_list(url).unwrap();
             config.peer_tls.settings.requires_certificate = members;
             assert_eq!(
-                open_peer_url(&config).is_some(),
+                open_peer_url(&config).is_some() && requires_client_certificates(&config),
                 is_open,
                 "{url} {clients} {members}"
             );

@@ -9,7 +9,7 @@ use cluster::comparison::CONTENTS_PATH;
 use cluster::corruption::{HASH_KV_PATH, STATE_HASH_PATH};
 use cluster::donor::{RECORDS_PATH, STATE_PATH};
 use cluster::full_disk::STORE_SIZE_PATH;
-use cluster::id_check::CONTACTS_PATH;
+use cluster::reports::CONTACTS_PATH;
 use cluster::versions::{DOWNGRADE_ENABLED, OLDEST_PATH};
 
 /// The handler of a path.

@@ -116,6 +116,7 @@ fn facts(status: &MemberStatus) -> Member {
                 .two_histories
                 .iter()
                 .chain(&report.damage)
+                .chain(&report.difference)
                 .cloned()
                 .collect(),
         }),

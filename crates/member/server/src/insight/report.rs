@@ -107,6 +107,9 @@ pub struct MemberReport {
     /// The notice about damage in the member's store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
+    /// The notice about contents that differ from those of other members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub difference: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<doctor::Archive>,
 }
@@ -172,7 +175,7 @@ impl MemberReport {
     }
 
     pub fn of(node: &Node) -> Self {
-        let two_histories = cluster::lineage::notice(node);
+        let two_histories = cluster::meetings::notice(node);
         let samples = node.insight.samples.lock();
         let raft = node.status.raft();
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -212,6 +215,7 @@ impl MemberReport {
             two_histories,
             archive: node.archiver.as_ref().map(|archiver| archiver.facts()),
             damage: cluster::damage::notice(node),
+            difference: node.comparisons.difference(),
         }
     }
 }

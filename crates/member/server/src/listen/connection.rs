@@ -24,7 +24,7 @@ use super::router::{GrpcService, Router};
 use super::runtimes::ConnectionRuntimes;
 use super::secure::{Security, TlsAcceptor};
 use super::serve::serve_connection;
-use super::{BoundSocket, Listener, Listeners, log_serving};
+use super::{BACKLOG, BoundSocket, Listener, Listeners, log_serving};
 use crate::http::{HttpEndpoints, MemberStatus, Port};
 use crate::json::Gateway;
 use crate::rpc::Services;
@@ -211,9 +211,12 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
             pending().await
         };
         let accepting = async {
-            match listener.socket {
-                BoundSocket::Tcp(listener) => self.accept_tcp(listener).await,
-                // The socket's file is removed at the end of this arm.
+            match &*listener.socket {
+                BoundSocket::Tcp(socket) => {
+                    // It may have refused connections while the member waited.
+                    socket2::SockRef::from(socket).listen(BACKLOG)?;
+                    self.accept_tcp(socket.try_clone()?).await
+                }
                 BoundSocket::Unix(socket) => self.accept_unix(socket.listener.try_clone()?).await,
             }
         };

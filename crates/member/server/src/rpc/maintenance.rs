@@ -101,7 +101,9 @@ impl maintenance_server::Maintenance for Maintenance {
                 .stall()
                 .map(|stall| ErrorKind::from(stall).to_string()),
         );
-        errors.extend(cluster::notices(node));
+        errors.extend(cluster::meetings::notice(node).filter(|_| !can_serve(node)));
+        errors.extend(cluster::damage::notice(node));
+        errors.extend(node.comparisons.difference());
         errors.extend(replicated.alarms.iter().map(alarm_text));
         let mut response = Response::new(StatusResponse {
             header: Some(node.header(0)),
@@ -262,7 +264,12 @@ impl maintenance_server::Maintenance for Maintenance {
 fn notices(node: &Node) -> impl Iterator<Item = String> {
     let progress = node.received.progress(node.mvcc.current());
     let own = progress.map(|progress| format!("receiving missing changes: {progress}"));
-    own.into_iter().chain(node.transfers.describe())
+    let meeting = cluster::meetings::notice(node).filter(|_| can_serve(node));
+    own.into_iter().chain(node.transfers.describe()).chain(meeting)
+}
+
+fn can_serve(node: &Node) -> bool {
+    node.leader().is_some() && !node.status.is_halted()
 }
 
 /// Blocks until the backup is sent, or the client is gone.

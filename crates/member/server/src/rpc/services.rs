@@ -18,6 +18,7 @@ use grpc::etcdserverpb::maintenance_server::MaintenanceServer;
 use grpc::grpc::health::v1::health_server::HealthServer;
 use grpc::keelson::v1::archive_server::ArchiveServer;
 use grpc::keelson::v1::progress_server::ProgressServer;
+use grpc::keelson::v1::repair_server::RepairServer;
 use grpc::keelson::v1::times_server::TimesServer;
 use grpc::v3electionpb::election_server::ElectionServer;
 use grpc::v3lockpb::lock_server::LockServer;
@@ -28,7 +29,9 @@ use hyper::service::Service;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::{Auth, Cluster, Election, Health, JobProgress, Kv, Leases, Lock, Maintenance, Past, Watches};
+use super::{
+    Auth, Cluster, Election, Health, JobProgress, Kv, Leases, Lock, Maintenance, Past, Repair, Watches,
+};
 use crate::admission::fair_pool::Kind;
 use crate::admission::response_memory::Reservation;
 use crate::listen::GrpcRequestBody;
@@ -49,6 +52,7 @@ pub struct Services {
     job_progress: ProgressServer<JobProgress>,
     times: TimesServer<Past>,
     archive: ArchiveServer<Past>,
+    repair: RepairServer<Repair>,
     /// For [`direct`](super::direct) calls.
     pub(super) node: Node,
     pub(super) message_bytes_max: usize,
@@ -70,6 +74,7 @@ impl Services {
             job_progress: ProgressServer::new(JobProgress(node.clone())).max_decoding_message_size(max),
             times: TimesServer::new(Past(node.clone())).max_decoding_message_size(max),
             archive: ArchiveServer::new(Past(node.clone())).max_decoding_message_size(max),
+            repair: RepairServer::new(Repair(node.clone())).max_decoding_message_size(max),
             node: node.clone(),
             message_bytes_max: max,
         }
@@ -124,6 +129,7 @@ impl Services {
             "keelson.v1.Progress" => call(&self.job_progress, request),
             "keelson.v1.Times" => call(&self.times, request),
             "keelson.v1.Archive" => call(&self.archive, request),
+            "keelson.v1.Repair" => call(&self.repair, request),
             unknown => {
                 let refusal = Status::unimplemented(format!("unknown service {unknown}"));
                 return ServiceFuture::ready(refusal, self.message_bytes_max);

@@ -214,7 +214,8 @@ flags! {
     discovery_srv: String = "", Served, "DNS domain whose SRV records name the members.";
     discovery_srv_name: String = "", Served, "Suffix of the SRV records' service name.";
     strict_reconfig_check: bool = "true", Served, "Refuse member changes that could cost the quorum.";
-    auto_replace_delay: Duration = "30s", Served, "Time until a member that lost its data gets itself replaced, 0 for never. If not set, one member an hour.";
+    auto_replace_delay: Duration = "30s", Served, "Time until a member that lost its data gets itself replaced, 0 for never.";
+    auto_replace_interval: Duration = "1h0m0s", Served, "Time after one automatic replacement in which the next one needs an operator. The default is 0 if --auto-replace-delay is set to 30s or less.";
     pre_vote: bool = "true", Served, "Ask before disturbing a cluster with an election.";
     slow_disk_handover: bool = "true", Served, "Let a leader whose disk is slower than the others' hand over.";
     fail_lost_writes_early: bool = "true", Served, "Fail a write that is lost with its leader at once, not after the request timeout.";

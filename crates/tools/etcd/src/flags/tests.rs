@@ -55,6 +55,7 @@ fn flag_table_has_etcds_flags_and_ours() {
         "archive-unencrypted",
         "archive-url",
         "auto-replace-delay",
+        "auto-replace-interval",
         "client-cert-allowed-cn",
         "confine-files",
         "console",

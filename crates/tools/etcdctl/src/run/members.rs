@@ -2,7 +2,7 @@
 
 use client::Client;
 use futures_util::future::join_all;
-use proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
+use proto::etcdserverpb::{Member, MemberListRequest, StatusResponse};
 
 use crate::advice::cause_text;
 use crate::failure::Failure;
@@ -17,6 +17,7 @@ pub struct FoundMember {
 pub struct Responding {
     pub endpoint: String,
     pub status: StatusResponse,
+    pub notices: Vec<String>,
 }
 
 /// Finds all members. A member is called at the endpoint of `--endpoints` that leads to it, since this may be
@@ -41,16 +42,25 @@ pub async fn find(client: &Client) -> Result<(Vec<FoundMember>, Vec<Responding>)
         None => client.clone(),
     };
     let request = MemberListRequest { linearizable: false };
-    let members = lister.member_list(request).await?.members;
-    let found = members.into_iter().map(|member| {
-        let known = responding.iter().position(|server| server.id() == member.id);
-        find_one(client, member, known.map(|at| responding.remove(at)))
+    let list = lister.member_list(request).await?;
+    // A server of another cluster has the same member ID if it has the same URL and token.
+    let cluster_id = list.header.map_or(0, |header| header.cluster_id);
+    let found = list.members.into_iter().map(|member| {
+        let known = responding
+            .iter()
+            .position(|server| (server.cluster_id(), server.id()) == (cluster_id, member.id));
+        find_one(client, cluster_id, member, known.map(|at| responding.remove(at)))
     });
     let found = join_all(found).await;
     Ok((found, responding))
 }
 
-async fn find_one(client: &Client, member: Member, known: Option<Responding>) -> FoundMember {
+async fn find_one(
+    client: &Client,
+    cluster_id: u64,
+    member: Member,
+    known: Option<Responding>,
+) -> FoundMember {
     if let Some(known) = known {
         let found = Ok(known);
         return FoundMember { member, found };
@@ -58,6 +68,7 @@ async fn find_one(client: &Client, member: Member, known: Option<Responding>) ->
     let mut why = "it has not started yet, or announces no client URL".to_owned();
     for url in &member.client_ur_ls {
         match call(client, url).await {
+            Ok(other) if other.cluster_id() != cluster_id => why = format!("{url} leads to another cluster"),
             Ok(response) if response.id() == member.id => {
                 let found = Ok(response);
                 return FoundMember { member, found };
@@ -75,11 +86,12 @@ async fn find_one(client: &Client, member: Member, known: Option<Responding>) ->
 async fn call(client: &Client, endpoint: &str) -> Result<Responding, String> {
     let client = client.at(endpoint).map_err(|error| error.to_string())?;
     client.reached().await.map_err(|why| cause_text(&why))?;
-    let status = client.status(StatusRequest {}).await;
-    let status = status.map_err(|error| format!("{endpoint}: {}", Failure::from(error).text))?;
+    let status = client.status_with_notices().await;
+    let (status, notices) = status.map_err(|error| format!("{endpoint}: {}", Failure::from(error).text))?;
     Ok(Responding {
         endpoint: endpoint.to_owned(),
         status,
+        notices,
     })
 }
 

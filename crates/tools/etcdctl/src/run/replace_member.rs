@@ -56,8 +56,8 @@ pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failur
     let new_id = added.member.as_ref().map_or(0, |member| member.id);
     context.show(&Output::MemberAdd(lost.name.clone(), added))?;
     eprintln!(
-        "Move the data directory of {} away if it has one, and start it with the settings above (Keelson also starts \
-         with its usual ones, and continues by itself if it is waiting).",
+        "Move the data directory of {} away if it has one, and start it with the settings above (a member of Keelson \
+         that is waiting continues by itself).",
         lost.name
     );
     if lost.is_learner && !lost.promote_when_ready {

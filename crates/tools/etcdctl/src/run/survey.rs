@@ -139,6 +139,7 @@ async fn describe(context: &Context, endpoint: &str) -> FoundMember {
         Ok(Responding {
             endpoint: endpoint.to_owned(),
             status: status(&Metrics::parse(&response.body)).ok_or("it serves no metrics of a member")?,
+            notices: Vec::new(),
         })
     });
     let url = without_user(endpoint);

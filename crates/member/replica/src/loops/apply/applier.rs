@@ -19,7 +19,7 @@ use store::Store;
 use types::go;
 use types::{ClusterId, Index, MemberId};
 
-use super::{CANNOT_APPLY, Committed};
+use super::Committed;
 use crate::compactions::Compactions;
 use crate::comparisons::{Comparisons, Requested};
 use crate::lineages::Lineages;
@@ -41,6 +41,11 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes of applied entries after which a raft snapshot is due even if they are few. A start reads them into memory.
 const SNAPSHOT_BYTES: usize = 256 << 20;
+
+pub(super) enum ApplyError {
+    Entry(String),
+    Snapshot(String),
+}
 
 /// The state machine, and everything that applying an entry needs.
 pub struct Applier {
@@ -91,35 +96,35 @@ impl Applier {
     pub(super) fn apply_committed(
         &mut self,
         committed: impl ExactSizeIterator<Item = Committed>,
-    ) -> Result<(), (&'static str, String)> {
+    ) -> Result<(), ApplyError> {
         let mut entries = Vec::with_capacity(committed.len());
         for next in committed {
             match next {
                 Committed::Entry(entry) => entries.push(entry),
                 Committed::Snapshot(snapshot) => {
                     self.apply_all(&mut entries)?;
-                    self.install(&snapshot)?;
+                    self.install(&snapshot).map_err(ApplyError::Snapshot)?;
                 }
             }
         }
         self.apply_all(&mut entries)
     }
 
-    fn apply_all(&mut self, entries: &mut Vec<Entry>) -> Result<(), (&'static str, String)> {
+    fn apply_all(&mut self, entries: &mut Vec<Entry>) -> Result<(), ApplyError> {
         let mut rest = entries.as_slice();
         while !rest.is_empty() {
             self.sync.wait_for_room(&self.store);
             let began = Instant::now();
             let applied = self.apply_batch(rest);
             self.status.loop_times.add_apply(began.elapsed());
-            rest = &rest[applied.map_err(|error| (CANNOT_APPLY, error))?..];
+            rest = &rest[applied.map_err(ApplyError::Entry)?..];
         }
         entries.clear();
         Ok(())
     }
 
     /// Replaces the whole state by a snapshot from the leader.
-    fn install(&mut self, snapshot: &Snapshot) -> Result<(), (&'static str, String)> {
+    fn install(&mut self, snapshot: &Snapshot) -> Result<(), String> {
         let began = Instant::now();
         let index = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index);
         // Not reset if the installation fails, because then the member stops.
@@ -134,7 +139,7 @@ impl Applier {
         } = self
             .installer
             .install(snapshot, &self.store, self.head.mvcc(), &self.lessor)
-            .map_err(|error| ("cannot install the snapshot from the leader", error.to_string()))?;
+            .map_err(|error| error.to_string())?;
         tracing::info!("snapshot-index" = index, "applySnapshot: opened snapshot backend");
         failpoint::hit("applyAfterOpenSnapshot");
         failpoint::hit("raftAfterApplySnap");
@@ -147,7 +152,7 @@ impl Applier {
         self.snapshot_index = index;
         self.metrics
             .debugging_mvcc_keys_total
-            .set(count_keys(self.head.mvcc()).map_err(|error| ("cannot read the store", error.to_string()))?);
+            .set(count_keys(self.head.mvcc()).map_err(|error| error.to_string())?);
         self.publish_replicated();
         // It is not known which tokens became invalid in the meantime.
         self.publish_auth_change(TokenEffect::RevokeAll);

@@ -167,7 +167,7 @@ async fn member(
     facts.connected = Member::connections(&metrics);
     facts.clock = http.clock;
     match found {
-        Ok(responding) => facts.status = Some(status(responding.status)),
+        Ok(responding) => facts.status = Some(status(responding.status, responding.notices)),
         Err(why) => {
             (facts.is_silent, facts.is_name_unknown) = (why.ends_with(SILENT), why.contains(UNKNOWN_HOST));
             facts.failure = Some(why);
@@ -183,12 +183,12 @@ async fn unlisted(survey: &Survey<'_>, server: Responding) -> Member {
         id: server.id(),
         name: without_user(&server.endpoint),
         listed,
-        status: Some(status(server.status)),
+        status: Some(status(server.status, server.notices)),
         ..Default::default()
     }
 }
 
-fn status(status: StatusResponse) -> Status {
+fn status(status: StatusResponse, notices: Vec<String>) -> Status {
     let unsigned = |value: i64| u64::try_from(value).unwrap_or_default();
     Status {
         version: status.version,
@@ -200,7 +200,7 @@ fn status(status: StatusResponse) -> Status {
         quota: unsigned(status.db_size_quota),
         term: status.raft_term,
         cluster_id: status.header.map(|header| header.cluster_id),
-        errors: status.errors,
+        errors: [status.errors, notices].concat(),
     }
 }
 

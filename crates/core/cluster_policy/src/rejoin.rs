@@ -1,0 +1,206 @@
+//! A member without data that has learned of a running cluster which counts on it.
+//!
+//! It stores that as an [`Affiliation`], so that no restart makes it found a cluster of its own. Then it asks the members again
+//! and again, and judges each round of reports anew.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use state_machine::Member;
+use types::{ClusterId, MemberId};
+
+use crate::id_check::{PeerReport, has_published, most_current};
+use crate::replacement::Replacement;
+
+/// What a member without data knows about its cluster. Release 0.3.0 stored this only with a replacement.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Affiliation {
+    pub cluster_id: u64,
+    /// Peer URLs of the other members. The flags of a cluster's first member have none.
+    pub urls: BTreeSet<String>,
+    /// The ID under which this member is known to have taken part.
+    pub lost: Option<u64>,
+    /// It is stored before the lost ID is removed. Otherwise the member could not tell that removal from one by an operator.
+    pub replacement: Option<Replacement>,
+    /// Whether the replacement waits for an operator. Then nothing was proposed.
+    pub is_held: bool,
+}
+
+/// The meaning of one round of reports.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// Every other member has responded, and none has data that has served.
+    ClusterIsGone,
+    /// The cluster waits for a member at this one's peer URLs.
+    Added(PeerReport, MemberId),
+    /// The member at this one's peer URLs has taken part in raft.
+    Lost(PeerReport, Member),
+    /// A quorum has no member at this one's peer URLs.
+    Removed(PeerReport),
+    TwoLineages,
+    /// The reports are missing, or may be outdated.
+    Unknown,
+}
+
+impl Affiliation {
+    /// The replacement whose changes this member may have proposed.
+    pub fn proposed(&self) -> Option<&Replacement> {
+        self.replacement.as_ref().filter(|_| !self.is_held)
+    }
+
+    /// `without_data` are the URLs of the members that have responded that they wait too.
+    pub fn standing(&self, reports: &[PeerReport], without_data: &BTreeSet<String>) -> Standing {
+        let has_served =
+            |it: &PeerReport| it.has_replayed == Some(false) || it.members.iter().any(has_published);
+        let is_blank = |url: &String| without_data.contains(url) || reports.iter().any(|it| it.url == *url);
+        if !reports.iter().any(has_served) && !self.urls.is_empty() && self.urls.iter().all(is_blank) {
+            return Standing::ClusterIsGone;
+        }
+        let lineages = || reports.iter().filter_map(|report| report.lineage);
+        if lineages().any(|one| lineages().any(|other| one.differs_from(other))) {
+            return Standing::TwoLineages;
+        }
+        let mut usable = most_current(reports);
+        // A member that lags may not have applied an addition yet.
+        usable.sort_by_key(|report| report.owner_of_urls.is_some());
+        let Some(report) = usable.pop() else {
+            return Standing::Unknown;
+        };
+        let Some(listed) = report.at_own_urls().cloned() else {
+            return if report.is_current {
+                Standing::Removed(report)
+            } else {
+                Standing::Unknown
+            };
+        };
+        let knows_of_part = |other: &PeerReport| {
+            let same = other.at_own_urls().filter(|it| it.id == listed.id);
+            other.cluster_id == report.cluster_id && same.is_some_and(|it| other.has_taken_part(it))
+        };
+        if reports.iter().any(knows_of_part) {
+            Standing::Lost(report, listed)
+        } else if report.is_current || self.lost != Some(listed.id.0) {
+            Standing::Added(report, listed.id)
+        } else {
+            // The reporting member may have been down since the founding.
+            Standing::Unknown
+        }
+    }
+}
+
+/// Whether the flags leave no doubt that this server is the `lost` member of the cluster `cluster_id`. `founded` is the
+/// cluster ID that the flags give; `None` with `--initial-cluster-state=existing`.
+pub fn may_replace(name: &str, founded: Option<ClusterId>, lost: &Member, cluster_id: ClusterId) -> bool {
+    // A member that was added has no name until it publishes one.
+    (lost.name == name || lost.name.is_empty()) && founded.is_none_or(|founded| founded == cluster_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lineage::{Identity, Origin};
+
+    const LOST: u64 = 3;
+
+    fn member(id: u64, is_started: bool) -> Member {
+        Member {
+            id: MemberId(id),
+            name: "c".into(),
+            client_urls: is_started.then(String::new).into_iter().collect(),
+            ..Member::default()
+        }
+    }
+
+    /// The report of a cluster that has served, with this member at the URLs of the one that has asked.
+    fn report(url: &str, own: Option<Member>, is_current: bool) -> PeerReport {
+        PeerReport {
+            url: url.into(),
+            owner_of_urls: own.as_ref().map(|own| own.id),
+            members: own.into_iter().chain([member(1, true)]).collect(),
+            is_current,
+            ..PeerReport::default()
+        }
+    }
+
+    fn standing(reports: &[PeerReport], without_data: &[&str]) -> String {
+        let affiliation = Affiliation {
+            urls: ["a".into(), "b".into()].into(),
+            lost: Some(LOST),
+            ..Affiliation::default()
+        };
+        match affiliation.standing(reports, &without_data.iter().map(ToString::to_string).collect()) {
+            Standing::Added(_, id) => format!("added {id}"),
+            Standing::Lost(_, lost) => format!("lost {}", lost.id),
+            Standing::Removed(_) => "removed".into(),
+            other => format!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn rejoin_uses_a_lost_id_only_if_a_quorum_has_never_seen_it() {
+        for (own, expected) in [
+            (None, ["Unknown", "removed"]),
+            (Some(member(LOST, true)), ["lost 3", "lost 3"]),
+            (Some(member(LOST, false)), ["Unknown", "added 3"]),
+            (Some(member(7, true)), ["lost 7", "lost 7"]),
+            (Some(member(7, false)), ["added 7", "added 7"]),
+        ] {
+            let standings = [false, true].map(|it| standing(&[report("a", own.clone(), it)], &[]));
+            assert_eq!(standings, expected, "{own:?}");
+        }
+        let current = report("a", Some(member(7, false)), true);
+        let promised = PeerReport {
+            promised_by: vec![MemberId(7)],
+            ..report("b", Some(member(7, false)), false)
+        };
+        assert_eq!(standing(&[current.clone(), promised], &[]), "lost 7");
+        assert_eq!(
+            standing(&[current, report("b", Some(member(LOST, true)), false)], &[]),
+            "added 7"
+        );
+    }
+
+    #[test]
+    fn rejoin_forgets_a_cluster_only_if_each_member_shows_that_it_is_gone() {
+        let founding = PeerReport {
+            members: vec![member(1, false)],
+            ..report("a", None, false)
+        };
+        assert_eq!(standing(&[], &[]), "Unknown");
+        assert_eq!(standing(&[], &["a"]), "Unknown");
+        assert_eq!(standing(&[], &["a", "b"]), "ClusterIsGone");
+        assert_eq!(standing(std::slice::from_ref(&founding), &[]), "Unknown");
+        assert_eq!(standing(&[founding], &["b"]), "ClusterIsGone");
+        assert_eq!(standing(&[report("a", None, false)], &["b"]), "Unknown");
+    }
+
+    #[test]
+    fn rejoin_waits_while_the_members_have_two_lineages() {
+        let of = |url, origin| PeerReport {
+            lineage: Some(Identity::Founding(origin)),
+            ..report(url, Some(member(LOST, true)), true)
+        };
+        let reports = [
+            of("a", Origin::Nothing),
+            of("b", Origin::Backup { revision: 2, keys: 1 }),
+        ];
+        assert_eq!(standing(&reports, &[]), "TwoLineages");
+    }
+
+    #[test]
+    fn replacement_needs_the_same_name_and_flags_of_the_same_cluster() {
+        let may = |name, founded: Option<u64>| {
+            may_replace(name, founded.map(ClusterId), &member(LOST, true), ClusterId(5))
+        };
+        assert!(may("c", None) && may("c", Some(5)));
+        assert!(!may("c", Some(6)) && !may("d", None) && !may("d", Some(5)));
+    }
+
+    #[test]
+    fn affiliation_reads_the_replacement_of_release_0_3_0() {
+        let json = r#"{"cluster_id":5,"replacement":{"lost":3,"new":{"id":9,"peerURLs":["c"]}},"urls":["a"],"is_held":false}"#;
+        let affiliation: Affiliation = serde_json::from_str(json).unwrap();
+        assert_eq!(affiliation.proposed().map(|it| it.lost), Some(MemberId(LOST)));
+    }
+}

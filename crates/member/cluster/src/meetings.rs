@@ -1,0 +1,194 @@
+//! Reacts to callers of another lineage or cluster. [`cluster_policy::meeting`] has the rule.
+
+use std::time::{Duration, Instant};
+
+use cluster_policy::id_check::PeerReport;
+use cluster_policy::lineage::{Identity, Lineage, Origin, Summary};
+use cluster_policy::meeting::{Called, Claim, Reaction};
+use replica::Replica;
+use replica::lineages::{Contact, Meeting};
+use tasks::join_all;
+use types::MemberId;
+
+use crate::reports::{ReportQuery, STARTING_TIMEOUT};
+
+/// Time for which the only founder of a cluster listens for others. It may be the first member of a cluster that has
+/// grown since, and have lost its data. Then the other members try to connect twice or more in this time.
+const LONE_FOUNDER_DELAY: Duration = Duration::from_millis(400);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The intervals at which a meeting is judged again, and at which it is logged.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Crate `doctor` recognizes its beginning.
+const CHOICES: &str = "Choose one history. Stop the members of the other, move their data directories away and start \
+    them again: they are replaced, or wait for `etcdctl member replace`. If the chosen history has no quorum, stop all \
+    members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data. To keep this member's history while the \
+    other runs, run `etcdctl endpoint keep` at this member";
+
+/// Lets the only founder of a cluster meet those that count on it, before it serves.
+pub async fn listen_for_callers(replica: &Replica) {
+    if replica.lineages.is_founding_alone() {
+        tokio::time::sleep(LONE_FOUNDER_DELAY).await;
+        // `wait_to_yield` ends the member meanwhile.
+        while judge_callers(replica).await.is_some() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// Halts this member and lets it continue, as its callers require. Returns only if it has to yield, with the report of the
+/// cluster that it joins.
+pub async fn wait_to_yield(replica: &Replica) -> PeerReport {
+    let mut log_at = Instant::now();
+    loop {
+        if replica.lineages.callers().is_empty() && replica.lineages.meetings().is_empty() {
+            replica.lineages.wait_for_caller().await;
+        }
+        if let Some(report) = judge_callers(replica).await {
+            tracing::warn!(
+                "remote-peer-url" = report.url,
+                "the cluster exists already; this member gives up the empty one that it has founded"
+            );
+            return report;
+        }
+        let meetings = replica.lineages.meetings();
+        if !meetings.is_empty() && log_at <= Instant::now() {
+            log_at = Instant::now() + LOG_INTERVAL;
+            meetings.iter().for_each(|meeting| log_meeting(replica, meeting));
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Asks each caller for its members, and halts or resumes. Returns the report of a cluster to yield to.
+async fn judge_callers(replica: &Replica) -> Option<PeerReport> {
+    let callers = replica.lineages.callers().into_iter();
+    let judged = join_all(callers.map(|caller| judge(replica, caller))).await;
+    let (meetings, reports): (Vec<Meeting>, Vec<_>) = judged.into_iter().flatten().unzip();
+    let yields_to = meetings
+        .iter()
+        .zip(reports)
+        .find(|(it, _)| it.reaction == Reaction::Yield);
+    let yields_to = yields_to.and_then(|(_, report)| report);
+    set_meetings(replica, meetings);
+    yields_to
+}
+
+/// `None` for a member of another cluster that only has an outdated address.
+async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<PeerReport>)> {
+    let query = ReportQuery::of(replica, REQUEST_TIMEOUT, other.is_of_other_cluster);
+    let report = query.send(&other.urls).await.reports.pop();
+    let members = replica.members();
+    let called = Called {
+        identity: replica.lineages.identity(),
+        members: &members.iter().map(|member| member.id).collect::<Vec<_>>(),
+        id: replica.id,
+        cluster_id: replica.cluster_id,
+        name: &replica.config.name,
+        is_written: replica.lineages.summary().is_written,
+        is_sole_voter: replica.lineages.is_alone(),
+    };
+    let is_written = other.summary.is_some_and(|summary| summary.is_written);
+    let claim = report
+        .as_ref()
+        .map_or(Claim::None, |report| called.claim(report, is_written));
+    let is_member = members.iter().any(|member| {
+        let has_url = member.peer_urls.iter().any(|url| other.urls.contains(url));
+        member.id != replica.id && (member.id == other.id || has_url)
+    });
+    let reaction = called.reaction(claim, is_member);
+    if let Some(report) = report.as_ref().filter(|_| reaction == Reaction::Halt) {
+        // A sole voter calls no member, so the other side would not learn of it.
+        replica
+            .peers
+            .transport()
+            .introduce(&report.url, STARTING_TIMEOUT)
+            .await;
+    }
+    let is_gone = report
+        .as_ref()
+        .is_some_and(|report| called.is_of_own_member(report));
+    let matters = !other.is_of_other_cluster || is_member && !is_gone || claim != Claim::None;
+    matters.then_some((Meeting { other, reaction }, report))
+}
+
+fn set_meetings(replica: &Replica, meetings: Vec<Meeting>) {
+    let halts = meetings
+        .iter()
+        .any(|meeting| meeting.reaction != Reaction::Report);
+    if replica.status.is_halted() && !halts {
+        // As after a lost quorum, no client could renew a lease meanwhile.
+        let mut lessor = replica.lessor.lock();
+        if lessor.is_primary() {
+            lessor.promote(
+                replica.now_ms(),
+                replica.config.election_timeout.as_millis() as u64,
+            );
+        }
+    }
+    replica.status.set_halted(halts);
+    replica.lineages.set_meetings(meetings);
+}
+
+/// Carries out an operator's decision that this member's lineage is the right one. Returns the members of the others.
+pub fn keep(replica: &Replica) -> std::io::Result<Vec<MemberId>> {
+    let dismissed = replica.lineages.dismiss()?;
+    set_meetings(replica, Vec::new());
+    Ok(dismissed)
+}
+
+fn log_meeting(replica: &Replica, meeting: &Meeting) {
+    tracing::error!(
+        "local-history" = describe(Some(&replica.lineages.summary())),
+        "remote-history" = describe(meeting.other.summary.as_ref()),
+        "remote-peer-id" = %meeting.other.id,
+        "remote-peer-urls" = meeting.other.urls.join(","),
+        "is-halted" = meeting.reaction != Reaction::Report,
+        // Start scripts wait for this text of etcd to find a member that its cluster does not accept.
+        error = replica.leader().is_none().then_some("cluster ID mismatch"),
+        cure = CHOICES,
+        "two members have different histories of this cluster; neither is changed"
+    );
+}
+
+/// Describes a current meeting, without addresses.
+pub fn notice(replica: &Replica) -> Option<String> {
+    let meeting = replica.lineages.meetings().into_iter().next()?;
+    Some(format!(
+        "TWO HISTORIES: this member has {}; member {} has {}. {CHOICES}",
+        describe(Some(&replica.lineages.summary())),
+        meeting.other.id,
+        describe(meeting.other.summary.as_ref()),
+    ))
+}
+
+fn describe(summary: Option<&Summary>) -> String {
+    let Some(Summary {
+        identity,
+        revision,
+        keys,
+        ..
+    }) = summary
+    else {
+        return "a history of Go etcd or of an older release".to_owned();
+    };
+    let time = |lineage: &Lineage| {
+        let time = i64::try_from(lineage.founded_secs)
+            .ok()
+            .and_then(|secs| jiff::Timestamp::from_second(secs).ok());
+        time.unwrap_or_default()
+    };
+    let founded = match identity {
+        Identity::Unknown => "a history without an identity".to_owned(),
+        Identity::Founding(Origin::Backup { .. }) => "a restored backup that has not served yet".to_owned(),
+        Identity::Founding(_) => "a new history that has not served yet".to_owned(),
+        Identity::Known(lineage) => match lineage.origin {
+            Origin::Nothing => format!("a history founded at {}", time(lineage)),
+            Origin::Backup { .. } => format!("a history restored from a backup at {}", time(lineage)),
+            Origin::Earlier => format!("a history founded before {}", time(lineage)),
+        },
+    };
+    format!("{founded} (revision {revision}, keys: {keys})")
+}

@@ -1,0 +1,82 @@
+//! Asks the other members before a start changes a data directory in a way that is hard to undo.
+
+use std::sync::Arc;
+
+use cluster_policy::id_check::{LocalData, PeerReport, confirm};
+use data_dir::LoggedCluster;
+use disk::{Disk, RealDisk};
+use initial_cluster::has_peer_urls;
+use replica::{data_dir_of, unconfirmed_member};
+
+use crate::member_client::MemberClient;
+use crate::reports::{ReportQuery, STARTING_TIMEOUT};
+use crate::{Context, versions};
+
+/// Checks a start with `--force-new-cluster`, or from a directory of etcd. The error is a message for the operator.
+pub async fn check(context: &Context) -> Result<(), String> {
+    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir_of(&context.config));
+    let is_forced = context.config.force_new_cluster;
+    if !is_forced && !dir.database().exists() {
+        return Ok(());
+    }
+    match LoggedCluster::read(&disk, &dir) {
+        Ok(logged) if is_forced => check_force(context, &logged).await,
+        Ok(logged) => check_conversion(context, &logged).await,
+        // The start itself reports that.
+        Err(_) => Ok(()),
+    }
+}
+
+/// A flag that was left in place would remove the healthy members, with the writes that this one lacks.
+async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), String> {
+    let query = ReportQuery::before_start(context, STARTING_TIMEOUT, true);
+    let reports = query.send(&logged.other_peer_urls()).await.reports;
+    let counts_on_this =
+        |it: &&PeerReport| it.cluster_id == logged.cluster_id && it.owner_of_urls == Some(logged.id);
+    let reports: Vec<&PeerReport> = reports.iter().filter(counts_on_this).collect();
+    // They may be electing a leader just now.
+    let is_quorum = |report: &PeerReport| {
+        let voters = || report.members.iter().filter(|member| !member.is_learner);
+        let responding = voters().filter(|voter| reports.iter().any(|it| it.reporter() == Some(voter.id)));
+        responding.count() > voters().count() / 2
+    };
+    match reports
+        .iter()
+        .find(|report| report.is_current || is_quorum(report))
+    {
+        None => Ok(()),
+        Some(report) => Err(format!(
+            "--force-new-cluster would remove the other members, but they have a quorum, as {} reports; nothing was \
+             changed. Remove the flag, and start it again. To continue with this member's data alone, stop the others first",
+            report.url
+        )),
+    }
+}
+
+/// etcd can't start from a converted directory, so a member that will be refused must not convert it.
+async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(), String> {
+    let config = &context.config;
+    let client = MemberClient::new(logged.cluster_id, context.client.clone());
+    versions::check_none_is_too_old(&client, logged.others().map(Into::into)).await?;
+    let own = logged.members.iter().find(|member| member.id == logged.id);
+    let moved = own.filter(|own| !has_peer_urls(own, &config.advertise_peer));
+    let (data, recorded_urls) = match moved {
+        _ if logged.is_restored => (LocalData::Restored, &[][..]),
+        Some(own) => (LocalData::UrlsChanged, &own.peer_urls[..]),
+        None => return Ok(()),
+    };
+    let urls = [logged.other_peer_urls(), recorded_urls.to_vec()].concat();
+    let query = ReportQuery {
+        recorded_urls,
+        ..ReportQuery::before_start(
+            context,
+            STARTING_TIMEOUT,
+            data == LocalData::UrlsChanged && logged.members.len() > 2,
+        )
+    };
+    let member = unconfirmed_member(config, logged.id, logged.cluster_id, data);
+    match confirm(&member, &query.send(&urls).await.reports) {
+        Err(refusal) if logged.members.len() > 1 => Err(refusal.to_string()),
+        _ => Ok(()),
+    }
+}

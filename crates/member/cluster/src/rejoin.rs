@@ -1,0 +1,473 @@
+//! Brings a member without data back into the cluster that counts on it. [`cluster_policy::rejoin`] judges the reports, and
+//! [`cluster_policy::replacement`] decides the steps to a new ID.
+//!
+//! The member proposes the changes itself, through the other members. It needs only requests that all members
+//! of etcd 3.5 and later understand: `/members`, `/downgrade/enabled` and proposals in raft messages.
+//!
+//! 1. [`rejoin`] runs before there is a log. It returns when the cluster has an unused ID for this member.
+//! 2. [`promote`] runs in the new member, until it votes.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal};
+use cluster_policy::lineage;
+use cluster_policy::rejoin::{Affiliation, Standing, may_replace};
+use cluster_policy::replacement::{Limits, Observation, Obstacle, Replacement, Stamp, Step};
+use initial_cluster::Bootstrap;
+use peer::Proposer;
+use replica::{Replica, unconfirmed_member};
+use settings::{Config, VERSION};
+use state_machine::{Member, MemberChange};
+use types::{ClusterId, ErrorKind, MemberId};
+
+use crate::bootstrap::{BootstrapError, founder, other_peer_urls};
+use crate::reports::{ReportQuery, Reports};
+use crate::waiting::Reminder;
+use crate::{Context, affiliation, empty_data_dir};
+
+/// Timeout for each request to another member.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between two steps.
+const STEP_PAUSE: Duration = Duration::from_millis(200);
+/// Time for which a voter must have been connected to count for the quorum after a promotion.
+const CONNECTED_FOR: Duration = Duration::from_secs(1);
+/// After this many attempts to add the new ID, it counts as removed after it was added.
+const ADDITIONS_MAX: u32 = 50;
+/// Pause between two requests to this member's own peer URLs, each of which may take its timeout.
+const PROBE_PAUSE: Duration = Duration::from_secs(4);
+/// Time in which an operator who has removed the lost ID can add a new one, before this server ends.
+const OPERATOR_ADDS_WITHIN: Duration = Duration::from_secs(15);
+/// Stands for a lost ID that is no longer known. No member has it.
+const UNKNOWN_ID: MemberId = MemberId(0);
+
+const NO_RESPONSE: &str = "this member has no data, and the members of its cluster do not respond; start them, and \
+    open the peer ports between them. To found a new cluster instead, move this member's data directory away";
+
+/// Waits until the cluster has an unused ID for this member. Returns `None` if the cluster is gone.
+///
+/// # Errors
+/// If this member has to stay out, or its directory can't be used.
+pub async fn rejoin(
+    context: &Context,
+    affiliation: Affiliation,
+) -> Result<Option<Bootstrap>, BootstrapError> {
+    let mut driver = Driver {
+        context,
+        affiliation,
+        lost_since: None,
+        removed_since: None,
+        probe_at: Instant::now(),
+        additions: 0,
+        logged: None,
+    };
+    let mut reminder = Reminder::new(Instant::now());
+    loop {
+        let received = driver.request_reports().await;
+        let reports = &received.reports;
+        let step = match driver.affiliation.standing(reports, &received.without_data()) {
+            Standing::ClusterIsGone => {
+                tracing::info!("no member has the data of this member's former cluster any more");
+                return Ok(None);
+            }
+            Standing::Added(report, id) => return Ok(Some(driver.join(report, id, reports))),
+            Standing::Lost(report, lost) => driver.remove(&report, &lost, reports).await?,
+            Standing::Removed(report) => driver.add(&report, reports).await?,
+            Standing::TwoLineages => Step::Wait(Obstacle::TwoLineages),
+            Standing::Unknown => Step::Wait(Obstacle::NoQuorum),
+        };
+        driver.log(&step);
+        if let Step::Wait(obstacle) = step {
+            let cure = if reports.is_empty() {
+                NO_RESPONSE
+            } else {
+                advice(obstacle)
+            };
+            context.waiting.set(cure);
+            if obstacle != Obstacle::Delay && reminder.is_due(Instant::now()) {
+                let error = received.describe_failures();
+                tracing::warn!(
+                    error,
+                    cure,
+                    "this member has lost its data, and cannot be replaced yet"
+                );
+            }
+        }
+        tokio::time::sleep(STEP_PAUSE).await;
+    }
+}
+
+fn unix_secs() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.unwrap_or_default().as_secs()
+}
+
+/// Has the changes made that need no log.
+struct Driver<'a> {
+    context: &'a Context,
+    /// As it is on disk.
+    affiliation: Affiliation,
+    /// When this process first saw its ID listed as started, and as removed.
+    lost_since: Option<Instant>,
+    removed_since: Option<Instant>,
+    /// When the own peer URLs are next checked for another process.
+    probe_at: Instant,
+    /// The number of times that this process has proposed to add the new ID.
+    additions: u32,
+    /// The step that was logged last.
+    logged: Option<Step>,
+}
+
+impl Driver<'_> {
+    async fn request_reports(&self) -> Reports {
+        let mut urls = self.affiliation.urls.clone();
+        urls.extend(other_peer_urls(&self.context.config));
+        let query = ReportQuery::before_start(self.context, REQUEST_TIMEOUT, true);
+        query.send(&Vec::from_iter(urls)).await
+    }
+
+    fn join(&self, report: PeerReport, id: MemberId, reports: &[PeerReport]) -> Bootstrap {
+        match self.affiliation.proposed().filter(|it| it.new.id == id) {
+            Some(replacement) => (self.context.audit)(&MemberChange::Add(Member {
+                is_learner: true,
+                ..replacement.new.clone()
+            })),
+            None => tracing::info!("new-member-id" = %id, "this member was already added with a new ID"),
+        }
+        let of_cluster = reports.iter().filter(|it| it.cluster_id == report.cluster_id);
+        Bootstrap {
+            id,
+            cluster_id: report.cluster_id,
+            lineage: lineage::inherited(of_cluster.filter_map(|it| it.lineage)),
+            members: report.members,
+            is_new_cluster: false,
+        }
+    }
+
+    /// Has the lost ID removed, if nothing speaks against that.
+    async fn remove(
+        &mut self,
+        report: &PeerReport,
+        lost: &Member,
+        reports: &[PeerReport],
+    ) -> Result<Step, BootstrapError> {
+        let config = &self.context.config;
+        self.learn(report, Some(lost.id))?;
+        let Some(delay) = config.auto_replace_delay else {
+            return Err(self.refusal(Reason::DataLost(lost.id)));
+        };
+        let founded = founder(config).map(|founder| founder.cluster_id);
+        let is_permitted = may_replace(&config.name, founded, lost, report.cluster_id);
+        if self.lost_since.is_none() && is_permitted {
+            tracing::warn!(
+                "lost-member-id" = %lost.id,
+                delay = %types::go::duration(delay),
+                "this member has lost its data; the cluster will replace it with a new member, unless an operator \
+                 does so first"
+            );
+        }
+        self.lost_since.get_or_insert_with(Instant::now);
+        let mut peer_urls: Vec<String> = config.advertise_peer.iter().map(ToString::to_string).collect();
+        peer_urls.sort_unstable();
+        // The new ID has the role of the lost member, and the time of its removal.
+        let replacement = Replacement::new(lost, peer_urls, unix_secs());
+        let step = match replacement.next_step(&self.observe(report, reports), limits(config)) {
+            Step::IdIsAlive => return Err(self.refusal(Reason::IdIsAlive(lost.id))),
+            _ if !is_permitted => Step::Wait(Obstacle::OtherFlags),
+            _ if !report.is_current => Step::Wait(Obstacle::NoQuorum),
+            step => step,
+        };
+        if matches!(step, Step::Change(_)) || self.probe_at <= Instant::now() {
+            self.check_no_other_process(&replacement).await?;
+        }
+        let is_held = step == Step::Wait(Obstacle::ReplacedRecently);
+        if matches!(step, Step::Change(_)) || is_held && self.affiliation.replacement.is_none() {
+            self.save(Affiliation {
+                replacement: Some(replacement.clone()),
+                is_held,
+                ..self.affiliation.clone()
+            })?;
+        }
+        self.propose(&step, &replacement, report, reports).await;
+        Ok(step)
+    }
+
+    /// Has the new ID added, if this member has proposed the removal of the lost one.
+    async fn add(&mut self, report: &PeerReport, reports: &[PeerReport]) -> Result<Step, BootstrapError> {
+        self.learn(report, None)?;
+        let proposed = self
+            .affiliation
+            .proposed()
+            .filter(|_| self.additions < ADDITIONS_MAX);
+        let Some(replacement) = proposed.cloned() else {
+            let since = *self.removed_since.get_or_insert_with(Instant::now);
+            if since.elapsed() < OPERATOR_ADDS_WITHIN {
+                return Ok(Step::Wait(Obstacle::Delay));
+            }
+            return Err(self.refusal(Reason::Removed(None)));
+        };
+        let step = replacement.next_step(&self.observe(report, reports), limits(&self.context.config));
+        if matches!(step, Step::Change(_)) {
+            if self.additions == 0 {
+                (self.context.audit)(&MemberChange::Remove(replacement.lost));
+            }
+            self.additions += 1;
+        }
+        self.propose(&step, &replacement, report, reports).await;
+        Ok(step)
+    }
+
+    /// Stores what a report shows. What was stored about another cluster or another lost ID no longer holds.
+    fn learn(&mut self, report: &PeerReport, lost: Option<MemberId>) -> Result<(), BootstrapError> {
+        let mut known = self.affiliation.clone();
+        let is_outdated = |it: &mut Replacement| {
+            known.cluster_id != report.cluster_id.0 || lost.is_some_and(|id| id != it.lost)
+        };
+        if report.is_current {
+            known.urls.clear();
+            if known.replacement.take_if(is_outdated).is_some() {
+                known.is_held = false;
+            }
+            known.cluster_id = report.cluster_id.0;
+            known.lost = lost.map(|id| id.0).or(known.lost);
+        }
+        known.urls.extend(report.other_urls().cloned());
+        if known == self.affiliation {
+            Ok(())
+        } else {
+            self.save(known)
+        }
+    }
+
+    fn save(&mut self, affiliation: Affiliation) -> Result<(), BootstrapError> {
+        let config = &self.context.config;
+        // This precedes each change of the membership, after which the real data would be of no use.
+        empty_data_dir::check(config)?;
+        affiliation::save(config, &affiliation).map_err(BootstrapError::of_affiliation(config))?;
+        self.affiliation = affiliation;
+        Ok(())
+    }
+
+    fn observe(&self, report: &PeerReport, reports: &[PeerReport]) -> Observation {
+        let responds = |member: &&Member| reports.iter().any(|it| member.peer_urls.contains(&it.url));
+        let is_connected = |id| reports.iter().any(|it| it.connected.contains(&id));
+        Observation {
+            members: report.members.clone(),
+            responding: report.members.iter().filter(responds).map(|it| it.id).collect(),
+            lost_id_is_used: report.owner_of_urls.is_some_and(is_connected),
+            has_caught_up: false,
+            waited: self.lost_since.map_or(Duration::ZERO, |since| since.elapsed()),
+            now_secs: unix_secs(),
+            is_held: self.affiliation.is_held,
+        }
+    }
+
+    /// Checks that no member runs at the peer URLs of this one.
+    async fn check_no_other_process(&mut self, replacement: &Replacement) -> Result<(), BootstrapError> {
+        let query = ReportQuery::before_start(self.context, REQUEST_TIMEOUT, false);
+        let received = query.send(&replacement.new.peer_urls).await;
+        self.probe_at = Instant::now() + PROBE_PAUSE;
+        if received.reports.is_empty() {
+            Ok(())
+        } else {
+            Err(self.refusal(Reason::IdIsAlive(replacement.lost)))
+        }
+    }
+
+    fn refusal(&self, reason: Reason) -> BootstrapError {
+        let id = self.affiliation.lost.map_or(UNKNOWN_ID, MemberId);
+        let cluster_id = ClusterId(self.affiliation.cluster_id);
+        let member = unconfirmed_member(&self.context.config, id, cluster_id, LocalData::Empty);
+        Refusal { member, reason }.into()
+    }
+
+    /// Proposes the change of a step, if it has one, at the first member that accepts it.
+    async fn propose(
+        &self,
+        step: &Step,
+        replacement: &Replacement,
+        current: &PeerReport,
+        reports: &[PeerReport],
+    ) {
+        let Step::Change(change) = step else {
+            return;
+        };
+        let proposer = Proposer {
+            id: replacement.new.id,
+            cluster_id: current.cluster_id,
+            version: VERSION,
+        };
+        // No member waits for the result, so the request ID does not matter.
+        let change = change.to_conf_change(0);
+        for report in reports {
+            let has_url = |member: &&Member| member.peer_urls.contains(&report.url);
+            let Some(to) = current.members.iter().find(has_url) else {
+                continue;
+            };
+            let to = (to.id, report.url.as_str());
+            match proposer
+                .propose(&self.context.client, to, &change, REQUEST_TIMEOUT)
+                .await
+            {
+                Ok(()) => return,
+                Err(error) => tracing::warn!(
+                    "remote-peer-url" = report.url,
+                    error,
+                    "a member did not accept the change"
+                ),
+            }
+        }
+    }
+
+    /// Logs a step, unless it repeats the previous one.
+    fn log(&mut self, step: &Step) {
+        if self.logged.replace(step.clone()).as_ref() == Some(step) {
+            return;
+        }
+        match step {
+            Step::Wait(reason) => {
+                let lost = self
+                    .affiliation
+                    .lost
+                    .map(|id| tracing::field::display(MemberId(id)));
+                tracing::info!("lost-member-id" = lost, %reason, "waiting before this member is replaced");
+            }
+            Step::Change(MemberChange::Remove(lost)) => {
+                tracing::info!("lost-member-id" = %lost, "removing the ID of this member, whose data is lost");
+            }
+            Step::Change(change) => {
+                tracing::info!("new-member-id" = %change.id(), "adding this member as a learner with a new ID");
+            }
+            Step::AddedByOther(_) | Step::IdIsAlive | Step::Done => {}
+        }
+    }
+}
+
+/// The reason for a member's wait, and its cure.
+fn advice(obstacle: Obstacle) -> &'static str {
+    match obstacle {
+        Obstacle::Delay => {
+            "this member has lost its data, and is replaced after --auto-replace-delay; if the data still exists, \
+             stop the member and mount it"
+        }
+        Obstacle::LostIdIsUsed => {
+            "this member has no data, and the other members still have connections of its ID; if a process runs \
+             under that ID, this one will end"
+        }
+        Obstacle::ReplacedRecently => {
+            "this member has no data, and waits for an operator, because another member was replaced shortly \
+             before. Check --data-dir and the mounts: if the data still exists, stop this member and correct them. \
+             If it is lost, run `etcdctl member replace NAME`, or start this member with --auto-replace-interval=0s"
+        }
+        Obstacle::OtherFlags => {
+            "this member has no data, and waits for an operator: a running cluster has a member at its peer URL, but with \
+             another name or other founders. To take that member's place, run `etcdctl member replace NAME`. To found \
+             a new cluster instead, use a new --initial-cluster-token"
+        }
+        Obstacle::TwoLineages => {
+            "this member has no data, and the other members have two histories of the cluster. Choose one history: stop the \
+             members of the other, and move their data directories away"
+        }
+        Obstacle::NoQuorum => {
+            "this member has lost its data, and the other voters have no quorum to replace it; start the other \
+             members. If a majority has lost its data, stop all and run `etcdutl recover DIRECTORY... \
+             --data-dir=NEW` with what is left. To begin with an empty cluster, move all data directories away"
+        }
+        Obstacle::TooManyLearners => {
+            "this member has lost its data, and the cluster has as many learners as it may have; promote one, or \
+             run `etcdctl member remove` for it"
+        }
+        Obstacle::CatchingUp => "this member replaces one that has lost its data, and is catching up",
+    }
+}
+
+fn limits(config: &Config) -> Limits {
+    Limits {
+        delay: config.auto_replace_delay.unwrap_or_default(),
+        learners_max: config.max_learners,
+        interval: config.auto_replace_interval,
+        // The others close a connection that is silent for their read timeout. They may be late on a busy machine.
+        connection_timeout: config.peer_read_timeout.saturating_mul(3),
+    }
+}
+
+/// Makes this member a voter once it has caught up, if it replaces one that has lost its data. Clients should
+/// not be served before, because a learner refuses most of their requests.
+pub async fn promote(replica: &Replica, context: &Context) {
+    if let Some(replacement) = unfinished(replica) {
+        become_voter(replica, context, &replacement).await;
+    }
+    // From now on, the log shows which cluster this member belongs to.
+    if let Err(error) = affiliation::remove(&replica.config) {
+        tracing::warn!(%error, "cannot remove replacement.json");
+    }
+}
+
+async fn become_voter(replica: &Replica, context: &Context, replacement: &Replacement) {
+    let mut obstacle = None;
+    loop {
+        // After a read barrier, this member has applied all changes of the membership, and can decide by it.
+        let has_caught_up = replica.read_barrier().await.is_ok();
+        if has_caught_up {
+            match replacement.next_step(&observe(replica), limits(&replica.config)) {
+                Step::Change(change) => match replica.change_members(&change).await {
+                    Ok(_) => (context.audit)(&change),
+                    // The leader was faster.
+                    Err(ErrorKind::MemberNotLearner) => {}
+                    Err(error) => tracing::warn!(%error, "this member was not promoted yet"),
+                },
+                Step::Wait(reason) => {
+                    if obstacle.replace(reason) != Some(reason) {
+                        context.waiting.set(advice(reason));
+                        tracing::info!(%reason, "waiting before this member may vote and serve clients");
+                    }
+                }
+                Step::Done | Step::AddedByOther(_) | Step::IdIsAlive => break,
+            }
+        }
+        tokio::time::sleep(STEP_PAUSE).await;
+    }
+    let lost = Some(replacement.lost).filter(|id| *id != UNKNOWN_ID);
+    tracing::info!(
+        "lost-member-id" = lost.map(tracing::field::display),
+        "local-member-id" = %replica.id,
+        "the member that lost its data is replaced"
+    );
+}
+
+/// The replacement that has added this member, unless it is known to be complete.
+fn unfinished(replica: &Replica) -> Option<Replacement> {
+    let stored = affiliation::load(&replica.config)
+        .ok()
+        .flatten()
+        .and_then(|it| it.replacement);
+    if let Some(replacement) = stored.filter(|replacement| replacement.new.id == replica.id) {
+        return Some(replacement);
+    }
+    // The file is gone if the data was lost again before this member had taken part. So is the lost ID.
+    let replicated = replica.status.replicated();
+    let own = replicated.membership.get(replica.id)?;
+    let stamp = Stamp::of(own)?;
+    (own.is_learner && !stamp.stays_learner).then(|| Replacement {
+        lost: UNKNOWN_ID,
+        new: Member {
+            is_learner: false,
+            ..own.clone()
+        },
+    })
+}
+
+/// The cluster as a member sees it that has caught up.
+fn observe(replica: &Replica) -> Observation {
+    let replicated = replica.status.replicated();
+    let members: Vec<Member> = replicated.membership.members().cloned().collect();
+    let ids = members.iter().map(|member| member.id);
+    let since = Instant::now().checked_sub(CONNECTED_FOR);
+    let is_connected = |id: &MemberId| since.is_some_and(|since| replica.is_connected_since(*id, since));
+    Observation {
+        responding: ids.filter(is_connected).collect(),
+        members,
+        has_caught_up: true,
+        waited: Duration::MAX,
+        ..Observation::default()
+    }
+}

@@ -1,0 +1,230 @@
+//! Requests what other members know about their cluster, and about this member.
+//!
+//! * `GET /members` returns the members. All releases of etcd have it. The list may be outdated, because a
+//!   member returns what it has applied.
+//! * `GET /downgrade/enabled` succeeds only after the member has heard from a quorum. The list that it
+//!   returns next is up to date.
+//! * [`CONTACTS_PATH`] returns the members whose votes and acknowledgements a member has received, and those
+//!   that are connected to it. Only Keelson has it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster_policy::id_check::PeerReport;
+use cluster_policy::lineage::Identity;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use http::{Method, Request, Response, StatusCode};
+use initial_cluster::{Url, has_peer_urls, peer_urls};
+use replica::Replica;
+use serde::{Deserialize, Serialize};
+use state_machine::Member;
+use types::{ClusterId, MemberId};
+
+use crate::Context;
+use crate::response::{self, CLUSTER_ID};
+use crate::versions::DOWNGRADE_ENABLED;
+
+/// The body of status 503, with which a member without data responds to every request while it waits.
+pub const NO_DATA: &str = "this member has no data, and waits for its cluster";
+
+/// Returns the `Contacts` of a member. Members in Go respond with 404.
+pub const CONTACTS_PATH: &str = "/keelson/contacts";
+
+/// Timeout for a member to hear from a quorum. If there is no quorum, perhaps because the member that starts
+/// is missing, the whole timeout passes.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the remaining reports, once one of them suffices.
+const OTHERS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for members that may be starting at the same time and don't serve yet.
+pub const STARTING_TIMEOUT: Duration = Duration::from_millis(300);
+/// Timeout for members that should be running.
+pub const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Enough for some thousand members.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// The other members that a member has heard from.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Contacts {
+    /// A random number that identifies the process.
+    process: u64,
+    /// Those that have sent votes or acknowledgements since the process started.
+    #[serde(rename = "relied_on")]
+    promised_by: Vec<u64>,
+    /// Those that are connected now.
+    #[serde(default)]
+    connected: Vec<u64>,
+    /// `None` in older releases.
+    #[serde(rename = "history")]
+    lineage: Option<Identity>,
+    /// See [`PeerReport::has_replayed`].
+    has_replayed: Option<bool>,
+}
+
+/// Requests reports about this member from others.
+pub struct ReportQuery<'a> {
+    pub client: &'a peer::Client,
+    /// The peer URLs in this member's flags.
+    pub peer_urls: &'a [Url],
+    /// The peer URLs that the cluster has for this member, if requests are sent to them too.
+    pub recorded_urls: &'a [String],
+    /// The number of this process, which recognizes its own response by it.
+    pub process: Option<u64>,
+    /// Timeout of each request.
+    pub timeout: Duration,
+    /// Whether to wait for a report that is up to date.
+    pub wants_current: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Reports {
+    pub reports: Vec<PeerReport>,
+    /// URLs without a usable response, and the errors.
+    pub failures: Vec<(String, String)>,
+}
+
+impl Reports {
+    /// The URLs of the members that have responded with [`NO_DATA`].
+    pub fn without_data(&self) -> BTreeSet<String> {
+        let waiting = self.failures.iter().filter(|(_, error)| error == NO_DATA);
+        waiting.map(|(url, _)| url.clone()).collect()
+    }
+
+    /// Each URL that has no report, with its error, for the log.
+    pub fn describe_failures(&self) -> String {
+        let failures = self.failures.iter().map(|(url, error)| format!("{url}: {error}"));
+        failures.collect::<Vec<_>>().join("; ")
+    }
+}
+
+impl<'a> ReportQuery<'a> {
+    /// The query of a member that does not run.
+    pub fn before_start(context: &'a Context, timeout: Duration, wants_current: bool) -> Self {
+        ReportQuery {
+            client: &context.client,
+            peer_urls: &context.config.advertise_peer,
+            recorded_urls: &[],
+            process: None,
+            timeout,
+            wants_current,
+        }
+    }
+
+    pub fn of(replica: &'a Replica, timeout: Duration, wants_current: bool) -> Self {
+        ReportQuery {
+            client: replica.peers.client(),
+            peer_urls: &replica.config.advertise_peer,
+            recorded_urls: &[],
+            process: Some(replica.process),
+            timeout,
+            wants_current,
+        }
+    }
+
+    /// Sends the requests to all URLs at the same time.
+    pub async fn send(&self, urls: &[String]) -> Reports {
+        let requests = urls.iter().map(async |url| (url, self.request_report(url).await));
+        let mut requests: FuturesUnordered<_> = requests.collect();
+        let mut received = Reports::default();
+        loop {
+            let is_enough = |report: &PeerReport| report.is_current || !self.wants_current;
+            let next = match received.reports.iter().any(is_enough) {
+                true => tokio::time::timeout(OTHERS_TIMEOUT, requests.next()).await,
+                false => Ok(requests.next().await),
+            };
+            match next {
+                Ok(Some((_, Ok(report)))) => received.reports.extend(report),
+                Ok(Some((url, Err(error)))) => received.failures.push((url.clone(), error)),
+                Ok(None) | Err(_) => return received,
+            }
+        }
+    }
+
+    /// The report of the member at `url`. `None` if that is this process.
+    async fn request_report(&self, url: &str) -> Result<Option<PeerReport>, String> {
+        let is_current = self.wants_current
+            && self
+                .get(url, DOWNGRADE_ENABLED, CONFIRM_TIMEOUT)
+                .await
+                .is_ok_and(|response| response.status() == StatusCode::OK);
+        // This comes first, so that the list of members is not older than `has_replayed`.
+        let contacts = self.get(url, CONTACTS_PATH, self.timeout).await?;
+        let response = self.get(url, "/members", self.timeout).await?;
+        let (cluster_id, members) = read_members(&response)?;
+        let contacts = Some(contacts)
+            .filter(|response| response.status() == StatusCode::OK)
+            .and_then(|response| serde_json::from_slice::<Contacts>(response.body()).ok());
+        if contacts.is_some() && contacts.as_ref().map(|contacts| contacts.process) == self.process {
+            return Ok(None);
+        }
+        let contacts = contacts.unwrap_or_default();
+        let to_ids = |ids: Vec<u64>| ids.into_iter().map(MemberId).collect();
+        Ok(Some(PeerReport {
+            cluster_id,
+            owner_of_urls: owner(&members, self.peer_urls),
+            members,
+            promised_by: to_ids(contacts.promised_by),
+            connected: to_ids(contacts.connected),
+            lineage: contacts.lineage,
+            has_replayed: contacts.has_replayed,
+            url: url.to_owned(),
+            is_current,
+            is_at_recorded_url: self.recorded_urls.iter().any(|recorded| recorded == url),
+        }))
+    }
+
+    async fn get(&self, url: &str, path: &str, timeout: Duration) -> Result<Response<Bytes>, String> {
+        let request = Request::builder()
+            .method(Method::GET)
+            .uri(path)
+            .body(Bytes::new());
+        let request = request.map_err(|error| error.to_string())?;
+        let response = self.client.call(url, request, timeout, RESPONSE_BYTES_MAX).await;
+        response.map_err(|error| error.to_string())
+    }
+}
+
+/// The member with these peer URLs. Host names are resolved only if no member has the same URLs literally.
+fn owner(members: &[Member], urls: &[Url]) -> Option<MemberId> {
+    let same = members.iter().find(|member| peer_urls(member) == urls);
+    let same = same.or_else(|| members.iter().find(|member| has_peer_urls(member, urls)));
+    same.map(|member| member.id)
+}
+
+/// Serves [`CONTACTS_PATH`].
+pub fn contacts(replica: &Replica) -> Response<Bytes> {
+    let replicated = replica.status.replicated();
+    let members = replicated.members.iter().map(|member| member.id);
+    let contacts = Contacts {
+        process: replica.process,
+        promised_by: replica.peers.promised_by().iter().map(|id| id.0).collect(),
+        connected: members
+            .filter(|id| replica.peers.active_since(MemberId(*id)).is_some())
+            .collect(),
+        lineage: Some(replica.lineages.identity()),
+        has_replayed: Some(replica.status.applied() >= replica.commit_at_start),
+    };
+    let body = serde_json::to_vec(&contacts).expect("numbers are JSON");
+    response::with_cluster_id(
+        response::typed(StatusCode::OK, "application/json", body),
+        replica.cluster_id,
+    )
+}
+
+fn read_members(response: &Response<Bytes>) -> Result<(ClusterId, Vec<Member>), String> {
+    if response.body() == NO_DATA {
+        return Err(NO_DATA.to_owned());
+    }
+    if response.status() != StatusCode::OK {
+        return Err(format!("unexpected status {}", response.status()));
+    }
+    let id = response.headers().get(CLUSTER_ID).and_then(|id| id.to_str().ok());
+    let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
+    let id = id.ok_or("the response has no cluster ID")?;
+    let members: Vec<Member> = serde_json::from_slice(response.body()).map_err(|error| error.to_string())?;
+    match members.is_empty() {
+        true => Err("it does not know the members yet".into()),
+        false => Ok((ClusterId(id), members)),
+    }
+}

@@ -1,0 +1,66 @@
+//! The cluster of a data directory as its log names it, for the checks that precede any change of the directory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use disk::Disk;
+use snapshot_db::v2store;
+use state_machine::{Member, MemberChange};
+use types::{ClusterId, MemberId};
+
+use crate::survey::ReadLog;
+use crate::{BOOTSTRAP_TERM, DataDir, StorageError, raft_group};
+
+pub struct LoggedCluster {
+    pub id: MemberId,
+    pub cluster_id: ClusterId,
+    /// The members at the end of the log. Without a `.snap` file, those of the snapshot are missing.
+    pub members: Vec<Member>,
+    /// Whether this is a restored backup that has not taken part in an election.
+    pub is_restored: bool,
+}
+
+impl LoggedCluster {
+    /// Reads the log, and changes nothing.
+    pub fn read(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<Self, StorageError> {
+        Ok(LoggedCluster::of(&ReadLog::of(disk, dir)?))
+    }
+
+    pub(crate) fn of(log: &ReadLog) -> Self {
+        let earlier = v2store::members(log.snapshot.data.as_deref().unwrap_or_default());
+        let mut members: BTreeMap<MemberId, Member> = earlier.into_iter().map(|it| (it.id, it)).collect();
+        for change in raft_group::changes(&log.wal.replay.entries) {
+            match change {
+                MemberChange::Add(member) => drop(members.insert(member.id, member)),
+                MemberChange::Update { id, peer_urls } => {
+                    members
+                        .entry(id)
+                        .or_insert(Member {
+                            id,
+                            ..Member::default()
+                        })
+                        .peer_urls = peer_urls;
+                }
+                MemberChange::Remove(id) => drop(members.remove(&id)),
+                MemberChange::Promote(_) => {}
+            }
+        }
+        let start = log.snapshot.metadata.as_ref().map_or(0, |start| start.index);
+        LoggedCluster {
+            id: log.id,
+            cluster_id: log.cluster_id,
+            members: members.into_values().collect(),
+            is_restored: start > 0 && log.wal.replay.hard_state.term == BOOTSTRAP_TERM,
+        }
+    }
+
+    pub fn others(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.id != self.id)
+    }
+
+    pub fn other_peer_urls(&self) -> Vec<String> {
+        self.others()
+            .flat_map(|member| member.peer_urls.clone())
+            .collect()
+    }
+}

@@ -1,0 +1,33 @@
+//! Lines for the changes of the membership that a member makes by itself, without a call.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use logging::QueuedLog;
+use state_machine::MemberChange;
+use types::print::without_user;
+
+use super::line::Line;
+
+/// Adds the line that the equivalent call would have.
+pub fn add_own_change(log: &QueuedLog, change: &MemberChange) {
+    let mut line = Line::default();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    line.add("time", logging::timestamp(now));
+    for field in ["user", "certificate", "address"] {
+        line.add(field, "");
+    }
+    line.add("via", "member");
+    let (method, peer_urls) = match change {
+        MemberChange::Add(member) => ("MemberAdd", Some(&member.peer_urls)),
+        MemberChange::Update { peer_urls, .. } => ("MemberUpdate", Some(peer_urls)),
+        MemberChange::Promote(_) => ("MemberPromote", None),
+        MemberChange::Remove(_) => ("MemberRemove", None),
+    };
+    line.add("method", method);
+    line.add("member", change.id().to_string());
+    if let Some(urls) = peer_urls {
+        line.add_name("peer_urls", without_user(&urls.join(",")).as_bytes());
+    }
+    line.add("result", types::CODE_NAMES[tonic::Code::Ok as usize]);
+    log.add(line.finish());
+}

@@ -1,0 +1,434 @@
+//! One run of the member, in four phases: [`prepare`] the data directory, [`open`] it, [`serve`] until there is a reason to
+//! [`End`], and [`conclude`] what follows from that.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::id_check::{IdCheck, wait_for_stalled_founding};
+use cluster::member_client::MemberClient;
+use cluster::refetch::{self, FetchStore};
+use cluster::reports::{NO_DATA, STARTING_TIMEOUT};
+use cluster::waiting::{CATCHING_UP, OPENING, Waiting};
+use cluster::{
+    Context, bootstrap, comparison, corruption, damage, empty_data_dir, full_disk, learners, lineage,
+    meetings, nospace, preflight, rejoin, repair, versions,
+};
+use cluster_policy::id_check::{LocalData, PeerReport, Refusal};
+use initial_cluster::Bootstrap;
+use metrics::Metrics;
+use replica::loops::FailureReason;
+use replica::prefix_counts::count_prefixes;
+use replica::request_ids::random_seed;
+use replica::{Replica, Running, StartOptions, background, start};
+use settings::Gate;
+use tasks::spawn;
+
+use super::{FLUSH_TIMEOUT, Next, Process, RunError, has_data};
+use crate::admission::large_reads::{self, LargeReads};
+use crate::admission::write_coalescing;
+use crate::http::{EarlyEndpoints, HttpEndpoints, PeerEndpoints, Port};
+use crate::listen::{ConnectionRuntimes, Limits, Listeners, PeerRoutes, Ports, Router};
+use crate::node::Node;
+use crate::rpc::Services;
+use crate::rpc_metrics::Telemetry;
+use crate::traces::Tracer;
+use crate::{archiver, audit, first_user, insight, times};
+
+/// Time after which a member that can't open its data yet says so on its ports. Until then, callers wait as in any start.
+const LONG_WAIT: Duration = Duration::from_secs(2);
+
+/// The reason for which a running member ends.
+enum End {
+    /// By a signal, or because the cluster has removed it.
+    Stopped,
+    /// One of its loops can't continue.
+    Failed(FailureReason),
+    /// It must not serve, for this reason.
+    Unfit(String),
+    /// It must not take part in raft under its ID. The URLs are those of the other members.
+    Refused(Refusal, Vec<String>),
+    /// It gives up an empty cluster for the one of this report.
+    Yielded(PeerReport),
+    /// An operator has ordered it to fetch the state of another member.
+    Ordered(FetchStore),
+    /// See [`wait_for_stalled_founding`].
+    FoundingStalled,
+}
+
+/// The parts of a member that exist before its data is opened.
+struct Shell {
+    context: Context,
+    metrics: Arc<Metrics>,
+    runtimes: Arc<ConnectionRuntimes>,
+    /// A runtime of its own, so that raft messages don't wait for clients' requests.
+    peer_runtimes: Arc<ConnectionRuntimes>,
+    early: EarlyEndpoints,
+    tracer: Option<Arc<Tracer>>,
+}
+
+impl Shell {
+    fn new(process: &Process<'_>) -> Result<Self, RunError> {
+        let (config, cores) = (&process.config, ConnectionRuntimes::per_core());
+        let start_runtimes =
+            |count, spare| ConnectionRuntimes::start(count, spare).map_err(RunError::Threads);
+        let runtimes = Arc::new(start_runtimes(cores, large_reads::threads(cores))?);
+        let tracer = config.tracing.as_ref().map(|settings| {
+            let (tracer, exporter) = Tracer::new(settings, random_seed());
+            runtimes.spawn(exporter.run());
+            tracer
+        });
+        let (metrics, waiting) = (Arc::new(Metrics::new(config)), Waiting::default());
+        let audit_log = process.audit_log.clone();
+        Ok(Shell {
+            early: EarlyEndpoints::new(waiting.clone(), metrics.clone()),
+            context: Context {
+                config: config.clone(),
+                client: process.client.clone(),
+                waiting,
+                audit: Arc::new(move |change| {
+                    audit_log
+                        .iter()
+                        .for_each(|log| audit::add_own_change(log, change))
+                }),
+            },
+            metrics,
+            runtimes,
+            peer_runtimes: Arc::new(start_runtimes(1, 0)?),
+            tracer,
+        })
+    }
+
+    fn ports(&self, runtimes: &Arc<ConnectionRuntimes>) -> Ports {
+        Ports::new(runtimes.clone(), Limits::new(&self.context.config))
+    }
+}
+
+/// Runs the member once. Before that, it fetches another store if there is a reason.
+pub(super) async fn run(process: &mut Process<'_>, fetch: Option<FetchStore>) -> Result<Next, RunError> {
+    let shell = Shell::new(process)?;
+    let metrics_ports = shell.ports(&shell.runtimes);
+    metrics_ports.serve_metrics(
+        &mut process.listeners.clone(),
+        &Router::early(shell.early.clone()),
+    );
+    let next = run_phases(process, &shell, fetch).await;
+    metrics_ports.stop().await;
+    next
+}
+
+async fn run_phases(
+    process: &mut Process<'_>,
+    shell: &Shell,
+    fetch: Option<FetchStore>,
+) -> Result<Next, RunError> {
+    let had_data = has_data(&process.config)?;
+    let waiting_ports = shell.ports(&shell.peer_runtimes);
+    let bootstrap = tokio::select! {
+        prepared = prepare(&shell.context, had_data, fetch.as_ref()) => prepared?,
+        never = answer_while_waiting(shell, &waiting_ports, &process.listeners, had_data) => match never {},
+        () = &mut process.stop => return Ok(Next::Exit),
+    };
+    waiting_ports.stop().await;
+    let (running, node) = match open(process, shell, bootstrap) {
+        Err(RunError::Start(error))
+            if error.needs_another_store() && fetch.is_none() && !process.config.force_new_cluster =>
+        {
+            return Ok(Next::Fetch(FetchStore::Unusable(error.to_string())));
+        }
+        opened => opened?,
+    };
+    if fetch.is_some() {
+        node.comparisons.report_install();
+    }
+    let end = serve(process, shell, &running, &node, had_data).await;
+    running.stop();
+    conclude(&node, end)
+}
+
+/// Does all that needs other members before the directory is opened. Returns the bootstrap of a member without data.
+async fn prepare(
+    context: &Context,
+    has_data: bool,
+    fetch: Option<&FetchStore>,
+) -> Result<Option<Bootstrap>, RunError> {
+    if !has_data {
+        empty_data_dir::check(&context.config)?;
+        return tokio::select! {
+            bootstrap = bootstrap::begin(context) => Ok(Some(bootstrap?)),
+            error = empty_data_dir::wait_for_data(&context.config) => Err(error.into()),
+        };
+    }
+    let Some(why) = fetch else {
+        return preflight::check(context)
+            .await
+            .map(|()| None)
+            .map_err(RunError::Failed);
+    };
+    match (refetch::fetch_store(context, why).await, why) {
+        (Ok(()), _) => {}
+        (Err(error), FetchStore::Ordered(_)) => {
+            tracing::error!(error, "failed to fetch the state; this member keeps its own")
+        }
+        (Err(error), FetchStore::Unusable(_)) => return Err(RunError::Failed(error)),
+    }
+    Ok(None)
+}
+
+/// After a while, refuses clients so that balancers avoid this member, and tells other members why it waits.
+async fn answer_while_waiting(
+    shell: &Shell,
+    ports: &Ports,
+    listeners: &Listeners,
+    has_data: bool,
+) -> Infallible {
+    tokio::time::sleep(LONG_WAIT).await;
+    listeners.refuse_clients();
+    let endpoints = shell.early.with_only(if has_data { OPENING } else { NO_DATA });
+    ports.serve_peers(&mut listeners.clone(), &Router::early(endpoints));
+    pending().await
+}
+
+/// Opens the data directory, and starts the loops.
+fn open(
+    process: &Process<'_>,
+    shell: &Shell,
+    bootstrap: Option<Bootstrap>,
+) -> Result<(Running, Node), RunError> {
+    let (runtimes, waiting) = (&shell.runtimes, &shell.context.waiting);
+    waiting.set(OPENING);
+    let tokens = process.tokens.without_sessions(&process.config);
+    let large_reads = LargeReads::start(runtimes.count()).map_err(RunError::Threads)?;
+    let options = StartOptions {
+        metrics: shell.metrics.clone(),
+        runtimes: runtimes.count(),
+        peer_runtime: shell.peer_runtimes.handle(0),
+        client: process.client.clone(),
+        tls: process.tls.clone(),
+        tokens: tokens.shared_tokens(),
+        bootstrap,
+    };
+    let running = start(process.config.clone(), options)?;
+    let node = Node::new(
+        running.replica.clone(),
+        tokens,
+        large_reads,
+        waiting.clone(),
+        process.audit_log.clone(),
+    );
+    waiting.set(CATCHING_UP);
+    for number in 0..runtimes.count() {
+        runtimes.spawn_on(number, node.pending.clone().deliver_results(number));
+        runtimes.spawn_on(number, write_coalescing::enable(node.pending.clone()));
+        runtimes.spawn_on(number, node.watches.clone().wake_streams(number));
+    }
+    runtimes.spawn(running.replica.clone().expire_proposals());
+    Ok((running, node))
+}
+
+/// Serves the ports until there is a reason to end, and closes them.
+async fn serve(
+    process: &mut Process<'_>,
+    shell: &Shell,
+    running: &Running,
+    node: &Node,
+    had_data: bool,
+) -> End {
+    let unconfirmed = running.unconfirmed.clone();
+    let mut id_check = unconfirmed.map(|member| IdCheck::new(node, &shell.context.waiting, member));
+    if had_data && let Err(end) = check_data(node, id_check.as_mut()).await {
+        return end;
+    }
+    let mut listeners = process.listeners.clone();
+    let endpoints = |port| HttpEndpoints::new(port, node.clone(), shell.metrics.clone(), &node.config);
+    let peer_routes = PeerRoutes {
+        transport: node.peers.transport().clone(),
+        endpoints: PeerEndpoints(node.clone()),
+    };
+    let peer_ports = shell.ports(&shell.peer_runtimes);
+    peer_ports.serve_peers(&mut listeners, &Router::peers(endpoints(Port::Peer), peer_routes));
+    shell.early.pass_to(endpoints(Port::Metrics));
+    spawn_periodic_tasks(shell, node);
+    crate::console::address::log(&node.config);
+
+    let client_ports = shell
+        .ports(&shell.runtimes)
+        .with_client_loads(node.insight.client_loads.clone());
+    let telemetry = Telemetry {
+        metrics: shell.metrics.clone(),
+        tracer: shell.tracer.clone(),
+        audited: node.audit_log.is_some().then(|| node.clone()),
+    };
+    let serve_clients = || {
+        node.waiting.end();
+        let (services, endpoints) = (Services::new(node), endpoints(Port::Client));
+        client_ports.serve_clients(
+            &mut listeners,
+            services,
+            endpoints,
+            telemetry.clone(),
+            &node.config,
+        );
+    };
+    let end = tokio::select! {
+        never = get_ready(shell, node, serve_clients, &mut process.ready) => match never {},
+        () = &mut process.stop => End::Stopped,
+        end = wait_for_end(running, node, id_check) => end,
+    };
+    if matches!(end, End::Stopped | End::Ordered(_)) && !node.status.is_removed() {
+        node.transfer_leader_on_shutdown().await;
+    }
+
+    tracing::info!(name = %node.config.name, "data-dir" = %node.config.data_dir.display(), "closing etcd server");
+    drop(listeners);
+    if matches!(end, End::Stopped) {
+        process.listeners.close();
+    }
+    client_ports.stop().await;
+    if let Some(tracer) = &shell.tracer {
+        // Spans that are not sent by then are lost.
+        let _ = tokio::time::timeout(FLUSH_TIMEOUT, tracer.flush()).await;
+    }
+    times::mark_stop(node);
+    if let Some(archiver) = &node.archiver {
+        archiver.stop();
+    }
+    node.peers.stop();
+    peer_ports.stop().await;
+    end
+}
+
+/// Asks the other members whether the data of an earlier start may be served.
+async fn check_data(replica: &Replica, id_check: Option<&mut IdCheck<'_>>) -> Result<(), End> {
+    if let Some(check) = id_check.filter(|check| check.is_of_founder())
+        && let Err(refusal) = check.run_once(STARTING_TIMEOUT).await
+    {
+        return Err(End::Refused(refusal, check.urls()));
+    }
+    let client = MemberClient::of(replica);
+    if replica.config.gates.enabled(Gate::InitialCorruptCheck)
+        && let Err(reason) = corruption::check_at_start(replica, &client).await
+    {
+        tracing::error!(error = reason, "checkInitialHashKV failed");
+        return Err(End::Unfit(reason));
+    }
+    versions::check_other_members(replica, &client)
+        .await
+        .map_err(End::Unfit)
+}
+
+/// Catches up, and then serves clients. A member in conflict with others serves them earlier, so that operators can look at it.
+async fn get_ready(
+    shell: &Shell,
+    node: &Node,
+    mut serve_clients: impl FnMut(),
+    ready: &mut Option<Box<dyn FnOnce() + '_>>,
+) -> Infallible {
+    let catch_up = async {
+        meetings::listen_for_callers(node).await;
+        background::publish(node.replica.clone()).await;
+        rejoin::promote(node, &shell.context).await;
+        first_user::create(node).await;
+        times::mark_start(node);
+        shell.runtimes.spawn_on(0, times::keep(node.clone()));
+        if let Some(archiver) = &node.archiver {
+            archiver.start(node, &shell.runtimes.handle(0));
+        }
+        corruption::warn_about_alarm(node);
+        bootstrap::warn_if_list_is_ignored(node);
+        if node.status.auth_enabled() {
+            crate::http::warn_about_peer_port_beside_users(&node.config);
+        }
+    };
+    let serve_operators = async {
+        background::wait_for_conflict(node).await;
+        serve_clients();
+        pending().await
+    };
+    tokio::select! {
+        () = catch_up => {}
+        () = serve_operators => {}
+    }
+    tracing::info!("ready to serve client requests");
+    serve_clients();
+    ready.take().into_iter().for_each(|ready| ready());
+    lineage::learn_identity(node).await;
+    pending().await
+}
+
+async fn wait_for_end(running: &Running, node: &Node, id_check: Option<IdCheck<'_>>) -> End {
+    let refused = async {
+        let Some(mut check) = id_check else {
+            return pending().await;
+        };
+        End::Refused(check.wait_for_refusal().await, check.urls())
+    };
+    tokio::select! {
+        () = background::wait_for_removal(node.replica.clone()) => End::Stopped,
+        reason = running.failure.wait() => End::Failed(reason),
+        end = refused => end,
+        report = meetings::wait_to_yield(node) => End::Yielded(report),
+        order = node.refetch_order.wait() => End::Ordered(order),
+        () = wait_for_stalled_founding(node) => End::FoundingStalled,
+    }
+}
+
+/// Decides how the process continues after its member has stopped.
+fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
+    let config = &replica.config;
+    let affiliation = match end {
+        End::Stopped => return Ok(Next::Exit),
+        // The others may have compacted the value that the entry needs.
+        End::Failed(reason) if reason.is_of_entry && replica.store.has_known_damage() => {
+            return Ok(Next::Fetch(FetchStore::Unusable(reason.text)));
+        }
+        End::Failed(FailureReason { text, .. }) | End::Unfit(text) => return Err(RunError::Failed(text)),
+        End::Ordered(why) => return Ok(Next::Fetch(why)),
+        End::FoundingStalled => return Ok(Next::Restart),
+        // A write came before the member had halted.
+        End::Yielded(_) if replica.lineages.summary().is_written => return Ok(Next::Restart),
+        End::Yielded(report) => bootstrap::affiliate_reported(&report),
+        End::Refused(refusal, urls) => match refusal.member.data {
+            LocalData::Empty | LocalData::New => bootstrap::affiliate_refused(&refusal, urls),
+            LocalData::Restored | LocalData::UrlsChanged => return Err(RunError::Bootstrap(refusal.into())),
+        },
+    };
+    empty_data_dir::leave(replica, &affiliation)?;
+    Ok(Next::Restart)
+}
+
+/// All run on one runtime, so that its thread wakes once for timers that expire together.
+fn spawn_periodic_tasks(shell: &Shell, node: &Node) {
+    let runtime = shell.runtimes.handle(0);
+    let _runtime = runtime.enter();
+    let (replica, client) = (|| node.replica.clone(), || MemberClient::of(node));
+    spawn(versions::maintain_cluster_version(replica(), client()));
+    spawn(versions::end_downgrade(replica(), client()));
+    spawn(corruption::check_periodically(replica(), client()));
+    spawn(corruption::check_compactions(replica(), client()));
+    spawn(corruption::check_state_hashes(replica(), client()));
+    spawn(comparison::run(replica(), client()));
+    spawn(full_disk::raise_alarm_in_time(replica(), client()));
+    spawn(nospace::clear_when_all_have_room(replica(), client()));
+    spawn(repair::run(replica(), client()));
+    spawn(learners::promote_when_ready(
+        replica(),
+        client(),
+        shell.context.clone(),
+    ));
+    spawn(damage::monitor(replica()));
+    spawn(insight::collect(node.clone()));
+    if node.archiver.is_some() {
+        spawn(archiver::limit_hold(node.clone()));
+    }
+    spawn(count_prefixes(replica()));
+    spawn(background::expire_leases(
+        replica(),
+        audit::expiries(node.clone()),
+    ));
+    spawn(background::checkpoint_leases(replica()));
+    spawn(background::compact(replica()));
+    spawn(background::warn_before_full(replica()));
+    spawn(background::warn_without_leader(replica()));
+}

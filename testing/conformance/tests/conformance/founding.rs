@@ -1,0 +1,206 @@
+//! When a member without data founds a cluster, and when it waits for the one that exists.
+
+use std::fs;
+
+use conformance::command::etcdctl;
+use conformance::trial::{self, Trial};
+use testkit::eventually;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use tokio::net::TcpStream;
+
+use crate::damage::{expect, files_ending, flip_bit};
+use crate::lineages::{has_keys, wait_for_health};
+use crate::lost_data::{LAST, Members};
+use crate::replacement::wipe;
+
+const ADD_AT_ONCE: &str = "--strict-reconfig-check=false";
+const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
+const NEW_TOKEN: &str = "--initial-cluster-token=again";
+
+pub fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new(
+            "member_that_knows_its_cluster_founds_none_after_a_restart",
+            |tools| trial::runtime()?.block_on(restart_all_during_the_wait(tools)),
+        ),
+        Trial::new("new_token_founds_a_cluster_beside_the_old_one", |tools| {
+            trial::runtime()?.block_on(found_with_a_new_token(tools))
+        }),
+        Trial::new("founder_with_another_name_replaces_no_member", |tools| {
+            trial::runtime()?.block_on(start_stranger_at_a_members_url(tools))
+        }),
+        Trial::new(
+            "first_member_waits_for_a_cluster_that_was_restored_without_it",
+            |tools| trial::runtime()?.block_on(wipe_first_of_a_restored_cluster(tools)),
+        ),
+        Trial::new(
+            "new_flags_overrule_the_cluster_that_a_member_remembers",
+            |tools| trial::runtime()?.block_on(join_another_cluster_after_waiting(tools)),
+        ),
+        Trial::new("force_new_cluster_is_refused_beside_a_quorum", |tools| {
+            trial::runtime()?.block_on(force_beside_a_quorum(tools))
+        }),
+        Trial::new(
+            "confined_member_restarts_with_its_jwt_key_and_unix_socket",
+            |tools| trial::runtime()?.block_on(restart_under_confinement(tools)),
+        ),
+    ]
+}
+
+/// The wiped first member of a grown cluster is not replaced yet, and then starts while the others are down.
+async fn restart_all_during_the_wait(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::grow(tools, &tools.ours, &[ADD_AT_ONCE.to_owned()]).await?;
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    wipe(&mut members.0[0])?;
+    members.0[0].add_flag("--auto-replace-delay=1h".to_owned());
+    members.0[0].spawn()?;
+    wait_for_health(&members.0[0], &["this member has lost its data"]).await?;
+    let directory = members.0[0].data_dir().join("member");
+    let files = files_ending(&directory, "")?;
+
+    members.0.iter_mut().for_each(Server::kill);
+    members.0[0].add_flag(REPLACE_AT_ONCE.to_owned());
+    members.0[0].spawn()?;
+    wait_for_health(&members.0[0], &["the members of its cluster do not respond"]).await?;
+    eventually("the client port refuses connections", async || {
+        expect(
+            TcpStream::connect(members.0[0].address()).await.is_err(),
+            "it accepts one",
+        )
+    })
+    .await?;
+    expect(
+        files_ending(&directory, "")? == files,
+        "the start has created files",
+    )?;
+    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
+    members.0[0].ready().await?;
+    has_keys(tools, &members, 0, "before\nkept\n").await
+}
+
+/// Each machine in turn is emptied, and started with the new token.
+async fn found_with_a_new_token(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.etcdctl(tools, 0, &["put", "old", "1"]).await?;
+    for number in 0..=LAST {
+        let server = &mut members.0[number];
+        wipe(server)?;
+        server.add_flag(NEW_TOKEN.to_owned());
+        server.add_flag(REPLACE_AT_ONCE.to_owned());
+        server.spawn()?;
+        if number == 0 {
+            wait_for_health(server, &["TWO HISTORIES"]).await?;
+        } else {
+            server.ready().await?;
+            has_keys(tools, &members, number, "").await?;
+        }
+    }
+    for server in &members.0 {
+        wait_for_health(server, &[r#""health":"true","reason":"""#]).await?;
+        expect(!server.has_logged("gives up"), &server.log_end())?;
+    }
+    Ok(())
+}
+
+/// The stranger's list has the URL of another member too, so it reaches the cluster.
+async fn start_stranger_at_a_members_url(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    let id = members.id_of(tools, LAST).await?;
+    let initial_cluster = members.initial_cluster().replace("m3=", "stranger=");
+    let last = &mut members.0[LAST];
+    wipe(last)?;
+    last.set_member(MemberConfig {
+        initial_cluster,
+        ..MemberConfig::discovered("stranger", last.ports)
+    });
+    last.add_flag(REPLACE_AT_ONCE.to_owned());
+    last.spawn()?;
+    wait_for_health(last, &["another name or other founders"]).await?;
+    expect(members.id_of(tools, LAST).await? == id, "the member was replaced")
+}
+
+/// The restore has changed the cluster ID, and the first member's flags list only itself.
+async fn wipe_first_of_a_restored_cluster(tools: &Tools) -> Result<(), String> {
+    let tools = &tools.with_our_tools();
+    let mut members = Members::grow(tools, &tools.ours, &[ADD_AT_ONCE.to_owned()]).await?;
+    let backup = members.0[0].directory().join("backup.db").display().to_string();
+    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
+    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    members.0.iter_mut().try_for_each(wipe)?;
+    (0..=LAST).try_for_each(|number| members.restore(tools, number, &backup, &[]))?;
+    members.launch().await?;
+    has_keys(tools, &members, LAST, "saved\nkept\n").await?;
+    wipe(&mut members.0[0])?;
+    members.0[0].add_flag(REPLACE_AT_ONCE.to_owned());
+    members.0[0].spawn()?;
+    wait_for_health(&members.0[0], &["`etcdctl member replace NAME`"]).await?;
+    let replace = async || members.etcdctl(tools, 1, &["member", "replace", "m1"]).await;
+    eventually("the member is replaced", replace).await?;
+    members.0[0].ready().await?;
+    has_keys(tools, &members, 0, "saved\nkept\n").await
+}
+
+async fn join_another_cluster_after_waiting(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    let other = Server::start(&tools.ours, &[]).await?;
+    etcdctl(tools, other.address(), &["put", "other", "1"]).await?;
+    let last = &mut members.0[LAST];
+    wipe(last)?;
+    last.spawn()?;
+    wait_for_health(last, &["this member has lost its data"]).await?;
+    last.kill();
+    let urls = format!("--peer-urls={}", last.peer_url());
+    etcdctl(tools, other.address(), &["member", "add", "m3", &urls]).await?;
+    last.set_member(MemberConfig {
+        initial_cluster: format!("{}={},m3={}", other.name(), other.peer_url(), last.peer_url()),
+        joins: true,
+        ..MemberConfig::discovered("m3", last.ports)
+    });
+    last.launch().await?;
+    has_keys(tools, &members, LAST, "other\n1\n").await
+}
+
+async fn force_beside_a_quorum(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.0[0].stop().await?;
+    eventually("the others write", async || {
+        members.etcdctl(tools, 1, &["put", "later", "kept"]).await
+    })
+    .await?;
+    let first = &mut members.0[0];
+    first.add_flag("--force-new-cluster".to_owned());
+    first.spawn()?;
+    let is_refused = !first.wait_for_exit().await?.success() && first.has_logged("but they have a quorum");
+    expect(is_refused, &first.log_end())?;
+    first.add_flag("--force-new-cluster=false".to_owned());
+    first.launch().await?;
+    has_keys(tools, &members, 0, "later\nkept\n").await
+}
+
+/// The member opens its data twice, and can't read the key or bind the socket the second time.
+async fn restart_under_confinement(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    let elsewhere = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let (key, socket) = (elsewhere.path().join("key"), elsewhere.path().join("socket:0"));
+    fs::write(&key, "a secret").map_err(|error| error.to_string())?;
+    let last = &mut members.0[LAST];
+    last.stop().await?;
+    flip_bit(&last.data_dir().join("member/kv/MANIFEST"), 10)?;
+    last.add_flag(format!(
+        "--auth-token=jwt,sign-method=HS256,priv-key={}",
+        key.display()
+    ));
+    last.add_flag(format!(
+        "--listen-client-urls=http://{},unix://{}",
+        last.endpoint(),
+        socket.display()
+    ));
+    last.launch().await?;
+    expect(last.has_logged("replaced the store"), &last.log_end())?;
+    tokio::net::UnixStream::connect(socket)
+        .await
+        .map_err(|error| error.to_string())?;
+    has_keys(tools, &members, LAST, "before\nkept\n").await
+}
