@@ -7,6 +7,7 @@
 //! | no linearizable read lacks an acknowledged write while a member that has it can be reached | `ledger` |
 //! | no member removes an acknowledged write from its disk | `checks` |
 //! | every member serves, or says why not | `checks` |
+//! | where Go's etcd alone serves with all acknowledged writes, so does Keelson | `yardstick` |
 //! | following the printed advice ends in a healthy cluster | `repair` |
 
 use std::path::PathBuf;
@@ -18,8 +19,10 @@ use testkit::ports::Ports;
 use testkit::tools::Tools;
 use tokio::task::LocalSet;
 
-use crate::mistakes::plan::{Plan, names};
+use crate::mistakes::plan::Plan;
 use crate::mistakes::site::{Site, SitePorts};
+use crate::mistakes::step::names;
+use crate::mistakes::yardstick::{Served, Yardstick};
 use crate::trial;
 
 mod advice;
@@ -29,9 +32,11 @@ mod disks;
 mod ledger;
 mod logs;
 mod machine;
-pub mod plan;
+mod plan;
 mod repair;
 mod site;
+mod step;
+mod yardstick;
 
 /// The number of log lines of each member in the report of a failure.
 const REPORTED_LINES: usize = 12;
@@ -39,11 +44,14 @@ const REPORTED_LINES: usize = 12;
 /// Runs the sequences of these seeds, `parallel` at a time. Prints the report of each one that fails.
 pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Result<(), String> {
     let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let compared = AtomicUsize::new(0);
     let work = || {
         // The sequences of a thread use the same ports, because tests have too few for all.
         let ports: SitePorts = std::array::from_fn(|_| Ports::free());
         while let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
-            if let Err(report) = run_sequence(tools, &Plan::new(*seed, with_go), ports) {
+            let result = run_sequence(tools, &Plan::new(*seed, with_go), with_go, ports);
+            compared.fetch_add(*result.as_ref().unwrap_or(&0), Ordering::Relaxed);
+            if let Err(report) = result {
                 let report = format!("seed {seed}{}: {report}", if with_go { " with Go" } else { "" });
                 println!("\n{report}");
                 failed
@@ -58,6 +66,9 @@ pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Resu
             scope.spawn(work);
         }
     });
+    if with_go {
+        println!("\n{} observations were compared with etcd", compared.into_inner());
+    }
     let mut failed = failed.into_inner().expect("no thread panics with the lock");
     failed.sort_unstable();
     let Some((_, first)) = failed.first() else {
@@ -73,22 +84,33 @@ pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Resu
     ))
 }
 
-fn run_sequence(tools: &Tools, plan: &Plan, ports: SitePorts) -> Result<(), String> {
+/// Returns the number of observations that were compared with etcd.
+fn run_sequence(tools: &Tools, plan: &Plan, with_go: bool, ports: SitePorts) -> Result<usize, String> {
     LocalSet::new().block_on(&trial::runtime()?, async {
-        let mut site = Site::new(tools, plan, ports)?;
-        let ended = make_mistakes_and_repair(&mut site, plan).await;
+        let mut served = Served::new();
+        if with_go {
+            served = yardstick::measure(Site::new(tools, plan, ports, true)?, plan).await;
+        }
+        let mut site = Site::new(tools, plan, ports, false)?;
+        let ended = make_mistakes_and_repair(&mut site, plan, &served).await;
         site.faults.extend(ended.err());
-        match site.faults.is_empty() {
-            true => Ok(()),
-            false => Err(report(plan, &site)),
+        if site.faults.is_empty() {
+            Ok(served.len())
+        } else {
+            Err(report(plan, &site))
         }
     })
 }
 
-async fn make_mistakes_and_repair(site: &mut Site, plan: &Plan) -> Result<(), String> {
-    for step in &plan.steps {
+async fn make_mistakes_and_repair(site: &mut Site, plan: &Plan, served: &Served) -> Result<(), String> {
+    let mut yardstick = Yardstick::new(plan.size);
+    for (number, step) in plan.steps.iter().enumerate() {
+        yardstick.follow(site, step);
         site.carry_out(step).await?;
         site.ledger.borrow().check_reads()?;
+        if let Some(members) = served.get(&number) {
+            yardstick.check(site, members).await?;
+        }
     }
     let repaired = repair::repair(site).await;
     site.ledger.borrow().check_reads().and(repaired)
@@ -101,6 +123,9 @@ fn report(plan: &Plan, site: &Site) -> String {
     }
     if plan.has_short_log {
         report += "\n  members keep few log entries";
+    }
+    if plan.has_outside_files {
+        report += "\n  members have a JWT key and a Unix socket";
     }
     for line in &site.journal {
         report += &format!("\n  {line}");

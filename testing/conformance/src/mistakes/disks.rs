@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, ErrorKind, Read};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::ledger::{Number, Writes};
@@ -65,6 +66,27 @@ pub async fn copy(from: &Path, to: &Path) -> Result<(), String> {
     run_on_thread(Path::new("cp"), &["-aT", &from, &to])
         .await
         .map(drop)
+}
+
+/// Flips a bit at the beginning of the raft log in a data directory, if that has one.
+pub fn damage_log(data_dir: &Path) -> Result<(), String> {
+    const OFFSET: u64 = 40;
+    let damage = || {
+        let paths = fs::read_dir(data_dir.join("member/wal"))?
+            .flatten()
+            .map(|entry| entry.path());
+        let first = paths
+            .filter(|path| path.extension() == Some("wal".as_ref()))
+            .min();
+        let file = File::options()
+            .write(true)
+            .read(true)
+            .open(first.ok_or(ErrorKind::NotFound)?)?;
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, OFFSET)?;
+        file.write_all_at(&[byte[0] ^ 1], OFFSET)
+    };
+    ignore_missing(damage()).map_err(|error| format!("{}: {error}", data_dir.display()))
 }
 
 /// Removes a directory, if it exists.

@@ -8,13 +8,15 @@
 //!
 //! * The operator has ordered a new beginning from data that lacks the write.
 //! * The write is of another branch, and the read is not of an accidental history that was founded later.
+//! * That history has several voters, and the witness was not running when the reader started. Nothing stops such a cluster.
+//! * The flags of the members name another cluster than that of the write.
 //! * Old copies of data directories may have formed a quorum without the write, or without a write that the reader has.
 //!   No member can be sure to detect that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::plan::Member;
+use super::step::Member;
 
 /// Time for which a witness must have been running. Until histories meet, each serves its clients.
 pub const MEETING_TIME: Duration = Duration::from_secs(2);
@@ -47,11 +49,21 @@ pub struct Data {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessId(usize);
 
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Start {
+    pub time: Duration,
+    /// Whether the flags list other members.
+    pub lists_others: bool,
+}
+
 #[derive(Debug)]
 struct Process {
     member: Member,
     /// The data at its start.
     data: Data,
+    start: Start,
+    /// The writes in its last read.
+    last_read: Writes,
     /// The writes that it has acknowledged or returned, each with the first time.
     shown: BTreeMap<Number, Duration>,
     /// The first and the last time at which its peer port responded.
@@ -85,6 +97,8 @@ pub struct Ledger {
     orders: BTreeMap<Number, Writes>,
     /// Writes that a quorum of old copies may lack.
     outvoted: Writes,
+    /// The flags no longer name the clusters that were founded before this number.
+    disowned_before: Number,
     processes: Vec<Process>,
     /// Reads that lack earlier writes, with these writes.
     incomplete: Vec<(Read, Writes)>,
@@ -96,10 +110,12 @@ impl Ledger {
         self.last_number
     }
 
-    pub fn start(&mut self, member: Member, data: Data) -> ProcessId {
+    pub fn start(&mut self, member: Member, data: Data, start: Start) -> ProcessId {
         self.processes.push(Process {
             member,
             data,
+            start,
+            last_read: Writes::new(),
             shown: BTreeMap::new(),
             reachable: None,
             last_write: None,
@@ -128,6 +144,15 @@ impl Ledger {
 
     pub fn last_write(&self, process: ProcessId) -> Option<&(Branch, Duration)> {
         self.processes[process.0].last_write.as_ref()
+    }
+
+    pub fn last_read(&self, process: ProcessId) -> &Writes {
+        &self.processes[process.0].last_read
+    }
+
+    /// Records that the flags no longer name any cluster that exists.
+    pub fn disown(&mut self) {
+        self.disowned_before = self.next_number();
     }
 
     /// The founding of the history that this data belongs to.
@@ -208,6 +233,7 @@ impl Ledger {
             .map(|(number, _)| *number)
             .filter(|it| !writes.contains(it))
             .collect();
+        process.last_read = writes;
         if !missing.is_empty() {
             self.incomplete.push((read, missing));
         }
@@ -250,19 +276,24 @@ impl Ledger {
         if orders.any(|kept| !kept.contains(&number)) || is_same_founding && self.outvoted.contains(&number) {
             return None;
         }
-        let prevails = |witness: &Process| match is_same_founding {
-            true => write.marks.is_subset(&read.branch.marks),
-            false => {
-                let orders = write
-                    .marks
-                    .union(&witness.data.marks)
-                    .filter(|it| self.orders.contains_key(*it));
-                let began = orders.copied().chain(write.founding).max();
-                read.branch.founding.is_none() || read.branch.founding > began
+        let reader = &self.processes[read.process.0];
+        let prevails = |witness: &Process| {
+            if is_same_founding {
+                return write.marks.is_subset(&read.branch.marks);
             }
+            let marks = write.marks.union(&witness.data.marks);
+            let orders = marks.filter(|it| self.orders.contains_key(*it));
+            let began = orders.copied().chain(write.founding).max();
+            let is_later = read.branch.founding.is_none() || read.branch.founding > began;
+            let was_asked = reader.data.writes.is_empty()
+                && witness
+                    .reachable
+                    .is_some_and(|(first, _)| first + MEETING_TIME <= reader.start.time);
+            let is_named =
+                write.founding >= Some(self.disowned_before) && (was_asked || !reader.start.lists_others);
+            is_later && (is_named || std::ptr::eq(witness, reader))
         };
         // Only a member without data listens for others before it serves.
-        let reader = &self.processes[read.process.0];
         let has_met = |other: &Process| {
             !other.data.is_isolated
                 && other.was_reachable(read)
@@ -311,7 +342,7 @@ mod tests {
     /// Member `a` can be reached from second 10 to 20, and has write 1, which founded its history.
     fn with_witness() -> (Ledger, ProcessId) {
         let mut ledger = Ledger::default();
-        let a = ledger.start(Member(0), Data::default());
+        let a = ledger.start(Member(0), Data::default(), Start::default());
         let number = ledger.next_number();
         ledger.record_write(a, number, founded(number), secs(10));
         ledger.record_reachable(a, secs(10));
@@ -334,15 +365,31 @@ mod tests {
     fn mistakes_read_of_an_empty_store_is_wrong_while_a_witness_can_be_met() {
         for (second, is_right) in [(11, true), (12, false), (20, false), (21, true)] {
             let (mut ledger, _) = with_witness();
-            let b = ledger.start(Member(1), Data::default());
+            let b = ledger.start(Member(1), Data::default(), Start::default());
             assert_eq!(read(&mut ledger, b, second, Branch::default(), &[]), is_right);
+        }
+    }
+
+    #[test]
+    fn mistakes_several_founders_have_to_notice_only_a_witness_that_ran_before() {
+        for (started, is_disowned, is_right) in [(11, false, true), (12, false, false), (12, true, true)] {
+            let (mut ledger, _) = with_witness();
+            if is_disowned {
+                ledger.disown();
+            }
+            let start = Start {
+                time: secs(started),
+                lists_others: true,
+            };
+            let b = ledger.start(Member(1), Data::default(), start);
+            assert_eq!(read(&mut ledger, b, 15, Branch::default(), &[]), is_right);
         }
     }
 
     #[test]
     fn mistakes_older_history_may_lack_writes_of_a_younger_one() {
         let (mut ledger, a) = with_witness();
-        let b = ledger.start(Member(1), Data::default());
+        let b = ledger.start(Member(1), Data::default(), Start::default());
         ledger.record_reachable(b, secs(10));
         ledger.record_reachable(b, secs(20));
         ledger.record_write(b, 2, founded(2), secs(11));
@@ -358,7 +405,7 @@ mod tests {
         let later = ledger.next_number();
         ledger.record_write(a, later, founded(1), secs(11));
         ledger.order(&mut backup);
-        let b = ledger.start(Member(1), backup);
+        let b = ledger.start(Member(1), backup, Start::default());
         ledger.record_reachable(b, secs(12));
         ledger.record_reachable(b, secs(20));
         assert!(read(&mut ledger, b, 15, founded(1), &[1]));
@@ -378,7 +425,7 @@ mod tests {
                 old.clone()
             };
             ledger.put_back(&mut old, &[ledger.data(a), third]);
-            let b = ledger.start(Member(1), old);
+            let b = ledger.start(Member(1), old, Start::default());
             ledger.record_reachable(b, secs(12));
             ledger.record_reachable(b, secs(20));
             assert_eq!(read(&mut ledger, b, 15, founded(1), &[1]), is_right);

@@ -15,8 +15,9 @@ use tokio::time::timeout;
 
 use super::client::Client;
 use super::disks;
-use super::ledger::{Branch, Data, Ledger, ProcessId, Writes};
-use super::plan::{ClusterState, Member};
+use super::ledger::{Branch, Data, Ledger, ProcessId, Start, Writes};
+use super::step::{ClusterState, Member};
+use crate::command::run;
 
 /// Time after SIGTERM until a member is killed, as by a service manager.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,13 +38,19 @@ const SHORT_LOG_FLAGS: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-e
 pub const DATA: &str = "data";
 pub const WRONG_DATA: &str = "wrong-data";
 pub const VOLUME: &str = "volume";
+/// The name of a file in [`Settings::outside`].
+pub const JWT_KEY: &str = "jwt-key";
 
 /// The settings of a member for its next start.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub is_go: bool,
     pub has_short_log: bool,
+    /// A directory with the JWT key, and for a Unix socket.
+    pub outside: Option<PathBuf>,
     pub initial_cluster: String,
+    pub token: String,
+    pub clock_offset_hours: i32,
     pub state: ClusterState,
     pub data_dir: &'static str,
     pub forces_new_cluster: bool,
@@ -116,10 +123,21 @@ impl Machine {
             &tools.ours
         };
         let mut server = Server::new(binary, &self.flags(), self.ports, config)?;
+        if settings.clock_offset_hours != 0 {
+            let library = run(Path::new("faketime"), &["-f", "+0", "printenv", "LD_PRELOAD"]);
+            let library = library.map_err(|error| format!("install the package faketime: {error}"))?;
+            server.set_variable("LD_PRELOAD", library.trim());
+            server.set_variable("FAKETIME", &format!("{:+}h", settings.clock_offset_hours));
+            server.set_variable("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        }
+        let start = Start {
+            time: self.epoch.elapsed(),
+            lists_others: settings.initial_cluster.contains(','),
+        };
         self.settings.forces_new_cluster = false;
         let data = self.saved_data()?;
         server.spawn()?;
-        let id = self.ledger.borrow_mut().start(self.member, data);
+        let id = self.ledger.borrow_mut().start(self.member, data, start);
         let client = Client {
             ledger: self.ledger.clone(),
             process: id,
@@ -155,10 +173,23 @@ impl Machine {
             flags.push("--force-new-cluster");
         }
         let client = settings.advertised.at(settings.advertised.client);
-        let own = [
+        let mut own = vec![
+            format!("--initial-cluster-token={}", settings.token),
             format!("--data-dir={}", self.data_dir().display()),
             format!("--advertise-client-urls=http://{client}"),
         ];
+        if let Some(outside) = settings.outside.as_ref().map(|it| it.display()) {
+            let (address, port) = (self.ports.at(self.ports.client), self.ports.client);
+            own.push(format!(
+                "--auth-token=jwt,sign-method=HS256,priv-key={outside}/{JWT_KEY}"
+            ));
+            // The reference takes only a socket in its working directory.
+            if !settings.is_go {
+                own.push(format!(
+                    "--listen-client-urls=http://{address},unix://{outside}/socket:{port}"
+                ));
+            }
+        }
         flags.into_iter().map(str::to_owned).chain(own).collect()
     }
 
@@ -211,6 +242,16 @@ impl Machine {
         let process = self.process.as_ref().filter(|it| it.directory.is_some())?;
         let (branch, time) = self.ledger.borrow().last_write(process.id)?.clone();
         (self.epoch.elapsed() < time + SERVING_TIME).then_some(branch)
+    }
+
+    /// Whether this member serves, and its last read had these writes.
+    pub fn serves_with(&self, writes: &Writes) -> bool {
+        self.serving().is_some() && writes.is_subset(&self.last_read())
+    }
+
+    pub fn last_read(&self) -> Writes {
+        let read = |process: &Process| self.ledger.borrow().last_read(process.id).clone();
+        self.process.as_ref().map(read).unwrap_or_default()
     }
 
     pub fn path(&self, directory: &str) -> PathBuf {

@@ -4,17 +4,13 @@
 //! they are started. Meanwhile other members may be down, or lack the latest writes.
 //!
 //! Members in Go can't tell histories apart. So beside them, all mistakes hit the same minority, or a single
-//! member, and a victim runs Keelson from its first mistake on.
-
-use std::fmt;
+//! member, and a victim runs Keelson from its first mistake on. A cluster that is migrated as a whole has no such limit.
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-/// A member by its position. The first one is named `a`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Member(pub usize);
+use super::step::{Arrival, ClusterState, Member, Restore, Step};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
@@ -23,65 +19,9 @@ pub struct Plan {
     pub in_go: Vec<Member>,
     /// Whether members keep so few log entries that one that lags needs a snapshot.
     pub has_short_log: bool,
+    /// Whether members have a JWT key and a Unix socket, which a confined process can't open again.
+    pub has_outside_files: bool,
     pub steps: Vec<Step>,
-}
-
-/// The flag `--initial-cluster-state`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClusterState {
-    New,
-    Existing,
-}
-
-/// The treatment of a data directory's files when others are copied there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Arrival {
-    Replacing,
-    /// As with `cp -a`: files with other names stay.
-    Merging,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Starts these members as a new cluster, and waits until they serve.
-    Found(Vec<Member>),
-    /// Adds a member, whose flags list those before it, and waits until it serves.
-    Add(Member),
-    SaveBackup,
-    /// Copies the data directory of a running member, as a snapshot of its disk does.
-    KeepCopy(Member),
-    Stop(Vec<Member>),
-    Kill(Vec<Member>),
-    /// Starts those that are not running.
-    Start(Vec<Member>),
-    /// Lets clients write and read.
-    Pause,
-    /// Lets clients write and read for so long that all histories meet, and checks members and disks.
-    Observe,
-    SetState(Member, ClusterState),
-    UseKeelson(Member),
-    UseGo(Member),
-    Wipe(Member),
-    CopyDirectory {
-        from: Member,
-        to: Member,
-        arrival: Arrival,
-    },
-    PutBackCopy(Member, Arrival),
-    Unmount(Member),
-    /// The member may be running if the data replaces what it has.
-    Mount(Member, Arrival),
-    UseWrongDirectory(Member),
-    UseRightDirectory(Member),
-    /// Starts a second process with a member's flags and an empty disk. Nothing is sent to its ports.
-    StartTwin(Member),
-    StopTwin,
-    /// Restores the backup on a member, for a cluster of all members.
-    Restore(Member),
-    /// Restores the backup on a member, for a cluster of one.
-    RestoreAlone(Member),
-    /// Sets `--force-new-cluster` for the next start.
-    ForceNewCluster(Member),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,10 +36,12 @@ enum Mistake {
     NewForExisting,
     ForceNewCluster,
     GoInBetween,
+    DamagedLog,
+    FoundAgain,
 }
 
 /// The mistakes that have more variants are listed twice.
-const MISTAKES: [Mistake; 13] = [
+const MISTAKES: [Mistake; 16] = [
     Mistake::Wipe,
     Mistake::Wipe,
     Mistake::CopyToAnother,
@@ -113,6 +55,9 @@ const MISTAKES: [Mistake; 13] = [
     Mistake::NewForExisting,
     Mistake::ForceNewCluster,
     Mistake::GoInBetween,
+    Mistake::DamagedLog,
+    Mistake::FoundAgain,
+    Mistake::FoundAgain,
 ];
 
 const SIZES: [usize; 8] = [1, 2, 3, 3, 3, 3, 4, 5];
@@ -123,17 +68,22 @@ impl Plan {
         let mut planner = Planner::new(seed, with_go);
         let in_go = planner.in_go.clone();
         let has_short_log = planner.random.random_bool(0.4);
+        let has_outside_files = planner.random.random_bool(0.3);
+        let is_migrated = !in_go.is_empty() && planner.exposed == planner.all && planner.all.len() > 1;
+        if is_migrated {
+            planner.migrate_all();
+        }
         for _ in 0..planner.random.random_range(2..=3) {
             planner.add_mistake();
         }
         let mistakes = std::mem::take(&mut planner.steps);
-        let mut steps = planner.set_up(&mistakes, &in_go);
-        steps.extend(mistakes);
+        planner.set_up(&mistakes, &in_go);
         Plan {
             size: planner.all.len(),
             in_go,
             has_short_log,
-            steps,
+            has_outside_files,
+            steps: [planner.steps, mistakes].concat(),
         }
     }
 }
@@ -162,45 +112,78 @@ impl Planner {
             in_go: Vec::new(),
             steps: Vec::new(),
         };
-        if with_go && planner.random.random_bool(0.8) {
-            let count = planner.random.random_range(1..=size);
-            planner.in_go = planner.pick(&all, count);
-            planner.exposed = planner.pick(&all, ((size - 1) / 2).max(1));
+        match planner.random.random_range(0..5) {
+            0 | 1 if with_go => {
+                let count = planner.random.random_range(1..=size);
+                planner.in_go = planner.pick(&all, count);
+                planner.exposed = planner.pick(&all, ((size - 1) / 2).max(1));
+            }
+            2 | 3 if with_go => planner.in_go = all,
+            _ => {}
         }
         planner
     }
 
-    /// Builds the cluster, and saves the copies that the mistakes use.
-    fn set_up(&mut self, mistakes: &[Step], in_go: &[Member]) -> Vec<Step> {
+    /// Builds the cluster, gives it a past, and saves the copies that the mistakes use.
+    fn set_up(&mut self, mistakes: &[Step], in_go: &[Member]) {
         let is_put_back = |member: &Member| {
             let mut steps = mistakes.iter();
             steps.any(|step| matches!(step, Step::PutBackCopy(of, _) if of == member))
         };
-        let mut copied: Vec<_> = self.all.iter().copied().filter(is_put_back).collect();
-        let mut steps = Vec::new();
-        // The reference is too old to join a cluster that has the version of ours.
-        let can_grow = in_go.is_empty() || in_go.contains(&Member(0));
-        if self.all.len() > 1 && self.random.random_bool(0.45) && can_grow {
-            steps.push(Step::Found(vec![Member(0)]));
-            if copied.first() == Some(&Member(0)) && self.random.random_bool(0.5) {
-                steps.push(Step::KeepCopy(copied.remove(0)));
-            }
-            steps.extend(self.all[1..].iter().copied().map(Step::Add));
+        let (all, size) = (self.all.clone(), self.all.len());
+        let mut copied: Vec<_> = all.iter().copied().filter(is_put_back).collect();
+        // The reference is too old to join a cluster that has the version of ours, or to start from its backup.
+        let is_uniform = in_go.is_empty() || in_go == all;
+        let is_restored = is_uniform && self.random.random_bool(0.4);
+        let first_size = if is_restored {
+            self.random.random_range(1..=size)
         } else {
-            steps.push(Step::Found(self.all.clone()));
-            if self.all.len() > 1 && self.random.random_bool(0.3) {
-                let existing = |member: &Member| Step::SetState(*member, ClusterState::Existing);
-                steps.extend(self.all.iter().map(existing));
-            }
+            size
+        };
+        let founders = match self.random.random_range(0..5) {
+            _ if !in_go.is_empty() && !in_go.contains(&Member(0)) => first_size,
+            0 | 1 => 1,
+            2 => (first_size - 1).max(1),
+            _ => first_size,
+        };
+        self.steps.push(Step::Found(all[..founders].to_vec()));
+        if founders == 1 && !is_restored && copied.first() == Some(&Member(0)) && self.random.random_bool(0.5)
+        {
+            self.steps.push(Step::KeepCopy(copied.remove(0)));
         }
-        steps.push(Step::Pause);
+        self.steps
+            .extend(all[founders..first_size].iter().copied().map(Step::Add));
+        if is_restored {
+            let how = Restore {
+                is_by_go: !in_go.is_empty() && self.random.random_bool(0.7),
+                has_new_token: self.random.random_bool(0.3),
+                updates_flags: self.random.random_bool(0.5),
+            };
+            let restore = [Step::SaveBackup, Step::Kill(all.clone()), Step::RestoreAll(how)];
+            self.steps.extend(restore);
+            self.steps
+                .extend([Step::Start(all.clone()), Step::AwaitServing(all.clone())]);
+        } else if founders == size && size > 1 && self.random.random_bool(0.3) {
+            let existing = |member: &Member| Step::SetState(*member, ClusterState::Existing);
+            self.steps.extend(all.iter().map(existing));
+        }
+        self.steps.push(Step::Pause);
         let restores = |step: &Step| matches!(step, Step::Restore(_) | Step::RestoreAlone(_));
         if mistakes.iter().any(restores) {
-            steps.push(Step::SaveBackup);
+            self.steps.push(Step::SaveBackup);
         }
-        steps.extend(copied.into_iter().map(Step::KeepCopy));
-        steps.push(Step::Pause);
-        steps
+        self.steps.extend(copied.into_iter().map(Step::KeepCopy));
+        self.steps.push(Step::Pause);
+    }
+
+    fn migrate_all(&mut self) {
+        for member in std::mem::take(&mut self.in_go) {
+            let one = || vec![member];
+            self.steps
+                .extend([Step::Stop(one()), Step::UseKeelson(member), Step::Start(one())]);
+            self.steps.push(Step::AwaitServing(self.all.clone()));
+        }
+        self.steps.push(Step::Observe);
     }
 
     fn add_mistake(&mut self) {
@@ -208,11 +191,13 @@ impl Planner {
             match MISTAKES[self.random.random_range(0..MISTAKES.len())] {
                 Mistake::GoInBetween if !self.with_go => {}
                 Mistake::CopyToAnother if self.all.len() == 1 => {}
+                Mistake::DamagedLog if self.all.len() < 3 => {}
+                Mistake::FoundAgain if self.exposed != self.all || !self.in_go.is_empty() => {}
                 mistake => break mistake,
             }
         };
         let count = match mistake {
-            Mistake::CopyToAnother | Mistake::Twin | Mistake::ForceNewCluster => 1,
+            Mistake::CopyToAnother | Mistake::Twin | Mistake::ForceNewCluster | Mistake::DamagedLog => 1,
             _ if self.random.random_bool(0.4) => 1,
             _ => self.random.random_range(1..=self.exposed.len()),
         };
@@ -223,6 +208,11 @@ impl Planner {
             .copied()
             .filter(|it| !victims.contains(it))
             .collect();
+        if self.random.random_bool(0.1) {
+            let hours = [-48, 48][self.random.random_range(0..2)];
+            self.steps
+                .extend(victims.iter().map(|it| Step::SetClock(*it, hours)));
+        }
         if !others.is_empty() && self.random.random_bool(0.5) {
             let count = self.random.random_range(1..=others.len());
             let down = self.pick(&others, count);
@@ -251,6 +241,8 @@ impl Planner {
                 self.restart(&victims, Step::UseGo);
                 self.restart(&victims, Step::UseKeelson);
             }
+            Mistake::DamagedLog => self.restart(&victims, Step::DamageLog),
+            Mistake::FoundAgain => self.found_again(),
         }
         self.steps.extend([Step::Start(self.all.clone()), Step::Observe]);
         if mistake == Mistake::Twin {
@@ -311,19 +303,49 @@ impl Planner {
         });
     }
 
+    /// The last member may be forgotten: it is not among the founders, and starts later with its old data.
+    fn found_again(&mut self) {
+        let has_forgotten = self.all.len() > 2 && self.random.random_bool(0.5);
+        let founders = self.all[..self.all.len() - usize::from(has_forgotten)].to_vec();
+        let has_new_token = self.random.random_bool(0.5);
+        // With the same token, etcd refuses a founder beside a member of the old cluster.
+        let is_rolling = has_new_token && self.random.random_bool(0.7);
+        let stopped = self.all[if is_rolling { founders.len() } else { 0 }..].to_vec();
+        self.stop(&stopped);
+        self.steps.push(Step::GiveUp { has_new_token });
+        for member in &founders {
+            self.stop(&[*member]);
+            self.steps.extend([
+                Step::Refound(*member, founders.clone()),
+                Step::Start(vec![*member]),
+            ]);
+            self.steps.extend(is_rolling.then_some(Step::Pause));
+        }
+        self.steps.push(Step::AwaitServing(founders));
+    }
+
     fn perhaps_start_others(&mut self) {
         if self.random.random_bool(0.5) {
             self.steps.extend([Step::Start(self.all.clone()), Step::Observe]);
         }
     }
 
-    /// Stops members, changes each, and starts them.
+    /// Stops members, changes each, and starts them. The power may fail while they wait for the others, and then they are
+    /// the first to run again.
     fn restart(&mut self, members: &[Member], change: impl Fn(Member) -> Step) {
         self.stop(members);
         self.migrate(members);
         self.steps.extend(members.iter().copied().map(change));
-        self.steps
-            .extend([Step::Start(members.to_vec()), Step::Pause, Step::Pause]);
+        self.steps.push(Step::Start(members.to_vec()));
+        if self.random.random_bool(0.25) {
+            let linger = Step::Linger(self.random.random_range(100..1500));
+            self.steps.extend([
+                linger,
+                Step::Kill(self.all.clone()),
+                Step::Start(members.to_vec()),
+            ]);
+        }
+        self.steps.extend([Step::Pause, Step::Pause]);
     }
 
     fn migrate(&mut self, members: &[Member]) {
@@ -355,70 +377,6 @@ impl Planner {
     }
 }
 
-impl fmt::Display for Member {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", char::from(b'a' + self.0 as u8))
-    }
-}
-
-pub fn names(members: &[Member]) -> String {
-    let names: Vec<_> = members.iter().map(Member::to_string).collect();
-    names.join(", ")
-}
-
-impl fmt::Display for ClusterState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            ClusterState::New => "new",
-            ClusterState::Existing => "existing",
-        })
-    }
-}
-
-impl fmt::Display for Arrival {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Arrival::Replacing => "in place of",
-            Arrival::Merging => "over",
-        })
-    }
-}
-
-impl fmt::Display for Step {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Step::Found(members) => write!(f, "found a cluster of {}", names(members)),
-            Step::Add(member) => write!(f, "add {member}"),
-            Step::SaveBackup => write!(f, "save a backup"),
-            Step::KeepCopy(member) => write!(f, "keep a copy of the directory of {member}"),
-            Step::Stop(members) => write!(f, "stop {}", names(members)),
-            Step::Kill(members) => write!(f, "kill {}", names(members)),
-            Step::Start(members) => write!(f, "start {}, unless running", names(members)),
-            Step::Pause => write!(f, "wait"),
-            Step::Observe => write!(f, "wait, and check members and disks"),
-            Step::SetState(member, state) => write!(f, "set --initial-cluster-state={state} for {member}"),
-            Step::UseKeelson(member) => write!(f, "install Keelson on {member}"),
-            Step::UseGo(member) => write!(f, "install Go's etcd on {member}"),
-            Step::Wipe(member) => write!(f, "wipe {member}"),
-            Step::CopyDirectory { from, to, arrival } => {
-                write!(f, "copy the directory of {from} {arrival} that of {to}")
-            }
-            Step::PutBackCopy(member, arrival) => {
-                write!(f, "put the old copy {arrival} the directory of {member}")
-            }
-            Step::Unmount(member) => write!(f, "unmount the data of {member}"),
-            Step::Mount(member, arrival) => write!(f, "put the unmounted data {arrival} that of {member}"),
-            Step::UseWrongDirectory(member) => write!(f, "set a wrong --data-dir for {member}"),
-            Step::UseRightDirectory(member) => write!(f, "set the right --data-dir for {member}"),
-            Step::StartTwin(member) => write!(f, "start a twin of {member} with an empty disk"),
-            Step::StopTwin => write!(f, "stop the twin"),
-            Step::Restore(member) => write!(f, "restore the backup on {member}, for all members"),
-            Step::RestoreAlone(member) => write!(f, "restore the backup on {member}, for a cluster of one"),
-            Step::ForceNewCluster(member) => write!(f, "set --force-new-cluster for one start of {member}"),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeSet, HashSet};
@@ -437,7 +395,7 @@ mod tests {
         let steps = plans.iter().flat_map(|plan| &plan.steps);
         assert_eq!(
             steps.map(std::mem::discriminant).collect::<HashSet<_>>().len(),
-            24
+            31
         );
         let sizes: BTreeSet<_> = plans.iter().map(|plan| plan.size).collect();
         assert_eq!(sizes, (1..=5).collect());

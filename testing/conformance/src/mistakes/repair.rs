@@ -14,8 +14,8 @@ use super::checks::{check_disks, health_problem};
 use super::ledger::Data;
 use super::logs;
 use super::machine::Machine;
-use super::plan::{Member, names};
 use super::site::{POLL_INTERVAL, Site, TIMEOUT};
+use super::step::{Member, names};
 use crate::command::etcdctl;
 
 /// Time in which the cluster may heal by itself, before the operator reads the advice.
@@ -306,12 +306,13 @@ async fn recover(site: &mut Site) -> Result<(), String> {
     }
     let paths: Vec<_> = sources.iter().map(|(path, _)| path.as_str()).collect();
     let output = match site
-        .create_data(&[&["recover"][..], &paths[..]].concat(), first, &[first])
+        .create_data(false, &[&["recover"][..], &paths[..]].concat(), first, &[first])
         .await
     {
         Err(error) if error.contains("Choose a history") => {
             let own = site[first].path(&name).display().to_string();
-            site.create_data(&["recover", &own], first, &[first]).await?
+            site.create_data(false, &["recover", &own], first, &[first])
+                .await?
         }
         output => output?,
     };

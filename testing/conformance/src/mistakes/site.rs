@@ -18,8 +18,9 @@ use tokio::time::sleep;
 use tonic::transport::Channel;
 
 use super::ledger::{Data, Ledger, MEETING_TIME};
-use super::machine::{DATA, Machine, Settings, VOLUME, WRONG_DATA};
-use super::plan::{Arrival, ClusterState, Member, Plan, Step, names};
+use super::machine::{DATA, JWT_KEY, Machine, Settings, VOLUME, WRONG_DATA};
+use super::plan::Plan;
+use super::step::{Arrival, ClusterState, Member, Restore, Step, names};
 use super::{checks, disks};
 use crate::command::{etcdctl, run_on_thread};
 use crate::grpc_client::{channel, with_timeout};
@@ -42,7 +43,14 @@ pub struct Site {
     pub journal: Vec<String>,
     /// The checks that have failed without ending the sequence.
     pub faults: Vec<String>,
+    /// Whether all members run Go's etcd, whatever the plan says. Then nothing is checked.
+    is_go_only: bool,
+    go_etcdutl: PathBuf,
     twin_ports: Ports,
+    /// The token of the last founding or restore.
+    token: String,
+    /// What the members begin with after the cluster was given up.
+    new_beginning: Data,
     backup: Data,
     old_copies: BTreeMap<Member, Data>,
     /// The data that was last copied over the directory of each member.
@@ -53,14 +61,22 @@ pub struct Site {
 }
 
 impl Site {
-    pub fn new(tools: &Tools, plan: &Plan, ports: SitePorts) -> Result<Self, String> {
+    pub fn new(tools: &Tools, plan: &Plan, ports: SitePorts, is_go_only: bool) -> Result<Self, String> {
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
         let (ledger, epoch) = (Rc::<RefCell<Ledger>>::default(), Instant::now());
+        let outside = directory.path().join("outside");
+        let key =
+            std::fs::create_dir(&outside).and_then(|()| std::fs::write(outside.join(JWT_KEY), "a secret"));
+        key.map_err(|error| error.to_string())?;
+        let token = "etcd-cluster".to_owned();
         let machine = |member: Member| {
             let settings = Settings {
-                is_go: plan.in_go.contains(&member),
+                is_go: is_go_only || plan.in_go.contains(&member),
                 has_short_log: plan.has_short_log,
+                outside: plan.has_outside_files.then(|| outside.clone()),
                 initial_cluster: String::new(),
+                token: token.clone(),
+                clock_offset_hours: 0,
                 state: ClusterState::New,
                 data_dir: DATA,
                 forces_new_cluster: false,
@@ -76,6 +92,10 @@ impl Site {
             ledger,
             journal: Vec::new(),
             faults: Vec::new(),
+            is_go_only,
+            go_etcdutl: tools.etcdutl.clone(),
+            token,
+            new_beginning: Data::default(),
             twin_ports: ports[ports.len() - 1],
             backup: Data::default(),
             old_copies: BTreeMap::new(),
@@ -123,17 +143,17 @@ impl Site {
             Step::Stop(ref members) => self.stop(members).await,
             Step::Kill(ref members) => members.iter().for_each(|member| self[*member].kill()),
             Step::Start(ref members) => {
-                checks::check_disks(self)?;
+                self.check_disks()?;
                 self.start(members)?;
             }
             Step::Pause => sleep(PAUSE).await,
             Step::Observe => {
                 sleep(MEETING_TIME + PAUSE).await;
-                checks::check_disks(self)?;
+                self.check_disks()?;
                 checks::check_members(self).await;
             }
             Step::SetState(member, state) => self[member].settings.state = state,
-            Step::UseKeelson(member) => self[member].settings.is_go = false,
+            Step::UseKeelson(member) => self[member].settings.is_go = self.is_go_only,
             Step::UseGo(member) => self[member].settings.is_go = true,
             Step::Wipe(member) => self.wipe(member)?,
             Step::CopyDirectory { from, to, arrival } => {
@@ -169,15 +189,44 @@ impl Site {
                 self[member].set_data(data);
                 self[member].settings.forces_new_cluster = true;
             }
+            Step::DamageLog(member) => disks::damage_log(&self[member].data_dir())?,
+            Step::SetClock(member, hours) => self[member].settings.clock_offset_hours = hours,
+            Step::Linger(millis) => sleep(Duration::from_millis(millis)).await,
+            Step::AwaitServing(ref members) => self.wait_until_serving(members).await?,
+            Step::RestoreAll(how) => self.restore_all(how).await?,
+            Step::GiveUp { has_new_token } => {
+                self.token += if has_new_token { "-again" } else { "" };
+                self.new_beginning = Data::default();
+                self.ledger.borrow_mut().disown();
+                self.ledger.borrow_mut().order(&mut self.new_beginning);
+            }
+            Step::Refound(member, ref founders) => {
+                self.wipe(member)?;
+                self.set_founders(member, founders);
+                self.machines[member.0].set_data(self.new_beginning.clone());
+            }
         }
         Ok(())
+    }
+
+    fn check_disks(&mut self) -> Result<(), String> {
+        if self.is_go_only {
+            Ok(())
+        } else {
+            checks::check_disks(self)
+        }
+    }
+
+    fn set_founders(&mut self, member: Member, founders: &[Member]) {
+        self[member].settings.initial_cluster = self.initial_cluster(founders);
+        self[member].settings.state = ClusterState::New;
+        self[member].settings.token = self.token.clone();
     }
 
     /// Starts members with the flags of a new cluster, and waits until they serve.
     pub async fn found(&mut self, members: &[Member]) -> Result<(), String> {
         for member in members {
-            self[*member].settings.initial_cluster = self.initial_cluster(members);
-            self[*member].settings.state = ClusterState::New;
+            self.set_founders(*member, members);
         }
         self.start(members)?;
         self.wait_until_serving(members).await
@@ -274,6 +323,7 @@ impl Site {
     /// Runs a command of `etcdutl` that creates the data directory of a member, for a cluster of `founders`.
     pub async fn create_data(
         &self,
+        is_by_go: bool,
         command: &[&str],
         member: Member,
         founders: &[Member],
@@ -281,11 +331,17 @@ impl Site {
         let flags = [
             format!("--data-dir={}", self[member].data_dir().display()),
             format!("--name={member}"),
+            format!("--initial-cluster-token={}", self.token),
             format!("--initial-cluster={}", self.initial_cluster(founders)),
             format!("--initial-advertise-peer-urls={}", self[member].ports.peer_url()),
         ];
         let flags: Vec<_> = flags.iter().map(String::as_str).collect();
-        run_on_thread(&self.tools.etcdutl, &[command, &flags].concat()).await
+        let etcdutl = if is_by_go || self.is_go_only {
+            &self.go_etcdutl
+        } else {
+            &self.tools.etcdutl
+        };
+        run_on_thread(etcdutl, &[command, &flags].concat()).await
     }
 
     fn backup_path(&self) -> String {
@@ -294,8 +350,13 @@ impl Site {
 
     async fn restore(&mut self, member: Member, founders: &[Member]) -> Result<(), String> {
         self.wipe(member)?;
-        self.create_data(&["snapshot", "restore", &self.backup_path()], member, founders)
-            .await?;
+        self.create_data(
+            false,
+            &["snapshot", "restore", &self.backup_path()],
+            member,
+            founders,
+        )
+        .await?;
         let mut data = self.backup.clone();
         self.ledger.borrow_mut().order(&mut data);
         data.is_isolated = founders.len() == 1;
@@ -303,8 +364,27 @@ impl Site {
         checks::accept_disk(&mut self[member])
     }
 
+    async fn restore_all(&mut self, how: Restore) -> Result<(), String> {
+        let (all, mut data) = (self.members(), self.backup.clone());
+        self.token += if how.has_new_token { "-restored" } else { "" };
+        self.ledger.borrow_mut().order(&mut data);
+        if !how.updates_flags {
+            self.ledger.borrow_mut().disown();
+        }
+        for member in all.iter().copied() {
+            self.wipe(member)?;
+            let command = ["snapshot", "restore", &self.backup_path()];
+            self.create_data(how.is_by_go, &command, member, &all).await?;
+            if how.updates_flags || self[member].settings.initial_cluster.is_empty() {
+                self.set_founders(member, &all);
+            }
+            self[member].set_data(data.clone());
+        }
+        Ok(())
+    }
+
     fn wipe(&mut self, member: Member) -> Result<(), String> {
-        checks::check_disks(self)?;
+        self.check_disks()?;
         disks::remove(&self[member].data_dir())?;
         self[member].set_data(Data::default());
         checks::accept_disk(&mut self[member])
@@ -315,7 +395,7 @@ impl Site {
         match arrival {
             Arrival::Replacing => self.wipe(to)?,
             Arrival::Merging => {
-                checks::check_disks(self)?;
+                self.check_disks()?;
                 disks::remove(&self.merged_path(to))?;
                 disks::copy(from, &self.merged_path(to)).await?;
                 self.merged.insert(to, data.clone());
@@ -351,7 +431,7 @@ impl Site {
             disks::remove(&volume)?;
             return checks::accept_disk(&mut self[member]);
         }
-        checks::check_disks(self)?;
+        self.check_disks()?;
         // The files that a mount hides still exist.
         self[member].move_data_aside()?;
         disks::move_content(&volume, &self[member].data_dir())?;

@@ -1,0 +1,182 @@
+//! What an operator does in a sequence.
+
+use std::fmt;
+
+/// A member by its position. The first one is named `a`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Member(pub usize);
+
+/// The flag `--initial-cluster-state`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterState {
+    New,
+    Existing,
+}
+
+/// The treatment of a data directory's files when others are copied there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Arrival {
+    Replacing,
+    /// As with `cp -a`: files with other names stay.
+    Merging,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Starts these members as a new cluster, and waits until they serve.
+    Found(Vec<Member>),
+    /// Adds a member, whose flags list those before it, and waits until it serves.
+    Add(Member),
+    SaveBackup,
+    /// Copies the data directory of a running member, as a snapshot of its disk does.
+    KeepCopy(Member),
+    Stop(Vec<Member>),
+    Kill(Vec<Member>),
+    /// Starts those that are not running.
+    Start(Vec<Member>),
+    /// Lets clients write and read.
+    Pause,
+    /// Lets clients write and read for so long that all histories meet, and checks members and disks.
+    Observe,
+    SetState(Member, ClusterState),
+    UseKeelson(Member),
+    UseGo(Member),
+    Wipe(Member),
+    CopyDirectory {
+        from: Member,
+        to: Member,
+        arrival: Arrival,
+    },
+    PutBackCopy(Member, Arrival),
+    Unmount(Member),
+    /// The member may be running if the data replaces what it has.
+    Mount(Member, Arrival),
+    UseWrongDirectory(Member),
+    UseRightDirectory(Member),
+    /// Starts a second process with a member's flags and an empty disk. Nothing is sent to its ports.
+    StartTwin(Member),
+    StopTwin,
+    /// Restores the backup on a member, for a cluster of all members.
+    Restore(Member),
+    /// Restores the backup on a member, for a cluster of one.
+    RestoreAlone(Member),
+    /// Sets `--force-new-cluster` for the next start.
+    ForceNewCluster(Member),
+    /// Flips a bit in the raft log of a stopped member.
+    DamageLog(Member),
+    /// Sets a member's clock off by so many hours, from its next start on. It has no effect on Go's etcd.
+    SetClock(Member, i32),
+    /// Waits for so many milliseconds.
+    Linger(u64),
+    AwaitServing(Vec<Member>),
+    /// Restores the backup on all members, as etcd's manual says.
+    RestoreAll(Restore),
+    /// Decides to found the cluster again, without its data.
+    GiveUp {
+        has_new_token: bool,
+    },
+    /// Empties a member, and gives it the flags of these founders.
+    Refound(Member, Vec<Member>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Restore {
+    /// Whether it uses Go's `etcdutl`.
+    pub is_by_go: bool,
+    pub has_new_token: bool,
+    /// Whether the members that have run before get the new list and token as flags.
+    pub updates_flags: bool,
+}
+
+impl Step {
+    /// The member whose own data this step takes away, or whose place another process may take.
+    pub fn victim(&self) -> Option<Member> {
+        match *self {
+            Step::Wipe(member)
+            | Step::CopyDirectory { to: member, .. }
+            | Step::PutBackCopy(member, _)
+            | Step::Unmount(member)
+            | Step::UseWrongDirectory(member)
+            | Step::StartTwin(member)
+            | Step::Restore(member)
+            | Step::RestoreAlone(member)
+            | Step::ForceNewCluster(member)
+            | Step::DamageLog(member) => Some(member),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", char::from(b'a' + self.0 as u8))
+    }
+}
+
+pub fn names(members: &[Member]) -> String {
+    let names: Vec<_> = members.iter().map(Member::to_string).collect();
+    names.join(", ")
+}
+
+impl fmt::Display for ClusterState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ClusterState::New => "new",
+            ClusterState::Existing => "existing",
+        })
+    }
+}
+
+impl fmt::Display for Arrival {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Arrival::Replacing => "in place of",
+            Arrival::Merging => "over",
+        })
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Step::Found(members) => write!(f, "found a cluster of {}", names(members)),
+            Step::Add(member) => write!(f, "add {member}"),
+            Step::SaveBackup => write!(f, "save a backup"),
+            Step::KeepCopy(member) => write!(f, "keep a copy of the directory of {member}"),
+            Step::Stop(members) => write!(f, "stop {}", names(members)),
+            Step::Kill(members) => write!(f, "kill {}", names(members)),
+            Step::Start(members) => write!(f, "start {}, unless running", names(members)),
+            Step::Pause => write!(f, "wait"),
+            Step::Observe => write!(f, "wait, and check members and disks"),
+            Step::SetState(member, state) => write!(f, "set --initial-cluster-state={state} for {member}"),
+            Step::UseKeelson(member) => write!(f, "install Keelson on {member}"),
+            Step::UseGo(member) => write!(f, "install Go's etcd on {member}"),
+            Step::Wipe(member) => write!(f, "wipe {member}"),
+            Step::CopyDirectory { from, to, arrival } => {
+                write!(f, "copy the directory of {from} {arrival} that of {to}")
+            }
+            Step::PutBackCopy(member, arrival) => {
+                write!(f, "put the old copy {arrival} the directory of {member}")
+            }
+            Step::Unmount(member) => write!(f, "unmount the data of {member}"),
+            Step::Mount(member, arrival) => write!(f, "put the unmounted data {arrival} that of {member}"),
+            Step::UseWrongDirectory(member) => write!(f, "set a wrong --data-dir for {member}"),
+            Step::UseRightDirectory(member) => write!(f, "set the right --data-dir for {member}"),
+            Step::StartTwin(member) => write!(f, "start a twin of {member} with an empty disk"),
+            Step::StopTwin => write!(f, "stop the twin"),
+            Step::Restore(member) => write!(f, "restore the backup on {member}, for all members"),
+            Step::RestoreAlone(member) => write!(f, "restore the backup on {member}, for a cluster of one"),
+            Step::ForceNewCluster(member) => write!(f, "set --force-new-cluster for one start of {member}"),
+            Step::DamageLog(member) => write!(f, "flip a bit in the log of {member}"),
+            Step::SetClock(member, hours) => write!(f, "set the clock of {member} off by {hours} hours"),
+            Step::Linger(millis) => write!(f, "wait for {millis} ms"),
+            Step::AwaitServing(members) => write!(f, "wait until {} serve", names(members)),
+            Step::RestoreAll(how) => write!(f, "restore the backup on all members: {how:?}"),
+            Step::GiveUp { has_new_token: true } => write!(f, "give up the cluster, and choose a new token"),
+            Step::GiveUp { has_new_token: false } => write!(f, "give up the cluster"),
+            Step::Refound(member, founders) => {
+                write!(f, "empty {member}, for a new cluster of {}", names(founders))
+            }
+        }
+    }
+}

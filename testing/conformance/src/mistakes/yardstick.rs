@@ -1,0 +1,126 @@
+//! Go's etcd as the yardstick: where it serves with all acknowledged writes after a mistake, Keelson has to.
+//!
+//! Only *intact* members count, which have had their own data all the time, and only while they are a majority. etcd can
+//! serve with fewer, by letting a member vote that has lost its data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use super::ledger::Writes;
+use super::plan::Plan;
+use super::site::{POLL_INTERVAL, Site, TIMEOUT};
+use super::step::{Member, Step, names};
+
+/// Further time that etcd gets at each observation. If it needs more, that observation is not compared.
+const GRACE_FOR_GO: Duration = Duration::from_secs(2);
+
+/// The members that served correctly on etcd, by the number of the step.
+pub type Served = BTreeMap<usize, Vec<Member>>;
+
+/// Follows the steps of one run.
+pub struct Yardstick {
+    size: usize,
+    intact: BTreeSet<Member>,
+    /// The writes that a majority of intact members has returned, and that the operator has not given up.
+    kept: Writes,
+}
+
+impl Yardstick {
+    pub fn new(size: usize) -> Self {
+        Yardstick {
+            size,
+            intact: (0..size).map(Member).collect(),
+            kept: Writes::new(),
+        }
+    }
+
+    fn is_majority(&self, count: usize) -> bool {
+        count > self.size / 2
+    }
+
+    fn note_step(&mut self, step: &Step) {
+        match step {
+            Step::GiveUp { .. } => (self.intact, self.kept) = Default::default(),
+            Step::Refound(member, _) => drop(self.intact.insert(*member)),
+            Step::RestoreAll(_) => self.kept.clear(),
+            _ => self.intact.retain(|member| Some(*member) != step.victim()),
+        }
+    }
+
+    /// Has to be called before each step is carried out.
+    pub fn follow(&mut self, site: &Site, step: &Step) {
+        let correct = self.correct(site);
+        if self.is_majority(correct.len()) {
+            let reads = correct.iter().map(|member| site[*member].last_read());
+            self.kept = reads.reduce(|all, read| &all & &read).unwrap_or_default();
+        }
+        self.note_step(step);
+    }
+
+    fn correct(&self, site: &Site) -> Vec<Member> {
+        let intact = self.intact.iter().copied();
+        intact
+            .filter(|member| site[*member].serves_with(&self.kept))
+            .collect()
+    }
+
+    /// Waits until these members serve correctly, and returns those that do.
+    async fn wait_for(&self, site: &Site, members: &[Member], time: Duration) -> Vec<Member> {
+        let deadline = Instant::now() + time;
+        loop {
+            let correct = self.correct(site);
+            if members.iter().all(|member| correct.contains(member)) || Instant::now() > deadline {
+                return correct;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Checks that these members, which served correctly on etcd, do so here.
+    pub async fn check(&self, site: &Site, served: &[Member]) -> Result<(), String> {
+        let correct = self.wait_for(site, served, TIMEOUT / 2).await;
+        let mut failing = served.to_vec();
+        failing.retain(|member| !correct.contains(member));
+        if failing.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "on etcd, {} serve with all acknowledged writes, but here they do not",
+            names(&failing)
+        ))
+    }
+}
+
+/// The number of steps after which there is nothing left to compare.
+fn comparable_steps(plan: &Plan) -> usize {
+    let mut yardstick = Yardstick::new(plan.size);
+    let mut count = 0;
+    for (number, step) in plan.steps.iter().enumerate() {
+        yardstick.note_step(step);
+        if *step == Step::Observe && yardstick.is_majority(yardstick.intact.len()) {
+            count = number + 1;
+        }
+    }
+    count
+}
+
+/// Runs a plan on a site with etcd alone, as far as etcd gets.
+pub async fn measure(mut site: Site, plan: &Plan) -> Served {
+    let (mut yardstick, mut served) = (Yardstick::new(plan.size), Served::new());
+    for (number, step) in plan.steps[..comparable_steps(plan)].iter().enumerate() {
+        yardstick.follow(&site, step);
+        if site.carry_out(step).await.is_err() {
+            break;
+        }
+        if *step == Step::Observe {
+            let intact = Vec::from_iter(yardstick.intact.iter().copied());
+            let correct = yardstick.wait_for(&site, &intact, GRACE_FOR_GO).await;
+            if yardstick.is_majority(correct.len()) {
+                served.insert(number, correct);
+            }
+        }
+    }
+    served
+}
