@@ -1,6 +1,8 @@
 //! `backup` of etcdutl 3.5, which scripts still call. It copies the data of a stopped member into the data directory of a
 //! new cluster, so it is a restore.
 
+use data_dir::source::Source;
+
 use crate::arguments::{Backup, NewMember, Restore};
 use crate::{Failure, restore_backup};
 
@@ -12,6 +14,13 @@ pub fn run(backup: Backup) -> Result<String, Failure> {
     eprintln!(
         "Deprecated: Use `etcdctl snapshot save`, or `etcdutl snapshot restore` with a data directory, instead."
     );
+    // 3.5 copies the log, so scripts take a success for a complete backup.
+    if Source::at(&backup.data_dir).without_log().is_some() {
+        let path = backup.data_dir.display();
+        let text = format!("{path} has no member/wal, so the backup would lack the last writes");
+        let advice = "If the raft log is elsewhere (--wal-dir), link it there.";
+        return Err(Failure::new(1, text).advice(Some(advice)));
+    }
     restore_backup(Restore {
         file: vec![backup.data_dir],
         member: NewMember {

@@ -131,3 +131,20 @@ fn backup_of_etcdutl_3_5_makes_a_data_directory() {
     runtime.block_on(server.launch()).unwrap();
     assert_eq!(output(&endpoint, &["get", "k"]).stdout, b"k\nv\n");
 }
+
+#[test]
+fn backup_of_etcdutl_3_5_needs_the_log() {
+    let (runtime, mut server, _) = server();
+    runtime.block_on(server.stop()).unwrap();
+    fs::rename(
+        server.data_dir().join("member/wal"),
+        server.directory().join("wal"),
+    )
+    .unwrap();
+
+    let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
+    etcdutl.args(["backup", "--data-dir", "data", "--backup-dir", "copy"]);
+    let done = etcdutl.current_dir(server.directory()).output().unwrap();
+    assert_eq!(done.status.code(), Some(1), "{done:?}");
+    assert!(!server.directory().join("copy").exists());
+}
