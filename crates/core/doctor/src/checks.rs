@@ -128,9 +128,11 @@ fn is_out_of_reach(facts: &Facts, member: &Member) -> bool {
     !member.is_silent && witness(facts, member).is_some() || member.is_name_unknown && !can_ask
 }
 
-/// The voters that respond to the observer, or to a member that does.
+/// The voters that respond to the observer, or are out of its reach and connected to a member that does. A connection
+/// says nothing for a silent member: it outlasts a process that hangs.
 fn responding_voters(facts: &Facts) -> usize {
-    let responds = |member: &&Member| member.failure.is_none() || witness(facts, member).is_some();
+    let responds =
+        |member: &&Member| member.failure.is_none() || !member.is_silent && witness(facts, member).is_some();
     voters(facts)
         .filter(|member| !member.name.is_empty())
         .filter(responds)

@@ -467,6 +467,19 @@ fn member_out_of_reach_is_judged_by_the_connections_of_the_others() {
 }
 
 #[test]
+fn silent_member_does_not_respond_although_it_is_connected() {
+    let findings = found(|facts, _| {
+        facts.members[0].connected = Some(BTreeSet::from([2, 3]));
+        for member in &mut facts.members[1..] {
+            (member.status, member.failure) = (None, Some("it is silent".into()));
+            member.is_silent = true;
+        }
+    });
+    let findings: Vec<_> = findings.iter().map(|finding| (finding.0, finding.1)).collect();
+    assert_eq!(findings, [("no-response", Critical); 2]);
+}
+
+#[test]
 fn doctor_warns_of_an_unused_root_password() {
     let findings = found(|facts, at| facts.members[at].is_root_password_unused = true);
     assert_eq!(findings, second("root-password-unused", Warning));
