@@ -30,7 +30,9 @@ pub async fn lock(context: &Context, lock: &Lock) -> Result<(), Failure> {
     };
     let client = context.connect_for_long_job().await?;
     let session = Session::new(&client, lock.ttl).await?;
-    let held = hold_lock(context, &client, &session, &bytes(name), command).await;
+    // This outlives the release, which a second signal must not prevent: `timeout` sends each one twice.
+    let mut signals = Signals::new()?;
+    let held = hold_lock(context, &client, &session, &bytes(name), command, &mut signals).await;
     release(session, held, lost).await
 }
 
@@ -63,8 +65,8 @@ async fn hold_lock(
     session: &Session,
     name: &[u8],
     command: &[OsString],
+    signals: &mut Signals,
 ) -> Result<(), Failure> {
-    let mut signals = Signals::new()?;
     let lock = tokio::select! {
         lock = session.lock(name) => lock?,
         () = signals.next() => return Err(Failure::new(Status::Error, "context canceled")),
@@ -72,7 +74,7 @@ async fn hold_lock(
     match command {
         [] => {
             show_key(context, client, lock.key(), "lock lost on init").await?;
-            hold_until_signal(session, &mut signals).await
+            hold_until_signal(session, signals).await
         }
         command => execute(session, command, lock.key(), lock.header().revision).await,
     }
@@ -139,7 +141,10 @@ pub async fn elect(context: &Context, elect: &Elect) -> Result<(), Failure> {
         ([name, proposal], false) => {
             let client = context.connect_for_long_job().await?;
             let session = Session::new(&client, ELECTION_TTL_SECS).await?;
-            let elected = campaign(context, &client, &session, &bytes(name), bytes(proposal)).await;
+            // This outlives the release, as for a lock.
+            let mut signals = Signals::new()?;
+            let (name, value) = (bytes(name), bytes(proposal));
+            let elected = campaign(context, &client, &session, &name, value, &mut signals).await;
             let lost = || Failure::new(Status::Error, "elect: session expired");
             release(session, elected, lost).await
         }
@@ -157,14 +162,14 @@ async fn campaign(
     session: &Session,
     name: &[u8],
     value: Vec<u8>,
+    signals: &mut Signals,
 ) -> Result<(), Failure> {
-    let mut signals = Signals::new()?;
     let leadership = tokio::select! {
         leadership = session.campaign(name, value) => leadership?,
         () = signals.next() => return Err(Failure::new(Status::Error, "context canceled")),
     };
     show_key(context, client, leadership.key(), "elect: session expired").await?;
-    hold_until_signal(session, &mut signals).await
+    hold_until_signal(session, signals).await
 }
 
 /// Waits for a signal. Fails if the session ends before one arrives.

@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
 use testkit::server::Server;
 use testkit::tools;
 use tokio::runtime::Runtime;
@@ -240,4 +241,22 @@ fn mirror_copies_txn_that_deletes_and_rewrites_a_range() {
     assert!(arrives());
     assert!(output(&from, &["put", "b", "later"]).status.success());
     assert!(arrives());
+}
+
+#[test]
+fn second_signal_does_not_prevent_the_release_of_a_lock() {
+    let (_runtime, server, endpoint) = server();
+    for words in [&["lock", "name"][..], &["elect", "name", "value"]] {
+        let mut holder = etcdctl(&endpoint, words).stdout(Stdio::piped()).spawn().unwrap();
+        holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        // So the release is still under way at the second signal.
+        server.freeze().unwrap();
+        for _ in 0..2 {
+            kill_process(Pid::from_child(&holder), Signal::TERM).unwrap();
+            std::thread::sleep(std::time::Duration::from_millis(200));
+        }
+        server.thaw().unwrap();
+        assert!(holder.wait().unwrap().success(), "{words:?}");
+        assert_eq!(stdout(&endpoint, &["get", "name", "--prefix"]), "");
+    }
 }
