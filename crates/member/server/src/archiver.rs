@@ -294,9 +294,10 @@ impl Archiver {
     }
 
     fn record(&self, node: &Node) -> &Record {
-        let run = replica::request_ids::random_seed;
-        self.record
-            .get_or_init(|| Record::begin(&replica::data_dir_of(&node.config).store(), run()))
+        self.record.get_or_init(|| {
+            let (run, has_peers) = (replica::request_ids::random_seed(), node.members().len() > 1);
+            Record::begin(&replica::data_dir_of(&node.config).store(), run, has_peers)
+        })
     }
 
     fn open(&self) -> Result<&Opened, Error> {
@@ -440,6 +441,7 @@ impl Archiver {
         };
         let record = self.record(node);
         let has_peers = node.members().len() > 1;
+        record.set_has_peers(has_peers);
         let barrier = async || tokio::time::timeout(CATCH_UP_TIMEOUT, node.read_barrier()).await;
         let member = Member {
             id: node.id.0,

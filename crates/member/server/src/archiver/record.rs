@@ -31,16 +31,19 @@ struct Content {
     /// The inode of the directory while its member runs. In another one, this is a copy of a running member.
     running_in: Option<u64>,
     is_compared: bool,
+    /// Whether the cluster had other members at last. If they are gone at a start, that was `--force-new-cluster`.
+    has_peers: bool,
 }
 
 impl Record {
     /// Adds a run to the record in the directory of a store. A record that can't be read counts as none.
-    pub fn begin(dir: &Path, run: u64) -> Record {
+    pub fn begin(dir: &Path, run: u64, has_peers: bool) -> Record {
         let path = dir.join(FILE_NAME);
         let read = || serde_json::from_slice(&disk::read_file(&*RealDisk.open(&path).ok()?).ok()?).ok();
         let mut content: Content = read().unwrap_or_default();
         let inode = dir.metadata().ok().map(|it| it.ino());
-        if content.running_in.is_some() && content.running_in != inode {
+        let is_hot_copy = content.running_in.is_some() && content.running_in != inode;
+        if is_hot_copy || content.has_peers && !has_peers {
             content.runs.clear();
         }
         let mut record = Record {
@@ -54,7 +57,7 @@ impl Record {
                 .runs
                 .drain(..content.runs.len().saturating_sub(RUNS_MAX - 1));
             content.runs.push(run);
-            content.running_in = inode;
+            (content.running_in, content.has_peers) = (inode, has_peers);
         });
         record.run = if is_saved { run } else { 0 };
         record
@@ -71,6 +74,10 @@ impl Record {
 
     pub fn set_history(&self, name: HistoryName) {
         self.change(|content| content.history = name.to_string());
+    }
+
+    pub fn set_has_peers(&self, has_peers: bool) {
+        self.change(|content| content.has_peers = has_peers);
     }
 
     /// Whether the archive has been compared with this store, or had no base when the store was new.
@@ -101,14 +108,25 @@ mod tests {
         let [origin, hot, cold] = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let copy_to = |to: &Path| std::fs::copy(origin.path().join(FILE_NAME), to.join(FILE_NAME)).unwrap();
         // The first run ends with a crash.
-        Record::begin(origin.path(), 1).set_compared();
-        let second = Record::begin(origin.path(), 2);
+        Record::begin(origin.path(), 1, false).set_compared();
+        let second = Record::begin(origin.path(), 2, false);
         assert!(second.is_compared());
         copy_to(hot.path());
         second.end();
         copy_to(cold.path());
-        assert_eq!(Record::begin(hot.path(), 3).earlier_runs, [0; 0]);
-        assert_eq!(Record::begin(cold.path(), 3).earlier_runs, [1, 2]);
-        assert_eq!(Record::begin(&origin.path().join("missing"), 3).run, 0);
+        assert_eq!(Record::begin(hot.path(), 3, false).earlier_runs, [0; 0]);
+        assert_eq!(Record::begin(cold.path(), 3, false).earlier_runs, [1, 2]);
+        assert_eq!(Record::begin(&origin.path().join("missing"), 3, false).run, 0);
+    }
+
+    #[test]
+    fn archive_record_keeps_its_runs_only_if_the_peers_were_removed_while_it_ran() {
+        for (were_removed, runs) in [(true, vec![1]), (false, vec![])] {
+            let dir = tempfile::tempdir().unwrap();
+            let first = Record::begin(dir.path(), 1, true);
+            first.set_has_peers(!were_removed);
+            first.end();
+            assert_eq!(Record::begin(dir.path(), 2, false).earlier_runs, runs);
+        }
     }
 }
