@@ -42,6 +42,8 @@ pub struct Uploader {
     unreadable: Option<(u64, Duration)>,
     /// Members with different keys would otherwise take turns in writing gaps and bases.
     has_skipped_other_key: bool,
+    /// The public key that the key file had at last.
+    key: String,
     /// Histories that the store does not continue. Later it may seem to, once it has passed their revision.
     diverged: Vec<HistoryName>,
 }
@@ -83,6 +85,7 @@ impl Uploader {
             gap_after: None,
             unreadable: None,
             has_skipped_other_key: false,
+            key: String::new(),
             diverged: Vec::new(),
         }
     }
@@ -271,6 +274,11 @@ impl Uploader {
 
     /// Finds the history that this member continues, or begins a new one.
     fn find_end(&mut self, member: &Member<'_>) -> Result<End, Error> {
+        // Another key counts like a restart: it continues only a section that the present keys open.
+        let key = self.archive.keys()?.public_key();
+        if key != self.key {
+            (self.key, self.end, self.has_skipped_other_key) = (key, None, false);
+        }
         if let Some(end) = self.end() {
             return Ok(end);
         }

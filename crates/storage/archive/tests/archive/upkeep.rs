@@ -224,3 +224,20 @@ fn parts_of_a_failed_base_are_removed_before_the_next_attempt() {
     assert!(names(&bucket, "bases/").iter().all(|name| !left.contains(name)));
     assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
 }
+
+#[test]
+fn key_that_was_in_the_file_for_a_while_is_not_needed_for_the_latest_revision() {
+    for secs in [2, 20] {
+        let (bucket, dir) = (new_archive().0, tempfile::tempdir().unwrap());
+        let (path, right) = (dir.path().join("key"), archive::generate_key());
+        std::fs::write(&path, &right).unwrap();
+        let mut node = Node::start(&TestArchive::new(bucket, Some(path.clone())));
+        for (key, secs) in [(archive::generate_key(), secs), (right, 20)] {
+            std::fs::write(&path, key).unwrap();
+            node.put("key", "value");
+            (0..secs).for_each(|_| drop(node.tick()));
+        }
+        assert_eq!(node.problem(), None);
+        assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+    }
+}
