@@ -326,6 +326,14 @@ impl Uploader {
             let is_of_lone_copy = head.is_alone && !member.is_alone && last_name.is_some();
             let has_lost_its_end = catalog.last_number() > head.position.sequence;
             if is_own || !is_of_lone_copy && !has_lost_its_end && has_last_change(member, &head.position)? {
+                // The storage may have failed between the two objects of `record_parent`.
+                if let Some((from, Some(sequence))) = restored
+                    && catalog.parent.is_some_and(|it| it.fork.parent == from.parent)
+                    && catalog.last_number() == 0
+                    && catalog.replaced.is_empty()
+                {
+                    descent.record_replaced(history, from.parent, sequence)?;
+                }
                 let position = self.skip_lost(name, catalog, head.position);
                 return Ok(self.remember(member, history.clone(), position, head.run));
             }

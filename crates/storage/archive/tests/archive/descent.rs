@@ -1,6 +1,6 @@
 //! Which history a restore means, and what it reads from ancestors.
 
-use archive::{Error, Target};
+use archive::{Error, Fault, Target};
 use mvcc::Table;
 use state_transfer::restored_digest;
 
@@ -208,4 +208,17 @@ fn prefix_is_empty_only_without_other_files() {
         archive.history(None).err(),
         Some(Error::NoArchive("production".into()))
     );
+}
+
+#[test]
+fn history_replaces_its_parent_even_if_the_storage_fails_while_it_begins() {
+    for requests in 0..15 {
+        let (bucket, archive) = new_archive();
+        let mut node = restored(&production(&archive), Target::Latest, 8);
+        let faults = std::iter::repeat_n(Fault::None, requests).chain([Fault::LostRequest]);
+        bucket.faults.lock().extend(faults);
+        (0..10).for_each(|_| drop(node.tick()));
+        bucket.faults.lock().clear();
+        assert_eq!(restore_default(&archive, Target::Latest), Ok(node.state()));
+    }
 }
