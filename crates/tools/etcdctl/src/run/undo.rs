@@ -3,6 +3,8 @@
 pub mod command_line;
 mod report;
 
+use std::ffi::OsStr;
+
 use client::Client;
 use past::{Allow, Error, Execution, Options, Plan, PlanFile, Reason, Scope, Selection, Source};
 
@@ -163,16 +165,26 @@ fn checked_selection(undo: &Undo, commands: &Commands) -> Result<Selection, Fail
     let selection = moments::selection("undo", keys)?;
     moments::check_archive_flags(&undo.past, None)?;
     match &keys.words[..] {
-        [_, end] if end == "true" || end == "false" => Err(Failure::arguments(format!(
+        [key, end] if is_stray(key, end) => Err(Failure::arguments(format!(
             "{end:?} would be the end of a range of keys"
         ))
-        .advice("A switch takes its value after an equals sign, as in --yes=true.")),
+        .advice(
+            "A flag takes one word, as in --yes=true or --allow=held,changed. For a range, put -- and both keys after all flags.",
+        )),
         [key, ..] if key.is_empty() && undo.yes && !undo.dry_run => {
             Err(Failure::arguments("the key is empty, as after an unset variable")
                 .advice("To undo all keys without a question, use --match='*'."))
         }
         _ => Ok(selection),
     }
+}
+
+/// Whether the end of a range may be meant for a flag: it is apart from its key, or an editor has made a dash of its `--`.
+fn is_stray(key: &OsStr, end: &OsStr) -> bool {
+    let line = Vec::from_iter(std::env::args_os());
+    let follows_key = line.windows(2).any(|pair| pair[0] == *key && pair[1] == *end);
+    let has_dash = end.to_string_lossy().starts_with(['\u{2013}', '\u{2014}']);
+    !follows_key || (has_dash && !line.iter().any(|word| word == "--"))
 }
 
 async fn propose(

@@ -448,6 +448,14 @@ fn undo_refuses_slips_that_would_delete_keys() {
     for (words, cure) in [
         (&["undo", "a/1", "--rev=2", "--yes", "true"][..], "--yes=true"),
         (
+            &["undo", "a/1", "--rev=2", "--allow", "held", "changed", "--yes"],
+            "end of a range",
+        ),
+        (
+            &["undo", "a/", "\u{2014}prefix", "--rev=2", "--yes"],
+            "end of a range",
+        ),
+        (
             &["undo", "a/1", "--at", "2026-12-26", "14:05", "--yes"],
             "undo --at='2026-12-26 14:05' a/1\n",
         ),
