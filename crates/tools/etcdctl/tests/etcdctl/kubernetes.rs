@@ -313,6 +313,30 @@ fn kubernetes_owners_of_a_claim_are_not_deleted() {
 }
 
 #[test]
+fn kubernetes_owner_of_a_claim_may_have_no_namespace() {
+    let cluster = Cluster::start(&[]);
+    put_plain(&cluster, "Database", "example.com/databases/main", "main");
+    put(
+        &cluster,
+        "PersistentVolumeClaim",
+        "persistentvolumeclaims/shop/db",
+        json!({"uid": "claim", "ownerReferences": [{"uid": "main"}]}),
+        json!({}),
+    );
+    let text = cluster.stdout(&[
+        "undo",
+        "/registry/example.com/",
+        "--prefix",
+        "--rev=1",
+        "--dry-run",
+    ]);
+    assert_eq!(
+        steps(&text),
+        ["skip    Database main (its disk could be destroyed)"]
+    );
+}
+
+#[test]
 fn kubernetes_objects_are_left_out_only_if_a_controller_creates_them() {
     let cluster = Cluster::start(&[]);
     let pod = |name, version, kind, phase| {

@@ -10,25 +10,27 @@ use super::Namespace;
 use crate::error::is_kind;
 use crate::{Error, Moment, Selection, Source, State};
 
-/// Their UIDs, for each namespace that was looked at.
+/// Their UIDs, for each namespace that was looked at. The empty name stands for the whole cluster.
 #[derive(Default)]
 pub struct ClaimOwners(HashMap<String, HashSet<String>>);
 
 impl ClaimOwners {
     pub async fn contains(&mut self, client: &Client, prefix: &str, object: &Object) -> Result<bool, Error> {
-        let Some(namespace) = Namespace::new(prefix, &object.namespace) else {
-            return Ok(false);
-        };
-        if !self.0.contains_key(&namespace.name) {
-            self.0
-                .insert(namespace.name.clone(), read(client, namespace).await?);
+        if !self.0.contains_key(&object.namespace) {
+            let owners = read(client, prefix, &object.namespace).await?;
+            self.0.insert(object.namespace.clone(), owners);
         }
         Ok(self.0[&object.namespace].contains(&object.uid))
     }
 }
 
-async fn read(client: &Client, namespace: Namespace) -> Result<HashSet<String>, Error> {
-    let claims = format!("{}persistentvolumeclaims/{}/", namespace.prefix, namespace.name);
+/// An object without a namespace can own objects in any.
+async fn read(client: &Client, prefix: &str, name: &str) -> Result<HashSet<String>, Error> {
+    let (folder, objects) = match Namespace::new(prefix, name) {
+        Some(namespace) => (format!("{name}/"), Selection::kubernetes(namespace)),
+        None => (String::new(), Selection::prefix(prefix.as_bytes())),
+    };
+    let claims = format!("{prefix}persistentvolumeclaims/{folder}");
     let mut next: Vec<_> = owners(client, Selection::prefix(claims.as_bytes()))
         .await?
         .into_values()
@@ -36,7 +38,7 @@ async fn read(client: &Client, namespace: Namespace) -> Result<HashSet<String>, 
         .collect();
     let mut found = HashSet::new();
     if !next.is_empty() {
-        let mut above = owners(client, Selection::kubernetes(namespace)).await?;
+        let mut above = owners(client, objects).await?;
         while let Some(uid) = next.pop() {
             next.extend(above.remove(&uid).into_iter().flatten());
             found.insert(uid);
