@@ -395,6 +395,28 @@ fn kubernetes_objects_are_left_out_only_if_a_controller_creates_them() {
 }
 
 #[test]
+fn kubernetes_set_that_deletes_its_claims_is_not_scaled_down() {
+    let cluster = Cluster::start(&[]);
+    let scale = |name: &str, policy: &str, replicas: u32| {
+        let policy = json!({"whenScaled": policy});
+        let spec = json!({"spec": {"replicas": replicas, "persistentVolumeClaimRetentionPolicy": policy}});
+        let path = format!("statefulsets/shop/{name}");
+        put(&cluster, "StatefulSet", &path, json!({"uid": name}), spec)
+    };
+    scale("a", "Delete", 1);
+    let revision = format!("--rev={}", scale("b", "Retain", 1));
+    scale("a", "Delete", 3);
+    scale("b", "Retain", 3);
+    assert_eq!(
+        steps(&cluster.stdout(&[&SHOP[..], &[&revision]].concat())),
+        [
+            "skip    StatefulSet shop/a (its disk could be destroyed)",
+            "update  StatefulSet shop/b"
+        ]
+    );
+}
+
+#[test]
 fn kubernetes_deletion_with_a_rival_is_refused() {
     let cluster = Cluster::start(&[]);
     let create = |uid| {

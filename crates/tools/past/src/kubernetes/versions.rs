@@ -14,6 +14,8 @@ pub struct Versions {
     pub found: Option<Object>,
     /// Whether the garbage collector would delete a claim after the step.
     pub releases_claim: bool,
+    /// Whether a StatefulSet gets fewer replicas, and deletes the claims of the others.
+    drops_claims: bool,
     exists: bool,
     is_deleted: bool,
     is_encrypted: bool,
@@ -36,6 +38,7 @@ impl Versions {
         Some(Versions {
             kind: kind.to_owned(),
             releases_claim: false,
+            drops_claims: kind == "StatefulSet" && drops_claims(step).unwrap_or(false),
             exists: step.found.is_some(),
             is_deleted: step.wanted.is_none(),
             is_encrypted,
@@ -70,7 +73,7 @@ impl Versions {
             (kind == "Lease", Reason::KubernetesLease),
             // An older version may be unbound, or have the policy Delete.
             (is_storage && self.exists && !stops_deletion, Reason::Volume),
-            (self.releases_claim, Reason::Volume),
+            (self.releases_claim || self.drops_claims, Reason::Volume),
             (is_unreadable_pod, Reason::EncryptedPod),
             (skips_cleanup && !is_storage, Reason::Finalizer),
             (
@@ -82,4 +85,11 @@ impl Versions {
             .into_iter()
             .filter_map(|(holds, reason)| holds.then_some(reason))
     }
+}
+
+fn drops_claims(step: &Step) -> Option<bool> {
+    let wanted = kube_object::fields(&step.wanted.as_ref()?.value)?;
+    let found = kube_object::fields(&step.found.as_ref()?.value)?;
+    let deletes = wanted["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete";
+    Some(deletes && wanted["spec"]["replicas"].as_i64() < found["spec"]["replicas"].as_i64())
 }
