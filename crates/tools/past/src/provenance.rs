@@ -2,6 +2,7 @@
 //!
 //! IDs can't decide that: a backup has none, clusters with the same flags have the same, and a restore may change it. The keys
 //! can. A key that the cluster has not changed since the source's revision must be the same in both, with its revisions.
+//! But a cluster that was restored from a backup of this one shares such keys, so after a compaction they are no proof.
 
 use bytes::Bytes;
 use client::Client;
@@ -14,6 +15,7 @@ const CLUSTER_PAGES_MAX: usize = 6;
 
 pub enum Provenance {
     ThisCluster,
+    ThisOrCopy,
     SameId,
     Unknown,
     /// With what shows it.
@@ -54,11 +56,13 @@ impl Provenance {
                 quoted(&key),
                 source.revision
             )),
-            (None, _) if evidence.has_common_key => Provenance::ThisCluster,
-            (None, Some(id)) if id == header.cluster_id => Provenance::SameId,
-            (None, Some(id)) => {
+            (None, _) if evidence.has_common_key && revision == source.revision => Provenance::ThisCluster,
+            (None, Some(id)) if id != header.cluster_id => {
                 Provenance::OtherCluster(format!("its cluster ID is {id:x}, not {:x}", header.cluster_id))
             }
+            (None, Some(_)) if evidence.has_common_key => Provenance::ThisCluster,
+            (None, Some(_)) => Provenance::SameId,
+            (None, None) if evidence.has_common_key => Provenance::ThisOrCopy,
             (None, None) => Provenance::Unknown,
         })
     }
@@ -66,6 +70,7 @@ impl Provenance {
     pub fn text(&self) -> String {
         match self {
             Provenance::ThisCluster => "which is of this cluster".into(),
+            Provenance::ThisOrCopy => "which is of this cluster or of a copy of it".into(),
             Provenance::SameId => "which has the ID of this cluster; no key is left to confirm that".into(),
             Provenance::Unknown => "which may be of another cluster: no key is left to compare".into(),
             Provenance::OtherCluster(why) => format!("which is NOT of this cluster: {why}"),

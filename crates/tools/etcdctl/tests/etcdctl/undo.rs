@@ -417,6 +417,23 @@ fn undo_recognizes_a_source_of_another_cluster() {
 }
 
 #[test]
+fn undo_does_not_vouch_for_the_backup_of_a_copy() {
+    let (cluster, copy) = (Cluster::start(&[]), Cluster::start(&[]));
+    for it in [&cluster, &copy] {
+        it.put("name", "shop");
+        it.put("db", "production");
+    }
+    copy.put("db", "staging");
+    let path = copy.server.directory().join("backup.db").display().to_string();
+    copy.stdout(&["snapshot", "save", &path]);
+    cluster.put("db", "newer");
+    cluster.put("db", "mistake");
+    cluster.compact();
+    let text = cluster.stdout(&["undo", "db", "--dry-run", "--from", &path]);
+    assert!(text.contains("or of a copy of it"), "{text}");
+}
+
+#[test]
 fn undo_writes_every_value_that_a_put_has_written() {
     let cluster = Cluster::start(&["--max-request-bytes=3000000", "--unsafe-no-fsync"]);
     let put = |size: &usize| cluster.put_of_size("large", *size);
