@@ -19,6 +19,8 @@ pub enum Reason {
     EncryptedPod,
     ChangedSincePlan,
     ChangedSinceUndo,
+    /// Its transaction has no known outcome, and the history is compacted.
+    InDoubt,
     TooLarge,
 }
 
@@ -38,7 +40,7 @@ pub enum Allow {
 }
 
 impl Reason {
-    pub const ALL: [Reason; 11] = [
+    pub const ALL: [Reason; 12] = [
         Reason::LeaseEnded,
         Reason::Lock,
         Reason::Held,
@@ -49,6 +51,7 @@ impl Reason {
         Reason::EncryptedPod,
         Reason::ChangedSincePlan,
         Reason::ChangedSinceUndo,
+        Reason::InDoubt,
         Reason::TooLarge,
     ];
 
@@ -95,6 +98,11 @@ impl Reason {
             Reason::ChangedSinceUndo => (
                 "changed_since_undo",
                 "it has changed since the undo",
+                Some(Allow::Changed),
+            ),
+            Reason::InDoubt => (
+                "in_doubt",
+                "it may have been written and deleted since",
                 Some(Allow::Changed),
             ),
             Reason::TooLarge => (
@@ -165,7 +173,7 @@ impl Allow {
             ),
             Allow::Changed => (
                 "changed",
-                "takes back keys that have changed since the undo; those changes are overwritten",
+                "writes keys that have or may have changed since the undo; those changes are overwritten",
             ),
             Allow::Unguarded => (
                 "unguarded",

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
+use std::ops::ControlFlow;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,9 +17,13 @@ use prost::Message;
 use proto::etcdserverpb::ResponseHeader;
 use proto::mvccpb::KeyValue;
 
+use crate::history::{self, Compacted};
 use crate::plan::{Builder, Header};
 use crate::spool::{self, Position, Spool};
-use crate::{Allow, Error, Plan, Reason, Selection, Statement, Step, cluster, harmless, temporary};
+use crate::{
+    Allow, Change, Error, Moment, Period, Plan, Reason, Selection, Source, Statement, Step, cluster,
+    harmless, temporary,
+};
 
 /// The last byte is the version.
 const MAGIC: &[u8; 8] = b"KEELUND\x01";
@@ -118,7 +123,7 @@ impl PlanFile {
             .extend(allowed.iter().map(|it| it.name().to_owned()));
         let mut builder = Builder::new(client, header)?;
         let mut steps = saved.with_present(|outcome| outcome.revision == 0);
-        while let Some((step, _, now)) = steps.next(client).await? {
+        while let Some((step, outcome, now)) = steps.next(client).await? {
             let mut rest = Step::new(step.key, step.wanted, now);
             rest.reason = if (rest.guard, &rest.found) == (step.guard, &step.found) {
                 // The other reasons are found again if they still hold.
@@ -126,6 +131,10 @@ impl PlanFile {
             } else {
                 Some(Reason::ChangedSincePlan)
             };
+            // A key that is missing as before may have been written, and deleted since.
+            if rest.reason.is_none() && outcome.attempts > 0 && rest.found.is_none() {
+                rest.reason = doubt_about(client, &rest, saved.header.revision).await?;
+            }
             builder.add(rest, Some(step.number)).await?;
         }
         let (mut plan, _) = builder.finish().await?;
@@ -167,6 +176,27 @@ impl PlanFile {
             builder.add(back, None).await?;
         }
         Ok(builder.finish().await?.0)
+    }
+}
+
+/// Why a step is not sent again, unless the history shows that its key has not changed after a revision.
+async fn doubt_about(client: &Client, step: &Step, revision: i64) -> Result<Option<Reason>, Error> {
+    let (source, selection) = (
+        Source::Cluster(client.clone()),
+        Selection::range(step.key.clone(), ""),
+    );
+    let period = Period {
+        since: Some(Moment::Revision(revision)),
+        until: Moment::Latest,
+    };
+    match cluster::probe(client, &selection, revision).await {
+        Err(Error::Compacted) => return Ok(Some(Reason::InDoubt)),
+        probed => probed?,
+    };
+    let mut stop = |_: Change| -> ControlFlow<()> { ControlFlow::Break(()) };
+    match history::read(&source, &selection, period, Compacted::Nothing, &mut stop).await {
+        Err(Error::Stopped) => Ok(Some(Reason::ChangedSincePlan)),
+        read => read.map(|_| None),
     }
 }
 

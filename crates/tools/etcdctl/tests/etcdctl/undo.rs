@@ -357,6 +357,27 @@ fn undo_checks_the_file_of_a_plan() {
 }
 
 #[test]
+fn undo_does_not_create_a_key_twice_after_an_unknown_outcome() {
+    let cluster = Cluster::start(&[]);
+    let revision = format!("--rev={}", cluster.put("job", "pay"));
+    cluster.delete("job");
+    let path = cluster.server.directory().join("plan");
+    let flag = |name| format!("--{name}={}", path.display());
+    cluster.stdout(&["undo", "job", &revision, "--yes", &flag("plan-file")]);
+    // The last record is the outcome.
+    let whole = std::fs::read(&path).unwrap();
+    std::fs::write(&path, &whole[..whole.len() - 1]).unwrap();
+    cluster.delete("job");
+    let continued = ["undo", "--yes", &flag("continue")];
+    cluster.failure(5, &continued);
+    cluster.compact();
+    cluster.failure(5, &continued);
+    assert!(cluster.contents().is_empty());
+    cluster.stdout(&[&continued[..], &["--allow=changed"]].concat());
+    assert_eq!(cluster.values()["job"], "pay");
+}
+
+#[test]
 fn undo_says_why_it_has_nothing_to_write() {
     let cluster = Cluster::start(&[]);
     cluster.write_example();
