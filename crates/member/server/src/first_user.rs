@@ -7,9 +7,11 @@
 //! Invariants: a cluster that has been used is never changed, and authentication is enabled only for a `root` with the
 //! given password.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use auth::{Auth, Identity, ROOT};
+use disk::{Disk, RealDisk};
 use proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, InternalRaftRequest,
 };
@@ -27,12 +29,26 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The steps that increase the auth revision: adding the user, adding the role, and granting it.
 const AUTH_CHANGES: u64 = 3;
 
+/// Exists from the founding until `root` is created. After its publication, a restarted member could not tell that it is a founder.
+fn marker(node: &Node) -> PathBuf {
+    node.config.member_dir().join("first-user.pending")
+}
+
+/// Has to precede the member's publication.
+pub fn begin(node: &Node) {
+    let is_due = node.is_founder && node.config.root_password.is_some();
+    if is_due && let Err(error) = disk::replace_file(&RealDisk, &marker(node), &[]) {
+        tracing::warn!(%error, "cannot record that user root has to be created");
+    }
+}
+
 /// Returns when clients may be served. The member must have caught up.
 pub async fn create(node: &Node) {
     let Some(password) = &node.config.root_password else {
         return;
     };
-    while node.is_founder && !node.config.leaves_root_to_script {
+    let is_pending = RealDisk.exists(&marker(node)).unwrap_or(false);
+    while (node.is_founder || is_pending) && !node.config.leaves_root_to_script {
         match attempt(node, password).await {
             Ok(()) => break,
             Err(ErrorKind::Stopped) => return,
@@ -43,6 +59,9 @@ pub async fn create(node: &Node) {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
+    }
+    if is_pending && let Err(error) = RealDisk.remove(&marker(node)) {
+        tracing::warn!(%error, "cannot remove first-user.pending");
     }
     if is_password_unused(node) {
         tracing::warn!(

@@ -327,6 +327,7 @@ async fn get_ready(
 ) -> Infallible {
     let catch_up = async {
         meetings::listen_for_callers(node).await;
+        first_user::begin(node);
         background::publish(node.replica.clone()).await;
         rejoin::promote(node, &shell.context).await;
         first_user::create(node).await;
@@ -376,7 +377,6 @@ async fn wait_for_end(running: &Running, node: &Node, id_check: Option<IdCheck<'
 
 /// Decides how the process continues after its member has stopped.
 fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
-    let config = &replica.config;
     let affiliation = match end {
         End::Stopped => return Ok(Next::Exit),
         // The others may have compacted the value that the entry needs.

@@ -58,6 +58,23 @@ async fn founders_create_root_before_they_serve_clients() {
 }
 
 #[tokio::test]
+async fn founder_that_is_killed_does_not_leave_the_cluster_open() {
+    let mut server = server();
+    server.set_variable(VARIABLE, "s3cret");
+    // Hashing takes longer than this test needs to see a line.
+    server.add_flag("--bcrypt-cost=12".to_owned());
+    server.spawn().unwrap();
+    let is_founded = async || {
+        let has_published = server.has_logged("published local member");
+        has_published.then_some(()).ok_or_else(|| server.log_end())
+    };
+    eventually("the cluster is founded", is_founded).await.unwrap();
+    server.kill();
+    server.launch().await.unwrap();
+    assert_is_closed(&server).await;
+}
+
+#[tokio::test]
 async fn first_user_needs_no_plain_listener_and_is_audited() {
     let mut server = server();
     let (socket, audit) = (
