@@ -5,11 +5,11 @@
 use conformance::mistakes;
 use conformance::trial::{Trial, number};
 
-/// The seeds of an ordinary test run. They have a lost quorum, a wiped majority, a partial restore, a wiped first
-/// member, and a late mount.
-const SEEDS: &str = "1,3,4,61,76";
-/// These have a forced start, Go's etcd in between, and its data copied over a used directory.
-const SEEDS_WITH_GO: &str = "4,20,150";
+/// The seeds of an ordinary test run. They have a restored cluster, wiped members, a damaged log, a late mount, a partial
+/// restore and a new token. None needs `faketime`.
+const SEEDS: &str = "1,10,13,16";
+/// These have a forced start beside Go's etcd, a forgotten member, and a restore by Go's `etcdutl` with more members.
+const SEEDS_WITH_GO: &str = "8,27,69";
 
 pub fn trials() -> Vec<Trial> {
     let trial = |name: &str, with_go: bool, usual: &'static str| {

@@ -253,7 +253,8 @@ fn second_signal_does_not_prevent_the_release_of_a_lock() {
         server.freeze().unwrap();
         for _ in 0..2 {
             kill_process(Pid::from_child(&holder), Signal::TERM).unwrap();
-            std::thread::sleep(std::time::Duration::from_millis(200));
+            // Signals that arrive together count as one.
+            assert!(output(&endpoint, &["version"]).status.success());
         }
         server.thaw().unwrap();
         assert!(holder.wait().unwrap().success(), "{words:?}");
