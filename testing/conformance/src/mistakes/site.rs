@@ -160,6 +160,9 @@ impl Site {
                 let path = self.directory.path().join("in-transit");
                 let mut data = self[from].copy_data(&path).await?;
                 data.is_isolated = true;
+                if self.has_founded_alone(from) {
+                    self[from].set_data(data.clone());
+                }
                 self.put(&path, data, to, arrival).await?;
                 disks::remove(&path)?;
             }
@@ -207,6 +210,14 @@ impl Site {
             }
         }
         Ok(())
+    }
+
+    /// Whether a member is a cluster of one by accident. Then it calls nobody, and never meets a copy of itself.
+    fn has_founded_alone(&self, member: Member) -> bool {
+        let beginning = |machine: &Machine| self.ledger.borrow().beginning(&machine.data());
+        let mut others = self.machines.iter().filter(|it| it.member != member);
+        !self[member].settings.initial_cluster.contains(',')
+            && others.all(|it| beginning(it) != beginning(&self[member]))
     }
 
     fn check_disks(&mut self) -> Result<(), String> {
