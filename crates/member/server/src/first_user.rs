@@ -48,15 +48,16 @@ pub async fn create(node: &Node) {
         return;
     };
     let is_pending = RealDisk.exists(&marker(node)).unwrap_or(false);
-    while (node.is_founder || is_pending) && !node.config.leaves_root_to_script {
-        match attempt(node, password).await {
-            Ok(()) => break,
-            Err(ErrorKind::Stopped) => return,
-            // Another founder has enabled authentication between two steps.
-            Err(ErrorKind::UserEmpty) => {}
-            Err(error) => {
-                tracing::warn!(%error, "failed to create user root; retrying");
-                tokio::time::sleep(RETRY_PAUSE).await;
+    if (node.is_founder || is_pending) && !node.config.leaves_root_to_script {
+        while let Err(error) = attempt(node, password).await {
+            match error {
+                ErrorKind::Stopped => return,
+                // Another founder has enabled authentication between two steps.
+                ErrorKind::UserEmpty => {}
+                error => {
+                    tracing::warn!(%error, "failed to create user root; retrying");
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
             }
         }
     }

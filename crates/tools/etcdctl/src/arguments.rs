@@ -951,7 +951,7 @@ pub enum Shell {
 #[command(no_binary_name = true)]
 pub enum Operation {
     Put(Put),
-    Get(Get),
+    Get(Box<Get>),
     Del(Delete),
 }
 
