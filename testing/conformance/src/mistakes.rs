@@ -1,6 +1,6 @@
 //! Sequences of operators' mistakes, on clusters of processes under writes.
 //!
-//! A seed determines the [`plan`] of a sequence, but not the timing of its processes. These are the checks:
+//! A seed determines the plan of a sequence, but not the timing of its processes. These are the checks:
 //!
 //! | check | module |
 //! |---|---|
