@@ -43,13 +43,21 @@ pub async fn wait_for_data(config: &Config) -> StartError {
 pub fn leave(replica: &Replica, affiliation: &Affiliation) -> Result<(), BootstrapError> {
     let (disk, config): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), &*replica.config);
     let (dir, now) = (data_dir_of(config), SystemTime::now());
-    affiliation::save(config, affiliation).map_err(BootstrapError::of_affiliation(config))?;
+    let identity = replica.lineages.identity();
     // After an election, its log may have an entry that only other members have applied.
-    let emptied = if replica.status.raft().term > BOOTSTRAP_TERM
-        || replica.lineages.identity().origin() != Some(Origin::Nothing)
-    {
+    let may_be_used =
+        replica.status.raft().term > BOOTSTRAP_TERM || identity.origin() != Some(Origin::Nothing);
+    // Nothing is written into data that has arrived meanwhile.
+    let checked = if may_be_used {
         removal::check_room_aside(&*disk, &dir)
-            .and_then(|()| removal::give_up(&disk, &dir, replica.lineages.identity().lineage(), now))
+            .and_then(|()| removal::check_unwritten(&disk, &dir, identity.lineage()))
+    } else {
+        removal::check_unused(&disk, &dir)
+    };
+    checked.map_err(StartError::from)?;
+    affiliation::save(config, affiliation).map_err(BootstrapError::of_affiliation(config))?;
+    let emptied = if may_be_used {
+        removal::give_up(&disk, &dir, identity.lineage(), now)
     } else {
         removal::discard_unused(&disk, &dir, now)
     };

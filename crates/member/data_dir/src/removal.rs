@@ -178,6 +178,32 @@ pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> R
     Ok(())
 }
 
+/// Returns the error that [`discard_unused`] would.
+pub fn check_unused(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<(), StorageError> {
+    let locked = lock_if_unused(disk, &dir.wal(), &dir.store(), &dir.database());
+    let locked = locked.map_err(StorageError::unchecked(dir))?;
+    locked
+        .map(drop)
+        .ok_or_else(|| StorageError::DataAppeared(dir.path.clone()))
+}
+
+/// Returns [`StorageError::DataAppeared`] if the directory has keys, or is not of this `lineage`.
+pub fn check_unwritten(
+    disk: &Arc<dyn Disk>,
+    dir: &DataDir,
+    lineage: Option<Lineage>,
+) -> Result<(), StorageError> {
+    let is_own = || -> Result<bool, StorageError> {
+        let commit = Store::last_commit(&**disk, &dir.store())?.unwrap_or_default();
+        let has_keys = commit.revision > Revision::FIRST || exists(&**disk, &dir.database())?;
+        Ok(!has_keys && LineageFiles::new(disk.clone(), dir).of_store() == lineage)
+    };
+    if !is_own().map_err(StorageError::unchecked(dir))? {
+        return Err(StorageError::DataAppeared(dir.path.clone()));
+    }
+    Ok(())
+}
+
 /// Moves the data of a stopped member aside whose lineage was never written to, so that it can join another one.
 ///
 /// # Errors
@@ -189,14 +215,7 @@ pub fn give_up(
     now: SystemTime,
 ) -> Result<(), StorageError> {
     const REASON: &str = "this member has given up the empty cluster that it had founded";
-    let is_own = || -> Result<bool, StorageError> {
-        let commit = Store::last_commit(&**disk, &dir.store())?.unwrap_or_default();
-        let has_keys = commit.revision > Revision::FIRST || exists(&**disk, &dir.database())?;
-        Ok(!has_keys && LineageFiles::new(disk.clone(), dir).of_store() == lineage)
-    };
-    if !is_own().map_err(StorageError::unchecked(dir))? {
-        return Err(StorageError::DataAppeared(dir.path.clone()));
-    }
+    check_unwritten(disk, dir, lineage)?;
     // Without its snapshots, the log is replayed from its beginning after a crash.
     if disk.list(&dir.snapshots()).is_ok_and(|names| !names.is_empty()) {
         set_aside(&**disk, &dir.snapshots(), REASON, now)?;
