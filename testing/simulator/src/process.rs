@@ -213,7 +213,7 @@ impl Start<'_> {
         data_dir::Options {
             wal_files_max: Some(2),
             force_new_cluster: false,
-            checks_raft_group: true,
+            is_for_member: true,
             log_segment_bytes: self.plan.wal_segment_bytes,
             store: store::Options {
                 disk_reserve: self.disk_reserve,

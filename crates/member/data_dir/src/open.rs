@@ -51,8 +51,9 @@ pub struct Options {
     pub wal_files_max: Option<usize>,
     /// `--force-new-cluster`: removes all other members from the cluster.
     pub force_new_cluster: bool,
-    /// Whether a [`GroupMismatch`](crate::GroupMismatch) is refused. It does not matter for a copy of the keys.
-    pub checks_raft_group: bool,
+    /// Whether a member starts, or a tool only reads the keys. For a tool, a [`GroupMismatch`](crate::GroupMismatch) does not
+    /// matter, but a log that is older than the store does: it has to say that writes may be missing.
+    pub is_for_member: bool,
     pub log_segment_bytes: u64,
     pub store: store::Options,
 }
@@ -62,7 +63,7 @@ impl Default for Options {
         Options {
             wal_files_max: None,
             force_new_cluster: false,
-            checks_raft_group: true,
+            is_for_member: true,
             log_segment_bytes: LOG_SEGMENT_BYTES,
             store: store::Options::default(),
         }
@@ -211,7 +212,7 @@ impl Storage {
         let received = Arc::new(Received::new(disk.clone(), &dir.store()));
         let (store, recovered) = open_store(&disk, dir, options, store, &log.snapshot, &received)?;
         let conf_state = recovered.commit.conf_state.clone().unwrap_or_default();
-        if options.checks_raft_group {
+        if options.is_for_member {
             // Before the database is moved, so that etcd can still start after a refusal.
             raft_group::check(&conf_state, &recovered.tables, &named)?;
         }

@@ -213,7 +213,7 @@ fn read_member(member: &Path, scratch: &Path, now: SystemTime) -> Result<Backup,
     let disk: Arc<dyn Disk> = Arc::new(disk::Unsynced(RealDisk));
     // What is repaired and moved in the copy would read like changes of the original.
     let options = Options {
-        checks_raft_group: false,
+        is_for_member: false,
         ..Options::default()
     };
     let open = || Storage::open(disk, &dir, options, None, now);

@@ -52,6 +52,9 @@ impl Survey {
             database: database_state(&**disk, &dir.database())?,
             overlap: Overlap::Nothing,
         };
+        if let Some(store) = facts.store.as_mut().filter(|_| !options.is_for_member) {
+            store.sole_voter = None;
+        }
         if let (Some(store), Some(State { is_blank: false, .. })) = (&store, &facts.database) {
             facts.overlap = compare(store, &Database::open(&**disk, &dir.database())?)?;
         }
