@@ -108,8 +108,12 @@ async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) ->
     put(tools, &server, "copied", 10).await?;
     server.stop().await?;
     let (data_dir, source) = (server.data_dir(), server.directory().join("source"));
+    let log = server.directory().join("log");
+    copy(&data_dir.join("member/wal"), &log)?;
     convert_to_etcd(tools, &data_dir, None).await?;
     rename(&data_dir, &source)?;
+    fs::remove_dir_all(source.join("member/wal")).map_err(|error| error.to_string())?;
+    rename(&log, &source.join("member/wal"))?;
     // Like a young cluster of etcd, the source has no identity and no snapshot.
     for file in content(&source)?.into_keys() {
         if file.ends_with("HISTORY") || file.extension().is_some_and(|ending| ending == "snap") {
