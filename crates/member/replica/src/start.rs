@@ -166,6 +166,11 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         commit,
     } = load_state(state_options, &store, &mvcc, recovered.tables, recovered.commit)?;
     let commit_at_start = restored.hard_state.commit;
+    let last_logged = restored
+        .entries
+        .last()
+        .map_or(restored.snapshot.index, |it| it.index);
+    let last_index_at_start = last_logged.max(commit.applied_index);
     let lessor = Arc::new(Mutex::new(lessor));
 
     let failure = Failure::default();
@@ -409,6 +414,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         process: random_seed(),
         may_have_published: false.into(),
         commit_at_start,
+        last_index_at_start,
         started,
     });
     let running = Running {

@@ -296,7 +296,8 @@ impl Archiver {
     fn record(&self, node: &Node) -> &Record {
         self.record.get_or_init(|| {
             let (run, has_peers) = (replica::request_ids::random_seed(), node.members().len() > 1);
-            Record::begin(&replica::data_dir_of(&node.config).store(), run, has_peers)
+            let dir = replica::data_dir_of(&node.config).store();
+            Record::begin(&dir, run, node.last_index_at_start, has_peers)
         })
     }
 

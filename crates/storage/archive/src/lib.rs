@@ -45,7 +45,7 @@ pub use descent::{Fork, Selection};
 pub use envelope::{Keys, generate_key, is_secret_key};
 pub use error::Error;
 pub use history::{History, HistoryName, Span, Summary};
-pub use member::{Member, Now, Settings};
+pub use member::{EarlierRun, Member, Now, Settings};
 pub use replay::{Report, Target};
 pub use restore::{Restore, Restored};
 pub use status::Status;

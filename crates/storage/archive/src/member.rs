@@ -5,6 +5,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use store::{Snapshot, Store};
 use timeline::Timeline;
+use types::Index;
 
 use crate::{Error, HistoryName};
 
@@ -15,8 +16,8 @@ pub struct Member<'a> {
     pub history_id: Option<u64>,
     /// A random number for this start of the member. 0 if its data directory could not record it.
     pub run: u64,
-    /// The numbers of the earlier starts from this very directory.
-    pub earlier_runs: &'a [u64],
+    /// The earlier starts from this very directory.
+    pub earlier_runs: &'a [EarlierRun],
     /// Whether it has been the only member of its cluster since its start.
     pub is_alone: bool,
     /// The history that it has last continued with this data directory.
@@ -32,6 +33,13 @@ pub struct Member<'a> {
     /// Called between the steps of long work. It may pause, and returns false to end the work.
     pub proceed: &'a dyn Fn() -> bool,
     pub clock: &'a dyn Fn() -> Now,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EarlierRun {
+    pub run: u64,
+    /// The last entry that it has left in this directory. If it has archived a later one, this directory is a copy.
+    pub last_index: Index,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -19,7 +19,7 @@ use crate::descent::{Descent, ORIGIN_ROW, ParentName};
 use crate::format::{LastChange, Position};
 use crate::history::{Head, note_unreadable};
 use crate::section::{QUIET_MARK_SECS, has_news, next_section, unmarked_secs};
-use crate::{Archive, Error, Fork, History, HistoryName, Member, Settings};
+use crate::{Archive, EarlierRun, Error, Fork, History, HistoryName, Member, Settings};
 
 /// The number of intervals for which an unreadable section must be the last, before a gap follows it.
 const UNREADABLE_INTERVALS: u32 = 5;
@@ -480,7 +480,9 @@ fn record_parent(
 /// Whether the member's cluster has written the last section, as far as it can tell. `seen` is the last one that the
 /// member has accepted since its start.
 pub(crate) fn continues(member: &Member<'_>, head: &Head, seen: Option<u64>) -> Result<bool, Error> {
-    let is_unknown_run = head.run != 0 && head.run != member.run && !member.earlier_runs.contains(&head.run);
+    let has_written = |it: &EarlierRun| it.run == head.run && head.position.index <= it.last_index;
+    let is_unknown_run =
+        head.run != 0 && head.run != member.run && !member.earlier_runs.iter().any(has_written);
     let is_new = seen.is_some_and(|seen| head.position.sequence > seen);
     // One member of several may return with an old copy of its directory, and catch up with the others.
     let should_be_own = member.is_alone || head.position.uploader == member.id && is_new;

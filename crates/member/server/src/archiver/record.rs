@@ -6,10 +6,11 @@ use std::io::IoSlice;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use archive::HistoryName;
+use archive::{EarlierRun, HistoryName};
 use disk::{Disk, RealDisk};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use types::Index;
 
 const FILE_NAME: &str = "ARCHIVE";
 /// A lone member that starts more often than this without an upload takes itself for a copy.
@@ -18,7 +19,7 @@ const RUNS_MAX: usize = 1000;
 pub struct Record {
     /// 0 if it could not be saved.
     pub run: u64,
-    pub earlier_runs: Vec<u64>,
+    pub earlier_runs: Vec<EarlierRun>,
     path: PathBuf,
     content: Mutex<Content>,
 }
@@ -26,7 +27,8 @@ pub struct Record {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Content {
-    runs: Vec<u64>,
+    /// Each with its last log entry, which the next start fills in.
+    runs: Vec<(u64, Option<Index>)>,
     history: String,
     /// The inode of the directory while its member runs. In another one, this is a copy of a running member.
     running_in: Option<u64>,
@@ -36,8 +38,9 @@ struct Content {
 }
 
 impl Record {
-    /// Adds a run to the record in the directory of a store. A record that can't be read counts as none.
-    pub fn begin(dir: &Path, run: u64, has_peers: bool) -> Record {
+    /// Adds a run to the record in the directory of a store, whose log has ended with `last_index` at the start. A record
+    /// that can't be read counts as none.
+    pub fn begin(dir: &Path, run: u64, last_index: Index, has_peers: bool) -> Record {
         let path = dir.join(FILE_NAME);
         let read = || serde_json::from_slice(&disk::read_file(&*RealDisk.open(&path).ok()?).ok()?).ok();
         let mut content: Content = read().unwrap_or_default();
@@ -46,9 +49,13 @@ impl Record {
         if is_hot_copy || content.has_peers && !has_peers {
             content.runs.clear();
         }
+        let end_run = |(run, last): &mut (u64, Option<Index>)| EarlierRun {
+            run: *run,
+            last_index: *last.get_or_insert(last_index),
+        };
         let mut record = Record {
             run,
-            earlier_runs: content.runs.clone(),
+            earlier_runs: content.runs.iter_mut().map(end_run).collect(),
             path,
             content: Mutex::new(content),
         };
@@ -56,7 +63,7 @@ impl Record {
             content
                 .runs
                 .drain(..content.runs.len().saturating_sub(RUNS_MAX - 1));
-            content.runs.push(run);
+            content.runs.push((run, None));
             (content.running_in, content.has_peers) = (inode, has_peers);
         });
         record.run = if is_saved { run } else { 0 };
@@ -103,30 +110,38 @@ impl Record {
 mod tests {
     use super::*;
 
+    fn runs(record: Record) -> Vec<(u64, Index)> {
+        record
+            .earlier_runs
+            .iter()
+            .map(|it| (it.run, it.last_index))
+            .collect()
+    }
+
     #[test]
     fn archive_record_keeps_its_runs_unless_it_was_copied_from_a_running_member() {
         let [origin, hot, cold] = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let copy_to = |to: &Path| std::fs::copy(origin.path().join(FILE_NAME), to.join(FILE_NAME)).unwrap();
         // The first run ends with a crash.
-        Record::begin(origin.path(), 1, false).set_compared();
-        let second = Record::begin(origin.path(), 2, false);
+        Record::begin(origin.path(), 1, 0, false).set_compared();
+        let second = Record::begin(origin.path(), 2, 10, false);
         assert!(second.is_compared());
         copy_to(hot.path());
         second.end();
         copy_to(cold.path());
-        assert_eq!(Record::begin(hot.path(), 3, false).earlier_runs, [0; 0]);
-        assert_eq!(Record::begin(cold.path(), 3, false).earlier_runs, [1, 2]);
-        assert_eq!(Record::begin(&origin.path().join("missing"), 3, false).run, 0);
+        assert_eq!(runs(Record::begin(hot.path(), 3, 20, false)), [(0, 0); 0]);
+        assert_eq!(runs(Record::begin(cold.path(), 3, 20, false)), [(1, 10), (2, 20)]);
+        assert_eq!(Record::begin(&origin.path().join("missing"), 3, 20, false).run, 0);
     }
 
     #[test]
     fn archive_record_keeps_its_runs_only_if_the_peers_were_removed_while_it_ran() {
-        for (were_removed, runs) in [(true, vec![1]), (false, vec![])] {
+        for (were_removed, kept) in [(true, vec![(1, 10)]), (false, vec![])] {
             let dir = tempfile::tempdir().unwrap();
-            let first = Record::begin(dir.path(), 1, true);
+            let first = Record::begin(dir.path(), 1, 0, true);
             first.set_has_peers(!were_removed);
             first.end();
-            assert_eq!(Record::begin(dir.path(), 2, false).earlier_runs, runs);
+            assert_eq!(runs(Record::begin(dir.path(), 2, 10, false)), kept);
         }
     }
 }

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use archive::{
-    Archive, Error, History, HistoryName, Member, MemoryBucket, Now, Repair, Restore, Restored, Settings,
-    Status, Target, Upkeep, Uploader,
+    Archive, EarlierRun, Error, History, HistoryName, Member, MemoryBucket, Now, Repair, Restore, Restored,
+    Settings, Status, Target, Upkeep, Uploader,
 };
 use bytes::Bytes;
 use disk::SimDisk;
@@ -48,8 +48,9 @@ pub struct Node {
     pub is_alone: bool,
     /// Whether it can confirm that it is up to date.
     pub has_quorum: bool,
-    /// What its data directory records: its starts, of which this one is the last, and its history.
-    pub runs: Vec<u64>,
+    /// What its data directory records: its starts and its history.
+    run: u64,
+    earlier_runs: Vec<EarlierRun>,
     pub last_history: Option<HistoryName>,
     /// Two reads of a clock never have the same result.
     clock_reads: Cell<u32>,
@@ -158,7 +159,8 @@ impl Node {
             unreachable: Vec::new(),
             is_alone: false,
             has_quorum: true,
-            runs: vec![RUNS.fetch_add(1, Ordering::Relaxed)],
+            run: RUNS.fetch_add(1, Ordering::Relaxed),
+            earlier_runs: Vec::new(),
             last_history: None,
             disk,
             index: recovered.commit.applied_index,
@@ -171,12 +173,12 @@ impl Node {
     pub fn restart(self) -> Node {
         let (archive, id, disk, secs) = (self.archive.clone(), self.id, self.disk.clone(), self.secs);
         self.store.sync_step().unwrap();
-        let (runs, last_history) = (self.runs.clone(), self.last_history);
+        let (earlier_runs, last_history) = (self.runs(), self.last_history);
         let (history_id, is_alone, clock_error) = (self.history_id, self.is_alone, self.clock_error);
         drop(self);
         let node = Node::open(&archive, id, disk, secs);
         Node {
-            runs: [runs, node.runs.clone()].concat(),
+            earlier_runs,
             last_history,
             history_id,
             is_alone,
@@ -185,9 +187,15 @@ impl Node {
         }
     }
 
+    /// What a start from its directory would find now.
+    fn runs(&self) -> Vec<EarlierRun> {
+        let (run, last_index) = (self.run, self.index);
+        [&self.earlier_runs[..], &[EarlierRun { run, last_index }]].concat()
+    }
+
     /// Makes this a member that was started from a copy of the other's data directory. It must have the same writes.
     pub fn copy_record_of(&mut self, other: &Node) {
-        self.runs.splice(..0, other.runs.iter().copied());
+        self.earlier_runs = other.runs();
         (self.last_history, self.history_id) = (other.last_history, other.history_id);
         (self.is_alone, self.secs) = (other.is_alone, other.secs);
     }
@@ -300,8 +308,8 @@ impl Node {
             id: self.id,
             cluster_id: 1,
             history_id: self.history_id,
-            run: self.runs[self.runs.len() - 1],
-            earlier_runs: &self.runs[..self.runs.len() - 1],
+            run: self.run,
+            earlier_runs: &self.earlier_runs,
             is_alone: self.is_alone,
             last_history: self.last_history,
             store: &self.store,

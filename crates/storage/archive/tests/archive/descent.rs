@@ -173,6 +173,31 @@ fn copy_of_a_lone_member_never_writes_into_the_history_of_its_origin() {
 }
 
 #[test]
+fn copy_of_a_running_lone_member_does_not_continue_what_its_origin_has_archived_since() {
+    for restarts in [false, true] {
+        let (_, archive) = new_archive();
+        let mut origin = production(&archive);
+        let mut copy = Node::new(&archive, 1);
+        copy.copy_record_of(&origin);
+        ["yesterday", "today"]
+            .iter()
+            .for_each(|value| copy.put("key", value));
+        origin.set_row(Table::AuthUsers, b"of the origin", true);
+        origin.wait(1);
+
+        // It passes the index of the origin before it first reaches the bucket.
+        copy.set_row(Table::AuthUsers, b"of the copy", true);
+        copy.put("key", "junk");
+        let mut copy = if restarts { copy.restart() } else { copy };
+        copy.wait(2);
+        assert!(is_ambiguous(&archive));
+        for node in [&origin, &copy] {
+            assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+        }
+    }
+}
+
+#[test]
 fn origin_leaves_a_history_into_which_a_copy_of_the_whole_cluster_has_written() {
     let (_, archive) = new_archive();
     let (mut origin, mut copy) = (Node::start(&archive), Node::new(&archive, 1));
