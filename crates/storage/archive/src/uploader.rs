@@ -145,7 +145,7 @@ impl Uploader {
             return Ok(());
         }
         let (mut end, gap_after) = (seen.clone(), self.gap_after.take());
-        if end.position.uploader != member.id || member.since(end.seen_at) >= validity {
+        if end.position.uploader != member.id || member.since(end.seen_at) >= validity || !end.is_stored()? {
             end = self.refresh(member, end)?;
         }
         self.waiting_since = None;
@@ -444,6 +444,16 @@ impl Uploader {
             sequence,
             ..Position::default()
         })
+    }
+}
+
+impl End {
+    /// Whether the archive still has this very section. If it was lost, another member may have used its number again,
+    /// and only a restore would find that the next one does not continue it.
+    fn is_stored(&self) -> Result<bool, Error> {
+        let read = self.history.read_changes(Changes::single(self.position.sequence));
+        let last = note_unreadable(read, &mut Vec::new())?.and_then(|mut sections| sections.pop());
+        Ok(last.is_some_and(|it| it.to == self.position))
     }
 }
 
