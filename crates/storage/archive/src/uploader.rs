@@ -204,6 +204,12 @@ impl Uploader {
             if is_idle && !is_gap && !insists {
                 return Ok(Some(Aligned { snapshot, secs, end }));
             }
+            // The member before this one may have written a base for a section that was then lost.
+            let takes_over = from.gap > 0 && from.uploader != member.id;
+            if takes_over && end.history.catalog()?.last_number() > from.sequence {
+                self.forget_end();
+                return self.find_end(member).map(|_| None);
+            }
             let name = Changes::single(to.sequence).to_string();
             if !end.history.create(&name, vec![section])? {
                 let now = self.refresh(member, end.clone())?;

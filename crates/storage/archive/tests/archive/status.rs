@@ -65,6 +65,23 @@ fn uploader_does_not_follow_a_section_that_has_taken_the_number_of_its_lost_one(
 }
 
 #[test]
+fn member_that_takes_over_does_not_use_the_number_of_a_base_again() {
+    let (bucket, archive) = new_archive();
+    let (mut first, mut second) = (Node::start(&archive), Node::new(&archive, 2));
+    second.wait(1);
+    write(&mut first, 1);
+    remove_all(&bucket, "bases/");
+    first.check();
+    remove_all(&bucket, &names(&bucket, "changes/").pop().unwrap());
+    second.has_peers = false;
+    write(&mut second, 3);
+    assert_eq!(
+        (second.problem(), restore_default(&archive, Target::Latest)),
+        (None, Ok(second.state()))
+    );
+}
+
+#[test]
 fn lag_is_the_age_of_the_first_revision_that_a_restore_lacks() {
     let (_, archive) = new_archive();
     let mut node = Node::start(&archive);
