@@ -627,7 +627,7 @@ pub enum Endpoint {
     Refetch {
         /// Name or ID of a member that has the right data.
         #[arg(long)]
-        from: OsString,
+        from: Option<OsString>,
     },
     /// Declares each endpoint's history of the cluster the right one, if it reports two
     Keep,

@@ -214,7 +214,7 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
             to_result(failed)
         }
         Endpoint::Refetch { from } => {
-            super::repair::refetch(context, endpoints(context, cluster).await?, &from).await
+            super::repair::refetch(context, endpoints(context, cluster).await?, from).await
         }
         Endpoint::Keep => {
             let message = |endpoint: &str| format!("Failed to keep the history of endpoint {endpoint}");

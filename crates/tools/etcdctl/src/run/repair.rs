@@ -8,7 +8,15 @@ use super::context::{self, Context};
 use super::ids;
 use crate::failure::Failure;
 
-pub async fn refetch(context: &Context, endpoints: Vec<String>, from: &OsString) -> Result<(), Failure> {
+pub async fn refetch(
+    context: &Context,
+    endpoints: Vec<String>,
+    from: Option<OsString>,
+) -> Result<(), Failure> {
+    let Some(from) = &from else {
+        let failure = Failure::arguments("endpoint refetch needs --from");
+        return Err(failure.advice("Set it to the name of a member that has the right data."));
+    };
     let [endpoint] = &endpoints[..] else {
         let failure =
             Failure::arguments("this replaces the data of one member, but there are several endpoints");
