@@ -446,10 +446,11 @@ mod tests {
             "disk.remove(",
             "Disk.remove(",
         ];
-        // These remove no data: a Unix socket, and the note of a member that has its data again.
+        // These remove no data: a Unix socket, and notes about steps that are complete.
         let exceptions = [
             ("server/src/listen", "remove_file("),
             ("cluster/src/affiliation", "Disk.remove("),
+            ("server/src/first_user", "Disk.remove("),
             ("data_dir/src/removal.rs", ""),
         ];
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");

@@ -64,7 +64,10 @@ fn signals_end_process_1(tools: &Tools) -> Result<(), TrialError> {
         ),
         // Opening a FIFO waits for a writer, so these are at their very beginning.
         "etcd --config-file=fifo".to_owned(),
-        "etcdutl archive list file:///none --archive-key-file=fifo".to_owned(),
+        format!(
+            "etcdutl archive list file://{} --archive-key-file=fifo",
+            directory.path().display()
+        ),
     ];
     let made = Command::new("mkfifo").arg(directory.path().join("fifo")).status();
     made.map_err(text)?;

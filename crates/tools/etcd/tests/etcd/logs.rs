@@ -135,6 +135,7 @@ fn log_messages_that_tools_search_for_are_in_the_code() {
     for name in [
         "tools/etcd",
         "member/server",
+        "member/cluster",
         "member/replica",
         "member/data_dir",
         "member/settings",

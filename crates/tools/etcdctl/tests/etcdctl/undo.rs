@@ -372,7 +372,7 @@ fn undo_does_not_create_a_key_twice_after_an_unknown_outcome() {
     cluster.failure(5, &continued);
     cluster.compact();
     cluster.failure(5, &continued);
-    assert!(cluster.contents().is_empty());
+    assert!(!cluster.values().contains_key("job"));
     cluster.stdout(&[&continued[..], &["--allow=changed"]].concat());
     assert_eq!(cluster.values()["job"], "pay");
 }

@@ -96,8 +96,9 @@ fn follower_catches_up_after_one_snapshot_under_steady_writes() {
 #[test]
 fn follower_that_is_silent_after_its_snapshot_keeps_no_entries() {
     let mut transfer = Transfer::begin();
+    transfer.write_and_compact(CATCH_UP);
     transfer.arrive();
-    assert_eq!(transfer.write_and_compact(CATCH_UP), 20);
+    assert_eq!(transfer.write_and_compact(CATCH_UP), 40);
     for _ in 0..100 {
         transfer.cluster.tick(transfer.leader);
         transfer.cluster.settle();
