@@ -108,7 +108,7 @@ async fn directory_copied_over_a_used_one_is_not_mixed_with_it(tools: &Tools) ->
     put(tools, &server, "copied", 10).await?;
     server.stop().await?;
     let (data_dir, source) = (server.data_dir(), server.directory().join("source"));
-    let log = server.directory().join("log");
+    let log = server.directory().join("unconverted-log");
     copy(&data_dir.join("member/wal"), &log)?;
     convert_to_etcd(tools, &data_dir, None).await?;
     rename(&data_dir, &source)?;
