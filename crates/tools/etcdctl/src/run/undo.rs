@@ -166,7 +166,7 @@ fn checked_selection(undo: &Undo, commands: &Commands) -> Result<Selection, Fail
     moments::check_archive_flags(&undo.past, None)?;
     match &keys.words[..] {
         [key, end] if is_stray(key, end) => Err(Failure::arguments(format!(
-            "{end:?} would be the end of a range of keys"
+            "{end:?} would be the end of a range of keys that begins at {key:?}"
         ))
         .advice(
             "A flag takes one word, as in --yes=true or --allow=held,changed. For a range, put -- and both keys after all flags.",
@@ -179,12 +179,19 @@ fn checked_selection(undo: &Undo, commands: &Commands) -> Result<Selection, Fail
     }
 }
 
-/// Whether the end of a range may be meant for a flag: it is apart from its key, or an editor has made a dash of its `--`.
+/// Whether a word of a range may be meant for a flag: the two are apart, or follow a flag's value, or an editor has made a dash
+/// of a `--`.
 fn is_stray(key: &OsStr, end: &OsStr) -> bool {
     let line = Vec::from_iter(std::env::args_os());
-    let follows_key = line.windows(2).any(|pair| pair[0] == *key && pair[1] == *end);
+    let is_switch_value = key == "true" || key == "false";
+    let may_precede = |word: &OsStr| {
+        word == "undo" || word == "--" || word.as_encoded_bytes().starts_with(b"-") && !is_switch_value
+    };
+    let is_apart_from_flags = line
+        .windows(3)
+        .any(|it| may_precede(&it[0]) && it[1] == *key && it[2] == *end);
     let has_dash = end.to_string_lossy().starts_with(['\u{2013}', '\u{2014}']);
-    !follows_key || (has_dash && !line.iter().any(|word| word == "--"))
+    !is_apart_from_flags || (has_dash && !line.iter().any(|word| word == "--"))
 }
 
 async fn propose(

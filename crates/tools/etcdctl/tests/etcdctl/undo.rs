@@ -486,6 +486,10 @@ fn undo_refuses_slips_that_would_delete_keys() {
     for (words, cure) in [
         (&["undo", "a/1", "--rev=2", "--yes", "true"][..], "--yes=true"),
         (
+            &["undo", "--rev=2", "--yes", "--allow", "held", "changed", "z"],
+            "end of a range",
+        ),
+        (
             &["undo", "a/1", "--rev=2", "--allow", "held", "changed", "--yes"],
             "end of a range",
         ),
