@@ -12,7 +12,7 @@ use proto::mvccpb::KeyValue;
 use crate::execution::Limits;
 use crate::kubernetes::{self, ClaimOwners, Order, Review};
 use crate::spool::{Spool, Writer};
-use crate::{Allow, Error, Execution, Note, PlanFile, Reason, Selection, Statement, harm};
+use crate::{Allow, Error, Execution, Note, PlanFile, Reason, Selection, Statement, cluster, harm};
 
 /// Leases whose state is remembered. With more, some are looked up again.
 const KNOWN_LEASES_MAX: usize = 1 << 16;
@@ -274,9 +274,15 @@ impl<'a> Builder<'a> {
         let prefix = &self.header.kubernetes_prefix;
         let mut objects = kubernetes::Versions::of(prefix, &step);
         if let Some(objects) = &mut objects
-            && let Some(removed) = objects.removed()
+            && let Some(removed) = objects.removed().or(objects.adopted())
         {
             objects.releases_claim = self.claim_owners.contains(self.client, prefix, removed).await?;
+        }
+        if let Some(objects) = &mut objects
+            && let Some(pod) = objects.surplus_pod(prefix, &step)
+        {
+            // The user may lack the permission for pods.
+            objects.drops_claims = matches!(cluster::current(self.client, pod.into()).await, Ok(Some(_)));
         }
         let is_allowed = |reason: &Reason| {
             reason

@@ -417,6 +417,37 @@ fn kubernetes_set_that_deletes_its_claims_is_not_scaled_down() {
 }
 
 #[test]
+fn kubernetes_set_keeps_its_claims_in_other_ways_too() {
+    let cluster = Cluster::start(&[]);
+    let set = |name: &str, metadata: serde_json::Value, start: u32| {
+        let policy = json!({"whenScaled": "Delete"});
+        let spec = json!({"replicas": 1, "ordinals": {"start": start}, "persistentVolumeClaimRetentionPolicy": policy});
+        let path = format!("statefulsets/shop/{name}");
+        put(&cluster, "StatefulSet", &path, metadata, json!({"spec": spec}))
+    };
+    let owned = |uid: &str, owner: &str| json!({"uid": uid, "ownerReferences": [{"uid": owner}]});
+    let (claim, encrypted) = ("persistentvolumeclaims/shop/a", "/registry/statefulsets/shop/x");
+    put(
+        &cluster,
+        "PersistentVolumeClaim",
+        claim,
+        owned("c", "a"),
+        json!({}),
+    );
+    put_plain(&cluster, "Pod", "pods/shop/orphaned-1", "p");
+    cluster.put(encrypted, "k8s:enc:aescbc:v1:k:1");
+    set("adopted", owned("a", "gone"), 0);
+    set("moved", json!({"uid": "m"}), 0);
+    let revision = format!("--rev={}", set("orphaned", json!({"uid": "o"}), 0));
+    cluster.put(encrypted, "k8s:enc:aescbc:v1:k:3");
+    set("adopted", json!({"uid": "a"}), 0);
+    set("moved", json!({"uid": "m"}), 3);
+    cluster.delete("/registry/statefulsets/shop/orphaned");
+    let text = cluster.stdout(&[&SHOP[..], &[&revision, "--dry-run"]].concat());
+    assert_eq!(text.matches("(its disk could be destroyed)").count(), 4, "{text}");
+}
+
+#[test]
 fn kubernetes_deletion_with_a_rival_is_refused() {
     let cluster = Cluster::start(&[]);
     let create = |uid| {

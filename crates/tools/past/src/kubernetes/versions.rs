@@ -1,6 +1,9 @@
 //! An object as a step finds it and as it wants it, and the harm that lies in between.
 
-use kube_object::Object;
+use std::ops::Range;
+
+use kube_object::{Object, Owner};
+use serde_json::Value;
 
 use super::{CLAIM, DEFINITION, NAMESPACE, Path, VOLUME};
 use crate::{Content, Reason, Step};
@@ -14,8 +17,8 @@ pub struct Versions {
     pub found: Option<Object>,
     /// Whether the garbage collector would delete a claim after the step.
     pub releases_claim: bool,
-    /// Whether a StatefulSet gets fewer replicas, and deletes the claims of the others.
-    drops_claims: bool,
+    /// Whether a StatefulSet may lose replicas, and delete their claims.
+    pub drops_claims: bool,
     exists: bool,
     is_deleted: bool,
     is_encrypted: bool,
@@ -38,7 +41,7 @@ impl Versions {
         Some(Versions {
             kind: kind.to_owned(),
             releases_claim: false,
-            drops_claims: kind == "StatefulSet" && drops_claims(step).unwrap_or(false),
+            drops_claims: kind == "StatefulSet" && drops_claims(step, is_encrypted),
             exists: step.found.is_some(),
             is_deleted: step.wanted.is_none(),
             is_encrypted,
@@ -53,6 +56,21 @@ impl Versions {
         self.found
             .as_ref()
             .filter(|found| self.is_deleted || is_replaced(found))
+    }
+
+    /// The object that the step gives an earlier owner. If that is gone, the garbage collector deletes the object.
+    pub fn adopted(&self) -> Option<&Object> {
+        let (wanted, found) = self.wanted.as_ref().zip(self.found.as_ref())?;
+        let is_new = |owner: &Owner| found.owners.iter().all(|it| it.uid != owner.uid);
+        wanted.owners.iter().any(is_new).then_some(found)
+    }
+
+    /// The key of the first pod that a StatefulSet would delete with its claims when it comes back, as after `--cascade=orphan`.
+    pub fn surplus_pod(&self, prefix: &str, step: &Step) -> Option<String> {
+        let is_new_set = self.kind == "StatefulSet" && !self.exists;
+        let set = self.wanted.as_ref().filter(|_| is_new_set)?;
+        let end = kept_ordinals(step)?.end;
+        Some(format!("{prefix}pods/{}/{}-{end}", set.namespace, set.name))
     }
 
     /// `is_in_namespace` says that the object was selected only as a part of its namespace.
@@ -87,9 +105,22 @@ impl Versions {
     }
 }
 
-fn drops_claims(step: &Step) -> Option<bool> {
-    let wanted = kube_object::fields(&step.wanted.as_ref()?.value)?;
-    let found = kube_object::fields(&step.found.as_ref()?.value)?;
-    let deletes = wanted["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete";
-    Some(deletes && wanted["spec"]["replicas"].as_i64() < found["spec"]["replicas"].as_i64())
+fn drops_claims(step: &Step, is_encrypted: bool) -> bool {
+    let Some(found) = step.found.as_ref().filter(|_| step.wanted.is_some()) else {
+        return false;
+    };
+    let now = ordinals(&kube_object::fields(&found.value).unwrap_or_default());
+    let drops = |kept: Range<i64>| !now.is_empty() && (now.start < kept.start || now.end > kept.end);
+    is_encrypted || kept_ordinals(step).is_some_and(drops)
+}
+
+/// The ordinals of the wanted StatefulSet, if it deletes the claims of other pods.
+fn kept_ordinals(step: &Step) -> Option<Range<i64>> {
+    let set = kube_object::fields(&step.wanted.as_ref()?.value)?;
+    (set["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete").then(|| ordinals(&set))
+}
+
+fn ordinals(set: &Value) -> Range<i64> {
+    let start = set["spec"]["ordinals"]["start"].as_i64().unwrap_or(0);
+    start..start.saturating_add(set["spec"]["replicas"].as_i64().unwrap_or(1))
 }
