@@ -168,6 +168,10 @@ impl PlanFile {
         while let Some((step, outcome, now)) = steps.next(client).await? {
             let mut back = Step::new(step.key, step.found, now);
             let is_as_written = match (&step.wanted, &back.found) {
+                // The key may have been created and deleted since. After a compaction, nothing shows that.
+                (None, None) if outcome.revision > 0 => {
+                    doubt_about(client, &back, outcome.revision).await? != Some(Reason::ChangedSincePlan)
+                }
                 (Some(_), Some(_)) if outcome.revision > 0 => back.guard == outcome.revision,
                 (Some(wanted), Some(found)) => wanted.value == found.value,
                 (wanted, found) => wanted == found,

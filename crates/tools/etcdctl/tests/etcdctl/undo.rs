@@ -378,6 +378,22 @@ fn undo_does_not_create_a_key_twice_after_an_unknown_outcome() {
 }
 
 #[test]
+fn undo_taken_back_twice_creates_a_key_once() {
+    let cluster = Cluster::start(&[]);
+    let revision = format!("--rev={}", cluster.put("other", "x"));
+    cluster.put("job", "pay");
+    let path = cluster.server.directory().join("plan");
+    let flag = |name| format!("--{name}={}", path.display());
+    cluster.stdout(&["undo", "job", &revision, "--yes", &flag("plan-file")]);
+    let taken_back = ["undo", "--yes", &flag("take-back")];
+    cluster.stdout(&taken_back);
+    assert_eq!(cluster.values()["job"], "pay");
+    cluster.delete("job");
+    cluster.failure(5, &taken_back);
+    assert!(!cluster.values().contains_key("job"));
+}
+
+#[test]
 fn undo_says_why_it_has_nothing_to_write() {
     let cluster = Cluster::start(&[]);
     cluster.write_example();
