@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use disk::{Disk, RealDisk};
+use disk::{Disk, File, RealDisk};
 use prost::Message;
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::raftpb::{Entry, EntryType};
@@ -66,9 +66,15 @@ pub enum Outcome {
 pub fn defrag(data_dir: &Path, mut report: impl FnMut(u64, u64)) -> Result<Outcome, MaintainError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let database = go_database(&*disk, data_dir)?;
-    let _locked = lock_log(&disk, &DataDir::new(data_dir, None))?;
+    let dir = DataDir::new(data_dir, None);
+    // The log may be elsewhere (`--wal-dir`). A running member has also locked its database or store.
+    let has_log = exists(&*disk, &dir.wal())?;
+    let _locked = has_log.then(|| lock_log(&disk, &dir)).transpose()?;
     match database {
-        Some(db) => rewrite(&*disk, &db, &Change::Nothing, &mut report),
+        Some(db) => {
+            let _database = lock_database(&*disk, &db)?;
+            rewrite(&*disk, &db, &Change::Nothing, &mut report)
+        }
         None => {
             let path = data_dir.join("member/kv");
             let (store, _) =
@@ -124,6 +130,19 @@ fn go_database(disk: &dyn Disk, data_dir: &Path) -> Result<Option<PathBuf>, Main
         (true, _) => Ok(None),
         (false, true) => Ok(Some(db)),
         (false, false) => Err(MaintainError::NoDatabase(data_dir.to_owned())),
+    }
+}
+
+/// Takes the lock that Go etcd holds while it runs.
+fn lock_database(disk: &dyn Disk, db: &Path) -> Result<Arc<dyn File>, MaintainError> {
+    let unable = |error| ImportError::Open {
+        file: db.to_owned(),
+        error,
+    };
+    let file = disk.open_writable(db).map_err(unable)?;
+    match file.try_lock().map_err(unable)? {
+        true => Ok(file),
+        false => Err(StorageError::Store(store::OpenError::Locked(db.to_owned())).into()),
     }
 }
 

@@ -148,3 +148,21 @@ fn backup_of_etcdutl_3_5_needs_the_log() {
     assert_eq!(done.status.code(), Some(1), "{done:?}");
     assert!(!server.directory().join("copy").exists());
 }
+
+#[test]
+fn defrag_of_a_directory_needs_no_log() {
+    let (runtime, mut server, endpoint) = server();
+    assert!(output(&endpoint, &["put", "k", "v"]).status.success());
+    runtime.block_on(server.stop()).unwrap();
+    let log = server.directory().join("wal");
+    fs::rename(server.data_dir().join("member/wal"), &log).unwrap();
+    let data_dir = format!("--data-dir={}", server.data_dir().display());
+    let done = output(&endpoint, &["defrag", &data_dir]);
+    assert!(done.status.success(), "{done:?}");
+
+    server.add_flag(format!("--wal-dir={}", log.display()));
+    runtime.block_on(server.launch()).unwrap();
+    assert_eq!(output(&endpoint, &["get", "k"]).stdout, b"k\nv\n");
+    let refused = output(&endpoint, &["defrag", &data_dir]);
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+}
