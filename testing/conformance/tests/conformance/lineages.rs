@@ -181,8 +181,13 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
     let tools = &tools.with_our_tools();
     let mut members = Members::start(tools.member_binaries(3)).await?;
     let backup = members.0[0].directory().join("backup.db").display().to_string();
+    const ROOT: &str = "--user=root:secret";
     members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
-    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    members.etcdctl(tools, 0, &["user", "add", "root:secret"]).await?;
+    members.etcdctl(tools, 0, &["auth", "enable"]).await?;
+    members
+        .etcdctl(tools, 0, &[ROOT, "snapshot", "save", &backup])
+        .await?;
     let last = &mut members.0[LAST];
     last.kill();
     last.remove_data()?;
@@ -190,7 +195,7 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
     run(&tools.etcdutl, &["snapshot", "restore", &backup, &data_dir])?;
     last.spawn()?;
     wait_for_health(last, &["\"false\"", "TWO HISTORIES"]).await?;
-    let write = async |members: &Members| members.etcdctl(tools, LAST, &["put", "alone", "1"]).await;
+    let write = async |members: &Members| members.etcdctl(tools, LAST, &[ROOT, "put", "alone", "1"]).await;
     eventually("the restored member refuses a write", async || {
         match write(&members).await {
             Err(error) if error.contains("a different history") => Ok(()),
@@ -199,14 +204,15 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
     })
     .await?;
     eventually("the others write", async || {
-        members.etcdctl(tools, 0, &["put", "shared", "1"]).await
+        members.etcdctl(tools, 0, &[ROOT, "put", "shared", "1"]).await
     })
     .await?;
 
-    members.etcdctl(tools, LAST, &["endpoint", "keep"]).await?;
+    members.etcdctl(tools, LAST, &[ROOT, "endpoint", "keep"]).await?;
     write(&members).await?;
     members.0[LAST].stop().await?;
     members.0[LAST].launch().await?;
+    members.etcdctl(tools, LAST, &[ROOT, "auth", "disable"]).await?;
     has_keys(tools, &members, LAST, "alone\n1\nsaved\nkept\n").await
 }
 

@@ -246,7 +246,8 @@ impl Replica {
         only_in: Option<Term>,
         began: Instant,
     ) -> Result<PendingProposal<'_>, ErrorKind> {
-        if self.status.is_halted() {
+        // The operator has to log in to end the halt.
+        if self.status.is_halted() && !is_login(&payload) {
             return Err(ErrorKind::TwoLineages);
         }
         if self.status.raft().contradicted {
@@ -362,4 +363,12 @@ impl Drop for PendingProposal<'_> {
             None => self.pending.remove(self.id),
         }
     }
+}
+
+fn is_login(payload: &Payload) -> bool {
+    let Payload::Request(data) = payload else {
+        return false;
+    };
+    let request: Result<proto::etcdserverpb::InternalRaftRequest, _> = prost::Message::decode(data.clone());
+    request.is_ok_and(|request| request.authenticate.is_some())
 }

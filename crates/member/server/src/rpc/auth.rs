@@ -297,7 +297,11 @@ impl auth_server::Auth for Auth {
         // The limit comes first, so that rejected attempts cost little.
         let allowed = self.0.passwords.admit(attempt, self.0.now_ms());
         allowed.await.map_err(LoginError::status)?;
-        self.0.read_barrier().await.map_err(status)?;
+        match self.0.read_barrier().await {
+            // A halted member takes logins, for `etcdctl endpoint keep`.
+            Ok(()) | Err(ErrorKind::TwoLineages) => {}
+            Err(error) => return Err(status(error)),
+        }
         let (header, token) = self.authenticate_now(attempt, &name, &password).await?;
         if let Some(record) = audit::record(&head) {
             record.set_user(name.as_bytes());
