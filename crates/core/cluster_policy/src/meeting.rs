@@ -69,8 +69,9 @@ impl Called<'_> {
         let is_same_token = is_same_cluster || listed.id == self.id;
         // Founders whose lists differ would otherwise yield to each other.
         let exists = is_written || report.members.iter().any(has_published);
-        // An added member has no name or token yet. Only a member that has never served can be meant by its URL alone.
-        let may_be_meant = is_same_token || report.is_current && self.identity.is_founding();
+        // An added member has no name or token yet. Only a founder that still waits for others can be meant by its URL alone.
+        let may_be_meant =
+            is_same_token || report.is_current && self.identity.is_founding() && !self.is_sole_voter;
         match (report.has_taken_part(listed), is_same_token) {
             (false, _) if exists && is_same_cluster => Claim::Added,
             (false, _) if exists && may_be_meant => Claim::Awaited,
@@ -154,6 +155,11 @@ mod tests {
             ..CALLED
         };
         assert_eq!(has_served.claim(&report(11, 2, "", false, true), true), None);
+        let founds_alone = Called {
+            is_sole_voter: true,
+            ..CALLED
+        };
+        assert_eq!(founds_alone.claim(&report(11, 2, "", false, true), true), None);
         assert_eq!(CALLED.claim(&PeerReport::default(), true), None);
         assert_eq!(
             CALLED.claim(&report(11, 1, "a", false, false), false),
