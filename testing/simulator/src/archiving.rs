@@ -81,6 +81,7 @@ impl Cluster {
             run: 0,
             earlier_runs: &[],
             is_alone: false,
+            is_forced: false,
             last_history: None,
             store,
             timeline: &archiver.timeline,

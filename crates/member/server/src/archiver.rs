@@ -451,6 +451,7 @@ impl Archiver {
             run: record.run,
             earlier_runs: &record.earlier_runs,
             is_alone: !(self.has_had_peers.fetch_or(has_peers, Ordering::SeqCst) || has_peers),
+            is_forced: node.config.force_new_cluster,
             last_history: record.history(),
             store: &node.store,
             timeline: &node.times.timeline,

@@ -20,6 +20,8 @@ pub struct Member<'a> {
     pub earlier_runs: &'a [EarlierRun],
     /// Whether it has been the only member of its cluster since its start.
     pub is_alone: bool,
+    /// Whether it was started with `--force-new-cluster`.
+    pub is_forced: bool,
     /// The history that it has last continued with this data directory.
     pub last_history: Option<HistoryName>,
     /// It must be [held](Store::hold) since it was opened.

@@ -497,8 +497,10 @@ fn record_parent(
 /// member has accepted since its start.
 pub(crate) fn continues(member: &Member<'_>, head: &Head, seen: Option<u64>) -> Result<bool, Error> {
     let has_written = |it: &EarlierRun| it.run == head.run && head.position.index <= it.last_index;
-    let is_unknown_run =
-        head.run != 0 && head.run != member.run && !member.earlier_runs.iter().any(has_written);
+    // Release 0.3.0 records no runs. Its sections may be this member's own, unless it was taken out of its cluster.
+    let is_unknown_run = (head.run != 0 || member.is_forced)
+        && head.run != member.run
+        && !member.earlier_runs.iter().any(has_written);
     let is_new = seen.is_some_and(|seen| head.position.sequence > seen);
     // One member of several may return with an old copy of its directory, and catch up with the others.
     let should_be_own = member.is_alone || head.position.uploader == member.id && is_new;

@@ -46,10 +46,11 @@ pub struct Node {
     /// Members that are not connected even then.
     pub unreachable: Vec<u64>,
     pub is_alone: bool,
+    pub is_forced: bool,
     /// Whether it can confirm that it is up to date.
     pub has_quorum: bool,
     /// What its data directory records: its starts and its history.
-    run: u64,
+    pub run: u64,
     earlier_runs: Vec<EarlierRun>,
     pub last_history: Option<HistoryName>,
     /// Two reads of a clock never have the same result.
@@ -158,6 +159,7 @@ impl Node {
             has_peers: true,
             unreachable: Vec::new(),
             is_alone: false,
+            is_forced: false,
             has_quorum: true,
             run: RUNS.fetch_add(1, Ordering::Relaxed),
             earlier_runs: Vec::new(),
@@ -311,6 +313,7 @@ impl Node {
             run: self.run,
             earlier_runs: &self.earlier_runs,
             is_alone: self.is_alone,
+            is_forced: self.is_forced,
             last_history: self.last_history,
             store: &self.store,
             timeline: &self.timeline,

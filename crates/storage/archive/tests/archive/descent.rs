@@ -247,3 +247,20 @@ fn history_replaces_its_parent_even_if_the_storage_fails_while_it_begins() {
         assert_eq!(restore_default(&archive, Target::Latest), Ok(node.state()));
     }
 }
+
+#[test]
+fn forced_copy_does_not_continue_a_section_without_a_run() {
+    for is_forced in [false, true] {
+        let (_, archive) = new_archive();
+        let (mut origin, mut next) = (Node::new(&archive, 1), Node::new(&archive, 1));
+        // As in release 0.3.0.
+        origin.run = 0;
+        origin.put("key", "precious");
+        origin.wait(2);
+        (next.is_alone, next.is_forced, next.secs) = (true, is_forced, origin.secs);
+        next.put("key", "precious");
+        next.put("key", "junk");
+        next.wait(2);
+        assert_eq!(is_ambiguous(&archive), is_forced);
+    }
+}
