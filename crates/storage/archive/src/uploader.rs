@@ -146,7 +146,7 @@ impl Uploader {
         }
         let (mut end, gap_after) = (seen.clone(), self.gap_after.take());
         if end.position.uploader != member.id || member.since(end.seen_at) >= validity || !end.is_stored()? {
-            end = self.refresh(member, end)?;
+            end = self.refresh(member, end, false)?;
         }
         self.waiting_since = None;
         let head = end.position;
@@ -178,7 +178,7 @@ impl Uploader {
         const ATTEMPTS_MAX: usize = 5;
         for _ in 0..ATTEMPTS_MAX {
             let end = self.find_end(member)?;
-            let end = self.refresh(member, end)?;
+            let end = self.refresh(member, end, true)?;
             let insists = adds_mark && unmarked_secs(member, &end.position).is_some();
             if let Some(aligned) = self.upload(member, insists)? {
                 return Ok(aligned);
@@ -212,7 +212,7 @@ impl Uploader {
             }
             let name = Changes::single(to.sequence).to_string();
             if !end.history.create(&name, vec![section])? {
-                let now = self.refresh(member, end.clone())?;
+                let now = self.refresh(member, end.clone(), true)?;
                 if (now.history.name, now.position.sequence) == (end.history.name, from.sequence) {
                     let name = end.history.path(&name);
                     return Err(Error::Bucket(format!(
@@ -256,14 +256,15 @@ impl Uploader {
         Some(end.position)
     }
 
-    /// Reads the end of the history again.
-    fn refresh(&mut self, member: &Member<'_>, end: End) -> Result<End, Error> {
+    /// Reads the end of the history again. A check `keeps_damaged` as the end, so that it can report it.
+    fn refresh(&mut self, member: &Member<'_>, end: End, keeps_damaged: bool) -> Result<End, Error> {
         let catalog = end.history.catalog_from(end.position.sequence)?;
         let head = match catalog.last_sequence().cmp(&end.position.sequence) {
             std::cmp::Ordering::Less => None,
             // Another section may have taken the number of a lost one.
             std::cmp::Ordering::Equal => match end.history.head_of(&catalog) {
                 Ok(Some(head)) if head.position != end.position => None,
+                Err(Error::Damaged { .. }) if !keeps_damaged => None,
                 Err(error) if !error.is_damage() && !matches!(error, Error::WrongKey { .. }) => {
                     return Err(error);
                 }

@@ -176,6 +176,19 @@ fn archive_continues_with_a_gap_after_a_damaged_last_section() {
 }
 
 #[test]
+fn running_member_adds_nothing_to_a_last_section_that_it_has_found_damaged() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    node.put("key", "damaged");
+    node.wait(1);
+    flip_bit(&bucket, &names(&bucket, "changes/").pop().unwrap());
+    node.put("key", "later");
+    let errors = (0..10).filter_map(|_| node.tick().err());
+    assert!(errors.filter(Error::is_damage).count() > 0);
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+}
+
+#[test]
 fn key_is_replaced_while_the_member_runs() {
     let (bucket, dir) = (new_archive().0, tempfile::tempdir().unwrap());
     let (path, old, new) = (
