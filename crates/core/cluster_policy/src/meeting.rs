@@ -1,4 +1,4 @@
-//! What a member does when a member of another lineage, or of another cluster, calls it.
+//! A member's reaction to a caller of another lineage or cluster.
 //!
 //! The two exchange nothing in any case. Beyond that, only the caller's list of members counts: no clock, origin or revision
 //! can tell which side an operator wants.
@@ -21,7 +21,7 @@ pub struct Called<'a> {
     pub is_sole_voter: bool,
 }
 
-/// What the caller's cluster lists at the peer URLs of the called member.
+/// The entry that the caller's member list has for the called member's peer URLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
     /// Nothing that concerns this member.

@@ -55,7 +55,7 @@ use state_machine::MemberChange;
 
 use crate::waiting::Waiting;
 
-/// What this crate needs of a process, whether its member runs or not. Cheap to clone.
+/// The settings and handles that exist before the member starts. Cheap to clone.
 #[derive(Clone)]
 pub struct Context {
     pub config: Arc<Config>,

@@ -117,7 +117,7 @@ fn run_boxed<'a>(
 /// Resolves when the server has to stop.
 type Stop<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-/// What the process does after its member has ended.
+/// The next step of the process after its member has ended.
 enum Next {
     Exit,
     Restart,
@@ -125,7 +125,7 @@ enum Next {
     Fetch(FetchStore),
 }
 
-/// What outlives a restart of the member. Once the process is confined, it could not get all of this again.
+/// The resources that outlive a restart of the member. A confined process could not open them again.
 struct Process<'a> {
     config: Arc<Config>,
     /// The member serves clones of them. They are closed as soon as the process is going to exit.

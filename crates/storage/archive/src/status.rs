@@ -1,4 +1,4 @@
-//! What a restore without flags would give now, compared with the cluster.
+//! The archive's status: the result of a restore without flags, compared with the cluster.
 
 use crate::catalog::Catalog;
 use crate::format::Position;

@@ -138,7 +138,7 @@ impl Summary {
     }
 }
 
-/// What the file of a plan has before the steps.
+/// The header of a plan file, which precedes the steps.
 #[derive(Clone, Message)]
 pub(crate) struct Header {
     #[prost(message, required, tag = "1")]
