@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use archive::MemoryBucket;
 use cluster_policy::replacement::Replacement;
-use disk::{Disk, SimDisk};
+use disk::Disk;
 use prost::Message as _;
 use proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, RequestHeader};
 use raft_node::{Input, Payload, Proposal};
+use sim_disk::SimDisk;
 use store::SyncError;
 
 use crate::Mutant;

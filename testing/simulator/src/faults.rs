@@ -1,8 +1,8 @@
 //! Faults: what fails, when it works again, and the recovery after that, at the end of which all data is
 //! checked.
 
-use disk::sim::Keep;
 use raft_node::Input;
+use sim_disk::Keep;
 use state_machine::{MemberChange, Membership};
 use types::MemberId;
 

@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use cluster_policy::replacement::{Limits, Observation, Obstacle, Replacement, Step};
-use disk::{Disk, SimDisk};
+use disk::Disk;
+use sim_disk::SimDisk;
 use state_machine::{Member, MemberChange};
 use types::MemberId;
 

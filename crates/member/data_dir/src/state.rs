@@ -135,8 +135,8 @@ pub fn count_keys(mvcc: &Arc<Mvcc>) -> Result<i64, RangeError> {
 
 #[cfg(test)]
 mod tests {
-    use disk::SimDisk;
     use mvcc::Head;
+    use sim_disk::SimDisk;
 
     use super::*;
 

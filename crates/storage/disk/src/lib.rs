@@ -1,8 +1,8 @@
-//! File systems, real and simulated, behind one interface.
+//! The file system behind an interface that tests can replace.
 //!
 //! Code that stores a member's data never opens files itself. It gets a [`Disk`], so that the same code runs
-//! on the machine's file system ([`RealDisk`]) and on a simulated one that can lose power ([`SimDisk`]). The
-//! interface has only what a log-structured store needs: reads and writes at an offset, one call that syncs
+//! on the machine's file system ([`RealDisk`]) and on a simulated one that can lose power (crate `sim_disk`).
+//! The interface has only what a log-structured store needs: reads and writes at an offset, one call that syncs
 //! the bytes of a file, and one that syncs the names in a directory. There are no streams, no seek position
 //! and no memory mapping.
 //!
@@ -19,14 +19,12 @@ mod capabilities;
 mod pinned;
 mod real;
 mod removal;
-pub mod sim;
 mod sync_delay;
 mod unsynced;
 
 pub use pinned::Pinned;
 pub use real::RealDisk;
 pub use removal::RemovedFiles;
-pub use sim::SimDisk;
 pub use sync_delay::set_sync_delay_ms;
 pub use unsynced::Unsynced;
 
@@ -42,8 +40,8 @@ pub const SECTOR: usize = 512;
 /// Identifies a file or directory, whatever its name is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inode {
-    device: u64,
-    number: u64,
+    pub device: u64,
+    pub number: u64,
 }
 
 /// A file system. Directories are created with mode 0700, files with 0600.

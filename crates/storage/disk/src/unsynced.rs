@@ -113,21 +113,3 @@ impl File for UnsyncedFile {
         self.0.try_lock()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{SimDisk, sim::Keep};
-
-    #[test]
-    fn unsynced_disk_writes_but_never_syncs() {
-        let sim = SimDisk::new();
-        let disk = Unsynced(sim.clone());
-        let file = disk.create(Path::new("/file")).unwrap();
-        file.write_at(&[IoSlice::new(b"bytes")], 0).unwrap();
-        file.sync_data().unwrap();
-        disk.sync_dir(Path::new("/")).unwrap();
-        assert_eq!(crate::read_file(&*file).unwrap(), b"bytes");
-        assert!(!sim.after_crash(Keep::None).exists(Path::new("/file")).unwrap());
-    }
-}

@@ -154,8 +154,8 @@ mod tests {
     use std::io::IoSlice;
     use std::sync::Arc;
 
-    use disk::SimDisk;
     use mvcc::Head;
+    use sim_disk::SimDisk;
     use store::{Options, Store};
 
     use super::*;

@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use common::*;
-use disk::{Disk, SimDisk, sim::crash_everywhere};
+use disk::Disk;
 use mvcc::RangeError;
 use proto::raftpb::ConfState;
+use sim_disk::{SimDisk, crash_everywhere};
 use snapshot_db::{Change, HashError, ImportError, LogPosition, NewCluster, import, load};
 
 fn import_db(disk: &SimDisk, position: &LogPosition) -> Result<proto::storepb::Commit, ImportError> {
@@ -142,7 +143,7 @@ fn import_is_atomic_and_can_be_repeated_after_a_crash() {
     let (_, expected) = exported(3);
     crash_everywhere(
         2,
-        || exported(3).0.after_crash(disk::sim::Keep::None),
+        || exported(3).0.after_crash(sim_disk::Keep::None),
         |disk| import_db(disk, &LogPosition::default()).is_ok(),
         |done, disk| {
             assert!(
@@ -162,12 +163,12 @@ fn load_replaces_the_content_of_an_open_store_atomically() {
     let (_, new) = exported(6);
     let setup = || {
         let (disk, _) = exported(6);
-        let disk = disk.after_crash(disk::sim::Keep::None);
+        let disk = disk.after_crash(sim_disk::Keep::None);
         let mut member = opened(&disk);
         history(&mut member, 2);
         member.store.close().unwrap();
         drop(member);
-        disk.after_crash(disk::sim::Keep::None)
+        disk.after_crash(sim_disk::Keep::None)
     };
     let old = seen(&opened(&setup()));
     let adopt = |disk: &SimDisk| {

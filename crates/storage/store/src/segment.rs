@@ -621,8 +621,8 @@ impl Scanner {
 
 #[cfg(test)]
 mod tests {
-    use disk::SimDisk;
     use prost::Message;
+    use sim_disk::SimDisk;
 
     use super::*;
 

@@ -71,7 +71,8 @@ mod tests {
     use std::io::IoSlice;
     use std::path::Path;
 
-    use disk::{Disk, SimDisk};
+    use disk::Disk;
+    use sim_disk::SimDisk;
 
     use super::*;
 

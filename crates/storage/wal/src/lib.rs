@@ -19,7 +19,7 @@
 //! # use proto::{raftpb, walpb};
 //! use wal::{Options, Wal};
 //!
-//! let disk = Arc::new(disk::SimDisk::new());
+//! let disk = Arc::new(sim_disk::SimDisk::new());
 //! let dir = Path::new("/wal");
 //! let mut wal = Wal::create(disk.clone(), dir, b"member 1", Options::default())?;
 //! let entry = |index| raftpb::Entry { term: 1, index, ..Default::default() };

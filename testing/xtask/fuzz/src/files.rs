@@ -5,7 +5,8 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use disk::{Disk, SimDisk};
+use disk::{Disk};
+use sim_disk::{SimDisk};
 use mvcc::{Cursor, Head, Mvcc, Table};
 use proto::raftpb::{Entry, HardState};
 use proto::walpb;

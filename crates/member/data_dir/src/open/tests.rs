@@ -3,11 +3,10 @@ use std::io::IoSlice;
 use std::time::UNIX_EPOCH;
 
 use cluster_policy::lineage::{Lineage, Origin};
-use disk::SimDisk;
-use disk::sim::{Keep, crash_everywhere};
 use initial_cluster::parse_initial_cluster;
 use mvcc::{Head, Table};
 use raftpb::{ConfState, SnapshotMetadata};
+use sim_disk::{Keep, SimDisk, crash_everywhere};
 use types::LeaseId;
 
 use super::*;

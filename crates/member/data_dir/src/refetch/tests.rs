@@ -3,11 +3,10 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use cluster_policy::lineage::Origin;
-use disk::SimDisk;
-use disk::sim::{Keep, crash_everywhere};
 use initial_cluster::{Bootstrap, parse_initial_cluster};
 use mvcc::{Head, Table};
 use proto::raftpb::{ConfState, Entry, HardState, Message, MessageType};
+use sim_disk::{Keep, SimDisk, crash_everywhere};
 use state_transfer::{Source, decode_position};
 use types::LeaseId;
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::{Disk, File, SimDisk};
+use disk::{Disk, File};
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -20,6 +20,7 @@ use peer::{
     Transport,
 };
 use proto::raftpb::{Message, MessageType};
+use sim_disk::SimDisk;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use disk::sim::Keep;
 use http::StatusCode;
 use prost::Message as _;
 use proto::raftpb::{Message, MessageType};
+use sim_disk::Keep;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;

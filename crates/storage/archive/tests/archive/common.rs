@@ -12,11 +12,11 @@ use archive::{
     Settings, Status, Target, Upkeep, Uploader,
 };
 use bytes::Bytes;
-use disk::SimDisk;
 use mvcc::{Batch, Cursor, Head, KvFields, Table};
 use parking_lot::Mutex;
 use proto::keelson::v1::ArchiveCheck;
 use proto::storepb::Commit;
+use sim_disk::SimDisk;
 use store::{Options, Rewriting, Snapshot, Store};
 use timeline::{Mark, Timeline};
 use types::{KeyRange, LeaseId};

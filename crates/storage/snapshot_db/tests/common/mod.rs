@@ -7,10 +7,11 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::{Disk, SimDisk};
+use disk::Disk;
 use mvcc::{Cursor, HashKv, Head, Mvcc, RangeError, RangeOptions, Table, Wait};
 use proto::raftpb::ConfState;
 use proto::storepb::Commit;
+use sim_disk::SimDisk;
 use snapshot_db::Export;
 use store::{OpenError, Options, Recovered, Store, Tables};
 use types::{KeyRange, LeaseId};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
-use disk::sim::{Keep, SimDisk};
 use mvcc::{Cursor, Head, Mvcc, Table};
 use proto::raftpb::{ConfState, Message, MessageType, Snapshot, SnapshotMetadata};
+use sim_disk::{Keep, SimDisk};
 use state_transfer::{Handled, LoadError, Received, Refusal, Source};
 use store::{OpenError, Options, Rewriting, Store, Tables};
 use types::{Index, KeyRange, LeaseId, Revision};

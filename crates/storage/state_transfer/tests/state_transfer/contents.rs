@@ -1,7 +1,7 @@
 //! Digests of the contents of members.
 
-use disk::sim::{Keep, SimDisk};
 use mvcc::{Restored, Table};
+use sim_disk::{Keep, SimDisk};
 use state_transfer::{Contents, ContentsError};
 use types::Revision;
 

@@ -1,7 +1,7 @@
 //! Requests of a member with a damaged store.
 
 use bytes::Bytes;
-use disk::sim::Keep;
+use sim_disk::Keep;
 use state_transfer::{decode_records, decode_state, read_records, record_requests};
 use store::ChangeSize;
 use types::Revision;

@@ -12,10 +12,10 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use disk::sim::{Keep, SimDisk};
 use disk::{Disk, File};
 use mvcc::{Mvcc, RangeOptions, Table, Wait};
 use proto::storepb::Commit;
+use sim_disk::{Keep, SimDisk};
 use store::Store;
 use types::KeyRange;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use disk::sim::{Keep, SimDisk};
 use disk::{Disk, RealDisk};
 use mvcc::{Cursor, ReadError, Restored, Values, Wait};
+use sim_disk::{Keep, SimDisk};
 use store::{OpenError, Options, Recovered, RewriteError, Rewriting, SyncError};
 use types::Revision;
 

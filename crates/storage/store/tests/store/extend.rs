@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use disk::sim::{Keep, SimDisk, crash_everywhere};
 use mvcc::Head;
 use proptest::prelude::*;
+use sim_disk::{Keep, SimDisk, crash_everywhere};
 use store::{LoadError, Rewriting, Snapshot, Store};
 use types::Revision;
 

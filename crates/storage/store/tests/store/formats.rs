@@ -4,9 +4,9 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::sim::{Keep, crash_everywhere};
-use disk::{Disk, SimDisk};
+use disk::Disk;
 use mvcc::{KvRef, RangeOptions, Wait};
+use sim_disk::{Keep, SimDisk, crash_everywhere};
 use store::{Options, Rewriting, Store};
 use types::KeyRange;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use disk::Disk;
-use disk::sim::{Keep, Op, SimDisk};
+use sim_disk::{Keep, Op, SimDisk};
 use store::{Options, Rewriting};
 
 use crate::common::{DIR, Fixture, small_options};

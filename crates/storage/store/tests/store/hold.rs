@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::sim::SimDisk;
 use mvcc::{Head, Table};
+use sim_disk::SimDisk;
 use store::Store;
 
 use crate::common::{DIR, small_options};

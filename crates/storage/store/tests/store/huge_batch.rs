@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use disk::SimDisk;
 use mvcc::Batch;
+use sim_disk::SimDisk;
 use store::{Options, Store, SyncError};
 
 use crate::common::{DIR, empty_commit};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::sim::SimDisk;
+use sim_disk::SimDisk;
 use store::{Options, Store};
 use types::Revision;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::sim::SimDisk;
+use sim_disk::SimDisk;
 use store::{Findings, Intervals, Maintenance, Options, Pace, Worker};
 use types::LeaseId;
 

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use disk::Disk;
-use disk::sim::{Keep, SimDisk};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+use sim_disk::{Keep, SimDisk};
 use store::{Options, Rewriting, Snapshot};
 
 use crate::common::{DIR, Fixture, small_options, without_empty};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use disk::sim::{Keep, SimDisk};
 use mvcc::{KvRef, Mvcc, RangeOptions, ReadError, Wait};
+use sim_disk::{Keep, SimDisk};
 use store::Options;
 use types::{KeyRange, LeaseId};
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use disk::Disk;
-use disk::sim::{Keep, SimDisk, crash_everywhere};
 use mvcc::{Change, KvFields, KvRef, ReadError, Values, Wait};
+use sim_disk::{Keep, SimDisk, crash_everywhere};
 use store::{Copies, LostChange, Repair, Store};
 use types::{KeyRange, LeaseId, Revision};
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::sim::{Keep, SimDisk, crash_everywhere};
+use sim_disk::{Keep, SimDisk, crash_everywhere};
 use store::{Options, Rewriting};
 use types::{KeyRange, LeaseId};
 

@@ -6,9 +6,10 @@ use std::{
     sync::Arc,
 };
 
-use disk::{Disk, SimDisk};
+use disk::Disk;
 use prost::Message;
 use proto::{raftpb, walpb};
+use sim_disk::SimDisk;
 use wal::{OpenError, Options, Replay, Wal};
 
 pub const METADATA: &[u8] = b"member 1 of cluster 1";

@@ -5,11 +5,9 @@
 
 use std::sync::Arc;
 
-use disk::{
-    Disk, SimDisk,
-    sim::{Keep, crash_everywhere},
-};
+use disk::Disk;
 use proto::{raftpb, walpb};
+use sim_disk::{Keep, SimDisk, crash_everywhere};
 use wal::{OpenError, Options, Replay, Wal};
 
 use crate::common::*;

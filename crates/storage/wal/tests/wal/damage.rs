@@ -3,9 +3,10 @@
 
 use std::{io::IoSlice, path::PathBuf};
 
-use disk::{Disk, SECTOR, SimDisk, sim::Keep};
+use disk::{Disk, SECTOR};
 use proptest::prelude::*;
 use proto::raftpb;
+use sim_disk::{Keep, SimDisk};
 use wal::{Damage, OpenError, Options, Replay, Wal};
 
 use crate::common::*;

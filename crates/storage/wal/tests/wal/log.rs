@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use disk::{
-    Disk, SECTOR, SimDisk,
-    sim::{Keep, Op},
-};
+use disk::{Disk, SECTOR};
 use prost::Message;
 use proto::{raftpb, walpb};
+use sim_disk::{Keep, Op, SimDisk};
 use wal::{OpenError, Options, Wal, WriteError};
 
 use crate::common::*;

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::{Disk, SimDisk};
+use disk::Disk;
 use proto::{raftpb, walpb};
+use sim_disk::SimDisk;
 use wal::{Options, Replay, Wal};
 
 fn entry(index: u64, term: u64) -> raftpb::Entry {

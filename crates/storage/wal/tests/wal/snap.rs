@@ -6,8 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use disk::{Disk, SimDisk, sim::crash_everywhere};
+use disk::Disk;
 use proto::{raftpb, walpb};
+use sim_disk::{SimDisk, crash_everywhere};
 use wal::{Loaded, SnapDir};
 
 fn dir() -> &'static Path {

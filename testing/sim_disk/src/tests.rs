@@ -1,5 +1,6 @@
+use disk::{Unsynced, read_file, replace_file};
+
 use super::*;
-use crate::replace_file;
 
 fn put(file: &dyn File, offset: u64, bytes: &[u8]) {
     file.write_at(&[IoSlice::new(bytes)], offset).unwrap();
@@ -274,4 +275,16 @@ fn sim_disk_trace_lists_all_operations() {
             Op::SyncData("/f".into())
         ]
     );
+}
+
+#[test]
+fn unsynced_disk_writes_but_never_syncs() {
+    let sim = SimDisk::new();
+    let disk = Unsynced(sim.clone());
+    let file = disk.create(Path::new("/file")).unwrap();
+    file.write_at(&[IoSlice::new(b"bytes")], 0).unwrap();
+    file.sync_data().unwrap();
+    disk.sync_dir(Path::new("/")).unwrap();
+    assert_eq!(read_file(&*file).unwrap(), b"bytes");
+    assert!(!sim.after_crash(Keep::None).exists(Path::new("/file")).unwrap());
 }

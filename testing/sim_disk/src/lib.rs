@@ -1,13 +1,14 @@
 //! A disk in memory that can lose power.
 //!
 //! A real disk mostly keeps data that was never synced, so tests on it do not find a missing fsync.
-//! [`SimDisk`] guarantees only what the crate's documentation says. For each file it stores the bytes that a
+//! [`SimDisk`] guarantees only what the documentation of [`disk`] says. For each file it stores the bytes that a
 //! running process sees, the bytes that are durable, and the changes between the two, sector by sector. It
 //! does the same for names. [`SimDisk::after_crash`] returns the disk that a machine finds when the power is
 //! back. [`Keep`] says which of the changes survive:
 //!
 //! ```
-//! use disk::{Disk, File, SimDisk, sim::Keep};
+//! use disk::{Disk, File};
+//! use sim_disk::{Keep, SimDisk};
 //! use std::{io::IoSlice, path::Path};
 //!
 //! let disk = SimDisk::new();
@@ -39,10 +40,10 @@ use std::{
     sync::Arc,
 };
 
+use disk::{Disk, File, Inode, SECTOR};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::content::{Change, Content, Survival};
-use crate::{Disk, File, Inode, SECTOR};
 
 /// Selects the unsynced changes that survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

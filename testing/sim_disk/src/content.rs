@@ -1,7 +1,8 @@
 //! The content of a simulated file: what a process sees, what is durable, and the changes between the two.
 
-use super::Keep;
-use crate::SECTOR;
+use disk::SECTOR;
+
+use crate::Keep;
 
 #[derive(Default)]
 pub(super) struct Content {
