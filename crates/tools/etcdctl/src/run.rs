@@ -40,6 +40,7 @@ mod users;
 mod watch;
 
 use context::Context;
+use futures_util::FutureExt;
 
 use crate::arguments::{Command, CommandLine};
 use crate::failure::Failure;
@@ -47,41 +48,43 @@ use crate::parse::GivenFlags;
 
 pub async fn run(line: CommandLine, given: GivenFlags) -> Result<(), Failure> {
     let context = Context::new(line.global, given)?;
-    match line.command {
-        Command::Get(get) => keys::get(&context, &get).await,
-        Command::Put(put) => keys::put(&context, &put).await,
-        Command::Del(delete) => keys::delete(&context, &delete).await,
-        Command::Txn(txn) => txn::run(&context, &txn).await,
-        Command::Watch(watch) => watch::run(context, watch).await,
-        Command::Compaction(compaction) => keys::compaction(&context, &compaction).await,
-        Command::Lease(lease) => lease::run(&context, lease.command).await,
-        Command::Ls(ls) => browse::ls(&context, &ls).await,
-        Command::Tree(tree) => browse::tree(&context, &tree).await,
-        Command::Du(du) => browse::du(&context, &du).await,
-        Command::History(history) => history::run(&context, &history).await,
-        Command::Diff(diff) => diff::run(&context, &diff).await,
-        Command::Undo(undo) => undo::run(&context, &undo).await,
-        Command::Member(member) => cluster::member(&context, member.command).await,
-        Command::Endpoint(endpoint) => cluster::endpoint(&context, endpoint).await,
-        Command::Doctor(doctor) => doctor::run(&context, &doctor).await,
-        Command::Top(top) => top::run(&context, &top).await,
-        Command::Console(console) => console::run(&context, &console).await,
-        Command::MoveLeader(arguments) => cluster::move_leader(&context, &arguments).await,
-        Command::Alarm(alarm) => cluster::alarm(&context, alarm.command).await,
-        Command::Defrag(defrag) => cluster::defrag(&context, &defrag).await,
-        Command::Downgrade(downgrade) => cluster::downgrade(&context, downgrade.command).await,
-        Command::Snapshot(snapshot) => snapshot::run(&context, snapshot.command).await,
-        Command::Archive(archive) => archive::run(&context, archive.command).await,
-        Command::MakeMirror(mirror) => mirror::run(&context, mirror).await,
-        Command::Lock(lock) => locks::lock(&context, &lock).await,
-        Command::Elect(elect) => locks::elect(&context, &elect).await,
-        Command::Auth(auth) => users::auth(&context, auth.command).await,
-        Command::User(user) => users::user(&context, user.command).await,
-        Command::Role(role) => users::role(&context, role.command).await,
-        Command::Check(check) => check::run(&context, check.command).await,
-        Command::Completion(shell) => shell::completion(shell.command),
-        Command::Man(arguments) => shell::manual(&arguments),
-        Command::Options => shell::options(),
-        Command::Version => shell::version(),
-    }
+    // Without the boxes, all commands would be compiled into this one function.
+    let command = match line.command {
+        Command::Get(ref get) => keys::get(&context, get).boxed_local(),
+        Command::Put(ref put) => keys::put(&context, put).boxed_local(),
+        Command::Del(ref delete) => keys::delete(&context, delete).boxed_local(),
+        Command::Txn(ref txn) => txn::run(&context, txn).boxed_local(),
+        Command::Watch(watch) => watch::run(context, watch).boxed_local(),
+        Command::Compaction(ref compaction) => keys::compaction(&context, compaction).boxed_local(),
+        Command::Lease(lease) => lease::run(&context, lease.command).boxed_local(),
+        Command::Ls(ref ls) => browse::ls(&context, ls).boxed_local(),
+        Command::Tree(ref tree) => browse::tree(&context, tree).boxed_local(),
+        Command::Du(ref du) => browse::du(&context, du).boxed_local(),
+        Command::History(ref history) => history::run(&context, history).boxed_local(),
+        Command::Diff(ref diff) => diff::run(&context, diff).boxed_local(),
+        Command::Undo(ref undo) => undo::run(&context, undo).boxed_local(),
+        Command::Member(member) => cluster::member(&context, member.command).boxed_local(),
+        Command::Endpoint(endpoint) => cluster::endpoint(&context, endpoint).boxed_local(),
+        Command::Doctor(ref doctor) => doctor::run(&context, doctor).boxed_local(),
+        Command::Top(ref top) => top::run(&context, top).boxed_local(),
+        Command::Console(ref console) => console::run(&context, console).boxed_local(),
+        Command::MoveLeader(ref arguments) => cluster::move_leader(&context, arguments).boxed_local(),
+        Command::Alarm(alarm) => cluster::alarm(&context, alarm.command).boxed_local(),
+        Command::Defrag(ref defrag) => cluster::defrag(&context, defrag).boxed_local(),
+        Command::Downgrade(downgrade) => cluster::downgrade(&context, downgrade.command).boxed_local(),
+        Command::Snapshot(snapshot) => snapshot::run(&context, snapshot.command).boxed_local(),
+        Command::Archive(archive) => archive::run(&context, archive.command).boxed_local(),
+        Command::MakeMirror(mirror) => mirror::run(&context, mirror).boxed_local(),
+        Command::Lock(ref lock) => locks::lock(&context, lock).boxed_local(),
+        Command::Elect(ref elect) => locks::elect(&context, elect).boxed_local(),
+        Command::Auth(auth) => users::auth(&context, auth.command).boxed_local(),
+        Command::User(user) => users::user(&context, user.command).boxed_local(),
+        Command::Role(role) => users::role(&context, role.command).boxed_local(),
+        Command::Check(check) => check::run(&context, check.command).boxed_local(),
+        Command::Completion(shell) => return shell::completion(shell.command),
+        Command::Man(arguments) => return shell::manual(&arguments),
+        Command::Options => return shell::options(),
+        Command::Version => return shell::version(),
+    };
+    command.await
 }
