@@ -1,51 +1,4 @@
-//! Output formats of etcd's tools: quoted bytes, sizes and tables, as Go's `fmt` and the libraries of etcdctl
-//! print them.
-
-use crate::go;
-
-/// Output formats that `--write-out` selects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
-    /// For people, and for scripts that split lines.
-    Simple,
-    /// One line per field.
-    Fields,
-    /// JSON as Go writes it.
-    Json,
-    /// Rows with borders.
-    Table,
-    /// The encoded message.
-    Protobuf,
-    /// For people. etcd's tools do not have it.
-    Yaml,
-}
-
-impl Format {
-    /// The message for a user who requested an unknown format.
-    pub const ADVICE: &str = "--write-out accepts simple, fields, json, table, protobuf, or yaml.";
-
-    /// The format with this name.
-    pub fn parse(name: &str) -> Option<Self> {
-        Some(match name {
-            "simple" => Self::Simple,
-            "fields" => Self::Fields,
-            "json" => Self::Json,
-            "table" => Self::Table,
-            "protobuf" => Self::Protobuf,
-            "yaml" => Self::Yaml,
-            _ => return None,
-        })
-    }
-
-    /// etcd's message for a response that cannot be printed in this format.
-    pub fn unsupported(self) -> &'static str {
-        match self {
-            Self::Fields => "fields not supported as output format",
-            Self::Table => "table not supported as output format",
-            _ => "protobuf not supported as output format",
-        }
-    }
-}
+//! Bytes, sizes and URLs in messages, as etcd prints them.
 
 /// Removes users and passwords from URLs: `http://root:secret@host:1` becomes `http://host:1`. Everything
 /// before the last `@` is removed, because a password may contain an `@`, even if URLs do not allow it there.
@@ -97,11 +50,6 @@ fn quote(text: &mut String, character: char) {
     }
 }
 
-/// Bytes in hexadecimal, each with the prefix `\x`.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
-}
-
 /// A readable size in powers of a thousand, with one decimal below ten.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
@@ -111,59 +59,8 @@ pub fn size(bytes: u64) -> String {
     let exponent = (bytes as f64).log(1000.0).floor();
     let value = (bytes as f64 / 1000f64.powf(exponent) * 10.0 + 0.5).floor() / 10.0;
     let unit = UNITS[exponent as usize];
-    match value < 10.0 {
-        true => format!("{value:.1} {unit}"),
-        false => format!("{value:.0} {unit}"),
-    }
-}
-
-/// A duration in Go's format.
-pub fn took(duration: std::time::Duration) -> String {
-    go::duration(duration).to_string()
-}
-
-/// The progress of a job: `saving: 12 MB of 80 MB (15%), 34s left`.
-pub fn progress(
-    name: &str,
-    [done, total]: [u64; 2],
-    amount: impl Fn(u64) -> String,
-    after: std::time::Duration,
-) -> String {
-    let share = (done as f64 / total.max(1) as f64).min(1.0);
-    let left = match share > 0.0 {
-        true => format!(", {:.0}s left", after.as_secs_f64() * (1.0 / share - 1.0)),
-        false => String::new(),
-    };
-    let (percent, done, total) = (share * 100.0, amount(done), amount(total));
-    format!("{name}: {done} of {total} ({percent:.0}%){left}")
-}
-
-/// A table with borders, centered headers, and cells aligned to the right. Each row needs as many cells as
-/// there are headers.
-pub fn table(header: &[&str], rows: &[Vec<String>]) -> String {
-    let width = |text: &str| text.chars().count();
-    let mut widths: Vec<_> = header.iter().map(|name| width(name)).collect();
-    for row in rows {
-        for (widest, cell) in widths.iter_mut().zip(row) {
-            *widest = width(cell).max(*widest);
-        }
-    }
-    let border = |left: &str, middle: &str, right: &str| {
-        let lines: Vec<_> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
-        format!("{left}{}{right}\n", lines.join(middle))
-    };
-    let line = |cells: Vec<String>| format!("│{}│\n", cells.join("│"));
-    let names = header.iter().zip(&widths);
-    let names = names.map(|(name, width)| format!(" {name:^width$} "));
-    let mut out = border("┌", "┬", "┐") + &line(names.collect());
-    if !rows.is_empty() {
-        out += &border("├", "┼", "┤");
-    }
-    for row in rows {
-        let cells = row.iter().zip(&widths);
-        out += &line(cells.map(|(cell, width)| format!(" {cell:>width$} ")).collect());
-    }
-    out + &border("└", "┴", "┘")
+    let decimals = usize::from(value < 10.0);
+    format!("{value:.decimals$} {unit}")
 }
 
 #[cfg(test)]
@@ -214,26 +111,5 @@ mod tests {
         for (bytes, text) in sizes.into_iter().chain(larger) {
             assert_eq!(size(bytes), text, "{bytes}");
         }
-    }
-
-    #[test]
-    fn progress_shows_amount_share_and_remaining_time() {
-        let after = |done, seconds| {
-            let after = std::time::Duration::from_secs(seconds);
-            progress("saving", [done, 80_000_000], size, after)
-        };
-        assert_eq!(after(20_000_000, 10), "saving: 20 MB of 80 MB (25%), 30s left");
-        assert_eq!(after(0, 1), "saving: 0 B of 80 MB (0%)");
-        assert_eq!(after(90_000_000, 9), "saving: 90 MB of 80 MB (100%), 0s left");
-    }
-
-    #[test]
-    fn table_has_borders_and_a_header() {
-        let rows = [vec!["1".to_owned(), "long".to_owned()]];
-        assert_eq!(
-            table(&["NAME", "X"], &rows),
-            "┌──────┬──────┐\n│ NAME │  X   │\n├──────┼──────┤\n│    1 │ long │\n└──────┴──────┘\n"
-        );
-        assert_eq!(table(&["A"], &[]), "┌───┐\n│ A │\n└───┘\n");
     }
 }

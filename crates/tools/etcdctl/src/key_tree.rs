@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use types::print::{hex, quoted};
+use cli_output::hex;
+use types::print::quoted;
 
 /// The keys with a prefix as a tree of limited depth.
 #[derive(Clone, Debug, PartialEq)]

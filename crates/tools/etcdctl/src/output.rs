@@ -20,10 +20,11 @@ mod yaml;
 use prost::Message;
 use proto::etcdserverpb as pb;
 
+pub use cli_output::{Format, hex, took};
 pub use diagnosis::Diagnosis;
 pub use model::{Health, Output, Style};
 pub use tree::Value;
-pub use types::print::{Format, hex, quoted, size, took};
+pub use types::print::{quoted, size};
 
 use crate::failure::{Failure, Status};
 

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use archive::{Archive, Bucket, Error, History, Span};
+use cli_output::Format;
+use cli_output::progress::Steps;
 use serde_json::json;
-use types::print::{self, Format};
+use types::print;
 
 use crate::Failure;
 use crate::arguments::{ArchiveCommand, ArchiveSource};
-use crate::progress::Progress;
 
 pub fn run(command: ArchiveCommand, format: Format) -> Result<String, Failure> {
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
@@ -159,7 +160,7 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
             Err(error) => return Err(error.into()),
         };
     }
-    let table = print::table(&["HISTORY", "FROM", "REVISION", "TO", "REVISION"], &rows);
+    let table = cli_output::table(&["HISTORY", "FROM", "REVISION", "TO", "REVISION"], &rows);
     Ok(report(format, json!(all), table + &notes))
 }
 
@@ -167,7 +168,7 @@ fn verify(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
     let archive = source.open_with_retries(|| true)?;
     let (histories, mut errors) = (source.histories(&archive)?, Vec::new());
     for history in &histories {
-        let mut progress = Progress::default();
+        let mut progress = Steps::default();
         let found = history.verify(&mut |done, total| {
             progress.update("reading", done, total);
             Ok(())

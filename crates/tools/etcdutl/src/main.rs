@@ -13,7 +13,6 @@ mod database;
 mod log;
 mod output;
 mod owner;
-mod progress;
 mod recover;
 
 use std::path::PathBuf;
@@ -23,6 +22,8 @@ use std::time::{Duration, Instant, SystemTime};
 use arguments::{Arguments, Command, Layout, NewMember, Restore, Snapshot};
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches};
+use cli_output::Format;
+use cli_output::progress::Steps;
 use data_dir::DataDir;
 use data_dir::convert::{Version, to_bolt, to_first_native, to_native};
 use data_dir::maintain::{self, MaintainError};
@@ -35,7 +36,6 @@ use owner::KeepOwner;
 use snapshot_db::{HashError, ImportError};
 use types::VERSION;
 use types::go;
-use types::print::Format;
 
 /// Commands that etcd's etcdutl lacks.
 const ADDED: [&str; 5] = ["archive", "backup", "convert", "man", "recover"];
@@ -208,7 +208,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
                 Failure::arguments("snapshot status requires exactly one argument"),
             )?;
             let database = Database::at(&file, "stat", "")?;
-            let mut progress = progress::Progress::default();
+            let mut progress = Steps::default();
             let status = snapshot_db::status(&RealDisk, &database.file, &mut |done, total| {
                 progress.update("reading", done, total);
             });
@@ -223,7 +223,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
             let error = Failure::new(1, format!("accepts 1 arg(s), received {}", file.len()));
             let file = one_file(file, error)?;
             let database = Database::at(&file, "stat", "")?;
-            let mut progress = progress::Progress::default();
+            let mut progress = Steps::default();
             let hash = snapshot_db::hash_kv(&RealDisk, &database.file, rev, &mut |done, total| {
                 progress.update("reading", done, total);
             });
@@ -237,7 +237,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
         Command::Defrag { data_dir } => {
             let _owner = KeepOwner::of_existing(&DataDir::new(&data_dir, None));
             let began = Instant::now();
-            let mut progress = progress::Progress::default();
+            let mut progress = Steps::default();
             let done = retry_while_locked(arguments.timeout, || {
                 maintain::defrag(&data_dir, |done, total| progress.update("writing", done, total))
             });
@@ -400,7 +400,7 @@ fn restore_request(flags: NewMember, backup: PathBuf) -> Result<data_dir::restor
 
 fn create_data_dir(request: &data_dir::restore::Restore) -> Result<(), Failure> {
     let owner = KeepOwner::of_empty(&DataDir::new(&request.data_dir, request.wal_dir.as_deref()));
-    let mut progress = progress::Progress::default();
+    let mut progress = Steps::default();
     let restored = restore(request, &mut |what, done, total| {
         progress.update(what, done, total);
     });

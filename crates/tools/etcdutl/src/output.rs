@@ -1,7 +1,8 @@
 //! Prints results in each output format, as etcd's etcdutl does.
 
+use cli_output::Format;
 use snapshot_db::HashKv;
-use types::print::{self, Format, size};
+use types::print::size;
 
 /// The result of a command.
 #[derive(Debug)]
@@ -51,7 +52,7 @@ pub fn render(format: Format, output: &Output) -> Result<String, &'static str> {
         }
         Format::Table => {
             let header: Vec<_> = fields.iter().map(|field| field.column).collect();
-            Ok(print::table(&header, &[texts()]))
+            Ok(cli_output::table(&header, &[texts()]))
         }
         Format::Protobuf => Err(format.unsupported()),
     }

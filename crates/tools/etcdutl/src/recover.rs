@@ -4,12 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use cli_output::Format;
 use data_dir::recover::{Completeness, History, histories};
 use data_dir::restore;
 use data_dir::source::{Backup, Source};
 use initial_cluster::{Url, parse_initial_cluster};
 use serde_json::json;
-use types::print::{self, Format};
 
 use crate::arguments::Recover;
 use crate::database::{check_no_stream, scratch, unused_log};
@@ -152,7 +152,7 @@ fn to_text(sources: &Sources, histories: &[History], created: Option<(String, i6
         "KEYS",
         "LAST WRITTEN",
     ];
-    let mut text = print::table(&header, &rows);
+    let mut text = cli_output::table(&header, &rows);
     for (path, reason) in &sources.failed {
         text += &format!("{} was left out: {reason}\n", path.display());
     }

@@ -4,7 +4,8 @@ use proto::etcdserverpb::{self as pb, response_op::Response};
 use proto::mvccpb::KeyValue;
 
 use super::model::{Health, Output};
-use types::print::{quoted, took};
+use cli_output::took;
+use types::print::quoted;
 
 /// Returns `None` for results that etcd's etcdctl does not print in this format.
 pub fn render(output: &Output, hex: bool) -> Option<Vec<u8>> {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use cli_output::Format;
 use proto::etcdserverpb as pb;
-use types::print::Format;
 
 use super::diagnosis::Diagnosis;
 use crate::key_tree::{KeyTree, Usage};

@@ -2,10 +2,11 @@
 
 use std::io::Write;
 
+use cli_output::{hex, took};
 use proto::authpb::permission;
 use proto::etcdserverpb::{self as pb, response_op::Response};
 use proto::mvccpb::{KeyValue, event::EventType};
-use types::print::{self as lines, hex};
+use types::print;
 
 use super::model::{Health, Output, Style};
 use super::table;
@@ -206,7 +207,7 @@ impl Out {
             member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
         });
         let urls: Vec<_> = urls.collect();
-        let quoted = |text: &str| lines::quoted(text.as_bytes());
+        let quoted = |text: &str| print::quoted(text.as_bytes());
         line!(self, "");
         line!(self, "ETCD_NAME={}", quoted(name));
         line!(self, "ETCD_INITIAL_CLUSTER={}", quoted(&urls.join(",")));
@@ -219,7 +220,7 @@ impl Out {
     }
 
     fn usage(&mut self, usage: &Usage) {
-        let (size, name) = (lines::size(usage.bytes), usage.name(self.style.hex));
+        let (size, name) = (print::size(usage.bytes), usage.name(self.style.hex));
         let unit = if usage.keys == 1 { "key " } else { "keys" };
         line!(self, "{size:>8} {:>10} {unit}  {name}", usage.keys);
     }
@@ -227,7 +228,7 @@ impl Out {
     /// Prints only healthy endpoints; the others are reported on standard error.
     fn health(&mut self, health: &Health) {
         if health.error.is_none() {
-            let took = lines::took(health.took);
+            let took = took(health.took);
             line!(
                 self,
                 "{} is healthy: successfully committed proposal: took = {took}",

@@ -4,7 +4,6 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
 use super::tree::Value;
-use types::print as lines;
 
 pub fn render(tree: &Value, hex: bool) -> Vec<u8> {
     let mut out = String::from("---\n");
@@ -66,7 +65,7 @@ fn of_scalar(value: &Value, hex: bool) -> String {
         Value::Int(value) => value.to_string(),
         Value::Uint(value) => value.to_string(),
         Value::Text(text) => plain(text),
-        Value::Bytes(bytes) if hex => plain(&lines::hex(bytes)),
+        Value::Bytes(bytes) if hex => plain(&cli_output::hex(bytes)),
         Value::Bytes(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) => plain(text),
             Err(_) => format!("!!binary {:?}", BASE64_STANDARD.encode(bytes)),

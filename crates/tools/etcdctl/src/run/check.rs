@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use cli_output::progress::{Progress, Unit};
 use client::Client;
 use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, PutRequest, RangeRequest};
 use tokio::sync::mpsc;
@@ -12,7 +13,6 @@ use tokio::sync::mpsc;
 use super::context::{self, Context, unknown_value};
 use super::interrupt::Signals;
 use super::memory;
-use super::progress::{Progress, Unit};
 use crate::arguments::{Check, CheckOptions};
 use crate::failure::{Failure, Status};
 use crate::output::quoted;

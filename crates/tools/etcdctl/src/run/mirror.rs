@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use cli_output::progress::{Progress, Unit};
 use client::Client;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
@@ -16,7 +17,6 @@ use tokio::time::{Instant, interval_at};
 
 use super::context::{self, Context, Credentials, one_argument, text};
 use super::pages::Pages;
-use super::progress::{Progress, Unit};
 use crate::advice;
 use crate::arguments::MakeMirror;
 use crate::failure::{Failure, Status};

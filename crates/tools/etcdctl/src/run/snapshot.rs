@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cli_output::progress::{Progress, Unit};
 use client::Client;
 use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
 use super::context::{self, Context, one_argument};
 use super::moved;
-use super::progress::{Progress, Unit};
 use crate::arguments::Snapshot;
 use crate::failure::{Failure, Status};
 

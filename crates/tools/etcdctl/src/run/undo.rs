@@ -5,13 +5,13 @@ mod report;
 
 use std::ffi::OsStr;
 
+use cli_output::progress::{Progress, Unit};
 use client::Client;
 use past::{Allow, Error, Execution, Options, Plan, PlanFile, Reason, Scope, Selection, Source};
 
 use super::context::Context;
 use super::interrupt::interruptible;
 use super::moments::{self, count};
-use super::progress::{Progress, Unit};
 use super::prompt;
 use super::split_time::SplitTime;
 use crate::arguments::{Keys, Undo};

@@ -8,6 +8,8 @@ use std::time::SystemTime;
 
 use archive::{Error, Restored, Selection, Target};
 use bytes::Bytes;
+use cli_output::Format;
+use cli_output::progress::Steps;
 use data_dir::removal::NewDir;
 use data_dir::restore::{Restore, Workspace, is_unfinished};
 use data_dir::{DataDir, Storage};
@@ -17,13 +19,11 @@ use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use snapshot_db::Export;
 use tempfile::TempPath;
-use types::print::Format;
 
 use super::{check_free, peers, report};
 use crate::arguments::{ArchiveRestore, ArchiveSource, NewMember};
 use crate::database::scratch;
 use crate::owner::KeepOwner;
-use crate::progress::Progress;
 use crate::{Failure, restore_failure, restore_request};
 
 /// As in `recover`: more revisions than the old cluster can have created after the restored one.
@@ -308,7 +308,7 @@ fn quoted(word: &str) -> String {
 
 /// Shows the progress, and turns a signal into an error, so that the files are removed.
 struct Interruptible {
-    progress: Progress,
+    progress: Steps,
     is_interrupted: Arc<AtomicBool>,
     _handled: cli::signals::Handled,
 }
@@ -322,7 +322,7 @@ impl Interruptible {
             signal_hook::flag::register(signal, is_interrupted.clone())?;
         }
         Ok(Interruptible {
-            progress: Progress::default(),
+            progress: Steps::default(),
             is_interrupted,
             _handled: cli::signals::handle(),
         })
