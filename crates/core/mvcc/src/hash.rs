@@ -76,7 +76,7 @@ impl HashKv {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HashReason {
     Request,
-    /// etcd then includes what the compaction keeps, which may be just a tombstone.
+    /// The hash is taken at a compaction. As in etcd, it includes the retained revisions, even a lone tombstone.
     Compaction,
 }
 

@@ -318,8 +318,8 @@ impl KeyIndex {
         }
     }
 
-    /// Whether `put` is the key's oldest change, and the index has another version or create revision for it. Those of
-    /// later changes are counted from there.
+    /// Whether the index disagrees with `put`, the key's oldest record, on version or create revision. Later versions
+    /// derive from that record.
     pub fn contradicts(&self, key: &[u8], put: &Restored) -> bool {
         let oldest = self.slot(key).and_then(|slot| slot.oldest(&self.older_revisions));
         oldest.is_some_and(|oldest| {

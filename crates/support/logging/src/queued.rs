@@ -144,7 +144,7 @@ impl Writer {
                 );
                 self.gap += overflow;
                 if has_file {
-                    // After a failure, it is repeated before the next line.
+                    // If writing the gap marker fails, it is retried before the next line.
                     let _ = self.report_gap();
                 }
             }

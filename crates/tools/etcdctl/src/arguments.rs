@@ -747,7 +747,7 @@ pub struct Restore {
 pub enum Archive {
     /// Shows from when to when the archive can restore, its lag, its size and the last check
     Status,
-    /// Has a member read the archive as a restore would, and compare the result with its store
+    /// Verifies the archive against a member's store
     Check,
 }
 

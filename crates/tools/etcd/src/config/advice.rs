@@ -11,7 +11,6 @@ const QUOTA_RECOMMENDED_MAX: u64 = 8 << 30;
 /// Largest recommended request limit. Larger values should be stored elsewhere.
 const REQUEST_RECOMMENDED_MAX: u64 = 10 << 20;
 
-/// Logs these messages.
 pub fn advise(settings: &Settings, config: &Config) {
     let flags = &settings.flags;
     // Not logged if HTTP or metrics have a port of their own, because then the traffic is already split.
