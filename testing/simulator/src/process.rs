@@ -26,7 +26,7 @@ use state_transfer::LoadError;
 use store::Store;
 use types::{ClusterId, MemberId};
 use wal::{Preparer, SnapDir, Wal};
-use watch::{Hub, Identity, Opener};
+use watch::{HeaderFields, Hub, Opener};
 
 use crate::archiving::Archiver;
 use crate::check::log::Mirror;
@@ -404,7 +404,7 @@ impl Data {
 }
 
 fn new_hub(id: u64, mvcc: &Mvcc) -> Hub {
-    let identity = Identity {
+    let identity = HeaderFields {
         cluster_id: 1,
         member_id: id,
         raft_term: 0,

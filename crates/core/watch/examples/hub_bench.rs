@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 use proto::mvccpb::KeyValue;
 use types::KeyRange;
-use watch::{Create, Event, Frames, History, Hub, Identity, Options, StreamId};
+use watch::{Create, Event, Frames, HeaderFields, Hub, MissedEvents, Options, StreamId};
 
 const VALUE_BYTES: usize = 100;
 
@@ -23,7 +23,7 @@ struct Bench {
 impl Bench {
     fn new(streams: usize) -> Self {
         let mut hub = Hub::new(
-            Identity::default(),
+            HeaderFields::default(),
             1,
             0,
             Options::default(),
@@ -150,7 +150,7 @@ fn main() {
     let start = Instant::now();
     let mut reads = 0;
     while let Some(job) = bench.hub.next_job() {
-        let history = History {
+        let history = MissedEvents {
             events: &events,
             reached: last,
             compacted: 0,

@@ -39,10 +39,10 @@ pub struct Hub {
     future: BTreeSet<(i64, usize)>,
 }
 
-/// Identifies this member in response headers.
+/// The fields of a response header that don't depend on the revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub struct Identity {
+pub struct HeaderFields {
     pub cluster_id: u64,
     pub member_id: u64,
     pub raft_term: u64,
@@ -90,7 +90,7 @@ pub struct CatchUp {
 
 /// The history that was read for a [`CatchUp`].
 #[derive(Clone, Copy, Debug)]
-pub struct History<'a> {
+pub struct MissedEvents<'a> {
     /// All changes from `from` to `reached`, in order.
     pub events: &'a [Event],
     /// The last revision that was read completely; less than `from` if nothing could be read.
@@ -120,12 +120,12 @@ pub struct Metrics {
 impl Hub {
     /// A hub for a store at `revision`, compacted at `compacted`. `waker` is woken when
     /// [`collect`](Self::collect) has something to do.
-    pub fn new(identity: Identity, revision: i64, compacted: i64, options: Options, waker: Waker) -> Self {
-        let Identity {
+    pub fn new(header: HeaderFields, revision: i64, compacted: i64, options: Options, waker: Waker) -> Self {
+        let HeaderFields {
             cluster_id,
             member_id,
             raft_term,
-        } = identity;
+        } = header;
         Hub {
             options,
             opener: Opener::new(options.limits, waker),
@@ -456,7 +456,7 @@ impl Hub {
     }
 
     /// Delivers history to all watchers that need it.
-    pub fn history(&mut self, job: CatchUp, history: History<'_>, prev_kv: Lookup<'_>) {
+    pub fn history(&mut self, job: CatchUp, history: MissedEvents<'_>, prev_kv: Lookup<'_>) {
         self.compacted(history.compacted);
         let reached = history.reached.min(self.revision());
         self.ready.record_read(job.from.max(reached + 1));

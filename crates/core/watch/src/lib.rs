@@ -35,7 +35,7 @@
 //! use std::task::Waker;
 //! use bytes::Bytes;
 //! use types::KeyRange;
-//! use watch::{Create, Event, History, Hub, Identity, Options};
+//! use watch::{Create, Event, MissedEvents, Hub, HeaderFields, Options};
 //!
 //! # fn kv(revision: i64) -> Bytes {
 //! #     use prost::Message;
@@ -46,9 +46,9 @@
 //! # fn read_history(from: i64, upto: i64) -> Vec<Event> {
 //! #     (from..=upto).map(|revision| Event::parse(revision, false, kv(revision)).unwrap()).collect()
 //! # }
-//! let identity = Identity { cluster_id: 1, member_id: 2, raft_term: 3 };
+//! let header = HeaderFields { cluster_id: 1, member_id: 2, raft_term: 3 };
 //! // The store is at revision 5 and nothing is compacted; the waker wakes this loop.
-//! let mut hub = Hub::new(identity, 5, 0, Options::default(), Waker::noop().clone());
+//! let mut hub = Hub::new(header, 5, 0, Options::default(), Waker::noop().clone());
 //! let opener = hub.opener();
 //!
 //! // A handler opens a stream, and returns `frames` as its response.
@@ -65,7 +65,7 @@
 //! hub.tick(1_000);
 //! while let Some(job) = hub.next_job() {
 //!     let events = read_history(job.from, job.upto);
-//!     hub.history(job, History { events: &events, reached: job.upto, compacted: 0 }, prev_kv);
+//!     hub.history(job, MissedEvents { events: &events, reached: job.upto, compacted: 0 }, prev_kv);
 //! }
 //!
 //! let mut cx = std::task::Context::from_waker(Waker::noop());
@@ -111,7 +111,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use event::Event;
 pub use fan_out::{Lookup, Unreadable};
 pub use frame::Frame;
-pub use hub::{CatchUp, History, Hub, Identity, Metrics, Options};
+pub use hub::{CatchUp, HeaderFields, Hub, Metrics, MissedEvents, Options};
 pub use limits::Limits;
 pub use outbox::{Frames, Opener, Outbox, StreamId};
 pub use request::Create;

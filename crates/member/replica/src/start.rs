@@ -187,7 +187,7 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
     let ids = RequestIds::new(random_seed());
     let prefix_counts = Arc::new(PrefixCounts::default());
 
-    let identity = watch::Identity {
+    let identity = watch::HeaderFields {
         cluster_id: cluster_id.0,
         member_id: id.0,
         raft_term: restored.hard_state.term,

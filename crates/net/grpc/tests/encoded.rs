@@ -15,7 +15,7 @@ use proto::raw;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 use types::KeyRange;
-use watch::{Create, Frame, Hub, Identity, Options};
+use watch::{Create, Frame, HeaderFields, Hub, Options};
 
 fn header() -> ResponseHeader {
     ResponseHeader {
@@ -199,12 +199,12 @@ impl Watch for OneEvent {
         &self,
         _: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let identity = Identity {
+        let header = HeaderFields {
             cluster_id: 1,
             member_id: 2,
             raft_term: 4,
         };
-        let mut hub = Hub::new(identity, 2, 0, Options::default(), Waker::noop().clone());
+        let mut hub = Hub::new(header, 2, 0, Options::default(), Waker::noop().clone());
         let (outbox, frames) = hub.opener().open();
         let stream = outbox.id();
         hub.open(outbox, 0);

@@ -5,7 +5,7 @@ use proto::raftpb::{Snapshot, SnapshotMetadata};
 use proto::walpb;
 use raft_node::Input;
 use state_machine::{Effect, Outcome};
-use watch::{Event as WatchEvent, History as WatchHistory};
+use watch::{Event as WatchEvent, MissedEvents};
 
 use super::{Cluster, Task};
 use crate::Mutant;
@@ -288,7 +288,7 @@ impl Cluster {
                 process.hub.history_is_unreadable(job);
                 continue;
             };
-            let past = WatchHistory {
+            let past = MissedEvents {
                 events: &events(changes),
                 reached,
                 compacted: mvcc.compacted(),

@@ -743,7 +743,7 @@ fn history_beyond_the_hubs_revision_is_ignored() {
     // The store is ahead of the hub; revision 3 will come with the feed.
     let kv = w.store.value_at(b"k", 3).unwrap();
     let ahead = watch::Event::parse(3, false, prost::Message::encode_to_vec(&kv).into()).unwrap();
-    let history = watch::History {
+    let history = watch::MissedEvents {
         events: &[ahead],
         reached: 3,
         compacted: 0,

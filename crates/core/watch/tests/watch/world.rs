@@ -10,10 +10,11 @@ use proto::etcdserverpb::WatchResponse;
 use proto::mvccpb::{self, KeyValue, event::EventType};
 use types::{ErrorKind, KeyRange};
 use watch::{
-    CatchUp, Create, Event, Frames, History, Hub, Identity, Limits, Opener, Options, Outbox, StreamId,
+    CatchUp, Create, Event, Frames, HeaderFields, Hub, Limits, MissedEvents, Opener, Options, Outbox,
+    StreamId,
 };
 
-pub const IDENTITY: Identity = Identity {
+pub const HEADER: HeaderFields = HeaderFields {
     cluster_id: 11,
     member_id: 22,
     raft_term: 33,
@@ -212,7 +213,7 @@ impl World {
             limits,
             progress_interval_ms: PROGRESS_INTERVAL_MS,
         };
-        let hub = Hub::new(IDENTITY, 1, 0, options, Waker::from(wakes.clone()));
+        let hub = Hub::new(HEADER, 1, 0, options, Waker::from(wakes.clone()));
         let store = Store {
             revision: 1,
             ..Store::default()
@@ -338,7 +339,7 @@ impl World {
         let World {
             store, hub, lookups, ..
         } = self;
-        let history = History {
+        let history = MissedEvents {
             events: &batch.events,
             reached: batch.reached,
             compacted: batch.compacted,

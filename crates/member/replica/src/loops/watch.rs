@@ -15,7 +15,8 @@ use prefix_usage::Prefixes;
 use tokio::sync::oneshot;
 use types::ErrorKind;
 use watch::{
-    Create, Event, History, Hub, Identity, Opener, Options, Outbox, RuntimeWaker, StreamId, Unreadable,
+    Create, Event, HeaderFields, Hub, MissedEvents, Opener, Options, Outbox, RuntimeWaker, StreamId,
+    Unreadable,
 };
 
 use super::Failure;
@@ -215,7 +216,7 @@ pub struct WatchLoop {
 
 /// Creates the loop and the handle for it. `runtimes` is the number of connection runtimes.
 pub fn new(
-    identity: Identity,
+    identity: HeaderFields,
     options: Options,
     mvcc: Arc<Mvcc>,
     runtimes: usize,
@@ -370,7 +371,7 @@ impl WatchLoop {
             read => read?,
         };
         let events = events(changes).map_err(|error| mvcc::ReadError::Damaged(error.to_string()))?;
-        let history = History {
+        let history = MissedEvents {
             events: &events,
             reached,
             compacted: self.mvcc.compacted(),
