@@ -432,7 +432,7 @@ fn addresses(facts: &Facts) -> Vec<Finding> {
     for member in facts.members.iter().filter(|member| member.failure.is_none()) {
         for failure in &member.unreachable_urls {
             // Only a member has to resolve the names of the others.
-            if failure.is_name_unknown() && facts.observer.is_none() {
+            if failure.is_name_unknown && facts.observer.is_none() {
                 let (url, port) = (failure.url.clone(), failure.port);
                 findings.push(about(member, Note, Problem::UnknownName { url, port }));
                 continue;

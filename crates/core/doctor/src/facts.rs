@@ -219,13 +219,9 @@ pub struct UrlFailure {
     pub url: String,
     pub port: Port,
     pub why: String,
-}
-
-impl UrlFailure {
-    /// Whether the host has no address, by the text of crate `dialer`.
-    pub fn is_name_unknown(&self) -> bool {
-        self.why.starts_with("lookup ")
-    }
+    /// Whether the host has no address. Only an observer that is not a member has to know it.
+    #[serde(skip)]
+    pub is_name_unknown: bool,
 }
 
 impl Member {

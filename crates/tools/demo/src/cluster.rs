@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::input::Verb;
@@ -96,7 +95,7 @@ impl Cluster {
     /// Does what [`Cluster::reap`] does, then polls the state of each member.
     pub async fn poll_members(&mut self) -> Result<(), String> {
         self.reap()?;
-        let responses = in_time(self.plan.planned_members.iter().map(request_metrics)).await;
+        let responses = tasks::join_all(self.plan.planned_members.iter().map(request_metrics)).await;
         for (member, response) in self.members.iter_mut().zip(responses) {
             match (&member.child, response) {
                 (None, _) => member.role = Role::Down,
@@ -293,26 +292,19 @@ fn spawn(plan: &Plan, planned: &PlannedMember) -> Result<Child, String> {
         .map_err(|error| format!("{}: {error}", planned.name))
 }
 
-/// Requests a member's metrics. `None` if it does not respond.
-fn request_metrics(planned: &PlannedMember) -> JoinHandle<Option<String>> {
-    let address = format!("127.0.0.1:{}", planned.metrics);
-    tokio::task::spawn_blocking(move || {
-        let response = plain_http::get(&address, "/metrics").ok()?;
-        response.is_ok().then_some(response.body)
-    })
-}
-
-/// Waits for all responses at the same time. `None` for a member that does not respond in time.
-async fn in_time(requests: impl Iterator<Item = JoinHandle<Option<String>>>) -> Vec<Option<String>> {
-    // Each timeout begins here, and not when its turn comes below.
-    let requests: Vec<_> = requests
-        .map(|request| timeout(METRICS_TIMEOUT, request))
-        .collect();
-    let mut responses = Vec::new();
-    for request in requests {
-        responses.push(request.await.ok().and_then(Result::ok).flatten());
-    }
-    responses
+/// Requests a member's metrics. `None` if it does not respond in time.
+async fn request_metrics(planned: &PlannedMember) -> Option<String> {
+    let server = probe::Server {
+        host: "127.0.0.1".to_owned(),
+        port: planned.metrics,
+        tls: None,
+        connect_timeout: METRICS_TIMEOUT,
+    };
+    let response = timeout(METRICS_TIMEOUT, server.get("/metrics", None))
+        .await
+        .ok()?
+        .ok()?;
+    response.status().is_success().then(|| response.into_body())
 }
 
 /// Messages about a member that ended by itself: its last log line, and the path of its log.
@@ -338,20 +330,7 @@ fn message_of(line: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::Instant;
-
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn demo_waits_for_all_silent_members_at_once() {
-        let since = Instant::now();
-        let silent = || tokio::spawn(std::future::pending());
-        let ready = tokio::spawn(async { Some("metrics".to_owned()) });
-        let responses = in_time([silent(), silent(), ready, silent()].into_iter()).await;
-        assert_eq!(responses, [None, None, Some("metrics".to_owned()), None]);
-        // Paused time advances exactly to the next timer.
-        assert_eq!(since.elapsed().as_secs(), METRICS_TIMEOUT.as_secs());
-    }
 
     #[test]
     fn demo_reads_member_state_from_metrics() {

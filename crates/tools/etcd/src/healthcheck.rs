@@ -11,8 +11,9 @@
 //! for metrics on the loopback address, as kubeadm does.
 
 use std::fs;
-use std::io::{self, Write, stderr, stdout};
+use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use thiserror::Error;
 
@@ -20,6 +21,9 @@ use crate::flags::{self, Flags, Invocation};
 
 /// Command line of process 1, which is the server in a container.
 const SERVER_COMMAND_LINE: &str = "/proc/1/cmdline";
+
+/// Docker and Kubernetes allow a health check a few seconds.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Error)]
 enum HealthError {
@@ -30,7 +34,7 @@ enum HealthError {
     #[error("{0:?} is not an http:// URL with a port")]
     BadUrl(String),
     #[error("{address} does not respond: {error}; is the server running there?")]
-    NoResponse { address: String, error: io::Error },
+    NoResponse { address: String, error: String },
     #[error("{0}")]
     Unhealthy(String),
 }
@@ -86,27 +90,52 @@ fn listener(args: &[String], env: &[(String, String)]) -> Result<String, HealthE
 }
 
 fn check(url: &str) -> Result<String, HealthError> {
-    let plain = url.replacen("https://", "http://", 1);
-    let address = plain_http::address(&plain).ok_or_else(|| HealthError::BadUrl(url.to_owned()))?;
-    let no_response = |error| HealthError::NoResponse {
+    let server = server_at(url).ok_or_else(|| HealthError::BadUrl(url.to_owned()))?;
+    let address = server.authority();
+    let no_response = |error: &dyn ToString| HealthError::NoResponse {
         address: address.clone(),
-        error,
+        error: error.to_string(),
     };
-    if plain != url {
-        plain_http::probe(&address).map_err(no_response)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| no_response(&error))?;
+    if url.starts_with("https://") {
+        runtime
+            .block_on(server.connect())
+            .map_err(|error| no_response(&error))?;
         return Ok(format!(
             "{address} accepts connections but requires TLS; add --listen-metrics-urls=http://127.0.0.1:2381 \
              for a full check"
         ));
     }
-    let response = plain_http::get(&address, "/health").map_err(no_response)?;
-    match response.is_ok() {
-        true => Ok(response.body),
-        false => Err(HealthError::Unhealthy(format!(
-            "{} {}",
-            response.status, response.body
-        ))),
+    let response =
+        runtime.block_on(async { tokio::time::timeout(TIMEOUT, server.get("/health", None)).await });
+    let response = response.map_err(|_| no_response(&"timed out"))?;
+    let response = response.map_err(|error| no_response(&error))?;
+    let (status, body) = (response.status(), response.body().trim());
+    if status != 200 {
+        return Err(HealthError::Unhealthy(format!(
+            "{:?} {status} {body}",
+            response.version()
+        )));
     }
+    Ok(body.to_owned())
+}
+
+/// The server at an `http://` or `https://` URL with a port. A wildcard address is replaced by the loopback address.
+fn server_at(url: &str) -> Option<probe::Server> {
+    let rest = url.strip_prefix("http://").or(url.strip_prefix("https://"))?;
+    let (host, port) = dialer::split_host_port(rest.split('/').next()?)?;
+    let host = match host {
+        "0.0.0.0" => "127.0.0.1",
+        "::" => "::1",
+        host => host,
+    };
+    Some(probe::Server {
+        host: host.to_owned(),
+        port,
+        tls: None,
+        connect_timeout: TIMEOUT,
+    })
 }
 
 #[cfg(test)]
@@ -150,6 +179,17 @@ mod tests {
             listener(&words("--no-such-flag"), &[]),
             Err(HealthError::Settings(_))
         ));
+    }
+
+    #[test]
+    fn healthcheck_reaches_wildcard_listeners_by_loopback() {
+        let address = |url| server_at(url).map(|server| server.authority());
+        assert_eq!(address("http://0.0.0.0:2381").unwrap(), "127.0.0.1:2381");
+        assert_eq!(address("http://[::]:2381/").unwrap(), "[::1]:2381");
+        assert_eq!(address("https://etcd1:2381").unwrap(), "etcd1:2381");
+        for wrong in ["etcd1:2381", "unix://etcd1:2381", "http://etcd1"] {
+            assert_eq!(address(wrong), None, "{wrong}");
+        }
     }
 
     #[test]

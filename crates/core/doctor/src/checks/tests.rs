@@ -404,6 +404,7 @@ fn unreachable_peer_port_is_a_problem_only_on_a_members_machine() {
                 url: "http://etcd2:2380".into(),
                 port: Port::Peer,
                 why: "no response".into(),
+                is_name_unknown: false,
             });
         })
     };
@@ -506,6 +507,7 @@ fn announced_name_that_does_not_resolve_is_a_warning_only_from_a_member() {
                 url: "http://etcd2:2379".into(),
                 port: Port::Client,
                 why: "lookup etcd2: no such host".into(),
+                is_name_unknown: true,
             });
         })
     };

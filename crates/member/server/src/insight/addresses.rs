@@ -133,6 +133,7 @@ pub fn add_to(
                 url: without_user(&address.1),
                 port: address.0,
                 why: why.clone(),
+                is_name_unknown: false,
             }),
             _ => {}
         }

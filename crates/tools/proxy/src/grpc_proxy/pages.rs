@@ -12,12 +12,10 @@ use client::{Client, Error};
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Empty, Full, Limited};
+use http_body_util::Full;
 use http2_limits::{HalfClose, half_closed};
-use hyper_util::rt::TokioIo;
 use proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use serde::Serialize;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tonic::Code;
 use tonic::body::Body;
@@ -31,9 +29,8 @@ use super::watch::Sources;
 /// The timeouts for the read and for the watch in health checks.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The limits for the metrics of a member: the timeout and the size.
+/// The timeout for the metrics of a member.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
-const SCRAPE_BYTES_MAX: usize = 64 << 20;
 
 /// Metrics are requested by HTTP/1, because members without TLS accept only gRPC calls by HTTP/2.
 pub const HTTP1: tls::Alpn = &[b"http/1.1"];
@@ -192,15 +189,21 @@ impl Pages {
         let endpoint = self.client.endpoints().into_iter().next()?;
         let mut target = Target::parse(&endpoint)?;
         target.is_secure |= !endpoint.contains("://") && self.tls.is_some();
-        let socket = dialer::connect(&target.host, target.port).await.ok()?;
-        match (&self.tls, target.is_secure) {
-            (Some(tls), true) => {
-                let socket = tls.connect(&target.host, socket).await.ok()?;
-                get(Box::new(socket), &target).await
-            }
-            (None, true) => None,
-            (_, false) => get(Box::new(socket), &target).await,
-        }
+        let client = if target.is_secure {
+            Some(self.tls.clone()?)
+        } else {
+            None
+        };
+        let server = probe::Server {
+            tls: client.map(|client| probe::Tls {
+                client,
+                server_name: target.host.clone(),
+            }),
+            host: target.host,
+            port: target.port,
+            connect_timeout: SCRAPE_TIMEOUT,
+        };
+        Some(server.get("/metrics", None).await.ok()?.into_body())
     }
 }
 
@@ -211,25 +214,6 @@ fn without_prefixes(metrics: &str) -> String {
     lines
         .filter(|line| !line.starts_with("keelson_prefix_"))
         .collect()
-}
-
-trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
-
-async fn get(socket: Box<dyn Socket>, target: &Target) -> Option<String> {
-    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await;
-    let (mut sender, connection) = handshake.ok()?;
-    tasks::spawn(async move {
-        let _ = connection.await;
-    });
-    let request = Request::get("/metrics").header(http::header::HOST, target.address());
-    let request = request.body(Empty::<Bytes>::new());
-    let response = sender.send_request(request.ok()?).await.ok()?;
-    let body = Limited::new(response.into_body(), SCRAPE_BYTES_MAX)
-        .collect()
-        .await
-        .ok()?;
-    String::from_utf8(body.to_bytes().to_vec()).ok()
 }
 
 /// Checks that the cluster responds to a read. If the permission is denied, that is a response as well.

@@ -12,7 +12,6 @@ use doctor::{
 use futures_util::future::join_all;
 use proto::etcdserverpb::StatusResponse;
 use serde::Deserialize;
-use tokio::time::timeout;
 use types::print::without_user;
 
 use super::machine;
@@ -146,7 +145,11 @@ async fn member(
     };
     let clients = facts.client_urls.iter().map(|url| (url, Port::Client));
     let peers = facts.peer_urls.iter().map(|url| (url, Port::Peer));
-    let probes = join_all(clients.chain(peers).map(|(url, port)| probe(context, url, port)));
+    let probes = join_all(
+        clients
+            .chain(peers)
+            .map(|(url, port)| probe_url(context, url, port)),
+    );
     let (http, listed, probes) = match &found {
         Ok(responding) => {
             let http = http_facts(context, responding, authorization);
@@ -241,32 +244,25 @@ fn unix_secs() -> f64 {
 }
 
 /// Connects to a URL that a member announces. Returns its certificates if it uses TLS.
-async fn probe(context: &Context, url: &str, port: Port) -> Result<Vec<Certificate>, UrlFailure> {
-    let failure = |why: String| UrlFailure {
+async fn probe_url(context: &Context, url: &str, port: Port) -> Result<Vec<Certificate>, UrlFailure> {
+    let failure = |error: probe::Error| UrlFailure {
         url: url.to_owned(),
         port,
-        why,
+        why: error.to_string(),
+        is_name_unknown: matches!(error, probe::Error::UnknownName(_)),
     };
     let Some(target) = Target::parse(url) else {
         // A Unix socket, which only its own machine has.
         return Ok(Vec::new());
     };
-    let socket = http::connect(context, &target).await.map_err(failure)?;
-    if !target.is_secure {
-        return Ok(Vec::new());
-    }
     // An expired certificate is to be read as well.
-    let settings = tls::Settings {
+    let tls = target.is_secure.then(|| tls::Settings {
         trust: tls::Trust::Anyone,
         ..context.tls().ok().flatten().unwrap_or_default()
-    };
-    let tls = tls::Client::new(&settings, tls::NO_ALPN).map_err(|error| failure(error.to_string()))?;
-    let handshake = timeout(http::dial_timeout(context), tls.connect(&target.host, socket)).await;
-    let Ok(socket) = handshake.map_err(|_| failure("the TLS handshake timed out".to_owned()))? else {
-        return Ok(Vec::new());
-    };
-    let chain = socket.get_ref().1.peer_certificates().unwrap_or_default();
-    let certificates = chain.iter().filter_map(|der| tls::Certificate::read(der).ok());
+    });
+    let server = http::server(context, target, tls, None);
+    let server = server.map_err(|error| failure(probe::Error::Other(error.to_string())))?;
+    let certificates = server.certificates().await.map_err(failure)?.into_iter();
     let certificates = certificates.map(|certificate| Certificate {
         port,
         subject: certificate.name(),
