@@ -95,11 +95,8 @@ pub struct Archive {
 
 impl Archive {
     /// What the metrics show to a user who may not read the member's report.
-    pub fn from_metrics(text: &str) -> Option<Self> {
-        let value = |name: &str| {
-            let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<f64>().ok();
-            text.lines().find_map(value)
-        };
+    pub fn from_metrics(metrics: &Metrics) -> Option<Self> {
+        let value = |name| metrics.value(name);
         let is_check_failed = value("keelson_archive_check_failed")? > 0.0;
         let archive = Archive {
             lag_secs: value("keelson_archive_lag_seconds")? as i64,

@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command as Process, ExitStatus, Stdio};
 use std::time::Duration;
 
+use doctor::metrics::Metrics;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::time::timeout;
@@ -219,22 +220,17 @@ impl Member {
     }
 
     fn read_metrics(&mut self, metrics: &str) {
-        let value = |name: &str| {
-            let line = metrics.lines().find_map(|line| line.strip_prefix(name));
-            line.and_then(|value| value.trim().parse::<f64>().ok())
-                .unwrap_or(0.0) as u64
-        };
-        self.role = match (value("etcd_server_has_leader "), value("etcd_server_is_leader ")) {
+        let metrics = Metrics::parse(metrics);
+        let value = |name| metrics.value(name).unwrap_or_default() as u64;
+        self.role = match (value("etcd_server_has_leader"), value("etcd_server_is_leader")) {
             (0, _) => Role::NoLeader,
             (_, 0) => Role::Follower,
             _ => Role::Leader,
         };
-        self.revision = value("etcd_debugging_mvcc_current_revision ");
-        self.store_bytes = value("etcd_mvcc_db_total_size_in_bytes ");
-        let mut alarms = metrics
-            .lines()
-            .filter(|line| line.starts_with("etcd_debugging_server_alarms{"));
-        self.is_full = alarms.any(|line| line.contains("\"NOSPACE\"") && line.ends_with(" 1"));
+        self.revision = value("etcd_debugging_mvcc_current_revision");
+        self.store_bytes = value("etcd_mvcc_db_total_size_in_bytes");
+        let mut alarms = metrics.all("etcd_debugging_server_alarms");
+        self.is_full = alarms.any(|alarm| alarm.label("alarm_type") == "NOSPACE" && alarm.value > 0.0);
     }
 
     /// Signals the process, if one runs.

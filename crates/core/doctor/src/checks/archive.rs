@@ -86,7 +86,7 @@ mod tests {
         assert_eq!(ids(failing), ["archive-fails"; 2]);
         let metrics =
             "keelson_archive_lag_seconds 0\nkeelson_archive_failing 1\nkeelson_archive_check_failed 0\n";
-        let of_metrics = Archive::from_metrics(metrics).unwrap();
+        let of_metrics = Archive::from_metrics(&crate::metrics::Metrics::parse(metrics)).unwrap();
         assert_eq!(ids([of_metrics, fine()]), ["archive-unconfirmed"]);
         let damaged = Archive {
             damage: Some("missing".into()),

@@ -82,8 +82,7 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
         let shown = || shown_flags(&http.command_line, variables, &member.measurements);
         member.flags = http.insight.flags.or_else(shown);
         member.set_aside = http.insight.set_aside;
-        let of_metrics = || doctor::Archive::from_metrics(&http.metrics);
-        member.archive = http.insight.archive.or_else(of_metrics);
+        member.archive = http.insight.archive.or(member.archive);
         member.future_watch = http.insight.future_watch;
         member.is_root_password_unused = http.insight.is_root_password_unused;
         collected.facts.is_on_member |= local.is_some();
@@ -167,6 +166,7 @@ async fn member(
     facts.certificates.dedup();
     let metrics = Metrics::parse(&http.metrics);
     facts.measurements = Measurements::from_metrics(&metrics);
+    facts.archive = doctor::Archive::from_metrics(&metrics);
     facts.connected = Member::connections(&metrics);
     facts.clock = http.clock;
     match found {
