@@ -338,7 +338,7 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
     for (url, error) in failures {
         tracing::warn!(
             "remote-peer-url" = url,
-            error,
+            %error,
             "failed to list the members of the cluster to join"
         );
     }

@@ -81,13 +81,37 @@ pub struct ReportQuery<'a> {
 pub struct Reports {
     pub reports: Vec<PeerReport>,
     /// URLs without a usable response, and the errors.
-    pub failures: Vec<(String, String)>,
+    pub failures: Vec<(String, ReportError)>,
+}
+
+/// Why a member has sent no report.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReportError {
+    #[error("{NO_DATA}")]
+    NoData,
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for ReportError {
+    fn from(text: String) -> Self {
+        Self::Other(text)
+    }
+}
+
+impl From<&str> for ReportError {
+    fn from(text: &str) -> Self {
+        Self::Other(text.to_owned())
+    }
 }
 
 impl Reports {
     /// The URLs of the members that have responded with [`NO_DATA`].
     pub fn without_data(&self) -> BTreeSet<String> {
-        let waiting = self.failures.iter().filter(|(_, error)| error == NO_DATA);
+        let waiting = self
+            .failures
+            .iter()
+            .filter(|(_, error)| *error == ReportError::NoData);
         waiting.map(|(url, _)| url.clone()).collect()
     }
 
@@ -142,7 +166,7 @@ impl<'a> ReportQuery<'a> {
     }
 
     /// The report of the member at `url`. `None` if that is this process.
-    async fn request_report(&self, url: &str) -> Result<Option<PeerReport>, String> {
+    async fn request_report(&self, url: &str) -> Result<Option<PeerReport>, ReportError> {
         let is_current = self.wants_current
             && self
                 .get(url, DOWNGRADE_ENABLED, CONFIRM_TIMEOUT)
@@ -212,12 +236,12 @@ pub fn contacts(replica: &Replica) -> Response<Bytes> {
     )
 }
 
-fn read_members(response: &Response<Bytes>) -> Result<(ClusterId, Vec<Member>), String> {
+fn read_members(response: &Response<Bytes>) -> Result<(ClusterId, Vec<Member>), ReportError> {
     if response.body() == NO_DATA {
-        return Err(NO_DATA.to_owned());
+        return Err(ReportError::NoData);
     }
     if response.status() != StatusCode::OK {
-        return Err(format!("unexpected status {}", response.status()));
+        return Err(format!("unexpected status {}", response.status()).into());
     }
     let id = response.headers().get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());

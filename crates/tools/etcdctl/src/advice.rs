@@ -11,12 +11,6 @@ use crate::failure::{Failure, Status};
 const NO_LEADER: &str = "The cluster is electing a leader, or has no quorum. `etcdctl endpoint status --cluster` \
                          shows which members can be reached.";
 
-/// The end of the [`cause_text`] for a server that may be waiting.
-pub const SILENT: &str = "accepts connections, but does not respond";
-
-/// A part of the [`cause_text`] for a name that does not resolve.
-pub const UNKNOWN_HOST: &str = ": unknown host ";
-
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
@@ -34,6 +28,8 @@ impl From<Error> for Failure {
             lost @ Error::Lost { .. } => Failure::new(Status::Error, lost).advice(
                 "If the command changes something, check whether it has taken effect before you repeat it.",
             ),
+            large @ Error::TooLarge { .. } => Failure::new(Status::Error, large)
+                .advice("--max-request-bytes sets the maximum size of a request, here and on the server."),
             other => {
                 let text = other.to_string();
                 let failure = Failure::new(Status::Error, &text);
@@ -92,8 +88,10 @@ pub fn cause_text(why: &Unreachable) -> String {
     let endpoint = &why.endpoint;
     match &why.cause {
         Cause::Refused => format!("{endpoint} refused the connection"),
-        silent if silent.is_silent_server() => format!("{endpoint} {SILENT}"),
-        Cause::UnknownName { name, reason } => format!("{endpoint}{UNKNOWN_HOST}{name} ({reason})"),
+        silent if silent.is_silent_server() => {
+            format!("{endpoint} accepts connections, but does not respond")
+        }
+        Cause::UnknownName { name, reason } => format!("{endpoint}: unknown host {name} ({reason})"),
         Cause::PlainServer => format!("{endpoint} does not use TLS, but the client does"),
         Cause::TlsServer => format!("{endpoint} requires TLS, but the client does not use it"),
         Cause::NotTrusted(why) => format!("{endpoint} has a certificate that is not trusted ({why})"),
@@ -162,9 +160,6 @@ fn advice_for(message: &str) -> Option<&'static str> {
         Some(message) => advice_for_server_error(message),
         None if message.starts_with("invalid endpoint ") => {
             Some("An endpoint is host:port, http://host:port, https://host:port, or unix:path.")
-        }
-        None if message.starts_with("trying to send message larger than max") => {
-            Some("--max-request-bytes sets the maximum size of a request, here and on the server.")
         }
         None if message.starts_with("grpc: received message larger than max") => Some(
             "--max-recv-bytes sets the maximum size of a response; the server's --max-request-bytes that of \

@@ -1,6 +1,8 @@
 //! Finds all members of a cluster, and an endpoint for each.
 
-use client::Client;
+use std::fmt;
+
+use client::{Client, Unreachable};
 use futures_util::future::join_all;
 use proto::etcdserverpb::{Member, MemberListRequest, StatusResponse};
 
@@ -9,8 +11,22 @@ use crate::failure::Failure;
 
 pub struct FoundMember {
     pub member: Member,
-    /// Why it does not respond, if it does not.
-    pub found: Result<Responding, String>,
+    pub found: Result<Responding, NoResponse>,
+}
+
+/// Why a member does not respond.
+pub enum NoResponse {
+    Unreachable(Unreachable),
+    Other(String),
+}
+
+impl fmt::Display for NoResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable(why) => f.write_str(&cause_text(why)),
+            Self::Other(why) => f.write_str(why),
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -65,15 +81,17 @@ async fn find_one(
         let found = Ok(known);
         return FoundMember { member, found };
     }
-    let mut why = "it has not started yet, or announces no client URL".to_owned();
+    let mut why = NoResponse::Other("it has not started yet, or announces no client URL".to_owned());
     for url in &member.client_ur_ls {
         match call(client, url).await {
-            Ok(other) if other.cluster_id() != cluster_id => why = format!("{url} leads to another cluster"),
+            Ok(other) if other.cluster_id() != cluster_id => {
+                why = NoResponse::Other(format!("{url} leads to another cluster"))
+            }
             Ok(response) if response.id() == member.id => {
                 let found = Ok(response);
                 return FoundMember { member, found };
             }
-            Ok(other) => why = format!("{url} leads to another member ({:x})", other.id()),
+            Ok(other) => why = NoResponse::Other(format!("{url} leads to another member ({:x})", other.id())),
             Err(failure) => why = failure,
         }
     }
@@ -83,11 +101,14 @@ async fn find_one(
     }
 }
 
-async fn call(client: &Client, endpoint: &str) -> Result<Responding, String> {
-    let client = client.at(endpoint).map_err(|error| error.to_string())?;
-    client.reached().await.map_err(|why| cause_text(&why))?;
+async fn call(client: &Client, endpoint: &str) -> Result<Responding, NoResponse> {
+    let client = client
+        .at(endpoint)
+        .map_err(|error| NoResponse::Other(error.to_string()))?;
+    client.reached().await.map_err(NoResponse::Unreachable)?;
     let status = client.status_with_notices().await;
-    let (status, notices) = status.map_err(|error| format!("{endpoint}: {}", Failure::from(error).text))?;
+    let (status, notices) =
+        status.map_err(|error| NoResponse::Other(format!("{endpoint}: {}", Failure::from(error).text)))?;
     Ok(Responding {
         endpoint: endpoint.to_owned(),
         status,

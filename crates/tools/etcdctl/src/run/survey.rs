@@ -15,7 +15,7 @@ use types::print::without_user;
 
 use super::context::Context;
 use super::http;
-use super::members::{self, FoundMember, Responding};
+use super::members::{self, FoundMember, NoResponse, Responding};
 use crate::failure::Failure;
 
 /// Stands for the leader of a follower, because its metrics do not say which member that is.
@@ -152,6 +152,7 @@ async fn describe(context: &Context, endpoint: &str) -> FoundMember {
         is_learner: found.as_ref().is_ok_and(|member| member.status.is_learner),
         ..Member::default()
     };
+    let found = found.map_err(NoResponse::Other);
     FoundMember { member, found }
 }
 

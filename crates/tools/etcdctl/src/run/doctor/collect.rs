@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use client::srv::Target;
+use client::{Cause, Unreachable};
 use doctor::metrics::Metrics;
 use doctor::{
     Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, SetAside, Status, UrlFailure,
@@ -15,11 +16,10 @@ use serde::Deserialize;
 use types::print::without_user;
 
 use super::machine;
-use crate::advice::{SILENT, UNKNOWN_HOST};
 use crate::failure::Failure;
 use crate::run::context::Context;
 use crate::run::http::{self, Response};
-use crate::run::members::{FoundMember, Responding};
+use crate::run::members::{FoundMember, NoResponse, Responding};
 use crate::run::survey::Survey;
 
 pub struct Collected {
@@ -172,8 +172,11 @@ async fn member(
     match found {
         Ok(responding) => facts.status = Some(status(responding.status, responding.notices)),
         Err(why) => {
-            (facts.is_silent, facts.is_name_unknown) = (why.ends_with(SILENT), why.contains(UNKNOWN_HOST));
-            facts.failure = Some(why);
+            if let NoResponse::Unreachable(Unreachable { cause, .. }) = &why {
+                facts.is_silent = cause.is_silent_server();
+                facts.is_name_unknown = matches!(cause, Cause::UnknownName { .. });
+            }
+            facts.failure = Some(why.to_string());
         }
     }
     (facts, http)

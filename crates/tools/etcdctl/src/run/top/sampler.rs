@@ -99,7 +99,7 @@ impl<'a> Sampler<'a> {
                     self.member(responding, authorization.as_deref(), is_partial)
                         .await
                 }
-                Err(why) => Err(why),
+                Err(why) => Err(why.to_string()),
             };
             (member.id, listed, sampled)
         });
