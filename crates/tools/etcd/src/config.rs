@@ -29,30 +29,16 @@ use discovery::{discovery, endpoints};
 pub use invalid::{Invalid, explain_problem, explain_start_error};
 use tls::{check_tls, client_tls, peer_tls};
 
-/// Quota if `--quota-backend-bytes` is 0.
-const QUOTA_DEFAULT: u64 = 2 << 30;
 /// Longest election timeout. With a longer one, a cluster could be without a leader for a minute.
 const ELECTION_MAX_MS: u64 = 50_000;
 /// Smallest number of heartbeat intervals in an election timeout.
 const ELECTION_HEARTBEATS_MIN: u64 = 5;
-/// Default and shortest interval between progress notifications.
-const WATCH_PROGRESS_DEFAULT: Duration = Duration::from_secs(10 * 60);
+/// Shortest interval between progress notifications.
 const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
-/// Requests that take longer are logged, if the flag is 0.
-const SLOW_REQUEST_DEFAULT: Duration = Duration::from_millis(300);
-/// Entries between snapshots, if the flag is 0.
-const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
-/// Entries that are kept for slow followers, if the flag is 0.
-const SNAPSHOT_CATCHUP_DEFAULT: u64 = 5_000;
 /// Interval between checks of a downgrade, if the flag is negative. etcd then checks without a pause.
 const DOWNGRADE_CHECK_MIN: Duration = Duration::from_millis(100);
-
-/// Validity of self-signed certificates in years, if a configuration file sets it to 0.
-const SELF_SIGNED_CERT_VALIDITY_DEFAULT: u64 = 1;
 /// Lifetime of a JWT if `--auth-token` has no option `ttl`.
 const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
-/// Lifetime of a simple token, if the flag is 0.
-const AUTH_TOKEN_TTL_DEFAULT_SECS: u64 = 300;
 
 /// The flags that configure the log.
 pub fn log_options(flags: &Flags) -> logging::Options {
@@ -102,6 +88,8 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
     };
     let path = |text: &str| (!text.is_empty()).then(|| PathBuf::from(text));
     let unless_zero = |count: u64| (count > 0).then_some(count as usize);
+    // For the flags whose value 0 stands for the default.
+    let default = Config::default();
     Ok(Config {
         name: flags.name.clone(),
         data_dir: path(&flags.data_dir).unwrap_or_else(|| format!("{}.etcd", flags.name).into()),
@@ -114,7 +102,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         peer_tls: peer_tls(flags)?,
         self_signed_cert_validity: match flags.self_signed_cert_validity {
             // In a configuration file 0 means the default, as in etcd; in a flag it does not.
-            0 if settings.file.is_some() => SELF_SIGNED_CERT_VALIDITY_DEFAULT,
+            0 if settings.file.is_some() => default.self_signed_cert_validity,
             years => years,
         },
         advertise_peer,
@@ -139,17 +127,17 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         peer_read_timeout: peer_timeout("read", flags.raft_read_timeout),
         peer_write_timeout: peer_timeout("write", flags.raft_write_timeout),
         snapshot_count: match flags.snapshot_count {
-            0 => SNAPSHOT_COUNT_DEFAULT,
+            0 => default.snapshot_count,
             count => count,
         },
         snapshot_catchup_entries: match flags.snapshot_catchup_entries {
-            0 => SNAPSHOT_CATCHUP_DEFAULT,
+            0 => default.snapshot_catchup_entries,
             count => count,
         },
         max_snapshot_files: unless_zero(flags.max_snapshots),
         max_wal_files: unless_zero(flags.max_wals),
         quota_bytes: match flags.quota_backend_bytes {
-            0 => Some(QUOTA_DEFAULT),
+            0 => default.quota_bytes,
             bytes => u64::try_from(bytes).ok(),
         },
         raises_alarm_if_disks_are_full: flags.full_disk_alarm,
@@ -174,19 +162,16 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
                 .filter(|_| settings.is_given("grpc_keepalive_min_time")),
         },
         auth_token: auth_token(&flags.auth_token)?,
-        auth_token_ttl: Duration::from_secs(match flags.auth_token_ttl {
-            0 => AUTH_TOKEN_TTL_DEFAULT_SECS,
-            secs => secs,
-        }),
+        auth_token_ttl: positive(Duration::from_secs(flags.auth_token_ttl)).unwrap_or(default.auth_token_ttl),
         password_chars_min: flags.auth_min_password_length as usize,
         bcrypt_cost: bcrypt_cost(flags.bcrypt_cost),
         auto_compaction: auto_compaction(&flags.auto_compaction_mode, &flags.auto_compaction_retention)?,
         archive: archive::archive(flags)?,
         watch_progress_interval: positive(flags.watch_progress_notify_interval)
-            .unwrap_or(WATCH_PROGRESS_DEFAULT)
+            .unwrap_or(default.watch_progress_interval)
             .max(WATCH_PROGRESS_MIN),
         slow_apply: flags.warning_apply_duration,
-        slow_request: positive(flags.warning_unary_request_duration).unwrap_or(SLOW_REQUEST_DEFAULT),
+        slow_request: positive(flags.warning_unary_request_duration).unwrap_or(default.slow_request),
         corrupt_check_interval: positive(flags.corrupt_check_time),
         compact_hash_check_interval: flags.compact_hash_check_time,
         downgrade_check_interval: match settings.given("downgrade_check_time") {

@@ -38,6 +38,13 @@ fn config_defaults_make_a_cluster_of_one_member() {
 }
 
 #[test]
+fn defaults_of_the_flags_are_those_of_the_config() {
+    // Tests that run a member in their own process must keep their access to files.
+    let without_flags = config(&["--confine-files=false"]);
+    assert_eq!(format!("{without_flags:#?}"), format!("{:#?}", Config::default()));
+}
+
+#[test]
 fn member_name_is_used_in_cluster_and_data_dir() {
     let config = config(&[
         "--name=m1",
