@@ -1,5 +1,5 @@
 //! Code that the tests of several crates share. Each module has a cargo feature of the same name, so that a
-//! test builds only what it needs; `server` also has `http`, `metrics`, `ports` and `eventually`.
+//! test builds only what it needs; `server` also has `http`, `metrics`, `ports`, `relay` and `eventually`.
 
 // Tests use processes, files and clocks.
 #![allow(clippy::disallowed_methods)]
@@ -22,6 +22,8 @@ pub mod pods;
 pub mod ports;
 #[cfg(feature = "raw_grpc")]
 pub mod raw_grpc;
+#[cfg(feature = "server")]
+pub mod relay;
 #[cfg(feature = "server")]
 pub mod server;
 #[cfg(feature = "binaries")]

@@ -33,8 +33,8 @@ pub fn trials() -> Vec<Trial> {
         Trial::new(
             "s3_restores_random_revisions_after_faults_of_the_bucket",
             |tools: &Tools| {
-                s3::with_bucket(tools, async |place, gate| {
-                    load::check(&tools.with_our_tools(), place, Some(gate)).await
+                s3::with_bucket(tools, async |place, relay| {
+                    load::check(&tools.with_our_tools(), place, Some(relay)).await
                 })
             },
         ),

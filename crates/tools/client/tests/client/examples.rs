@@ -6,8 +6,9 @@ use std::time::Duration;
 use client::{Client, Config};
 use testkit::on_each_server;
 use testkit::ports::Ports;
+use testkit::relay::{Mode, Relay};
 
-use crate::common::{Relay, get, put, start};
+use crate::common::{get, put, start};
 
 #[allow(dead_code)]
 #[path = "../../examples/counter.rs"]
@@ -55,7 +56,7 @@ async fn calls_continue_while_members_fail_and_recover(program: &Path) {
     client
         .set_endpoints(&[relay.endpoint.clone(), server.endpoint()])
         .unwrap();
-    relay.close();
+    relay.set(Mode::Refuses);
     for _ in 0..5 {
         client.range(get("a")).await.unwrap();
     }

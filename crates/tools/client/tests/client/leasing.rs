@@ -13,10 +13,11 @@ use proto::etcdserverpb::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use testkit::on_each_server;
+use testkit::relay::{Mode, Relay};
 use testkit::server::Server;
 use testkit::tools::ours;
 
-use crate::common::{Relay, get, put, start};
+use crate::common::{get, put, start};
 
 const PREFIX: &str = "leasing/";
 
@@ -179,7 +180,7 @@ async fn session_expires_without_confirmed_renewals() {
     while !session.lasts() {
         tokio::task::yield_now().await;
     }
-    relay.close();
+    relay.set(Mode::Refuses);
     let end = session.ended().await;
     assert!(
         !session.lasts() && matches!(end, Error::LeaseSilent { .. }),

@@ -9,6 +9,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::*;
 use testkit::on_each_server;
+use testkit::relay::{Mode, Relay};
 
 use crate::common::{get, put, start, watch};
 
@@ -103,7 +104,7 @@ async fn namespace_hides_all_other_keys(program: &Path) {
 
 async fn auto_sync_updates_the_endpoints(program: &Path) {
     let (server, client) = start(program).await;
-    let relay = crate::common::Relay::to(&server.endpoint()).await;
+    let relay = Relay::to(&server.endpoint()).await;
     let config = Config {
         auto_sync_interval: Some(Duration::from_millis(10)),
         ..Config::new([&*relay.endpoint])
@@ -113,7 +114,7 @@ async fn auto_sync_updates_the_endpoints(program: &Path) {
     while learning.endpoints() != known {
         tokio::task::yield_now().await;
     }
-    relay.close();
+    relay.set(Mode::Refuses);
     learning.put(put("a", "1")).await.unwrap();
     assert_eq!(client.range(get("a")).await.unwrap().kvs.len(), 1);
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use client::{Client, Config, Error, Watcher};
 use proto::etcdserverpb::*;
 use testkit::on_each_server;
+use testkit::relay::{Mode, Relay};
 use testkit::tools::ours;
 
-use crate::common::{Relay, get, put, start, watch};
+use crate::common::{get, put, start, watch};
 
 /// The number of changes in a test.
 const CHANGES: usize = 300;
@@ -88,7 +89,7 @@ async fn watcher_reports_events_lost_by_a_compaction(program: &Path) {
     let mut watcher = watching.watch(watch("a")).await.unwrap();
     client.put(put("a", "1")).await.unwrap();
     watcher.next().await.unwrap().unwrap();
-    relay.close();
+    relay.set(Mode::Refuses);
     for _ in 0..3 {
         client.put(put("a", "2")).await.unwrap();
     }
@@ -97,7 +98,7 @@ async fn watcher_reports_events_lost_by_a_compaction(program: &Path) {
         physical: true,
     };
     client.compact(compaction).await.unwrap();
-    relay.open();
+    relay.set(Mode::Open);
     assert_eq!(
         watcher.next().await.unwrap().unwrap_err(),
         Error::Compacted { revision: 5 }
@@ -218,7 +219,7 @@ async fn lease_without_confirmation_counts_as_expired() {
     client.lease_grant(lease).await.unwrap();
     let mut kept = keeping.keep_alive(7).await.unwrap();
     kept.next().await.unwrap().unwrap();
-    relay.close();
+    relay.set(Mode::Refuses);
     while let Some(next) = kept.next().await {
         if let Err(error) = next {
             assert_eq!(error, Error::LeaseSilent { lease: 7 });

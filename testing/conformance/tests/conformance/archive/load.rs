@@ -14,16 +14,16 @@ use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use testkit::eventually;
+use testkit::relay::{Mode, Relay};
 use testkit::tools::Tools;
 use tonic::transport::Channel;
 
-use super::s3::{Gate, Mode};
 use super::{Place, expect, member_flags, new_server, text};
 
 const MODES: [Mode; 4] = [Mode::LosesResponses, Mode::Open, Mode::Refuses, Mode::Hangs];
 
 /// `KEELSON_ARCHIVE_ROUNDS` rounds, each with one sample, which Keelson restores, and etcd too if it is there.
-pub async fn check(tools: &Tools, place: &Place, gate: Option<&Gate>) -> Result<(), String> {
+pub async fn check(tools: &Tools, place: &Place, relay: Option<&Relay>) -> Result<(), String> {
     let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
     for number in 0..3 {
         cluster.stop(number).await?;
@@ -33,7 +33,7 @@ pub async fn check(tools: &Tools, place: &Place, gate: Option<&Gate>) -> Result<
     place.wait_for(1).await?;
     let mut writer = Writer::new(&cluster, 3);
     for round in 0..trial::number("KEELSON_ARCHIVE_ROUNDS", MODES.len()) {
-        gate.inspect(|gate| gate.set(MODES[round % MODES.len()]));
+        relay.inspect(|relay| relay.set(MODES[round % MODES.len()]));
         writer.write(30).await?;
         writer.sample_and_compact(1).await?;
         let has_uploaded = |number: &usize| {
@@ -52,7 +52,7 @@ pub async fn check(tools: &Tools, place: &Place, gate: Option<&Gate>) -> Result<
         writer.write(10).await?;
         cluster.launch(victim).await?;
     }
-    gate.inspect(|gate| gate.set(Mode::Open));
+    relay.inspect(|relay| relay.set(Mode::Open));
     writer.check_restores(tools, place, &tools.ours).await?;
     if tools.check_reference().is_ok() {
         writer

@@ -7,11 +7,9 @@ use std::sync::Mutex;
 
 use conformance::cluster::namespaces::Namespaces;
 use conformance::trial::{self, TrialError};
+use testkit::relay::Relay;
 use testkit::tools::Tools;
 use testkit::{eventually, http};
-use tokio::io::{AsyncReadExt, copy, copy_bidirectional};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 
 use super::{Place, expect, text};
 
@@ -35,27 +33,9 @@ const USERS: &str = r#"{"identities":[
   {"name":"a","credentials":[{"accessKey":"writer","secretKey":"secret-of-the-test"}],"actions":["Read","Write","List"]},
   {"name":"b","credentials":[{"accessKey":"reader","secretKey":"secret-of-the-test"}],"actions":["Read","List"]}]}"#;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
-    Open,
-    Refuses,
-    Hangs,
-    /// Requests take effect, and the connection is closed before their responses.
-    LosesResponses,
-}
-
-/// Sets the mode of the relay. Each change closes its connections.
-pub struct Gate(watch::Sender<Mode>);
-
-impl Gate {
-    pub fn set(&self, mode: Mode) {
-        self.0.send_replace(mode);
-    }
-}
-
 pub fn with_bucket(
     tools: &Tools,
-    work: impl AsyncFnOnce(&Place, &Gate) -> Result<(), String> + Send,
+    work: impl AsyncFnOnce(&Place, &Relay) -> Result<(), String> + Send,
 ) -> Result<(), TrialError> {
     let has_weed = Command::new("weed").arg("version").output().is_ok();
     expect(has_weed, "SeaweedFS (weed) is not installed").map_err(TrialError::Unsupported)?;
@@ -70,14 +50,11 @@ pub fn with_bucket(
 
 async fn serve(
     tools: &Tools,
-    work: impl AsyncFnOnce(&Place, &Gate) -> Result<(), String>,
+    work: impl AsyncFnOnce(&Place, &Relay) -> Result<(), String>,
 ) -> Result<(), String> {
-    let relay = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(text)?;
+    let relay = Relay::to(&Service::S3.address().to_string()).await;
     let variables = vec![
-        (
-            "AWS_ENDPOINT_URL",
-            format!("http://{}", relay.local_addr().map_err(text)?),
-        ),
+        ("AWS_ENDPOINT_URL", format!("http://{}", relay.endpoint)),
         ("AWS_ACCESS_KEY_ID", "writer".to_owned()),
         ("AWS_SECRET_ACCESS_KEY", "secret-of-the-test".to_owned()),
         ("NO_PROXY", "*".to_owned()),
@@ -104,8 +81,6 @@ async fn serve(
         .kill_on_drop(true)
         .spawn()
         .map_err(text)?;
-    let gate = Gate(watch::Sender::new(Mode::Open));
-    tokio::spawn(relay_connections(relay, gate.0.subscribe()));
     eventually("the bucket exists", async || {
         http::request(Service::Filer.address(), "POST", "/buckets/bucket/", "")
             .await
@@ -114,36 +89,7 @@ async fn serve(
         expect(listed.contains("there is no archive at this URL"), &listed)
     })
     .await?;
-    work(&place, &gate).await
-}
-
-async fn relay_connections(listener: TcpListener, modes: watch::Receiver<Mode>) {
-    while let Ok((client, _)) = listener.accept().await {
-        let mut modes = modes.clone();
-        let mode = *modes.borrow_and_update();
-        tokio::spawn(async move {
-            tokio::select! {
-                _ = modes.changed() => {}
-                _ = relay(client, mode) => {}
-            }
-        });
-    }
-}
-
-async fn relay(mut client: TcpStream, mode: Mode) -> std::io::Result<()> {
-    let mut server = TcpStream::connect(Service::S3.address()).await?;
-    match mode {
-        Mode::Open => copy_bidirectional(&mut client, &mut server).await.map(drop),
-        Mode::Refuses => Ok(()),
-        Mode::Hangs => std::future::pending().await,
-        Mode::LosesResponses => {
-            let (mut responses, mut requests) = server.split();
-            tokio::select! {
-                sent = copy(&mut client, &mut requests) => sent.map(drop),
-                first = responses.read_u8() => first.map(drop),
-            }
-        }
-    }
+    work(&place, &relay).await
 }
 
 pub fn check_errors(tools: &Tools, place: &Place) -> Result<(), String> {
