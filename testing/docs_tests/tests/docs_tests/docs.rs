@@ -349,8 +349,8 @@ fn rust_code() -> Told {
         let visible = lines.filter(|line| !line.starts_with("# "));
         visible.collect::<Vec<_>>().join("\n")
     }
-    let mut sources = bare(&read("crates/tools/client/src/lib.rs")?);
-    for example in files("crates/tools/client/examples", "rs")? {
+    let mut sources = bare(&read("crates/net/client/src/lib.rs")?);
+    for example in files("crates/net/client/examples", "rs")? {
         sources += &bare(&fs::read_to_string(example)?);
     }
     let block = Regex::new("(?s)```rust\n(.*?)```").expect("a pattern");
