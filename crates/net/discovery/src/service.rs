@@ -10,32 +10,23 @@
 use std::fmt;
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use client::{Client, Config, Error, User, prefix_end};
 use futures_util::future::LocalBoxFuture;
-use futures_util::stream::{once, pending};
-use grpc::etcdserverpb::auth_client::AuthClient;
-use grpc::etcdserverpb::kv_client::KvClient;
-use grpc::etcdserverpb::watch_client::WatchClient;
 use http::Uri;
-use peer::Connector;
-use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{
-    AuthenticateRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
-};
+use proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchResponse};
 use proto::mvccpb::KeyValue;
 use thiserror::Error;
 use tls::{Identity, Trust};
 use tokio::time::{sleep, timeout};
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::{Code, Request, Status};
+use tonic::Code;
 use tracing::{error, info, warn};
 use types::MemberId;
 use types::print::without_user;
 
 use crate::registry::{Entry, Registry, member_key, members_prefix, parse_size, size_key};
 
-/// The shortest interval between two pings. Go's servers take more frequent ones for an attack.
-const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
+/// Interval at which a waiting member checks that its endpoint is still connected.
+const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait doubles with each consecutive failure, but no more often than this: up to 256 s.
 const DOUBLINGS_MAX: u32 = 8;
 
@@ -137,7 +128,6 @@ async fn join_service(settings: &Settings, id: MemberId, own: &str) -> Result<Ve
 /// A client of the discovery service.
 struct Service<'a> {
     settings: &'a Settings,
-    http: peer::Client,
     endpoints: Vec<Uri>,
     /// Counts the endpoints that were tried. The next request goes to the one that responded last, or to the
     /// one after an endpoint that failed.
@@ -153,34 +143,8 @@ impl<'a> Service<'a> {
             .iter()
             .map(|text| endpoint(text, settings.tls.is_some()));
         let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
-        // An `https://` endpoint uses TLS even if there are no settings for it.
-        let tls = settings.tls.clone().unwrap_or(Tls {
-            identity: None,
-            trust: Trust::System,
-        });
-        let wants_tls = endpoints
-            .iter()
-            .any(|uri| matches!(uri.scheme_str(), Some("https" | "unixs")));
-        let tls = match wants_tls {
-            true => {
-                let settings = ::tls::Settings {
-                    identity: tls.identity,
-                    trust: tls.trust,
-                    ..Default::default()
-                };
-                let client = ::tls::Client::new(&settings, ::tls::HTTP2);
-                Some(client.map_err(|error| JoinError::Tls(error.to_string()))?)
-            }
-            false => None,
-        };
-        let http = peer::Client::for_grpc(
-            Connector::new(tls, settings.dial_timeout),
-            settings.keepalive_interval.map(|time| time.max(KEEPALIVE_MIN)),
-            settings.keepalive_timeout,
-        );
         Ok(Self {
             settings,
-            http,
             endpoints,
             endpoint_index: 0,
             failures: 0,
@@ -200,7 +164,7 @@ impl<'a> Service<'a> {
             );
             match self.watch(&mut registry, revision + 1).await? {
                 Ok(()) => return Ok(registry.members()),
-                Err(status) => self.back_off("watch for members", &status).await,
+                Err(error) => self.back_off("watch for members", &error).await,
             }
         }
     }
@@ -209,19 +173,18 @@ impl<'a> Service<'a> {
     async fn read_registry(&mut self, key: &str) -> Result<(Registry, i64), JoinError> {
         let token = &self.settings.token;
         let (size_key, prefix) = (size_key(token), members_prefix(token));
-        let read = async |session: Session| {
+        let read = async |client: Client| {
             let request = RangeRequest {
                 key: size_key.clone().into(),
                 ..RangeRequest::default()
             };
-            let size = session.kv().range(session.request(request)).await?.into_inner();
+            let size = client.range(request).await?;
             let request = RangeRequest {
                 key: prefix.clone().into(),
-                range_end: end_of(&prefix).into(),
+                range_end: prefix_end(prefix.as_bytes()),
                 ..RangeRequest::default()
             };
-            let members = session.kv().range(session.request(request)).await?;
-            Ok((size, members.into_inner()))
+            Ok((size, client.range(request).await?))
         };
         let (size, members) = self.call_with_retries("cluster status check", read).await?;
         let size = size.kvs.first().ok_or(JoinError::SizeNotFound)?;
@@ -236,13 +199,13 @@ impl<'a> Service<'a> {
     }
 
     async fn register(&mut self, key: &str, own: &str) -> Result<(), JoinError> {
-        let put = async |session: Session| {
+        let put = async |client: Client| {
             let request = PutRequest {
                 key: key.to_owned().into(),
                 value: own.to_owned().into(),
                 ..PutRequest::default()
             };
-            session.kv().put(session.request(request)).await
+            client.put(request).await
         };
         self.call_with_retries("register member itself", put).await?;
         info!(
@@ -254,39 +217,32 @@ impl<'a> Service<'a> {
     }
 
     /// Waits until the cluster has its full size. The inner error is that of a watch that broke.
-    async fn watch(&mut self, registry: &mut Registry, from: i64) -> Result<Result<(), Status>, JoinError> {
+    async fn watch(&mut self, registry: &mut Registry, from: i64) -> Result<Result<(), Error>, JoinError> {
         if registry.is_complete() {
             return Ok(Ok(()));
         }
         let prefix = members_prefix(&self.settings.token);
-        let open = async |session: Session| {
+        let open = async |client: Client| {
             let create = WatchCreateRequest {
                 key: prefix.clone().into(),
-                range_end: end_of(&prefix).into(),
+                range_end: prefix_end(prefix.as_bytes()),
                 start_revision: from,
                 ..WatchCreateRequest::default()
             };
-            let create = WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(create)),
-            };
-            // The stream of requests stays open until the watch ends.
-            let requests = once(async { create }).chain(pending());
-            let mut request = session.request(requests);
-            // Without this, a member that is disconnected from the others would keep the watch open forever.
-            let metadata = request.metadata_mut();
-            metadata.insert("hasleader", MetadataValue::from_static("true"));
-            session.watch().watch(request).await
+            // Without a leader, a member that is disconnected from the others would keep the watch open forever.
+            Ok((client.requiring_leader().watch(create).await?, client))
         };
-        let mut events = self
-            .call_with_retries("watch for members", open)
-            .await?
-            .into_inner();
+        let (mut watcher, client) = self.call_with_retries("watch for members", open).await?;
         while !registry.is_complete() {
-            match events.message().await {
-                Ok(Some(response)) if !response.canceled => add_members(registry, response),
-                Ok(Some(response)) => return Ok(Err(Status::cancelled(response.cancel_reason))),
-                Ok(None) => return Ok(Err(Status::unavailable("the watch has ended"))),
-                Err(status) => return Ok(Err(status)),
+            // The watcher would wait for its endpoint to return, while another one may serve.
+            let next = match timeout(CONNECTION_CHECK_INTERVAL, watcher.next()).await {
+                Ok(events) => events
+                    .unwrap_or(Err(Error::Closed))
+                    .map(|events| add_members(registry, events)),
+                Err(_) => client.reached().await.map_err(Error::Unreachable),
+            };
+            if next.is_err() {
+                return Ok(next);
             }
         }
         info!(
@@ -301,10 +257,10 @@ impl<'a> Service<'a> {
     async fn call_with_retries<T>(
         &mut self,
         step: &str,
-        call: impl AsyncFn(Session) -> Result<T, Status>,
+        call: impl AsyncFn(Client) -> Result<T, Error>,
     ) -> Result<T, JoinError> {
         loop {
-            let mut last = Status::unavailable("no endpoints");
+            let mut last = Error::Config("no endpoints".to_owned());
             for _ in 0..self.endpoints.len() {
                 match self.attempt(&call).await {
                     Ok(answer) => {
@@ -312,8 +268,8 @@ impl<'a> Service<'a> {
                         return Ok(answer);
                     }
                     Err(Failed::Permanent(error)) => return Err(error),
-                    Err(Failed::Temporary(status)) => {
-                        last = status;
+                    Err(Failed::Temporary(error)) => {
+                        last = error;
                         self.endpoint_index += 1;
                     }
                 }
@@ -323,55 +279,69 @@ impl<'a> Service<'a> {
     }
 
     /// Makes a call at the current endpoint.
-    async fn attempt<T>(&self, call: impl AsyncFn(Session) -> Result<T, Status>) -> Result<T, Failed> {
+    async fn attempt<T>(&self, call: impl AsyncFn(Client) -> Result<T, Error>) -> Result<T, Failed> {
         let time = self
             .settings
             .dial_timeout
             .saturating_add(self.settings.request_timeout);
-        let work = async {
-            let session = self.session().await?;
-            call(session).await.map_err(Failed::Temporary)
-        };
-        let answer = timeout(time, work).await;
-        answer.unwrap_or_else(|_| Err(Failed::Temporary(Status::deadline_exceeded("request timed out"))))
+        let work = async { call(self.connect().await?).await.map_err(Failed::Temporary) };
+        let response = timeout(time, work).await;
+        response.unwrap_or(Err(Failed::Temporary(Error::Deadline(None))))
     }
 
-    /// Authenticates at the current endpoint, if there are credentials. Each call does this again, because
-    /// members may have to wait for longer than a token is valid.
-    async fn session(&self) -> Result<Session, Failed> {
-        let mut session = Session {
-            http: self.http.clone(),
-            endpoint: self.endpoints[self.endpoint_index % self.endpoints.len()].clone(),
-            token: None,
+    /// Connects to the current endpoint, and authenticates if there are credentials.
+    async fn connect(&self) -> Result<Client, Failed> {
+        let settings = self.settings;
+        let endpoint = &self.endpoints[self.endpoint_index % self.endpoints.len()];
+        let (scheme, authority) = (endpoint.scheme_str().unwrap_or_default(), endpoint.authority());
+        let tls = settings
+            .tls
+            .clone()
+            .filter(|_| matches!(scheme, "https" | "unixs"));
+        let credentials = settings.credentials.clone();
+        let config = Config {
+            tls: tls.map(|Tls { identity, trust }| tls::Settings {
+                identity,
+                trust,
+                ..Default::default()
+            }),
+            user: credentials.map(|Credentials { user, password }| User::Password { name: user, password }),
+            dial_timeout: settings.dial_timeout.saturating_add(settings.request_timeout),
+            keep_alive_interval: settings.keepalive_interval,
+            keep_alive_timeout: settings.keepalive_timeout,
+            max_attempts: 1,
+            ..Config::new(authority.map(|authority| format!("{scheme}://{authority}")))
         };
-        let Some(Credentials { user, password }) = &self.settings.credentials else {
-            return Ok(session);
-        };
-        let request = AuthenticateRequest {
-            name: user.clone(),
-            password: password.clone(),
-        };
-        match session.auth().authenticate(request).await {
-            Ok(response) => session.token = response.into_inner().token.parse().ok(),
-            // While authentication is disabled, no token is needed.
-            Err(status) if status.code() == Code::FailedPrecondition => {}
-            Err(status) if status.code() == Code::InvalidArgument => {
-                return Err(Failed::Permanent(JoinError::Credentials {
-                    user: user.clone(),
-                    reason: status.message().to_owned(),
-                }));
-            }
-            Err(status) => return Err(Failed::Temporary(status)),
-        }
-        Ok(session)
+        let client = Client::connect(config)
+            .await
+            .map_err(|error| match (error, &settings.credentials) {
+                (Error::Config(problem), _) => Failed::Permanent(JoinError::Tls(problem)),
+                (
+                    Error::Server {
+                        code: Code::InvalidArgument,
+                        message,
+                    },
+                    Some(credentials),
+                ) => Failed::Permanent(JoinError::Credentials {
+                    user: credentials.user.clone(),
+                    reason: message,
+                }),
+                (error, _) => Failed::Temporary(error),
+            })?;
+        let reached = timeout(settings.dial_timeout, client.reached()).await;
+        let reached = reached.map_or(Err(Error::Deadline(None)), |reached| {
+            reached.map_err(Error::Unreachable)
+        });
+        reached.map_err(Failed::Temporary)?;
+        Ok(client)
     }
 
-    async fn back_off(&mut self, step: &str, status: &Status) {
+    async fn back_off(&mut self, step: &str, error: &Error) {
         self.failures = self.failures.saturating_add(1);
         let wait = pause(self.failures);
         warn!(
             reason = step,
-            error = %status,
+            %error,
             backoff = format!("{}s", wait.as_secs()),
             "retry connecting to discovery service"
         );
@@ -387,37 +357,8 @@ fn pause(failures: u32) -> Duration {
 /// Why an attempt failed.
 enum Failed {
     /// The call may succeed at another endpoint, or later.
-    Temporary(Status),
+    Temporary(Error),
     Permanent(JoinError),
-}
-
-/// One endpoint, with the token that is valid there.
-struct Session {
-    http: peer::Client,
-    endpoint: Uri,
-    token: Option<MetadataValue<Ascii>>,
-}
-
-impl Session {
-    fn kv(&self) -> KvClient<peer::Client> {
-        KvClient::with_origin(self.http.clone(), self.endpoint.clone())
-    }
-
-    fn watch(&self) -> WatchClient<peer::Client> {
-        WatchClient::with_origin(self.http.clone(), self.endpoint.clone())
-    }
-
-    fn auth(&self) -> AuthClient<peer::Client> {
-        AuthClient::with_origin(self.http.clone(), self.endpoint.clone())
-    }
-
-    fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.clone());
-        }
-        request
-    }
 }
 
 /// Parses an endpoint. The result has a scheme, which decides whether the connection uses TLS.
@@ -432,16 +373,6 @@ fn endpoint(text: &str, tls: bool) -> Result<Uri, JoinError> {
         matches!(scheme, "http" | "https" | "unix" | "unixs") && uri.authority().is_some()
     });
     uri.ok_or_else(|| JoinError::Endpoint(without_user(text)))
-}
-
-/// The first key after all that begin with `prefix`.
-fn end_of(prefix: &str) -> Vec<u8> {
-    let mut end = prefix.as_bytes().to_vec();
-    if let Some(last) = end.last_mut() {
-        // Every prefix here ends with an ASCII character, so this does not overflow.
-        *last += 1;
-    }
-    end
 }
 
 fn add_members(registry: &mut Registry, response: WatchResponse) {
