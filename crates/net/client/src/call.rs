@@ -199,12 +199,12 @@ impl Client {
     /// Whether a call that failed with this message may be repeated with a new token. A token from
     /// [`Client::on_behalf_of`] can't be renewed here.
     pub(crate) fn may_renew(&self, message: &str) -> bool {
-        self.token.is_none() && self.core.identity.may_renew(message)
+        self.token.is_none() && self.core.login.may_renew(message)
     }
 
     /// Identifies the token that calls are made with.
     pub(crate) fn token_generation(&self) -> u64 {
-        self.core.identity.generation()
+        self.core.login.generation()
     }
 
     /// Gets a new token, unless there is one that is newer than `token_generation`.
@@ -227,7 +227,7 @@ impl Client {
                 self.wait(attempt).await;
             }
         };
-        self.core.identity.renew(token_generation, sign_in).await
+        self.core.login.renew(token_generation, sign_in).await
     }
 
     /// A request with the metadata that all calls have.
@@ -235,7 +235,7 @@ impl Client {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
         metadata.insert("client-api-version", MetadataValue::from_static(API_VERSION));
-        if let Some(token) = self.token.clone().or_else(|| self.core.identity.token()) {
+        if let Some(token) = self.token.clone().or_else(|| self.core.login.token()) {
             metadata.insert("token", token);
         }
         if self.requires_leader {

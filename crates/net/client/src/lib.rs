@@ -18,7 +18,7 @@
 //! (`calls`). The client adds what makes several members look like one that never fails:
 //!
 //! * calls are spread over the connected members, and repeated where that is safe (`channel`, `call`);
-//! * a password is exchanged for a token, which is renewed when it expires (`identity`);
+//! * a password is exchanged for a token, which is renewed when it expires (`login`);
 //! * a [`Watcher`] resumes at another member, from the next revision (`watch`);
 //! * [`Config::namespace`] is a key prefix that the caller does not see (`namespace`);
 //! * members can be found through the DNS records of a domain ([`srv`]);
@@ -43,11 +43,11 @@ mod dial;
 mod election;
 mod endpoint;
 mod error;
-mod identity;
 mod keys;
 mod lease;
 pub mod leasing;
 mod lock;
+mod login;
 mod namespace;
 mod queue_position;
 mod session;
@@ -85,7 +85,7 @@ pub use watch::Watcher;
 use crate::channel::Channel;
 use crate::dial::Dialer;
 use crate::endpoint::Endpoint;
-use crate::identity::Identity;
+use crate::login::Login;
 use crate::namespace::Namespace;
 
 /// A client of one cluster. Cheap to clone; all clones share their connections.
@@ -100,7 +100,7 @@ pub struct Client {
 
 struct Core {
     config: Arc<Config>,
-    identity: Arc<Identity>,
+    login: Arc<Login>,
     channel: Channel,
     namespace: Option<Namespace>,
     watch_hubs: Workers<watch::Command>,
@@ -119,13 +119,13 @@ impl Client {
     pub async fn connect_through(http_proxy: HttpProxy, config: Config) -> Result<Self, Error> {
         let endpoints = endpoints(&config.endpoints, config.tls.is_some())?;
         let dialer = dialer(http_proxy, &config, &endpoints)?;
-        let identity = Identity::new(config.user.clone())?;
+        let login = Login::new(config.user.clone())?;
         let client = Client {
             timeout: config.call_timeout,
             requires_leader: false,
             token: None,
             core: Arc::new(Core {
-                identity: Arc::new(identity),
+                login: Arc::new(login),
                 channel: Channel::new(endpoints, Arc::new(dialer)),
                 namespace: (!config.namespace.is_empty()).then(|| Namespace(config.namespace.clone())),
                 config: Arc::new(config),
@@ -141,7 +141,7 @@ impl Client {
 
     /// Gets the first token if the client has a password.
     async fn sign_in(&self) -> Result<(), Error> {
-        if !self.core.identity.has_password() {
+        if !self.core.login.has_password() {
             return Ok(());
         }
         let work = self.renew_token(self.token_generation());
@@ -155,7 +155,7 @@ impl Client {
         let endpoints = endpoints([endpoint], self.core.config.tls.is_some())?;
         let core = Core {
             config: self.core.config.clone(),
-            identity: self.core.identity.clone(),
+            login: self.core.login.clone(),
             channel: self.core.channel.only(endpoints),
             namespace: self.core.namespace.clone(),
             watch_hubs: Workers::default(),
@@ -211,7 +211,7 @@ impl Client {
 
     /// The token that calls are sent with, for requests to a member's HTTP routes. `None` if none is needed.
     pub fn current_token(&self) -> Option<String> {
-        let token = self.token.clone().or_else(|| self.core.identity.token())?;
+        let token = self.token.clone().or_else(|| self.core.login.token())?;
         token.to_str().ok().map(str::to_owned)
     }
 

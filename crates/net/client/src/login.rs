@@ -19,7 +19,7 @@ const NO_NAME: &str = "etcdserver: user name is empty";
 const NO_USERS: &str = "etcdserver: authentication is not enabled";
 
 /// The user and the current token.
-pub struct Identity {
+pub struct Login {
     user: Option<User>,
     token: RwLock<Option<MetadataValue<Ascii>>>,
     /// How often the token has been renewed.
@@ -28,13 +28,13 @@ pub struct Identity {
     renewing: tokio::sync::Mutex<()>,
 }
 
-impl Identity {
+impl Login {
     pub fn new(user: Option<User>) -> Result<Self, Error> {
         let token = match &user {
             Some(User::Token(token)) => Some(parse(token)?),
             _ => None,
         };
-        Ok(Identity {
+        Ok(Login {
             user,
             token: RwLock::new(token),
             generation: AtomicU64::new(0),
@@ -46,7 +46,7 @@ impl Identity {
         self.token.read().clone()
     }
 
-    /// Identifies the current token; see [`Identity::renew`].
+    /// Identifies the current token; see [`Login::renew`].
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
@@ -55,7 +55,7 @@ impl Identity {
         matches!(self.user, Some(User::Password { .. }))
     }
 
-    /// Whether a call that failed with this message may be repeated after [`Identity::renew`].
+    /// Whether a call that failed with this message may be repeated after [`Login::renew`].
     pub fn may_renew(&self, message: &str) -> bool {
         match &self.user {
             Some(User::Token(_)) => false,
