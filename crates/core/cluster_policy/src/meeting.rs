@@ -7,6 +7,7 @@ use types::{ClusterId, MemberId};
 
 use crate::id_check::{PeerReport, has_published};
 use crate::lineage::Identity;
+use crate::replacement::Stamp;
 
 /// The member that was called.
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +73,9 @@ impl Called<'_> {
         // An added member has no name or token yet. Only a founder that still waits for others can be meant by its URL alone.
         let may_be_meant =
             is_same_token || report.is_current && self.identity.is_founding() && !self.is_sole_voter;
-        match (report.has_taken_part(listed), is_same_token) {
+        // An entry that an earlier process has added for itself says nothing about what the operator wants now.
+        let has_started = report.has_taken_part(listed) || !is_same_cluster && Stamp::of(listed).is_some();
+        match (has_started, is_same_token) {
             (false, _) if exists && is_same_cluster => Claim::Added,
             (false, _) if exists && may_be_meant => Claim::Awaited,
             (true, true) if is_same_cluster || report.is_current => Claim::Member,
@@ -102,6 +105,7 @@ mod tests {
 
     use super::*;
     use crate::lineage::Origin;
+    use crate::replacement::Replacement;
 
     const CALLED: Called<'_> = Called {
         id: MemberId(1),
@@ -165,6 +169,19 @@ mod tests {
             CALLED.claim(&report(11, 1, "a", false, false), false),
             None,
             "it is only being founded"
+        );
+    }
+
+    #[test]
+    fn founder_with_a_new_token_ignores_an_unfinished_replacement_in_the_old_cluster() {
+        let added = Replacement::new(&Member::default(), vec!["a".into()], 1).new;
+        let report = PeerReport {
+            members: vec![added.clone()],
+            ..report(11, added.id.0, "", false, true)
+        };
+        assert_eq!(
+            CALLED.reaction(CALLED.claim(&report, true), true),
+            Reaction::Report
         );
     }
 

@@ -110,7 +110,10 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
     let is_gone = report
         .as_ref()
         .is_some_and(|report| called.is_of_own_member(report));
-    let matters = !other.is_of_other_cluster || is_member && !is_gone || claim != Claim::None;
+    let lists_this = report
+        .as_ref()
+        .is_some_and(|it| it.owner_of_urls == Some(replica.id));
+    let matters = !other.is_of_other_cluster || (is_member || lists_this) && !is_gone || claim != Claim::None;
     matters.then_some((Meeting { other, reaction }, report))
 }
 
