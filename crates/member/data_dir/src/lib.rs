@@ -43,7 +43,7 @@ use std::path::{Path, PathBuf};
 pub use error::{Found, StorageError};
 pub use install::{InstallError, Installer};
 pub use lineage_files::LineageFiles;
-pub use logged_cluster::LoggedCluster;
+pub use logged_cluster::{LoggedCluster, members_after};
 pub use open::{Options, Storage, founder_count};
 pub use raft_group::GroupMismatch;
 pub use refetch::{FetchError, Fetched, Fetching, Refetch};

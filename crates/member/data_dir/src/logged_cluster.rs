@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use disk::Disk;
+use proto::raftpb::Entry;
 use snapshot_db::v2store;
 use state_machine::{Member, MemberChange};
 use types::{ClusterId, MemberId};
@@ -28,28 +29,11 @@ impl LoggedCluster {
 
     pub(crate) fn of(log: &ReadLog) -> Self {
         let earlier = v2store::members(log.snapshot.data.as_deref().unwrap_or_default());
-        let mut members: BTreeMap<MemberId, Member> = earlier.into_iter().map(|it| (it.id, it)).collect();
-        for change in raft_group::changes(&log.wal.replay.entries) {
-            match change {
-                MemberChange::Add(member) => drop(members.insert(member.id, member)),
-                MemberChange::Update { id, peer_urls } => {
-                    members
-                        .entry(id)
-                        .or_insert(Member {
-                            id,
-                            ..Member::default()
-                        })
-                        .peer_urls = peer_urls;
-                }
-                MemberChange::Remove(id) => drop(members.remove(&id)),
-                MemberChange::Promote(_) => {}
-            }
-        }
         let start = log.snapshot.metadata.as_ref().map_or(0, |start| start.index);
         LoggedCluster {
             id: log.id,
             cluster_id: log.cluster_id,
-            members: members.into_values().collect(),
+            members: members_after(earlier, &log.wal.replay.entries),
             is_restored: start > 0 && log.wal.replay.hard_state.term == BOOTSTRAP_TERM,
         }
     }
@@ -63,4 +47,26 @@ impl LoggedCluster {
             .flat_map(|member| member.peer_urls.clone())
             .collect()
     }
+}
+
+/// Applies the changes of the membership in these entries, including any that members have refused.
+pub fn members_after(earlier: Vec<Member>, entries: &[Entry]) -> Vec<Member> {
+    let mut members: BTreeMap<MemberId, Member> = earlier.into_iter().map(|it| (it.id, it)).collect();
+    for change in raft_group::changes(entries) {
+        match change {
+            MemberChange::Add(member) => drop(members.insert(member.id, member)),
+            MemberChange::Update { id, peer_urls } => {
+                members
+                    .entry(id)
+                    .or_insert(Member {
+                        id,
+                        ..Member::default()
+                    })
+                    .peer_urls = peer_urls;
+            }
+            MemberChange::Remove(id) => drop(members.remove(&id)),
+            MemberChange::Promote(_) => {}
+        }
+    }
+    members.into_values().collect()
 }

@@ -2,7 +2,7 @@
 
 use cluster_policy::lineage::{self, Founding, Identity, Lineage, Origin};
 use consensus::Restored;
-use data_dir::founder_count;
+use data_dir::{founder_count, members_after};
 use initial_cluster::has_peer_urls;
 use settings::Config;
 use state_machine::Membership;
@@ -86,9 +86,14 @@ impl Facts<'_> {
                 _ => Some(LocalData::New),
             };
         }
-        let recorded = self.membership.get(self.id)?;
+        let mut members: Vec<_> = self.membership.members().cloned().collect();
+        if self.membership.get(self.id).is_none() {
+            // After a crash, only the log may have the addition of this member.
+            members = members_after(members, &self.restored.entries);
+        }
+        let recorded = members.iter().find(|member| member.id == self.id)?;
         let has_moved = !has_peer_urls(recorded, &config.advertise_peer);
-        (has_moved && self.membership.members().count() > 1).then_some(LocalData::UrlsChanged)
+        (has_moved && members.len() > 1).then_some(LocalData::UrlsChanged)
     }
 
     pub fn progress(&self) -> Progress {
@@ -98,5 +103,45 @@ impl Facts<'_> {
         let mut entries = self.restored.entries.iter();
         let proposed = entries.find_map(|entry| lineage::of_entry(entry.data.clone()?));
         proposed.map_or(Progress::MayHaveVoted, |lineage| Progress::Proposed(lineage.id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use settings::Url;
+    use state_machine::Member;
+    use state_machine::membership::bootstrap_entries;
+
+    use super::*;
+
+    #[test]
+    fn copy_of_another_member_is_checked_although_a_crash_has_left_the_store_empty() {
+        let url = |id: u64| format!("http://127.0.0.1:{id}");
+        let member = |id| Member {
+            id: MemberId(id),
+            peer_urls: vec![url(id)],
+            ..Member::default()
+        };
+        let mut restored = Restored {
+            entries: bootstrap_entries(&[1, 2, 3].map(member)),
+            ..Restored::default()
+        };
+        restored.hard_state.term = 2;
+        let facts = Facts {
+            id: MemberId(1),
+            restored: &restored,
+            membership: &Membership::default(),
+            revision: Revision::FIRST,
+            keys: 0,
+            stored: None,
+            recorded: None,
+            joined: None,
+        };
+        let at = |id| Config {
+            advertise_peer: vec![Url::parse(&url(id)).unwrap()],
+            ..Config::default()
+        };
+        assert_eq!(facts.unconfirmed_data(&at(1)), None);
+        assert_eq!(facts.unconfirmed_data(&at(2)), Some(LocalData::UrlsChanged));
     }
 }
