@@ -5,11 +5,12 @@
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use testkit::ports::Ports;
 use testkit::{eventually, http};
 
 use crate::trial::TrialError;
@@ -39,11 +40,27 @@ impl Drop for Browser {
     }
 }
 
+/// Reads the driver's output until it listens. The rest is discarded, because a closed pipe could end the driver.
+fn wait_until_started(output: ChildStdout) -> Result<(), String> {
+    let mut output = BufReader::new(output);
+    let mut text = String::new();
+    while !text.contains("started successfully") {
+        if output.read_line(&mut text).map_err(|error| error.to_string())? == 0 {
+            return Err(format!("chromedriver has ended: {text}"));
+        }
+    }
+    std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));
+    Ok(())
+}
+
 impl Browser {
     /// Starts a browser. Without one on this machine, the trial counts as ignored.
     pub async fn start() -> Result<Self, TrialError> {
         let mut driver = Command::new("chromedriver");
-        driver.arg("--port=0").stdin(Stdio::null()).stdout(Stdio::piped());
+        // With port 0, the driver takes a free port of IPv6, and ends if that port is in use for IPv4.
+        let port = Ports::next();
+        driver.arg(format!("--port={port}"));
+        driver.stdin(Stdio::null()).stdout(Stdio::piped());
         std::os::unix::process::CommandExt::process_group(&mut driver, 0);
         let mut driver = driver.spawn().map_err(|_| {
             TrialError::Unsupported(
@@ -54,17 +71,12 @@ impl Browser {
             .stdout
             .take()
             .ok_or("the driver has no output".to_owned())?;
-        let lines = BufReader::new(output).lines().map_while(Result::ok);
-        let port = |line: String| {
-            let (_, port) = line.split_once("started successfully on port ")?;
-            port.trim_end_matches('.').parse().ok()
-        };
-        let port: Option<u16> = { lines }.find_map(port);
         let mut browser = Browser {
             driver,
-            address: SocketAddr::from(([127, 0, 0, 1], port.unwrap_or(0))),
+            address: SocketAddr::from(([127, 0, 0, 1], port)),
             session: String::new(),
         };
+        wait_until_started(output)?;
         let arguments = [
             "--headless=new",
             "--no-sandbox",

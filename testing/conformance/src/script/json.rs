@@ -261,6 +261,10 @@ impl JsonClient {
         );
         let changing = changing.expect("it is written here");
         let shown = changing.replace_all(&shown, "$1\"+\"").into_owned();
+        // At least half of a lease of 100 seconds remains.
+        let remaining = Regex::new(r#""TTL":"(?:[5-9]\d|100)"(,"grantedTTL":"100")"#);
+        let remaining = remaining.expect("it is written here");
+        let shown = remaining.replace_all(&shown, r#""TTL":"fresh"$1"#).into_owned();
         match shown.strip_suffix('\n') {
             Some(line) => format!("{line}\\n"),
             None => shown,

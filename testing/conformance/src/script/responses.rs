@@ -11,7 +11,7 @@
 //! | `"a" = "1"` | a key and its value; bytes that are not printable ASCII are written as `\xff`, and long ones are shortened |
 //! | `M1`, `M2` | member IDs, in the order in which the members were started or added |
 //! | `L1`, `L2` | lease IDs that the server chose, in the order in which they were granted |
-//! | `TTL=fresh` | at least nine tenths of the granted TTL remain |
+//! | `TTL=fresh` | at least half of the granted TTL remains |
 //! | `+` | any positive number: raft terms and indexes, sizes, times |
 
 use std::fmt::{Display, Write};
@@ -416,7 +416,7 @@ impl Show for LeaseTimeToLiveResponse {
         out.field("ID", out.names.lease(self.id));
         // Some time has passed since the lease was granted, and more on a busy machine.
         match self.granted_ttl - self.ttl {
-            gone if self.granted_ttl > 0 && (0..=self.granted_ttl / 10).contains(&gone) => {
+            gone if self.granted_ttl > 0 && (0..=self.granted_ttl / 2).contains(&gone) => {
                 out.field("TTL", "fresh")
             }
             _ => out.masked("TTL", self.ttl),

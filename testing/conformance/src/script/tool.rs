@@ -311,7 +311,7 @@ fn masked(line: &str, names: &IdNames) -> String {
     line = TIMES.replace_all(&line, "${1}TIME").into_owned();
     line = REMAINING
         .replace_all(&line, |captures: &Captures<'_>| match captures[2].parse() {
-            Ok(90..=100) => format!("{}fresh", &captures[1]),
+            Ok(50..=100) => format!("{}fresh", &captures[1]),
             _ => captures[0].to_owned(),
         })
         .into_owned();
