@@ -36,7 +36,7 @@ pub(crate) struct FannedOut {
 
 /// Delivers `events` to the watchers in `index`. They are all changes up to the revision of `header`.
 ///
-/// Clients resume after the revision in a header, so that of each response ends before the events of the next one.
+/// Clients resume after the revision in a header, so each header ends before the events of the next response.
 pub(crate) fn fan_out(
     index: &mut Index,
     watchers: &mut Slab<Watcher>,

@@ -105,8 +105,7 @@ impl Frame {
     }
 }
 
-/// The revision of the first of these encoded events. If that is damaged, it is the first revision of all, so that no
-/// header passes it.
+/// The revision of the first encoded event. For a damaged event it is `Revision::FIRST`, so that no header skips the event.
 fn first_revision(events: Bytes) -> i64 {
     let response = WatchResponse::decode(events).unwrap_or_default();
     let kv = response.events.first().and_then(|event| event.kv.as_ref());

@@ -6,7 +6,7 @@ use std::task::Waker;
 
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use slab::Slab;
-use types::ErrorKind;
+use types::{ErrorKind, Revision};
 
 use crate::fan_out::{FannedOut, Lookup, fan_out, remove_from_index};
 use crate::index::{Index, Place};
@@ -212,16 +212,17 @@ impl Hub {
             Ok(id) => id,
             Err(reason) => return to.outbox.push_unbounded(refusal(header, reason.to_owned())),
         };
-        to.outbox.push_unbounded(Frame::control(WatchResponse {
-            header: Some(header),
-            watch_id: id,
-            created: true,
-            ..Default::default()
-        }));
         let (next_revision, progress_from) = match request.start_revision {
             0 => (now + 1, now),
             start => (start, start),
         };
+        let revision = created_revision(next_revision, now);
+        to.outbox.push_unbounded(Frame::control(WatchResponse {
+            header: Some(ResponseHeader { revision, ..header }),
+            watch_id: id,
+            created: true,
+            ..Default::default()
+        }));
         to.progress_from = to.progress_from.max(progress_from);
         let key = self.watchers.insert(Watcher {
             id,
@@ -299,7 +300,7 @@ impl Hub {
     }
 
     /// Records that the client sends no more requests. Its watchers continue, and the stream ends with the last one:
-    /// some clients never close a stream in another way, and a connection has only so many.
+    /// some clients never close a stream in another way, and the streams of a connection are limited.
     pub fn half_close(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.is_half_closed = true;
@@ -385,8 +386,8 @@ impl Hub {
         }
     }
 
-    /// Sends a progress notification to the watchers that want them, and that could no longer resume from the last
-    /// revision that they know.
+    /// Sends a progress notification to each watcher that has requested notifications, and whose client could not resume
+    /// otherwise because its next revision is compacted.
     fn notify_of_compaction(&mut self) {
         for &key in self.streams.values().flat_map(|stream| &stream.notified) {
             let watcher = &mut self.watchers[key];
@@ -619,13 +620,19 @@ impl Hub {
 }
 
 impl Watcher {
-    /// Reports that it has all events up to the hub's revision, if it has. Nothing is sent to a full outbox.
+    /// Sends a progress notification if the watcher has all events up to the hub's revision, and its outbox has room.
     fn notify_progress(&mut self, header: ResponseHeader) {
         let has_started = self.progress_from <= header.revision;
         if has_started && self.is_synced && self.outbox.push([progress(header, self.id)]) {
             self.resume_revision = header.revision + 1;
         }
     }
+}
+
+/// The revision in the response to the creation of a watcher that starts at `start`. Clients resume after it, so it
+/// precedes the start. It is never 0, which JSON omits; the first revision has no events.
+fn created_revision(start: i64, current: i64) -> i64 {
+    (start - 1).max(Revision::FIRST).min(current)
 }
 
 fn refusal(header: ResponseHeader, cancel_reason: String) -> Frame {

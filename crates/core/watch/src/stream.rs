@@ -10,7 +10,7 @@ use crate::ready::{Extent, Ready};
 use crate::request::EventOptions;
 use crate::{Create, Outbox, StreamId};
 
-/// The reason for refusing a watcher beyond the limit of its stream. A reason has no code, so it is recognized by its text.
+/// The reason for refusing a watcher beyond the limit of its stream. Clients recognize it by this text, as it has no code.
 pub const TOO_MANY_WATCHERS: &str = "keelson: too many watchers on this stream; open another";
 
 #[derive(Debug)]

@@ -320,10 +320,12 @@ fn replay<'a>(client: &Client, requested: &'a [Create], store: &'a Store) -> BTr
                 assert!(refused && id == -1, "refused without reason");
             } else {
                 assert!(create.watch_id == 0 || create.watch_id == id);
+                let watcher = Expected::new(create, store);
                 assert!(
-                    alive.insert(id, Expected::new(create, store)).is_none(),
-                    "an id given twice"
+                    watcher.next().is_none_or(|next| next > header),
+                    "the header of a creation is ahead of an event"
                 );
+                assert!(alive.insert(id, watcher).is_none(), "an id given twice");
             }
         } else if response.canceled {
             // If a watcher was cancelled because of a compaction, the client cancels its id once more.
