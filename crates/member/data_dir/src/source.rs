@@ -147,7 +147,7 @@ impl Source {
     pub fn read(&self, scratch: &Path, now: SystemTime) -> Result<Backup, SourceError> {
         match self {
             Source::File(file) => read_file(file),
-            Source::Member(member) => read_member(member, scratch, now),
+            Source::Member(member) => read_member(member, &member.join("wal"), scratch, now),
             Source::Store(store) => read_store(store, scratch),
         }
     }
@@ -200,16 +200,24 @@ fn read_store(store: &Path, scratch: &Path) -> Result<Backup, SourceError> {
     })
 }
 
-fn read_member(member: &Path, scratch: &Path, now: SystemTime) -> Result<Backup, SourceError> {
-    let wal = member.join("wal");
+/// Like [`Source::read`], for a directory `member` whose log is in `wal`. It must not contain another log.
+pub fn read_member(
+    member: &Path,
+    wal: &Path,
+    scratch: &Path,
+    now: SystemTime,
+) -> Result<Backup, SourceError> {
     if !wal.is_dir() {
         let data_dir = member.parent().filter(|_| member.ends_with("member"));
         return Err(SourceError::NoLog(data_dir.unwrap_or(member).to_owned()));
     }
-    check_not_in_use(&wal, ".wal")?;
+    check_not_in_use(wal, ".wal")?;
     let (copied, file) = prepare(scratch)?;
     let dir = DataDir::new(copied.path(), None);
     copy_directory(member, &dir.member())?;
+    if !member.join("wal").is_dir() {
+        copy_directory(wal, &dir.wal())?;
+    }
     let disk: Arc<dyn Disk> = Arc::new(disk::Unsynced(RealDisk));
     // What is repaired and moved in the copy would read like changes of the original.
     let options = Options {
@@ -236,7 +244,7 @@ fn read_member(member: &Path, scratch: &Path, now: SystemTime) -> Result<Backup,
     };
     Ok(Backup {
         copy: apply_log(storage, history, &file)?,
-        written: last_written(&wal, ".wal")?,
+        written: last_written(wal, ".wal")?,
         file,
         has_hash: true,
         log_error: None,

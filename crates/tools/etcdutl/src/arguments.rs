@@ -218,10 +218,13 @@ pub struct Backup {
     /// The data directory of a stopped member.
     #[arg(long)]
     pub data_dir: PathBuf,
+    /// The directory of the member's raft log, if it is not in the data directory.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub wal_dir: String,
     /// The new data directory.
     #[arg(long)]
     pub backup_dir: String,
-    /// The directory of its raft log, if that is not in it.
+    /// The directory of the new raft log, if it is not in the new data directory.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub backup_wal_dir: String,
     /// Accepted for compatibility. The keys are always copied.

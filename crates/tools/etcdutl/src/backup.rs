@@ -1,12 +1,16 @@
 //! `backup` of etcdutl 3.5, which scripts still call. It copies the data of a stopped member into the data directory of a
 //! new cluster, so it is a restore.
 
-use data_dir::source::Source;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use data_dir::source::read_member;
 
 use crate::arguments::{Backup, NewMember, Restore};
+use crate::database::scratch;
 use crate::{Failure, restore_backup};
 
-/// The only member of that cluster, as 3.5 names it.
+/// The only member of the new cluster, as 3.5 names it.
 const NAME: &str = "etcdctl-v2-backup";
 const PEER_URL: &str = "http://use-flag--force-new-cluster:2080";
 
@@ -14,15 +18,18 @@ pub fn run(backup: Backup) -> Result<String, Failure> {
     eprintln!(
         "Deprecated: Use `etcdctl snapshot save`, or `etcdutl snapshot restore` with a data directory, instead."
     );
+    let member = backup.data_dir.join("member");
+    let wal = log_of(&member, backup.wal_dir)?;
+    let scratch = scratch(&backup.backup_dir)?;
+    let read = read_member(&member, &wal, &scratch.path().join("member"), SystemTime::now())?;
     // 3.5 copies the log, so scripts take a success for a complete backup.
-    if Source::at(&backup.data_dir).without_log().is_some() {
-        let path = backup.data_dir.display();
-        let text = format!("{path} has no member/wal, so the backup would lack the last writes");
-        let advice = "If the raft log is elsewhere (--wal-dir), link it there.";
+    if let Some(error) = read.log_error {
+        let text = format!("the raft log in {} cannot be used: {error}", wal.display());
+        let advice = "`etcdutl snapshot restore` reads a data directory without its log, but may lose the last writes.";
         return Err(Failure::new(1, text).advice(Some(advice)));
     }
     restore_backup(Restore {
-        file: vec![backup.data_dir],
+        file: vec![read.file],
         member: NewMember {
             data_dir: backup.backup_dir,
             wal_dir: backup.backup_wal_dir,
@@ -36,4 +43,27 @@ pub fn run(backup: Backup) -> Result<String, Failure> {
             mark_compacted: false,
         },
     })
+}
+
+/// The directory of the raft log of `member`. An empty `wal_dir` means the default, as in etcd.
+fn log_of(member: &Path, wal_dir: String) -> Result<PathBuf, Failure> {
+    let default = member.join("wal");
+    let wal = if wal_dir.is_empty() {
+        default.clone()
+    } else {
+        wal_dir.into()
+    };
+    let found = wal.canonicalize().map_err(|error| {
+        let text = format!("cannot read the raft log in {}: {error}", wal.display());
+        Failure::new(1, text).advice(Some("Give --data-dir and --wal-dir as the member had them."))
+    })?;
+    if default.canonicalize().is_ok_and(|other| other != found) {
+        let text = format!(
+            "there are two raft logs: {} and {}",
+            wal.display(),
+            default.display()
+        );
+        return Err(Failure::new(1, text).advice(Some("Move away the one that the member did not use.")));
+    }
+    Ok(wal)
 }

@@ -133,20 +133,40 @@ fn backup_of_etcdutl_3_5_makes_a_data_directory() {
 }
 
 #[test]
-fn backup_of_etcdutl_3_5_needs_the_log() {
-    let (runtime, mut server, _) = server();
-    runtime.block_on(server.stop()).unwrap();
-    fs::rename(
-        server.data_dir().join("member/wal"),
-        server.directory().join("wal"),
-    )
-    .unwrap();
+fn backup_of_etcdutl_3_5_needs_exactly_one_log() {
+    let (runtime, mut server, endpoint) = server();
+    assert!(output(&endpoint, &["put", "k", "v"]).status.success());
+    server.kill();
+    let directory = server.directory().to_owned();
+    fs::rename(server.data_dir(), directory.join("old")).unwrap();
+    fs::create_dir(directory.join("empty")).unwrap();
+    let backup = |wal_dir: &str| {
+        let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
+        etcdutl.args([
+            "backup",
+            "--data-dir=old",
+            "--backup-dir=data",
+            "--wal-dir",
+            wal_dir,
+        ]);
+        etcdutl.current_dir(&directory).output().unwrap()
+    };
+    let assert_refused = |wal_dir: &str, cause: &str| {
+        let done = backup(wal_dir);
+        assert_eq!(done.status.code(), Some(1), "{done:?}");
+        assert!(String::from_utf8_lossy(&done.stderr).contains(cause), "{done:?}");
+        assert!(!directory.join("data").exists());
+    };
+    assert_refused("empty", "there are two raft logs");
+    fs::rename(directory.join("old/member/wal"), directory.join("wal")).unwrap();
+    assert_refused("", "cannot read the raft log in old/member/wal");
+    assert_refused("empty", "the raft log in empty cannot be used");
 
-    let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
-    etcdutl.args(["backup", "--data-dir", "data", "--backup-dir", "copy"]);
-    let done = etcdutl.current_dir(server.directory()).output().unwrap();
-    assert_eq!(done.status.code(), Some(1), "{done:?}");
-    assert!(!server.directory().join("copy").exists());
+    let done = backup("wal");
+    assert!(done.status.success(), "{done:?}");
+    server.add_flag("--force-new-cluster".to_owned());
+    runtime.block_on(server.launch()).unwrap();
+    assert_eq!(output(&endpoint, &["get", "k"]).stdout, b"k\nv\n");
 }
 
 #[test]
