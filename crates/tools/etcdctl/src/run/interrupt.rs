@@ -5,10 +5,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::{Failure, Status};
 
-/// Receives the signals. When it is dropped, they end the process again.
+/// Receives SIGINT and SIGTERM. After it is dropped, these signals end the process again.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
+    has_received: bool,
     _handled: Handled,
 }
 
@@ -17,6 +18,7 @@ impl Signals {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
+            has_received: false,
             _handled: signals::handle(),
         })
     }
@@ -26,10 +28,18 @@ impl Signals {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
         }
+        self.has_received = true;
+    }
+
+    /// Waits for a signal, unless one was received earlier.
+    pub async fn first(&mut self) {
+        if !self.has_received {
+            self.next().await;
+        }
     }
 }
 
-/// At a signal, the work is dropped, which removes its temporary files, and the command can say how far it has come.
+/// Runs `work` until a signal arrives. Then `work` is dropped, which removes its temporary files.
 pub async fn interruptible<T>(
     work: impl Future<Output = Result<T, impl Into<Failure>>>,
 ) -> Result<T, Failure> {

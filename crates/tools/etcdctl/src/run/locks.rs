@@ -9,6 +9,7 @@ use ::bytes::Bytes;
 use client::{Client, Session};
 use proto::etcdserverpb::RangeRequest;
 use tokio::process::Command;
+use tokio::time::sleep;
 
 use super::context::{Context, bytes, wrong_argument_count};
 use super::interrupt::Signals;
@@ -30,21 +31,34 @@ pub async fn lock(context: &Context, lock: &Lock) -> Result<(), Failure> {
     };
     let client = context.connect_for_long_job().await?;
     let session = Session::new(&client, lock.ttl).await?;
-    // This outlives the release, which a second signal must not prevent: `timeout` sends each one twice.
+    // Signals are handled until after the release, because `timeout` sends each signal twice.
     let mut signals = Signals::new()?;
     let held = hold_lock(context, &client, &session, &bytes(name), command, &mut signals).await;
-    release(session, held, lost).await
+    release(context, session, &mut signals, held, lost).await
 }
 
 /// Closes the session, which releases what it holds. If the lease is gone already, the lock or the leadership
-/// was lost earlier, and the error is that of `lost`.
+/// was lost earlier, and `lost` gives the error. After a signal, the cluster has `--command-timeout` to respond.
 async fn release(
+    context: &Context,
     session: Session,
+    signals: &mut Signals,
     held: Result<(), Failure>,
     lost: impl FnOnce() -> Failure,
 ) -> Result<(), Failure> {
     const GONE: &str = "etcdserver: requested lease not found";
-    let closed = session.close().await;
+    let deadline = async {
+        signals.first().await;
+        sleep(context.global.command_timeout).await;
+    };
+    let closed = tokio::select! {
+        closed = session.close() => closed,
+        () = deadline => {
+            held?;
+            let failure = Failure::new(Status::Error, "context deadline exceeded");
+            return Err(failure.advice("The cluster did not confirm the release. The key is deleted when its lease expires."));
+        }
+    };
     held?;
     match closed {
         Err(error) if error.server_message() == Some(GONE) => Err(lost()),
@@ -73,8 +87,8 @@ async fn hold_lock(
     };
     match command {
         [] => {
-            show_key(context, client, lock.key(), "lock lost on init").await?;
-            hold_until_signal(session, signals).await
+            let shown = show_key(context, client, lock.key(), "lock lost on init");
+            hold_until_signal(session, shown, signals).await
         }
         command => execute(session, command, lock.key(), lock.header().revision).await,
     }
@@ -141,12 +155,11 @@ pub async fn elect(context: &Context, elect: &Elect) -> Result<(), Failure> {
         ([name, proposal], false) => {
             let client = context.connect_for_long_job().await?;
             let session = Session::new(&client, ELECTION_TTL_SECS).await?;
-            // This outlives the release, as for a lock.
             let mut signals = Signals::new()?;
             let (name, value) = (bytes(name), bytes(proposal));
             let elected = campaign(context, &client, &session, &name, value, &mut signals).await;
             let lost = || Failure::new(Status::Error, "elect: session expired");
-            release(session, elected, lost).await
+            release(context, session, &mut signals, elected, lost).await
         }
         (words, _) => Err(wrong_argument_count(
             words,
@@ -168,13 +181,18 @@ async fn campaign(
         leadership = session.campaign(name, value) => leadership?,
         () = signals.next() => return Err(Failure::new(Status::Error, "context canceled")),
     };
-    show_key(context, client, leadership.key(), "elect: session expired").await?;
-    hold_until_signal(session, signals).await
+    let shown = show_key(context, client, leadership.key(), "elect: session expired");
+    hold_until_signal(session, shown, signals).await
 }
 
-/// Waits for a signal. Fails if the session ends before one arrives.
-async fn hold_until_signal(session: &Session, signals: &mut Signals) -> Result<(), Failure> {
+/// Shows the key, and waits for a signal. Fails if the session ends before one arrives.
+async fn hold_until_signal(
+    session: &Session,
+    shown: impl Future<Output = Result<(), Failure>>,
+    signals: &mut Signals,
+) -> Result<(), Failure> {
     tokio::select! {
+        Err(failure) = shown => Err(failure),
         _ = session.ended() => Err(Failure::new(Status::Error, "session expired")),
         () = signals.next() => Ok(()),
     }

@@ -247,7 +247,9 @@ fn mirror_copies_txn_that_deletes_and_rewrites_a_range() {
 fn second_signal_does_not_prevent_the_release_of_a_lock() {
     let (_runtime, server, endpoint) = server();
     for words in [&["lock", "name"][..], &["elect", "name", "value"]] {
-        let mut holder = etcdctl(&endpoint, words).stdout(Stdio::piped()).spawn().unwrap();
+        let mut holder = etcdctl(&endpoint, words);
+        let holder = holder.arg("--command-timeout=60s").stdout(Stdio::piped());
+        let mut holder = holder.spawn().unwrap();
         holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         // So the release is still under way at the second signal.
         server.freeze().unwrap();
@@ -259,5 +261,28 @@ fn second_signal_does_not_prevent_the_release_of_a_lock() {
         server.thaw().unwrap();
         assert!(holder.wait().unwrap().success(), "{words:?}");
         assert_eq!(stdout(&endpoint, &["get", "name", "--prefix"]), "");
+    }
+}
+
+#[test]
+fn signal_ends_lock_and_elect_while_the_server_is_down() {
+    let (_runtime, mut server, endpoint) = server();
+    let holders = [&["lock", "a", "--ttl=600"][..], &["elect", "b", "value"]].map(|words| {
+        let mut holder = etcdctl(&endpoint, words);
+        let mut holder = holder
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        holder
+    });
+    server.kill();
+    for holder in &holders {
+        kill_process(Pid::from_child(holder), Signal::INT).unwrap();
+    }
+    for holder in holders {
+        let ended = holder.wait_with_output().unwrap();
+        assert_eq!(ended.status.code(), Some(1), "{ended:?}");
     }
 }
