@@ -29,14 +29,33 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The steps that increase the auth revision: adding the user, adding the role, and granting it.
 const AUTH_CHANGES: u64 = 3;
 
-/// Exists from the founding until `root` is created. After its publication, a restarted member could not tell that it is a founder.
+/// A file that exists from the founding until `root` is created. A member that restarts after its publication has no other
+/// sign that it is a founder.
 fn marker(node: &Node) -> PathBuf {
     node.config.member_dir().join("first-user.pending")
 }
 
-/// Has to precede the member's publication.
+fn is_pending(node: &Node) -> bool {
+    RealDisk.exists(&marker(node)).unwrap_or(false)
+}
+
+/// Refuses the start of an interrupted founder that no longer has the password, because it would serve every client.
+pub fn check(node: &Node) -> Result<(), String> {
+    let config = &node.config;
+    let is_due = is_pending(node) || node.is_founder && config.is_root_password_invalid;
+    if !is_due || config.root_password.is_some() || config.leaves_root_to_script {
+        return Ok(());
+    }
+    Err(format!(
+        "the founding of this cluster was interrupted before user root was created; set a valid ETCD_ROOT_PASSWORD or \
+         ETCD_ROOT_PASSWORD_FILE again. To serve without authentication, unset both and delete {} if it exists",
+        marker(node).display()
+    ))
+}
+
+/// Records that `root` has to be created. This must precede the member's publication.
 pub fn begin(node: &Node) {
-    let is_due = node.is_founder && node.config.root_password.is_some();
+    let is_due = node.is_founder && node.config.root_password.is_some() && !node.config.leaves_root_to_script;
     if is_due && let Err(error) = disk::replace_file(&RealDisk, &marker(node), &[]) {
         tracing::warn!(%error, "cannot record that user root has to be created");
     }
@@ -47,7 +66,7 @@ pub async fn create(node: &Node) {
     let Some(password) = &node.config.root_password else {
         return;
     };
-    let is_pending = RealDisk.exists(&marker(node)).unwrap_or(false);
+    let is_pending = is_pending(node);
     if (node.is_founder || is_pending) && !node.config.leaves_root_to_script {
         while let Err(error) = attempt(node, password).await {
             match error {

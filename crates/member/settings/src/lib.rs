@@ -178,7 +178,9 @@ pub struct Config {
     pub bcrypt_cost: u32,
     /// The password of the user `root` that this member creates if it founds a cluster.
     pub root_password: Option<Password>,
-    /// Whether a script around the server creates that user instead.
+    /// Whether a root password is configured, but cannot be read or is invalid.
+    pub is_root_password_invalid: bool,
+    /// Whether a script around the server creates `root` instead.
     pub leaves_root_to_script: bool,
 
     pub auto_compaction: AutoCompaction,
@@ -273,6 +275,7 @@ impl Default for Config {
             password_chars_min: 0,
             bcrypt_cost: BCRYPT_COST_DEFAULT,
             root_password: None,
+            is_root_password_invalid: false,
             leaves_root_to_script: false,
             auto_compaction: AutoCompaction::Off,
             archive: None,

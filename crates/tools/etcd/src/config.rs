@@ -150,6 +150,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         rotated_log_files: Vec::new(),
         audit_log: None,
         root_password: None,
+        is_root_password_invalid: false,
         leaves_root_to_script: false,
         fsync: !flags.unsafe_no_fsync,
         max_txn_ops: flags.max_txn_ops as usize,

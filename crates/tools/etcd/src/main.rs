@@ -231,6 +231,7 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    config.is_root_password_invalid = config.root_password.is_none() && root_password::is_configured();
     config.leaves_root_to_script = root_password::is_for_script();
     config::advise(settings, &config);
     if !has_data(&config) {

@@ -45,8 +45,8 @@ pub enum PasswordError {
 
 /// The password in the environment, if there is one.
 ///
-/// etcd ignores the variables, and scripts around it use them. So an invalid password ends only a start that may found a
-/// cluster.
+/// etcd ignores the variables, and scripts around it use them. So an invalid password is an error only for a new founder.
+/// The server refuses to start if it finds that an interrupted founding needs the password.
 pub fn from_environment(config: &Config, has_data: bool) -> Result<Option<Password>, PasswordError> {
     let checked = password().and_then(|found| match found {
         Some((source, password)) if !has_data && password.chars().count() < config.password_chars_min => {
@@ -56,15 +56,21 @@ pub fn from_environment(config: &Config, has_data: bool) -> Result<Option<Passwo
     });
     match checked {
         Err(error) if has_data || config.initial_cluster_state == ClusterState::Existing => {
-            warn!(%error, "ignored the root password, because this member founds no cluster");
+            warn!(%error, "ignored the root password, which only a founder needs");
             Ok(None)
         }
         checked => checked,
     }
 }
 
-/// Whether Bitnami's start script runs this server. It has had `ETCD_ROOT_PASSWORD` first, creates the user through the
-/// API, and fails if authentication is enabled before. It exports this variable, which its image alone does not.
+/// Whether one of the variables has a value.
+pub fn is_configured() -> bool {
+    let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
+    [PASSWORD, PASSWORD_FILE].iter().any(is_set)
+}
+
+/// Whether Bitnami's start script runs this server. The script reads `ETCD_ROOT_PASSWORD` too, creates the user through the
+/// API, and fails if authentication is enabled already. Only the script sets `BITNAMI_ROOT_DIR`; the image does not.
 pub fn is_for_script() -> bool {
     env::var_os("BITNAMI_ROOT_DIR").is_some()
 }

@@ -235,6 +235,9 @@ async fn serve(
     node: &Node,
     had_data: bool,
 ) -> End {
+    if had_data && let Err(reason) = first_user::check(node) {
+        return End::Unfit(reason);
+    }
     let unconfirmed = running.unconfirmed.clone();
     let mut id_check = unconfirmed.map(|member| IdCheck::new(node, &shell.context.waiting, member));
     if had_data && let Err(end) = check_data(node, id_check.as_mut()).await {

@@ -75,6 +75,43 @@ async fn founder_that_is_killed_does_not_leave_the_cluster_open() {
 }
 
 #[tokio::test]
+async fn interrupted_founder_does_not_start_without_the_password() {
+    // The second founder never starts, so the founding cannot end.
+    let (ports, absent) = (Ports::free(), Ports::free());
+    let member = MemberConfig {
+        initial_cluster: format!("a={},b={}", ports.peer_url(), absent.peer_url()),
+        ..MemberConfig::discovered("a", ports)
+    };
+    let mut server = Server::new(program(), &[], ports, member).unwrap();
+    let file = server.directory().join("password");
+    let marker = server.data_dir().join("member/first-user.pending");
+    std::fs::write(&file, "s3cret").unwrap();
+    server.set_variable("ETCD_ROOT_PASSWORD_FILE", file.to_str().unwrap());
+    server.spawn().unwrap();
+    let is_pending = async || marker.exists().then_some(()).ok_or_else(|| server.log_end());
+    eventually("the founding has begun", is_pending).await.unwrap();
+    server.kill();
+
+    let assert_refused = async |server: &mut Server| {
+        server.spawn().unwrap();
+        assert_eq!(server.wait_for_exit().await.unwrap().code(), Some(1));
+        let last = server.log_lines().pop().unwrap();
+        assert!(
+            last.contains("interrupted before user root was created"),
+            "{last}"
+        );
+    };
+    std::fs::remove_file(&file).unwrap();
+    assert_refused(&mut server).await;
+    server.set_variable("ETCD_ROOT_PASSWORD_FILE", "");
+    assert_refused(&mut server).await;
+    // This is the state of a founder that was killed before it wrote the marker.
+    std::fs::remove_file(&marker).unwrap();
+    server.set_variable("ETCD_ROOT_PASSWORD_FILE", file.to_str().unwrap());
+    assert_refused(&mut server).await;
+}
+
+#[tokio::test]
 async fn first_user_needs_no_plain_listener_and_is_audited() {
     let mut server = server();
     let (socket, audit) = (
