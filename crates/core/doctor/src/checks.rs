@@ -122,17 +122,29 @@ fn witness<'a>(facts: &'a Facts, member: &Member) -> Option<&'a Member> {
     facts.members.iter().find(is_connected)
 }
 
-/// Whether the failure to reach a member is one of the observer's place in the network. A silent member was reached.
-fn is_out_of_reach(facts: &Facts, member: &Member) -> bool {
-    let can_ask = facts.members.iter().any(|other| other.connected.is_some());
-    !member.is_silent && witness(facts, member).is_some() || member.is_name_unknown && !can_ask
+/// Whether only the connection of another member shows that `member` runs. That is no evidence for a silent member,
+/// because connections outlast a process that hangs.
+fn is_only_witnessed(facts: &Facts, member: &Member) -> bool {
+    member.failure.is_some() && !member.is_silent && witness(facts, member).is_some()
 }
 
-/// The voters that respond to the observer, or are out of its reach and connected to a member that does. A connection
-/// says nothing for a silent member: it outlasts a process that hangs.
+/// Whether a member counts as running only because another one reports a connection to it.
+pub fn relies_on_connections(facts: &Facts) -> bool {
+    facts
+        .members
+        .iter()
+        .any(|member| is_only_witnessed(facts, member))
+}
+
+/// Whether the observer's place in the network explains why it cannot reach `member`.
+fn is_out_of_reach(facts: &Facts, member: &Member) -> bool {
+    let can_ask = facts.members.iter().any(|other| other.connected.is_some());
+    is_only_witnessed(facts, member) || member.is_name_unknown && !can_ask
+}
+
+/// The number of voters that respond to the observer, or are connected to a member that does.
 fn responding_voters(facts: &Facts) -> usize {
-    let responds =
-        |member: &&Member| member.failure.is_none() || !member.is_silent && witness(facts, member).is_some();
+    let responds = |member: &&Member| member.failure.is_none() || is_only_witnessed(facts, member);
     voters(facts)
         .filter(|member| !member.name.is_empty())
         .filter(responds)

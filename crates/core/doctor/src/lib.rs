@@ -25,7 +25,7 @@ pub mod insight;
 pub mod metrics;
 mod texts;
 
-pub use checks::examine;
+pub use checks::{examine, relies_on_connections};
 pub use facts::{
     Alarm, Archive, Certificate, Clock, Directory, Facts, Measurements, Member, Port, SetAside, Status,
     UrlFailure,

@@ -12,7 +12,7 @@ pub fn root_password(facts: &Facts) -> Vec<Finding> {
     })
 }
 
-/// A member that lags has such watchers for good reason, so the revision that counts is that of the whole cluster.
+/// Compares the starts of watchers with the newest revision of any member, because a lagging member is behind its clients.
 pub fn future_watches(facts: &Facts) -> Vec<Finding> {
     let revisions = facts
         .members

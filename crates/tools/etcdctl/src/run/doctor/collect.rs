@@ -2,7 +2,7 @@
 //! this machine if members run here. Every step has a deadline, and none needs a leader.
 
 use std::collections::BTreeMap;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use client::srv::Target;
 use client::{Cause, Unreachable};
@@ -13,6 +13,7 @@ use doctor::{
 use futures_util::future::join_all;
 use proto::etcdserverpb::StatusResponse;
 use serde::Deserialize;
+use tokio::time::sleep;
 use types::print::without_user;
 
 use super::machine;
@@ -21,6 +22,9 @@ use crate::run::context::Context;
 use crate::run::http::{self, Response};
 use crate::run::members::{FoundMember, NoResponse, Responding};
 use crate::run::survey::Survey;
+
+/// A member closes the connection to a silent peer after `--raft-read-timeout`, by default 5 seconds. The rest is a margin.
+const STALE_CONNECTION_WAIT: Duration = Duration::from_secs(7);
 
 pub struct Collected {
     pub facts: Facts,
@@ -54,11 +58,19 @@ struct MemberInsight {
     archive: Option<doctor::Archive>,
 }
 
+/// Collects the facts twice if a member counts as running only because another one is connected to it. The connection to
+/// a member that has just died lasts until it times out.
 pub async fn collect(context: &Context) -> Result<Collected, Failure> {
-    collect_with(context, &mut Survey::new(context)).await
+    let mut survey = Survey::new(context);
+    let collected = collect_with(context, &mut survey).await?;
+    if !doctor::relies_on_connections(&collected.facts) {
+        return Ok(collected);
+    }
+    sleep(STALE_CONNECTION_WAIT).await;
+    collect_with(context, &mut survey).await
 }
 
-/// Like [`collect`], with the connection and the login of an earlier call.
+/// Collects the facts once. `survey` keeps the connection and the login of an earlier call.
 pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<Collected, Failure> {
     let found = survey.members().await?;
     let survey = &*survey;
