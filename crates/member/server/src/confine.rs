@@ -94,7 +94,7 @@ const LINKS_MAX: usize = 40;
 /// The argument with which the server's binary runs [`probe_landlock`] and nothing else.
 pub const PROBE_COMMAND: &str = "--internal-probe-landlock";
 
-/// The exit status of that process if Landlock has returned an error.
+/// The exit status of the probing process if Landlock has returned an error.
 const PROBE_REFUSED: u8 = 3;
 
 /// The level to which the process is restricted.
@@ -156,7 +156,7 @@ pub fn confine_if_enabled(config: &Config) {
     }
 }
 
-/// Tries Landlock in a child process if a system call filter is active, because the filter may end whoever calls it.
+/// Tries Landlock in a child process if a system call filter is active, because the filter may kill the caller.
 fn probe_under_filter() -> Result<(), String> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     if status

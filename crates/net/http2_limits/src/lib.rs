@@ -180,11 +180,16 @@ static FRAMES: Limit = Limit::new(
     "have the client ping and cancel less often; --log-level=debug shows the kind of frames",
 );
 
+/// The limit of the headers of a request, in HTTP/1 and HTTP/2.
+pub static HEADERS: Limit = Limit::new("request headers", "send a shorter token, or less metadata");
+
 /// Logs that a connection is ended because its client has violated the protocol or a limit.
 pub fn log_end(error: ConnectionError, client: Option<IpAddr>) {
     tracing::debug!(reason = error.reason, "ended a connection");
-    if error.code == http2::ErrorCode::EnhanceYourCalm {
-        FRAMES.reached(client);
+    match (error.code, error.reason) {
+        (_, "too_many_continuations" | "header_list_way_too_large") => HEADERS.reached(client),
+        (http2::ErrorCode::EnhanceYourCalm, _) => FRAMES.reached(client),
+        _ => {}
     }
 }
 

@@ -1,11 +1,15 @@
 //! The warning for a limit that etcd lacks. Without it, a client that waits or is disconnected has no explanation.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Time between two warnings for one limit. An attacker can reach most limits thousands of times in a second.
 const INTERVAL: Duration = Duration::from_secs(10);
+
+/// The names of the limits that this process has logged.
+static LOGGED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
 
 /// A limit, as the log names it.
 pub struct Limit {
@@ -16,12 +20,12 @@ pub struct Limit {
 
 struct State {
     logged_at: Option<Instant>,
-    /// How often the limit was reached since then.
+    /// How often the limit was reached since the last warning.
     times: u64,
 }
 
 impl Limit {
-    /// `name` is that in the table of limits in `docs/operating/security.md`.
+    /// `name` has to match a row of the table of limits in `docs/operating/security.md`.
     pub const fn new(name: &'static str, cure: &'static str) -> Self {
         let state = Mutex::new(State {
             logged_at: None,
@@ -30,7 +34,7 @@ impl Limit {
         Limit { name, cure, state }
     }
 
-    /// Logs that a client has reached the limit, unless that was logged a moment ago.
+    /// Logs that a client has reached the limit, at most once in ten seconds.
     pub fn reached(&self, client: Option<IpAddr>) {
         if let Some(times) = self.count(Instant::now()) {
             tracing::warn!(
@@ -43,6 +47,14 @@ impl Limit {
         }
     }
 
+    /// Whether this process has logged the limit with this name. Tests ask this, because they share the log and the interval.
+    pub fn was_logged(name: &str) -> bool {
+        LOGGED
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .contains(name)
+    }
+
     /// Returns the count since the last warning, if the next one is due.
     fn count(&self, now: Instant) -> Option<u64> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -51,6 +63,10 @@ impl Limit {
             return None;
         }
         state.logged_at = Some(now);
+        LOGGED
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(self.name);
         Some(std::mem::take(&mut state.times))
     }
 }

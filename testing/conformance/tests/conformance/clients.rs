@@ -36,6 +36,7 @@ pub fn trials() -> Vec<Trial> {
         gateway_watch_can_resume_after_every_header,
         closed_watchers_free_their_streams,
         limit_of_streams_is_logged,
+        limit_of_watchers_is_logged,
         watch_from_a_future_revision_is_reported,
         leader_renews_a_lease_while_it_applies_a_long_entry,
         renewal_without_a_leader_names_the_cause,
@@ -120,7 +121,8 @@ async fn gateway_watch_can_resume_after_every_header(tools: &Tools) -> Outcome {
         // The connection breaks after the first response with events.
         let request = format!(r#"{{"create_request": {{"key": "aw==", "start_revision": {next}}}}}"#);
         let mut lines = http::Lines::open(server.address(), "/v3/watch", "", request.as_bytes()).await?;
-        let _created = lines.next().await?;
+        let created: Value = serde_json::from_str(&lines.next().await?.ok_or("the watch ends")?)?;
+        assert_eq!(number(&created["result"]["header"]["revision"]), Some(next - 1));
         let response: Value = serde_json::from_str(&lines.next().await?.ok_or("the watch ends")?)?;
         let events = response["result"]["events"].as_array().ok_or("no events")?;
         seen.extend(
@@ -175,6 +177,19 @@ async fn limit_of_streams_is_logged(tools: &Tools) -> Outcome {
         r#""msg":"a limit was reached","limit":"streams of a connection","remote-addr":"127."#,
     )
     .await
+}
+
+async fn limit_of_watchers_is_logged(tools: &Tools) -> Outcome {
+    const WATCHERS_MAX: usize = 100_000;
+    let server = Server::start(&tools.ours, &[]).await?;
+    let mut watches = WatchClient::new(channel(server.address()));
+    let requests = stream::repeat(create(0)).take(WATCHERS_MAX + 1);
+    let mut responses = watches.watch(requests).await?.into_inner();
+    for number in 0..=WATCHERS_MAX {
+        let response = responses.message().await?.ok_or("the stream ends")?;
+        assert_eq!(response.canceled, number == WATCHERS_MAX);
+    }
+    wait_for_line(&server, r#""a limit was reached","limit":"watchers of a stream""#).await
 }
 
 async fn watch_from_a_future_revision_is_reported(tools: &Tools) -> Outcome {
@@ -290,19 +305,17 @@ async fn second_voter_comes_with_a_warning(tools: &Tools) -> Outcome {
 
 async fn doctor_asks_a_member_about_those_that_it_cannot_reach(tools: &Tools) -> Outcome {
     let closed = format!("--advertise-client-urls=http://127.0.0.1:{}", Ports::next());
-    let [reached, mut hidden] =
-        Server::start_pair(&tools.ours, |[_, hidden]| hidden.add_flag(closed)).await?;
-    let wait_for = async |present: &str, absent: &str| {
-        let is_found = async || {
-            let ids = findings(tools, reached.address())
-                .await
-                .map_err(|error| error.to_string())?;
-            let is_right = ids.contains(&present.into()) && !ids.contains(&absent.into());
-            is_right.then_some(()).ok_or_else(|| format!("{ids:?}"))
-        };
-        eventually(present, is_found).await
+    let [reached, hidden] = Server::start_pair(&tools.ours, |[_, hidden]| hidden.add_flag(closed)).await?;
+    let is_out_of_reach = async || {
+        let ids = findings(tools, reached.address()).await;
+        let ids = ids.map_err(|error| error.to_string())?;
+        let is_right = ids.contains(&"out-of-reach".into()) && !ids.contains(&"no-response".into());
+        is_right.then_some(()).ok_or_else(|| format!("{ids:?}"))
     };
-    wait_for("out-of-reach", "no-response").await?;
-    hidden.kill();
-    Ok(wait_for("no-response", "out-of-reach").await?)
+    eventually("the member is out of reach", is_out_of_reach).await?;
+    // The connections of a frozen member stay open, like those of a machine that has lost its power.
+    hidden.freeze()?;
+    let ids = findings(tools, reached.address()).await?;
+    assert!(ids.contains(&"no-response".into()), "{ids:?}");
+    Ok(())
 }

@@ -261,6 +261,7 @@ mod tests {
         }));
         let waited = waits.await.into_iter().filter(|wait| !wait.is_zero()).count();
         assert!((WAITING_MAX / 2..=WAITING_MAX).contains(&waited), "{waited}");
+        assert!(logging::Limit::was_logged("password hashing"));
     }
 
     #[tokio::test]

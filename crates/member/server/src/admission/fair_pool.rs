@@ -82,7 +82,7 @@ impl Requester {
         Requester { caller, kind }
     }
 
-    /// Logs that its request found no place, or has waited too long. Returns the error for it.
+    /// Logs that a request was refused because the queue is full or its wait has timed out, and returns the error.
     fn refusal(&self) -> ErrorKind {
         const CURE: &str = "find the busiest clients with `etcdctl top`, and have them send less at once";
         static PASSWORDS: Limit = Limit::new(

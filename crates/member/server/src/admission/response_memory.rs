@@ -323,5 +323,6 @@ mod tests {
             .filter(|error| matches!(error, Ok(Some(_))))
             .count();
         assert_eq!(refused, WAITING_MAX / 4);
+        assert!(logging::Limit::was_logged("memory of responses"));
     }
 }

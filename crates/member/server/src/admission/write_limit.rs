@@ -126,5 +126,6 @@ mod tests {
         assert_eq!(refusal, Some(ErrorKind::TooManyRequests), "after the timeout");
         drop(writes);
         assert_eq!(fill(&limit, false, "a", Kind::Put).len(), 2500 + 1875);
+        assert!(logging::Limit::was_logged("writes in progress on a member"));
     }
 }

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use logging::Limit;
 use parking_lot::Mutex;
 
 use crate::access::login_limit::network;
@@ -13,18 +14,16 @@ use crate::access::login_limit::network;
 /// behind it.
 const RESERVED_FRACTION: usize = 8;
 
+static CONNECTIONS: Limit = Limit::new(
+    "connections from one address",
+    "have the client close unused connections; for a load balancer, raise the limit of open files (LimitNOFILE)",
+);
+
 /// Counts the connections of each address at one port.
 #[derive(Clone)]
 pub struct AddressLimit {
     max: usize,
-    connections: Arc<Mutex<HashMap<IpAddr, Address>>>,
-}
-
-#[derive(Default)]
-struct Address {
-    connections: usize,
-    /// Whether the log says that the address has reached the limit.
-    is_logged: bool,
+    connections: Arc<Mutex<HashMap<IpAddr, usize>>>,
 }
 
 impl AddressLimit {
@@ -41,13 +40,11 @@ impl AddressLimit {
         let address = network(address);
         let mut connections = self.connections.lock();
         let known = connections.entry(address).or_default();
-        if known.connections >= self.max {
-            if !std::mem::replace(&mut known.is_logged, true) {
-                tracing::warn!("remote-addr" = %address, limit = self.max, "rejected a connection: too many from this address");
-            }
+        if *known >= self.max {
+            CONNECTIONS.reached(Some(address));
             return None;
         }
-        known.connections += 1;
+        *known += 1;
         Some(AddressPermit {
             limit: self.clone(),
             address,
@@ -65,8 +62,8 @@ impl Drop for AddressPermit {
     fn drop(&mut self) {
         let mut connections = self.limit.connections.lock();
         if let Some(known) = connections.get_mut(&self.address) {
-            known.connections -= 1;
-            if known.connections == 0 {
+            *known -= 1;
+            if *known == 0 {
                 connections.remove(&self.address);
             }
         }

@@ -56,7 +56,6 @@ pub(super) static STREAMS: Limit = Limit::new(
     "streams of a connection",
     "further calls of this client wait; close unused watchers, or raise --max-concurrent-streams (0 is no limit)",
 );
-pub(super) static HEADERS: Limit = Limit::new("request headers", "send a shorter token, or less metadata");
 pub(super) static STALLED_REQUEST: Limit = Limit::new(
     "a request that makes no progress",
     "check the network, and whether the client hangs",

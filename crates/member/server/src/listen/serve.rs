@@ -130,7 +130,12 @@ async fn serve_http1(
     let close_timeout = limits.first_request_timeout / CLOSE_TIMEOUT_DIVISOR;
     let remaining_time = tokio::select! {
         // Connections may end in any way. The client notices errors itself.
-        _ = connection.as_mut() => return,
+        ended = connection.as_mut() => {
+            if ended.is_err_and(|error| error.is_parse_too_large()) {
+                http2_limits::HEADERS.reached(address.map(|address| address.0));
+            }
+            return;
+        }
         reason = guard.must_close() => match reason {
             CloseReason::ServerStops => limits.shutdown_timeout,
             CloseReason::Revoked => return log_revoked(address),
@@ -141,7 +146,7 @@ async fn serve_http1(
     let _ = timeout(remaining_time, connection).await;
 }
 
-/// This limit causes no warning: healthy clients open spare connections, and connect again when they have a request.
+/// Logs at level debug only, because healthy clients open spare connections, and connect again when they have a request.
 fn log_unused(address: Option<ClientAddress>) {
     let address = address.map(|address| address.0.to_string());
     tracing::debug!(

@@ -331,6 +331,7 @@ fn connection_limit_delays_further_clients() {
     second.set_nonblocking(false).unwrap();
     drop(first);
     assert!(read_head(&mut second).starts_with("HTTP/1.1 200"));
+    assert!(logging::Limit::was_logged("connections"));
 }
 
 #[test]

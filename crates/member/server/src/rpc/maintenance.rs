@@ -260,7 +260,7 @@ impl maintenance_server::Maintenance for Maintenance {
     }
 }
 
-/// What an operator may want to know, although nothing is wrong with this member. The texts are ASCII.
+/// Notices for operators that are not errors of this member. The texts are ASCII.
 fn notices(node: &Node) -> impl Iterator<Item = String> {
     let progress = node.received.progress(node.mvcc.current());
     let own = progress.map(|progress| format!("receiving missing changes: {progress}"));

@@ -183,7 +183,7 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
             limits::STREAMS.reached(self.address());
         }
         if head.is_too_large {
-            limits::HEADERS.reached(self.address());
+            http2_limits::HEADERS.reached(self.address());
             return self.refuse(stream, StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
         }
         let services = self.router.grpc_services();

@@ -188,6 +188,7 @@ fn cancelled_requests(count: u32) -> Vec<u8> {
 #[test]
 fn http2_rapid_resets_close_the_connection() {
     assert_calmed(|client| client.send(&cancelled_requests(1000)));
+    assert!(logging::Limit::was_logged("HTTP/2 frames without content"));
 }
 
 /// A client may cancel many calls and continue with others.
@@ -425,6 +426,7 @@ fn http2_stream_above_the_limit_is_refused() {
         refusal,
         Some((RST_STREAM, 5, REFUSED_STREAM.to_be_bytes().to_vec()))
     );
+    assert!(logging::Limit::was_logged("streams of a connection"));
 }
 
 #[test]
@@ -442,6 +444,7 @@ fn address_limit_leaves_connections_for_others() {
     socket.connect(&server_address.into()).unwrap();
     get_livez(&mut socket.into());
     mine.iter_mut().for_each(get_livez);
+    assert!(logging::Limit::was_logged("connections from one address"));
 }
 
 #[test]
@@ -469,4 +472,5 @@ fn tls_handshake_times_out_on_every_port() {
             read_to_end(stream);
         }
     }
+    assert!(logging::Limit::was_logged("TLS handshake"));
 }

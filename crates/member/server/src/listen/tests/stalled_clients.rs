@@ -36,6 +36,9 @@ async fn stalled_response_is_reset_alone() {
         );
         assert!(client.call(path, 0).await > MIB);
     }
+    assert!(logging::Limit::was_logged(
+        "a response over HTTP/2 that its client does not read"
+    ));
 }
 
 #[tokio::test(start_paused = true)]
@@ -80,6 +83,7 @@ async fn stalled_request_fails_alone() {
             _ => assert_eq!(response.headers()["grpc-status"], "4", "{path}"),
         }
     }
+    assert!(logging::Limit::was_logged("a request that makes no progress"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -122,4 +126,17 @@ async fn socket_that_is_not_read_is_closed() {
             assert!((MIB / 32..MIB).contains(&received), "{port:?}: {received}");
         }
     }
+    assert!(logging::Limit::was_logged("a socket that accepts no data"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn headers_above_the_limit_are_refused_and_logged() {
+    let mut socket = connect(PortKind::Grpc);
+    let request = format!(
+        "GET /version HTTP/1.1\r\nhost: h\r\n{}\r\n",
+        "a: b\r\n".repeat(101)
+    );
+    socket.write_all(request.as_bytes()).await.unwrap();
+    assert!(read_until_closed(socket).await.starts_with("HTTP/1.1 431"));
+    assert!(logging::Limit::was_logged("request headers"));
 }
