@@ -166,7 +166,7 @@ pub async fn time_to_live_here(
 /// members.
 ///
 /// # Errors
-/// Those of the leader, `NoLeader`, or `Timeout` if it has not responded.
+/// The leader's error, `NoLeader`, or `Timeout` if the leader has not responded.
 pub async fn promote(node: &Replica, token: Option<&str>, id: MemberId) -> Result<Vec<Member>, ErrorKind> {
     retry(node, || try_promote(node, token, id)).await
 }

@@ -145,7 +145,7 @@ calls! {
 const NOTICE_KEY: &str = "keelson-notice";
 
 impl Client {
-    /// Like [`status`](Self::status), and also returns the member's notices: texts for operators about what is no error,
+    /// Like [`status`](Self::status), and also returns the member's notices: texts for operators that are not errors,
     /// such as the progress of a transfer. Only members that run Keelson have any.
     pub async fn status_with_notices(&self) -> Result<(StatusResponse, Vec<String>), Error> {
         let path = "/etcdserverpb.Maintenance/Status";

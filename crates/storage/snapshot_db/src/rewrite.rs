@@ -201,7 +201,7 @@ pub(crate) fn apply(change: &Change<'_>, tables: &mut Tables, last: i64) -> Opti
     }
 }
 
-/// Gives the backup of a newer release the version of this one. A cluster never lowers its version by itself, and no
+/// Lowers the version in a backup of a newer release to this release's. A cluster never lowers its version by itself, and no
 /// member of this release would join it.
 fn lower_versions(tables: &mut Tables) {
     for (table, key) in [(Table::Meta, STORAGE_VERSION), (Table::Cluster, "clusterVersion")] {

@@ -22,10 +22,10 @@ static ARE_FATAL: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     are_fatal
 });
 
-/// The number of [`Handled`] that exist.
+/// The number of existing [`Handled`] values.
 static HANDLERS: Mutex<usize> = Mutex::new(0);
 
-/// To be called first in `main`. Other processes than the first keep the action that they have inherited, because a
+/// Call this first in `main`. Processes other than process 1 keep the action that they have inherited, because a
 /// shell has its background jobs ignore SIGINT.
 pub fn end_as_process_1() {
     if std::process::id() == 1 {

@@ -199,7 +199,7 @@ async fn stop_requested(is_terminal: bool) {
     let (Ok(mut terminate), Ok(mut interrupt)) = handlers else {
         return std::future::pending().await;
     };
-    // This lasts, so that a second signal does not keep the demo from removing its files.
+    // Signals stay handled until the end, so that a second signal does not keep the demo from removing its files.
     std::mem::forget(cli::signals::handle());
     let hangup = async {
         match signal(SignalKind::hangup()) {

@@ -42,7 +42,7 @@ fn flag(name: &str, value: impl AsRef<OsStr>) -> OsString {
     flag
 }
 
-/// Prefers the `etcdutl` beside this binary, which is of the same release, to that in `PATH`.
+/// Uses the `etcdutl` beside this binary, which has the same release, or else searches `PATH`.
 fn run(command: &str, flags: impl IntoIterator<Item = OsString>, files: &[OsString]) -> Failure {
     eprintln!("Deprecated: Use `etcdutl {command}` instead.");
     let beside = std::env::current_exe().map(|etcdctl| etcdctl.with_file_name("etcdutl"));
