@@ -240,7 +240,7 @@ impl Hub {
         if request.progress_notify {
             to.notified.insert(key);
         }
-        if next_revision > now + 1 {
+        if skips_changes(next_revision, now) {
             self.future.insert((progress_from, key));
         }
         self.place(key);
@@ -627,6 +627,12 @@ impl Watcher {
             self.resume_revision = header.revision + 1;
         }
     }
+}
+
+/// Whether a watcher with this start misses the next changes of a store at `current`, probably by mistake. etcd's
+/// `grpc-proxy` starts one at `i64::MAX - 2` on purpose: it only waits for the loss of the leader.
+pub fn skips_changes(start: i64, current: i64) -> bool {
+    (current + 2..i64::MAX - 2).contains(&start)
 }
 
 /// The revision in the response to the creation of a watcher that starts at `start`. Clients resume after it, so it

@@ -111,7 +111,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use event::Event;
 pub use fan_out::{Lookup, Unreadable};
 pub use frame::Frame;
-pub use hub::{CatchUp, HeaderFields, Hub, Metrics, MissedEvents, Options};
+pub use hub::{CatchUp, HeaderFields, Hub, Metrics, MissedEvents, Options, skips_changes};
 pub use limits::Limits;
 pub use outbox::{Frames, Opener, Outbox, StreamId};
 pub use request::Create;

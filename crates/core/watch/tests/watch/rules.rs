@@ -1266,7 +1266,7 @@ fn compaction_notifies_watchers_that_could_not_resume() {
 #[test]
 fn watcher_with_a_start_in_the_future_is_reported_until_then() {
     let mut w = world();
-    for start in [2, 3, 9] {
+    for start in [2, 3, 9, i64::MAX - 2] {
         w.create(0, from(one("k"), start));
     }
     assert_eq!(w.hub.metrics().future_start, Some(9));

@@ -106,7 +106,7 @@ async fn forward_requests(
 }
 
 fn is_in_future(node: &Node, start_revision: i64) -> bool {
-    start_revision > node.mvcc.current() + 1
+    watch::skips_changes(start_revision, node.mvcc.current())
 }
 
 /// Logs a watcher that skips the next changes, unless this member only lags behind the revision that its client has seen.
