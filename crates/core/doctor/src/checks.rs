@@ -65,6 +65,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         archive::contents,
         clients::root_password,
         clients::future_watches,
+        audit_log,
         quota,
         certificates,
         disks,
@@ -94,6 +95,13 @@ fn damaged_stores(facts: &Facts) -> Vec<Finding> {
     damaged
         .map(|member| about(member, Critical, Problem::DamagedStore))
         .collect()
+}
+
+fn audit_log(facts: &Facts) -> Vec<Finding> {
+    each_member(facts, |member| {
+        let lines = member.measurements.audit_dropped.filter(|lines| *lines > 0)?;
+        Some((Warning, Problem::AuditDropped { lines }))
+    })
 }
 
 /// A finding about one member.

@@ -162,6 +162,9 @@ pub struct Measurements {
     pub quota: Option<u64>,
     /// When it has replaced a member without data by itself, in seconds since 1970.
     pub replaced_secs: Option<i64>,
+    /// The lines that its audit log has dropped since it started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audit_dropped: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -293,6 +296,7 @@ impl Measurements {
             started_secs: signed("process_start_time_seconds"),
             quota: unsigned("etcd_server_quota_backend_bytes"),
             replaced_secs: signed("keelson_replaced_time_seconds"),
+            audit_dropped: unsigned("keelson_audit_dropped_total"),
         }
     }
 }

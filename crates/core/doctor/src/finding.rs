@@ -86,6 +86,9 @@ pub enum Problem {
         /// A member that is connected to it. `None` if no member reports its connections.
         witness: Option<String>,
     },
+    AuditDropped {
+        lines: u64,
+    },
     RootPasswordUnused,
     FutureWatch {
         start: i64,
@@ -203,6 +206,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::Replaced { .. } => "member-replaced",
         Problem::NoResponse { .. } => "no-response",
         Problem::OutOfReach { .. } => "out-of-reach",
+        Problem::AuditDropped { .. } => "audit-dropped",
         Problem::RootPasswordUnused => "root-password-unused",
         Problem::FutureWatch { .. } => "future-watch",
         Problem::NeverStarted { .. } => "never-started",

@@ -18,7 +18,8 @@
 //! directory is replaced, the log explains why the process can't read the new one.
 //!
 //! Files and sockets that are already open stay open, such as those that the log is written to. Log files
-//! that are rotated are in directories with full access.
+//! that are rotated are in directories with full access. In the directory of the audit log, files can be created and
+//! written, so that a removed one is replaced. That excludes directories that other software uses, such as `/var/log`.
 //!
 //! The restriction is as strict as the kernel supports. If a rule for one of the member's own directories
 //! can't be made, the process is not restricted at all. Otherwise it would behave as if a disk were lost, or
@@ -52,6 +53,9 @@ const READ: BitFlags<AccessFs> = make_bitflags!(AccessFs::{ReadFile | ReadDir});
 const WRITE: BitFlags<AccessFs> = make_bitflags!(AccessFs::{
     ReadFile | ReadDir | WriteFile | Truncate | MakeReg | MakeDir | RemoveFile | RemoveDir | Refer
 });
+
+/// Access to the directory of a log that is not rotated.
+const CREATE: BitFlags<AccessFs> = make_bitflags!(AccessFs::{MakeReg | WriteFile});
 
 /// Files for name resolution, and certificates of the authorities that this machine trusts. Directories to
 /// which links at [`RESOLVER_FILES`] lead are added.
@@ -212,6 +216,8 @@ struct AllowedPaths {
     /// Data: full access.
     write: BTreeSet<PathBuf>,
     read: BTreeSet<PathBuf>,
+    /// The directory of the audit log.
+    create: BTreeSet<PathBuf>,
     /// Directories of Unix sockets, which are removed when the server stops.
     remove: BTreeSet<PathBuf>,
     /// Files of the system, for reading. Paths that do not exist are skipped.
@@ -225,6 +231,11 @@ impl AllowedPaths {
         paths
             .write
             .extend(config.rotated_log_files.iter().map(|file| directory_of(file)));
+        if let Some(logging::Destination::File(file)) = &config.audit_log
+            && Path::new(file).is_file()
+        {
+            paths.create.extend(private_parent(Path::new(file)));
+        }
         for settings in [&config.client_tls.settings, &config.peer_tls.settings] {
             paths.certificates(settings);
         }
@@ -323,6 +334,7 @@ impl AllowedPaths {
         let needed = [
             (&self.write, WRITE),
             (&self.read, READ),
+            (&self.create, CREATE),
             (&self.remove, AccessFs::RemoveFile.into()),
         ];
         for (path, access) in needed
@@ -389,10 +401,10 @@ fn directories_of_resolver_file(file: &Path) -> BTreeSet<PathBuf> {
         .collect()
 }
 
-/// The parent of a directory, unless other software has directories there.
-fn private_parent(directory: &Path) -> Option<PathBuf> {
-    let directory = directory.canonicalize().ok()?;
-    let parent = directory.parent()?;
+/// The parent of a directory or a file, unless other software has directories there.
+fn private_parent(path: &Path) -> Option<PathBuf> {
+    let path = path.canonicalize().ok()?;
+    let parent = path.parent()?;
     let is_shared = parent
         .parent()
         .is_none_or(|above| SHARED_PARENTS.iter().any(|shared| Path::new(shared) == above));
@@ -519,6 +531,7 @@ mod tests {
             dir.path().join(name)
         });
         let paths = AllowedPaths {
+            create: BTreeSet::new(),
             write: [data.clone()].into(),
             read: [certs.clone()].into(),
             remove: [sockets.clone()].into(),

@@ -49,6 +49,7 @@ pub fn trials() -> Vec<Trial> {
         new("has_locks_and_elections", http_calls::locks),
         new("has_writes_and_logins_of_the_console", http_calls::console),
         new("is_rotated_under_confinement", file::rotated),
+        new("is_created_again_under_confinement", file::removed),
         new("drops_lines_while_its_reader_stalls", file::stalled),
         new("path_is_checked_before_the_start", file::checked),
     ]

@@ -38,6 +38,7 @@ fn healthy() -> Facts {
             started_secs: Some(NOW - 90 * DAY_SECS),
             quota: Some(2 << 30),
             replaced_secs: None,
+            audit_dropped: None,
         },
         listed: Some(BTreeSet::from([1, 2, 3])),
         certificates: vec![certificate(-DAY_SECS, 364 * DAY_SECS)],
@@ -478,6 +479,13 @@ fn silent_member_does_not_respond_although_it_is_connected() {
     });
     let findings: Vec<_> = findings.iter().map(|finding| (finding.0, finding.1)).collect();
     assert_eq!(findings, [("no-response", Critical); 2]);
+}
+
+#[test]
+fn doctor_warns_of_dropped_audit_lines() {
+    let with = |lines| found(|facts, at| facts.members[at].measurements.audit_dropped = Some(lines));
+    assert_eq!(with(3), second("audit-dropped", Warning));
+    assert!(with(0).is_empty());
 }
 
 #[test]

@@ -104,6 +104,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             },
             "在 --endpoints 加入能連到它的位址，或在成員所在的網路中執行 doctor。".to_owned(),
         ),
+        Problem::AuditDropped { lines } => (
+            format!("{member} 啟動後已捨棄 {lines} 行稽核日誌"),
+            "這些呼叫沒有紀錄。檔案已被刪除，或磁碟已滿或太慢。".to_owned(),
+            "成員的日誌會指出原因。請排除原因，再重新啟動成員。".to_owned(),
+        ),
         Problem::RootPasswordUnused => (
             format!("{member} 設有 ETCD_ROOT_PASSWORD，但驗證未開啟"),
             "這個變數只在建立叢集時生效。任何用戶端都能讀寫所有資料。".to_owned(),

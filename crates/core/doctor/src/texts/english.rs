@@ -123,6 +123,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             },
             "Add an address that leads to it to --endpoints, or run doctor in the network of the members.".to_owned(),
         ),
+        Problem::AuditDropped { lines } => (
+            format!("{member} has dropped lines of its audit log: {lines} since its start"),
+            "The calls of these lines have no record. The file was removed, or its disk was full or too slow.".to_owned(),
+            "The member's log names the cause. Correct it, and restart the member.".to_owned(),
+        ),
         Problem::RootPasswordUnused => (
             format!("{member} has ETCD_ROOT_PASSWORD, but authentication is disabled"),
             "The variable counts only when a cluster is founded. Every client may read and write everything.".to_owned(),

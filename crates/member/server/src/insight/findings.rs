@@ -147,5 +147,6 @@ fn measurements(report: &MemberReport) -> Measurements {
         started_secs: Some(report.time - report.uptime_secs as i64),
         quota: None,
         replaced_secs: None,
+        audit_dropped: report.audit_dropped,
     }
 }

@@ -100,6 +100,8 @@ pub struct MemberReport {
     pub future_watch: Option<i64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_root_password_unused: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audit_dropped: Option<u64>,
     pub leases: u64,
     /// The notice about another history that the member has met.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -211,6 +213,7 @@ impl MemberReport {
             watchers: node.watches.counts().watchers as u64,
             future_watch: node.watches.counts().future_start,
             is_root_password_unused: crate::first_user::is_password_unused(node),
+            audit_dropped: node.audit_log.as_ref().map(|log| log.dropped()),
             leases: node.lessor.lock().len() as u64,
             two_histories,
             archive: node.archiver.as_ref().map(|archiver| archiver.facts()),

@@ -9,6 +9,7 @@ use conformance::grpc_client::channel;
 use grpc::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request as Operation;
 use serde_json::Value;
+use testkit::eventually;
 use testkit::server::Server;
 use testkit::tools::Tools;
 
@@ -56,6 +57,35 @@ pub async fn rotated(tools: &Tools) -> Result<(), String> {
         "all lines in three files",
         counts,
     )
+}
+
+/// The member creates a removed file again. If its directory is gone too, `doctor` reports the lost lines.
+pub async fn removed(tools: &Tools) -> Result<(), String> {
+    let mut server = server(tools, &["--confine-files"])?;
+    let directory = tempfile::tempdir().map_err(text)?;
+    let path = directory.path().join("audit.log");
+    server.add_flag(format!("--audit-log={}", path.display()));
+    server.launch().await?;
+    fs::remove_file(&path).map_err(text)?;
+    write_long_lines(&server, 1).await?;
+    eventually("the file has the line", async || {
+        let lines = lines_of(&path)?.len();
+        check(lines == 1, "one line", lines)
+    })
+    .await?;
+    directory.close().map_err(text)?;
+    write_long_lines(&server, 1).await?;
+    eventually("doctor reports the lost line", async || {
+        let mut doctor = Command::new(&tools.with_our_tools().etcdctl);
+        doctor.args(["doctor", &format!("--endpoints={}", server.address())]);
+        let report = String::from_utf8(doctor.output().map_err(text)?.stdout).map_err(text)?;
+        check(
+            report.contains("dropped lines of its audit log"),
+            "a finding",
+            report,
+        )
+    })
+    .await
 }
 
 pub async fn stalled(tools: &Tools) -> Result<(), String> {
