@@ -22,6 +22,7 @@ cargo xtask fuzz [SECONDS NAME]  fuzzes each parser, or the named ones (for 600 
 cargo xtask mutants [SEED]       checks that tests fail for 150 small changes of the storage code (needs cargo-mutants)
 cargo xtask deploy               deploy/ on its platforms: image, packages, Prometheus (installs their tools, as root)
 cargo xtask kubernetes [FOLDER]  what three members cost under a real Kubernetes (the etcd of target/dist; needs micromamba)
+cargo xtask undo [FOLDER]        undo under real Patroni and Kubernetes (the programs of target/debug; installs both, as root)
 cargo xtask nightly [ROUNDS]     the long form of the crash and fault tests (10 rounds of every fault)";
 
 fn main() -> ExitCode {
@@ -38,6 +39,7 @@ fn main() -> ExitCode {
         Some("mutants") => mutants(words.collect()),
         Some("deploy") => deploy(),
         Some("kubernetes") => kubernetes(words.next().map(PathBuf::from)),
+        Some("undo") => run_script("undo", "undo/run", words.next().as_deref().as_slice()),
         Some("nightly") => nightly(&words.next().unwrap_or_else(|| "10".to_owned())),
         _ => {
             eprintln!("{USAGE}");
