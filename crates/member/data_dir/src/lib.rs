@@ -37,6 +37,7 @@ pub mod restore;
 pub mod source;
 mod state;
 mod survey;
+pub mod temporary;
 
 use std::path::{Path, PathBuf};
 

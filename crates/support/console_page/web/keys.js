@@ -78,7 +78,7 @@ export class KeyBrowser {
     this.showPath();
     this.list.show();
     this.showChanges();
-    // What the user is writing stays.
+    // A value that the user is editing is not replaced.
     if (!this.isEditing) this.showDetail();
   }
 

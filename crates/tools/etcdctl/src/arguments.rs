@@ -469,7 +469,7 @@ pub struct Diff {
 #[derive(Args, Debug)]
 #[command(
     override_usage = "etcdctl undo [options] <key> [range_end]\n       etcdctl undo --continue=FILE | --take-back=FILE",
-    after_help = "The exit status is 5 if the plan was declined or not carried out completely, or if all its keys are skipped."
+    after_help = "The exit status is 5 if the plan was declined or not carried out completely."
 )]
 pub struct Undo {
     #[command(flatten)]
@@ -479,6 +479,9 @@ pub struct Undo {
     pub rev: i64,
     #[command(flatten)]
     pub past: Past,
+    /// Confirm that two arguments are the start and the end of a range, and not a list of keys.
+    #[arg(long)]
+    pub range: bool,
     /// Only put back deleted keys, and leave existing ones as they are.
     #[arg(long)]
     pub deleted_only: bool,

@@ -71,8 +71,8 @@ pub fn scratch(data_dir: &str) -> Result<NewDir, Failure> {
     {
         return Ok(beside);
     }
-    let parent = std::env::temp_dir();
-    NewDir::temporary(&parent, now).map_err(|error| {
+    let parent = data_dir::temporary::directory();
+    NewDir::temporary(parent, now).map_err(|error| {
         let text = format!("cannot create a directory in {}: {error}", parent.display());
         Failure::new(1, text).advice(Some("Set TMPDIR to a directory with room for twice the data."))
     })

@@ -59,7 +59,7 @@ pub enum Error {
     /// The receiver of the changes wants no more.
     #[error("the changes were not read to their end")]
     Stopped,
-    /// The text says which source or plan, and what shows it.
+    /// A source or a plan may be of another cluster. The text names it, and gives the evidence.
     #[error("{0}")]
     OtherCluster(String),
     #[error("{0} has none of the selected keys, so the undo would only delete")]
@@ -67,6 +67,9 @@ pub enum Error {
     /// The moment was not given, and more than one may be meant.
     #[error("the moment is not clear: {why}")]
     Rivals { why: String, readings: Vec<Alternative> },
+    /// The plan for two arguments writes this key, although they may not be meant as a range.
+    #[error("two arguments select a range, so the undo would also write {}", quoted(key))]
+    UnclearRange { key: Bytes, readings: Vec<Alternative> },
     #[error("{}: the user may not write {}", ErrorKind::PermissionDenied.text(), quoted(.0))]
     Denied(Bytes),
     #[error("{}", ErrorKind::NoSpace.text())]

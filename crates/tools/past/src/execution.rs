@@ -58,6 +58,8 @@ pub struct Progress {
     pub transactions: u64,
     /// Whether a transaction was sent whose outcome is not known.
     pub is_in_doubt: bool,
+    /// The revision of the cluster before the first write.
+    pub revision_before: Option<i64>,
 }
 
 pub struct Execution {
@@ -66,7 +68,7 @@ pub struct Execution {
     steps: Box<dyn Iterator<Item = Result<Step, Error>> + Send + Sync>,
     /// Writes that were taken from `steps` and are not done.
     pending: VecDeque<Step>,
-    /// That of the last write.
+    /// The round of the last write.
     round: Option<u32>,
     limits: Limits,
     allows_unguarded: bool,
@@ -126,6 +128,7 @@ impl Execution {
         if revision != REFUSED {
             self.progress.written += count as u64;
             self.progress.transactions += 1;
+            self.progress.revision_before.get_or_insert(revision - 1);
         }
         self.file.note(batch, revision)?;
         let reasons = match result {

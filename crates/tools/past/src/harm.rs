@@ -19,12 +19,12 @@ pub enum Reason {
     EncryptedPod,
     ChangedSincePlan,
     ChangedSinceUndo,
-    /// Its transaction has no known outcome, and the history is compacted.
+    /// The step's transaction has no known outcome, and the history is compacted.
     InDoubt,
     TooLarge,
 }
 
-/// Something that an undo does only on request.
+/// A kind of step or source that an undo uses only on request: a value of `--allow`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Allow {
     WithoutLease,
@@ -55,7 +55,7 @@ impl Reason {
         Reason::TooLarge,
     ];
 
-    /// For scripts, and in the file of a plan.
+    /// The name in the output for scripts and in the file of a plan.
     pub fn name(self) -> &'static str {
         self.parts().0
     }
@@ -136,7 +136,7 @@ impl Allow {
         self.parts().0
     }
 
-    /// What it does, and what may follow.
+    /// Describes the steps that are allowed, and their risk.
     pub fn text(self) -> &'static str {
         self.parts().1
     }

@@ -51,6 +51,8 @@ pub struct Change {
     pub time: Option<RangeInclusive<i64>>,
     /// Kind and name, if the key has an object of Kubernetes.
     pub object: Option<String>,
+    /// The same as [`Coverage::header`], or empty while that is not known: an archive has it at its end.
+    pub header: ResponseHeader,
 }
 
 /// How much of a period was read.
@@ -61,10 +63,10 @@ pub struct Coverage {
     /// Set if changes up to this revision are missing because they are compacted. The last put of each key that existed at
     /// that revision is not missing.
     pub compacted: Option<i64>,
-    /// What is doubtful about the source, or why its archive could not be used.
+    /// A warning about the source, or about an archive that could not be used.
     pub warning: Option<String>,
     /// The compact revision, if nothing up to it was read.
-    skipped: Option<i64>,
+    pub(crate) skipped: Option<i64>,
 }
 
 pub struct Newest<T> {
@@ -75,7 +77,7 @@ pub struct Newest<T> {
     pub coverage: Coverage,
 }
 
-/// What is read of the changes that a cluster has compacted.
+/// Selects which compacted changes of a cluster are read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Compacted {
     Nothing,
@@ -187,7 +189,7 @@ struct Reader<'a> {
     sink: Sink<'a>,
     /// No change up to this revision is still to be passed on.
     reached: i64,
-    /// Those of the member or the data directory.
+    /// The times that the member or the data directory has recorded.
     times: Timeline,
     archived_times: Timeline,
     has_waited_for_times: bool,
@@ -244,6 +246,7 @@ impl Reader<'_> {
             },
             is_deletion,
             object,
+            header: self.coverage.header,
         };
         match (self.sink)(change) {
             ControlFlow::Continue(()) => Ok(()),
@@ -270,7 +273,7 @@ impl Reader<'_> {
             Located::Cluster(revision) => revision,
             Located::Archive(archived) => return self.read_archive(archived).await,
         };
-        let header = cluster::probe(client, self.selection, 0).await?;
+        self.coverage.header = cluster::probe(client, self.selection, 0).await?;
         while self.start() < until {
             match self.watch(client, until).await {
                 Err(Error::Client(client::Error::Compacted { revision })) => {
@@ -279,7 +282,6 @@ impl Reader<'_> {
                 watched => watched?,
             }
         }
-        self.coverage.header = header;
         Ok(())
     }
 
@@ -389,6 +391,9 @@ impl Reader<'_> {
     async fn read_archive(&mut self, mut archived: Archived) -> Result<(), Error> {
         let (mut backlog, mut first) = (Backlog::default(), 0);
         while let Some(message) = archived.next().await? {
+            if self.coverage.header.revision == 0 {
+                self.coverage.header = local::header(message.revision);
+            }
             for change in message.changes {
                 let kv = stored(change.main, change.kv)?;
                 if self.is_wanted(&kv) {
@@ -403,7 +408,6 @@ impl Reader<'_> {
                 backlog = self.pass_on_up_to(backlog, last.revision)?;
             }
             first = first.max(message.first_revision);
-            self.coverage.header = local::header(message.revision);
         }
         self.note_compacted(first);
         self.pass_on_up_to(backlog, i64::MAX).map(drop)
@@ -422,6 +426,7 @@ impl Reader<'_> {
     }
 
     async fn read_copy(&mut self, copy: local::Copy) -> Result<(), Error> {
+        self.coverage.header = local::header(copy.revision);
         let compacted = copy.mvcc.compacted().max(Revision::FIRST);
         if compacted > self.start() {
             self.read_kept_puts(State::of_copy(&copy, self.selection, compacted))
@@ -436,7 +441,7 @@ impl Reader<'_> {
             }
             next = part.next;
         }
-        (self.coverage.header, self.coverage.warning) = (local::header(copy.revision), copy.warning);
+        self.coverage.warning = copy.warning;
         Ok(())
     }
 }

@@ -47,7 +47,7 @@ const KINDS: &str = "ConfigMap ControllerRevision CronJob DaemonSet Deployment E
 
 #[derive(Clone, Debug)]
 pub struct Namespace {
-    /// It begins and ends with `/`.
+    /// The API server's prefix, which begins and ends with `/`.
     prefix: String,
     name: String,
 }

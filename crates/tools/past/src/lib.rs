@@ -49,17 +49,18 @@ mod plan;
 mod plan_file;
 mod proposal;
 mod provenance;
+mod range_slip;
 mod selection;
 mod spool;
 mod state;
 mod statement;
-pub mod temporary;
 mod unified;
 
 use std::path::PathBuf;
 
 use client::Client;
 
+pub use data_dir::temporary;
 pub use diff::{Diff, Difference};
 pub use error::Error;
 pub use execution::{Execution, Progress};

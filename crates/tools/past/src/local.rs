@@ -32,8 +32,9 @@ use crate::{Error, Moment, Selection, cluster, temporary};
 pub struct Copy {
     pub mvcc: Arc<Mvcc>,
     pub revision: i64,
-    /// Only a data directory with its log has it.
+    /// `None` unless the path is a data directory with its log.
     pub cluster_id: Option<u64>,
+    pub voters: Vec<u64>,
     /// Says which writes may be missing, or that damage would go unnoticed.
     pub warning: Option<String>,
 }
@@ -108,6 +109,7 @@ fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
         revision: mvcc.current(),
         mvcc,
         cluster_id: backup.copy.owner.map(|(cluster_id, _)| cluster_id),
+        voters: backup.copy.voters.into_iter().collect(),
         warning: missing
             .or(backup.log_error)
             .map(warning)

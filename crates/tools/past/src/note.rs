@@ -1,4 +1,4 @@
-//! What a plan has to say beside its steps.
+//! The notes of a plan: warnings, remaining work, and other commands.
 
 use types::print::quoted;
 
@@ -7,7 +7,7 @@ use crate::{Scope, Selection};
 /// A warning, or something that is left to do after the undo.
 #[derive(Clone, Debug)]
 pub struct Note {
-    /// For scripts and translations.
+    /// Identifies the note for scripts and translations.
     pub kind: &'static str,
     /// The names in the text.
     pub subjects: Vec<String>,
@@ -18,7 +18,7 @@ pub struct Note {
 /// Another undo that may have been meant, or that completes this one.
 #[derive(Clone, Debug)]
 pub struct Alternative {
-    /// For scripts and translations.
+    /// Identifies the alternative for scripts and translations.
     pub kind: &'static str,
     pub meaning: String,
     pub selection: Selection,

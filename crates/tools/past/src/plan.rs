@@ -23,6 +23,8 @@ pub struct Options {
     pub allowed: Vec<Allow>,
     /// The API server's `--etcd-prefix`, if it is not the default one.
     pub kubernetes_prefix: Option<String>,
+    /// Whether the selection is a range only because the command has two arguments, which may be a slip.
+    pub is_range_implied: bool,
 }
 
 impl Options {
@@ -71,11 +73,11 @@ pub struct Step {
     /// There is a pause between two rounds.
     pub(crate) round: u32,
     pub key: Bytes,
-    /// What the key is to have; `None` if it is to be deleted.
+    /// The content to write; `None` to delete the key.
     pub wanted: Option<Content>,
-    /// What it had when the plan was made.
+    /// The content of the key when the plan was made.
     pub found: Option<Content>,
-    /// The revision of its last change then; 0 if it did not exist.
+    /// The key's `mod_revision` when the plan was made; 0 if the key did not exist.
     pub guard: i64,
     /// Why the step is left out.
     pub reason: Option<Reason>,
@@ -136,6 +138,16 @@ impl Summary {
     pub fn left_out(&self) -> u64 {
         self.reasons.values().sum()
     }
+
+    /// The steps from the file of a plan that are left out because their keys have changed since, or may have.
+    pub fn conflicts(&self) -> u64 {
+        let reasons = [
+            Reason::ChangedSincePlan,
+            Reason::ChangedSinceUndo,
+            Reason::InDoubt,
+        ];
+        reasons.iter().filter_map(|reason| self.reasons.get(reason)).sum()
+    }
 }
 
 /// The header of a plan file, which precedes the steps.
@@ -182,21 +194,25 @@ impl Header {
     pub fn allows(&self, allow: Allow) -> bool {
         self.allowed.iter().any(|name| name == allow.name())
     }
+
+    pub fn overrides(&self, reason: Reason) -> bool {
+        reason.overridden_by().is_some_and(|allow| self.allows(allow))
+    }
 }
 
 #[derive(Clone)]
 pub struct Plan {
     pub summary: Summary,
     pub notes: Vec<Note>,
-    /// What is doubtful about the source.
+    /// A warning about the source, such as a missing hash.
     pub warning: Option<String>,
     /// Whether all writes fit into one transaction, if the cluster has the default limits.
     pub is_atomic: bool,
     pub is_from_archive: bool,
     pub(crate) header: Header,
-    /// In the order of their execution.
+    /// The steps, in the order of their execution.
     pub(crate) steps: Spool,
-    /// The file of the plan whose rest this is.
+    /// The file of the saved plan that this one continues.
     pub(crate) continues: Option<PlanFile>,
 }
 
@@ -258,8 +274,8 @@ impl<'a> Builder<'a> {
         })
     }
 
-    /// Adds a step, unless the key has what is wanted. Without a number, it gets the next one. A reason that the step has
-    /// already counts first.
+    /// Adds a step, unless its key has the wanted content already. `number` defaults to the next one. A reason that the
+    /// caller has set takes precedence over those found here.
     pub async fn add(&mut self, mut step: Step, number: Option<u64>) -> Result<(), Error> {
         let has_lease_ended = self
             .has_ended(step.wanted.as_ref().map_or(0, |it| it.lease))
@@ -284,17 +300,12 @@ impl<'a> Builder<'a> {
             // The user may lack the permission for pods.
             objects.drops_claims = matches!(cluster::current(self.client, pod.into()).await, Ok(Some(_)));
         }
-        let is_allowed = |reason: &Reason| {
-            reason
-                .overridden_by()
-                .is_some_and(|allow| self.header.allows(allow))
-        };
         step.reason = step
             .reason
             .into_iter()
             .chain(harm::of_leases(&step, has_lease_ended))
             .chain(objects.iter().flat_map(|it| it.harm(self.header.is_namespace)))
-            .find(|reason| !is_allowed(reason));
+            .find(|reason| !self.header.overrides(*reason));
         if step.reason.is_none() {
             step.wanted = wanted_now;
         }

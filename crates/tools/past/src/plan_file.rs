@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use bytes::Bytes;
 use client::Client;
 use prost::Message;
 use proto::etcdserverpb::ResponseHeader;
@@ -48,12 +49,12 @@ struct Entry {
     secs: i64,
 }
 
-/// What the journal says about a step.
+/// The outcome of a step, according to the journal.
 #[derive(Clone, Copy, Default)]
 struct Outcome {
-    /// The revision that has written it; 0 if none is known.
+    /// The revision that has written the step; 0 if none is known.
     revision: i64,
-    /// Transactions with it that were sent and not refused.
+    /// Transactions with the step that were sent and not refused.
     attempts: i32,
 }
 
@@ -121,19 +122,27 @@ impl PlanFile {
         header
             .allowed
             .extend(allowed.iter().map(|it| it.name().to_owned()));
-        let mut builder = Builder::new(client, header)?;
+        let mut builder = Builder::new(client, header.clone())?;
         let mut steps = saved.with_present(|outcome| outcome.revision == 0);
+        let mut deletions = None;
         while let Some((step, outcome, now)) = steps.next(client).await? {
             let mut rest = Step::new(step.key, step.wanted, now);
             rest.reason = if (rest.guard, &rest.found) == (step.guard, &step.found) {
                 // The other reasons are found again if they still hold.
                 step.reason.filter(|it| *it == Reason::ChangedSinceUndo)
             } else {
-                Some(Reason::ChangedSincePlan)
+                // A change is no conflict if the step is skipped anyway.
+                let skipped = step.reason.filter(|reason| !header.overrides(*reason));
+                skipped.or(Some(Reason::ChangedSincePlan))
             };
-            // A key that is missing as before may have been written, and deleted since.
-            if rest.reason.is_none() && outcome.attempts > 0 && rest.found.is_none() {
-                rest.reason = doubt_about(client, &rest, saved.header.revision).await?;
+            // A key that is still missing may have been created and deleted since, by this undo or by a client.
+            if rest.reason.is_none() && rest.found.is_none() {
+                let deletions = saved.deletions(client, &mut deletions).await?;
+                if deletions.last.contains_key(&rest.key) {
+                    rest.reason = Some(Reason::ChangedSincePlan);
+                } else if !deletions.is_complete && outcome.attempts > 0 {
+                    rest.reason = Some(Reason::InDoubt);
+                }
             }
             builder.add(rest, Some(step.number)).await?;
         }
@@ -165,12 +174,17 @@ impl PlanFile {
         };
         let mut builder = Builder::new(client, header)?;
         let mut steps = saved.with_present(|outcome| outcome.attempts > 0);
+        let mut deletions = None;
         while let Some((step, outcome, now)) = steps.next(client).await? {
             let mut back = Step::new(step.key, step.found, now);
             let is_as_written = match (&step.wanted, &back.found) {
                 // The key may have been created and deleted since. After a compaction, nothing shows that.
                 (None, None) if outcome.revision > 0 => {
-                    doubt_about(client, &back, outcome.revision).await? != Some(Reason::ChangedSincePlan)
+                    let deletions = saved.deletions(client, &mut deletions).await?;
+                    deletions
+                        .last
+                        .get(&back.key)
+                        .is_none_or(|last| *last <= outcome.revision)
                 }
                 (Some(_), Some(_)) if outcome.revision > 0 => back.guard == outcome.revision,
                 (Some(wanted), Some(found)) => wanted.value == found.value,
@@ -183,25 +197,12 @@ impl PlanFile {
     }
 }
 
-/// Why a step is not sent again, unless the history shows that its key has not changed after a revision.
-async fn doubt_about(client: &Client, step: &Step, revision: i64) -> Result<Option<Reason>, Error> {
-    let (source, selection) = (
-        Source::Cluster(client.clone()),
-        Selection::range(step.key.clone(), ""),
-    );
-    let period = Period {
-        since: Some(Moment::Revision(revision)),
-        until: Moment::Latest,
-    };
-    match cluster::probe(client, &selection, revision).await {
-        Err(Error::Compacted) => return Ok(Some(Reason::InDoubt)),
-        probed => probed?,
-    };
-    let mut stop = |_: Change| -> ControlFlow<()> { ControlFlow::Break(()) };
-    match history::read(&source, &selection, period, Compacted::Nothing, &mut stop).await {
-        Err(Error::Stopped) => Ok(Some(Reason::ChangedSincePlan)),
-        read => read.map(|_| None),
-    }
+/// The deletions since a plan was made, between its first and its last key.
+struct Deletions {
+    /// The revision of the last deletion of each key.
+    last: HashMap<Bytes, i64>,
+    /// False if a part of that period is compacted.
+    is_complete: bool,
 }
 
 fn state_directory() -> Option<PathBuf> {
@@ -310,17 +311,18 @@ impl Saved {
 
     /// Returns the header of a response of the cluster.
     async fn check_cluster(&self, client: &Client, allowed: &[Allow]) -> Result<ResponseHeader, Error> {
-        let key = self
-            .steps
-            .clone()
-            .into_steps()
-            .next()
-            .transpose()?
-            .map(|step| step.key);
-        let present = cluster::probe(client, &Selection::range(key.unwrap_or("\0".into()), ""), 0).await?;
         let Header {
             cluster_id, revision, ..
         } = self.header;
+        // The user may have no permission for keys outside the plan. A plan without steps fits any cluster.
+        let Some(first) = self.steps.clone().into_steps().next().transpose()? else {
+            return Ok(ResponseHeader {
+                cluster_id,
+                revision,
+                ..Default::default()
+            });
+        };
+        let present = cluster::probe(client, &Selection::range(first.key, ""), 0).await?;
         let why = if allowed.contains(&Allow::OtherCluster) {
             return Ok(present);
         } else if cluster_id != present.cluster_id {
@@ -339,7 +341,48 @@ impl Saved {
         )))
     }
 
-    /// The steps whose outcome is wanted.
+    /// Reads the history at the first call, and keeps the result in `cache`.
+    async fn deletions<'a>(
+        &self,
+        client: &Client,
+        cache: &'a mut Option<Deletions>,
+    ) -> Result<&'a Deletions, Error> {
+        if let Some(deletions) = cache {
+            return Ok(deletions);
+        }
+        let selection = self.key_range()?;
+        let period = Period {
+            since: Some(Moment::Revision(self.header.revision)),
+            until: Moment::Latest,
+        };
+        let mut last = HashMap::new();
+        let mut sink = |change: Change| {
+            if change.is_deletion {
+                last.insert(change.kv.key, change.kv.mod_revision);
+            }
+            ControlFlow::Continue(())
+        };
+        let source = Source::Cluster(client.clone());
+        let coverage = history::read(&source, &selection, period, Compacted::Nothing, &mut sink).await?;
+        let is_complete = coverage.skipped.is_none();
+        Ok(cache.insert(Deletions { last, is_complete }))
+    }
+
+    /// The smallest range with the keys of all steps.
+    fn key_range(&self) -> io::Result<Selection> {
+        let mut bounds: Option<(Bytes, Bytes)> = None;
+        for step in self.steps.clone().into_steps() {
+            let key = step?.key;
+            let (first, last) = bounds.unwrap_or_else(|| (key.clone(), key.clone()));
+            bounds = Some((first.min(key.clone()), last.max(key)));
+        }
+        Ok(match bounds.unwrap_or_default() {
+            (first, last) if first == last => Selection::range(first, ""),
+            (first, last) => Selection::range(first, [&last[..], &[0]].concat()),
+        })
+    }
+
+    /// The steps with an outcome that `is_wanted` accepts.
     fn with_present(&self, is_wanted: fn(Outcome) -> bool) -> WithPresent<'_> {
         let steps = self.steps.clone().into_steps().map(|step| {
             let step = step?;

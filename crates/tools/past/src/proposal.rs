@@ -7,7 +7,7 @@ use crate::plan::{Builder, Header};
 use crate::provenance::Provenance;
 use crate::{
     Allow, Alternative, Diff, Error, Moment, Note, Options, Origin, Plan, Scope, Selection, Source, State,
-    Statement, Step, cluster, statement,
+    Statement, Step, cluster, range_slip, statement,
 };
 
 /// Compares the selected keys of `source` at a moment with those that the cluster has now. Nothing is written. Without a
@@ -32,12 +32,10 @@ pub async fn propose(
         Source::Cluster(_) => Provenance::ThisCluster,
         _ => Provenance::of(&target, client).await?,
     };
-    if let Provenance::OtherCluster(why) = &provenance
+    if let Some(refusal) = provenance.refusal(&name)
         && !options.allows(Allow::OtherCluster)
     {
-        return Err(Error::OtherCluster(format!(
-            "{name} is not from the past of this cluster: {why}"
-        )));
+        return Err(refusal);
     }
     let mut statement = Statement::of(&target, source, moment, &provenance.text()).await;
     if let Some(time) = deletions.as_ref().and_then(Deletions::time) {
@@ -72,6 +70,9 @@ pub async fn propose(
     }
     let mut notes = review.about_selection(source, &target).await;
     notes.extend(kubernetes::terminating(&now).await?);
+    if options.is_range_implied {
+        notes.extend(range_slip::check(&plan, source, &target, &now).await?);
+    }
     if !has_differences {
         notes.extend(why_nothing_differs(source, &target, moment).await?);
     }
@@ -82,7 +83,7 @@ pub async fn propose(
 async fn why_nothing_differs(source: &Source, target: &State, moment: Moment) -> Result<Option<Note>, Error> {
     let (selection, revision) = (target.selection(), target.revision);
     if let (Source::Archive(_), Moment::Latest) = (source, moment) {
-        let text = "No moment was given, so this is the end of the archive, which has the mistake too.";
+        let text = "This is the end of the archive, which has the mistake too. Set an earlier moment.";
         return Ok(Some(Note::new("end_of_archive", text, &[])));
     }
     if moment == Moment::Revision(revision) && revision > 1 && has_changed_at(source, target).await {

@@ -1,81 +1,107 @@
 //! Whether a backup, a data directory or an archive is of the cluster that an undo writes to.
 //!
-//! IDs can't decide that: a backup has none, clusters with the same flags have the same, and a restore may change it. The keys
-//! can. A key that the cluster has not changed since the source's revision must be the same in both, with its revisions.
-//! But a cluster that was restored from a backup of this one shares such keys, so after a compaction they are no proof.
+//! Only the keys can confirm that, and only if the cluster or its archive still has the source's revision. IDs cannot: a copy
+//! of a data directory and a cluster with the same flags have the same IDs, and a restore may change them. After a compaction,
+//! a key that the cluster has not changed since can still contradict the source, but a copy has the same old keys.
 
 use bytes::Bytes;
 use client::Client;
+use proto::etcdserverpb::MemberListRequest;
 use types::print::quoted;
 
-use crate::{Error, Moment, Selection, Source, State, cluster};
+use crate::{Diff, Error, Moment, Origin, Selection, Source, State, cluster};
 
 /// Pages of the cluster that are compared with the source: up to some 2,000 keys.
 const CLUSTER_PAGES_MAX: usize = 6;
 
 pub enum Provenance {
+    /// The cluster had the same keys at the source's revision.
     ThisCluster,
-    ThisOrCopy,
-    SameId,
-    Unknown,
-    /// With what shows it.
+    /// The keys prove nothing, and the IDs do not differ.
+    Unconfirmed,
+    /// The keys prove nothing, and the IDs differ. The text says how.
+    OtherIds(String),
+    /// The keys or the revision contradict the source. The text says how.
     OtherCluster(String),
 }
 
 impl Provenance {
     pub async fn of(source: &State, client: &Client) -> Result<Provenance, Error> {
-        let selection = source.selection();
+        let (selection, revision) = (source.selection(), source.revision);
         let header = cluster::probe(client, selection, 0).await?;
-        if source.revision > header.revision {
+        if revision > header.revision {
             let why = format!(
-                "it is at revision {}, and the cluster only at {}",
-                source.revision, header.revision
+                "it is at revision {revision}, and the cluster only at {}",
+                header.revision
             );
             return Ok(Provenance::OtherCluster(why));
         }
-        let revision = match cluster::probe(client, selection, source.revision).await {
-            Err(Error::Compacted) => header.revision,
-            probed => probed.map(|_| source.revision)?,
+        let own = Source::Cluster(client.clone());
+        let open = async |revision| State::open(&own, selection, Moment::Revision(revision)).await;
+        let then = match cluster::probe(client, selection, revision).await {
+            // An archive would be compared with itself.
+            Err(Error::Compacted) if source.origin == Origin::Archive => None,
+            Err(Error::Compacted) => open(revision).await.ok(),
+            probed => Some(open(probed.map(|_| revision)?).await?),
         };
-        let cluster = State::open(
-            &Source::Cluster(client.clone()),
-            selection,
-            Moment::Revision(revision),
-        )
-        .await?;
         let mut evidence = Evidence::default();
+        if let Some(then) = &then {
+            evidence.contradiction = Diff::new(source, then).await?.next().await?.map(|it| it.key);
+        }
+        let cluster = match then {
+            Some(then) => then,
+            None => open(header.revision).await?,
+        };
         evidence.add(source, &cluster).await?;
         let all = || Selection::prefix(b"");
         if let Some((source, cluster)) = source.of_other(all()).zip(cluster.of_other(all())) {
             // The user may lack the permission for all keys.
             let _ = evidence.add(&source, &cluster).await;
         }
-        Ok(match (evidence.contradiction, source.cluster_id) {
-            (Some(key), _) => Provenance::OtherCluster(format!(
-                "{} was not the same at revision {}",
-                quoted(&key),
-                source.revision
-            )),
-            (None, _) if evidence.has_common_key && revision == source.revision => Provenance::ThisCluster,
-            (None, Some(id)) if id != header.cluster_id => {
-                Provenance::OtherCluster(format!("its cluster ID is {id:x}, not {:x}", header.cluster_id))
-            }
-            (None, Some(_)) if evidence.has_common_key => Provenance::ThisCluster,
-            (None, Some(_)) => Provenance::SameId,
-            (None, None) if evidence.has_common_key => Provenance::ThisOrCopy,
-            (None, None) => Provenance::Unknown,
-        })
+        if let Some(key) = evidence.contradiction {
+            let why = format!("{} was not the same at revision {revision}", quoted(&key));
+            return Ok(Provenance::OtherCluster(why));
+        }
+        if evidence.has_common_key && cluster.revision == revision {
+            return Ok(Provenance::ThisCluster);
+        }
+        let difference = id_difference(source, client, header.cluster_id).await;
+        Ok(difference.map_or(Provenance::Unconfirmed, Provenance::OtherIds))
+    }
+
+    /// The error for a source with this name, unless it can be used without a flag.
+    pub fn refusal(&self, name: &str) -> Option<Error> {
+        Some(Error::OtherCluster(match self {
+            Provenance::ThisCluster | Provenance::Unconfirmed => return None,
+            Provenance::OtherIds(why) => format!("{name} may be of another cluster: {why}"),
+            Provenance::OtherCluster(why) => format!("{name} is not from the past of this cluster: {why}"),
+        }))
     }
 
     pub fn text(&self) -> String {
         match self {
             Provenance::ThisCluster => "which is of this cluster".into(),
-            Provenance::ThisOrCopy => "which is of this cluster or of a copy of it".into(),
-            Provenance::SameId => "which has the ID of this cluster; no key is left to confirm that".into(),
-            Provenance::Unknown => "which may be of another cluster: no key is left to compare".into(),
+            Provenance::Unconfirmed => {
+                "which may be of this cluster or of a copy: the keys cannot confirm it".into()
+            }
+            Provenance::OtherIds(why) => format!("which may be of another cluster: {why}"),
             Provenance::OtherCluster(why) => format!("which is NOT of this cluster: {why}"),
         }
     }
+}
+
+/// A backup has no cluster ID, so the IDs of its members are compared.
+async fn id_difference(source: &State, client: &Client, cluster_id: u64) -> Option<String> {
+    if let Some(id) = source.cluster_id {
+        return (id != cluster_id).then(|| format!("its cluster ID is {id:x}, not {cluster_id:x}"));
+    }
+    let members = client
+        .member_list(MemberListRequest::default())
+        .await
+        .ok()?
+        .members;
+    let has_common_member = members.iter().any(|member| source.voters.contains(&member.id));
+    (!has_common_member && !source.voters.is_empty()).then(|| "none of its members is in this cluster".into())
 }
 
 #[derive(Default)]

@@ -26,7 +26,7 @@ enum Filter {
 /// The simplest way to write a selection.
 pub enum Form<'a> {
     Key(&'a [u8]),
-    /// It is empty for all keys.
+    /// An empty prefix selects all keys.
     Prefix(&'a [u8]),
     From(&'a [u8]),
     Range(&'a [u8], &'a [u8]),
@@ -106,7 +106,7 @@ impl Selection {
         }
     }
 
-    /// What may have been meant, if this has no keys.
+    /// The selection that the user has probably meant, if this one has no keys.
     pub fn likely_meant(&self) -> Option<Selection> {
         match self.form() {
             Form::Key(key) | Form::Prefix(key) if key.contains(&b'*') => Some(Selection::matching(key)),

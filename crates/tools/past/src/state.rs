@@ -36,10 +36,12 @@ pub struct State {
     selection: Selection,
     pub revision: i64,
     pub origin: Origin,
-    /// Says what is doubtful about a backup or a data directory.
+    /// A warning about a backup or a data directory.
     pub warning: Option<String>,
-    /// The ID of the cluster that another source is from, if it has that.
+    /// The cluster ID in a data directory or in an archive that is read directly.
     pub(crate) cluster_id: Option<u64>,
+    /// The IDs of the voters in a backup or a data directory.
+    pub(crate) voters: Vec<u64>,
     /// The last mark that was read from an archive.
     pub(crate) mark: Option<Mark>,
 }
@@ -59,6 +61,7 @@ impl State {
             origin,
             warning: None,
             cluster_id: None,
+            voters: Vec::new(),
             mark: None,
         };
         let mut archived = match source {
@@ -91,6 +94,7 @@ impl State {
             origin: Origin::Path,
             warning: copy.warning.clone(),
             cluster_id: copy.cluster_id,
+            voters: copy.voters.clone(),
             mark: None,
         }
     }

@@ -1,4 +1,4 @@
-//! What a plan has understood: which keys, which moment, and which source. etcdctl and the console both show this.
+//! The statement of a plan: its selection, its target moment and its source. etcdctl and the console both show it.
 
 use std::time::SystemTime;
 
@@ -9,7 +9,7 @@ use types::print::without_user;
 
 use crate::{Moment, Origin, Source, State, cluster, harmless, local};
 
-/// It is part of the file of a plan.
+/// A statement is saved in the file of its plan.
 #[derive(Clone, Message)]
 pub struct Statement {
     #[prost(string, tag = "1")]
@@ -21,13 +21,13 @@ pub struct Statement {
     pub earliest: Option<i64>,
     #[prost(int64, optional, tag = "4")]
     pub latest: Option<i64>,
-    /// With whether it is of this cluster.
+    /// The name of the source, and whether that is of this cluster.
     #[prost(string, tag = "5")]
     pub source: String,
 }
 
 impl Statement {
-    /// `provenance` says whether another source than the cluster is of it.
+    /// `provenance` says whether a backup, a data directory or an archive belongs to the cluster.
     pub(crate) async fn of(state: &State, source: &Source, moment: Moment, provenance: &str) -> Statement {
         let (earliest, latest) = match moment {
             Moment::Time(secs) => (Some(secs), Some(secs)),
@@ -91,7 +91,7 @@ async fn time_of(state: &State, source: &Source) -> (Option<i64>, Option<i64>) {
         Source::Archive(_) => (None, None),
     };
     let (first, last) = bounds(&times.unwrap_or_default(), state.mark, state.revision);
-    // That a revision of the cluster is older than the present says nothing.
+    // Without a lower bound, the present would be a useless upper bound.
     let end = end.filter(|_| first.is_some() || state.origin == Origin::Path);
     (first, last.or(end.map(moment::secs)))
 }

@@ -37,13 +37,25 @@ pub struct Document {
 impl Document {
     /// Returns `None` for the format `simple`, and fails for those that have no such output.
     pub fn new(style: Style, list_name: &'static str) -> Result<Option<Self>, Failure> {
+        Document::after(Vec::new(), style, list_name)
+    }
+
+    /// Like [`new`](Self::new), with fields that precede the list.
+    pub fn after(
+        fields: Vec<(String, Value)>,
+        style: Style,
+        list_name: &'static str,
+    ) -> Result<Option<Self>, Failure> {
         if style.format == Format::Simple {
             return Ok(None);
         }
-        style.render_tree(&Value::Null)?;
-        let mut out = Buffered::default();
+        let has_fields = !fields.is_empty();
+        let (start, mut out) = (style.render_tree(&Value::Map(fields))?, Buffered::default());
         if style.format == Format::Json {
-            out.write(format!("{{\"{list_name}\":["))?;
+            out.write(start.trim_ascii_end().strip_suffix(b"}").unwrap_or_default())?;
+            out.write(format!("{}\"{list_name}\":[", if has_fields { "," } else { "" }))?;
+        } else {
+            out.write(if has_fields { &start } else { YAML_START.as_bytes() })?;
         }
         Ok(Some(Document {
             style,
@@ -64,7 +76,7 @@ impl Document {
             return self.out.write(self.style.render_tree(&item)?.trim_ascii_end());
         }
         if is_first {
-            self.out.write(format!("{YAML_START}{}:\n", self.list_name))?;
+            self.out.write(format!("{}:\n", self.list_name))?;
         }
         self.out
             .write(&self.style.render_tree(&Value::List(vec![item]))?[YAML_START.len()..])
@@ -75,7 +87,7 @@ impl Document {
         let (end_of_list, start) = match self.style.format {
             Format::Json => ("],".to_owned(), "{"),
             _ if self.has_items => (String::new(), YAML_START),
-            _ => (format!("{YAML_START}{}: []\n", self.list_name), YAML_START),
+            _ => (format!("{}: []\n", self.list_name), YAML_START),
         };
         self.out.write(end_of_list)?;
         self.out

@@ -18,7 +18,7 @@ use super::interrupt::interruptible;
 use super::moments::{self, OTHER_SOURCES, label};
 use crate::arguments::History;
 use crate::failure::{Failure, Status};
-use crate::output::{Format, Output, Value, hex, quoted};
+use crate::output::{Format, Output, Style, Value, hex, quoted};
 
 /// The times of lines up to this width are aligned.
 const ALIGNED_WIDTH_MAX: usize = 88;
@@ -27,7 +27,7 @@ const BATCH_CHANGES_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// A longer value is shortened in its line.
 const VALUE_BYTES_MAX: usize = 200;
-/// Values that `--diff` remembers. Beyond it they are forgotten, and the next version of each key is shown whole.
+/// Values that `--diff` remembers. Beyond this size they are forgotten, and the next version of each key is shown whole.
 const REMEMBERED_BYTES_MAX: usize = 64 << 20;
 
 pub async fn run(context: &Context, arguments: &History) -> Result<(), Failure> {
@@ -73,6 +73,7 @@ async fn read(
 ) -> Result<Coverage, Failure> {
     if let Ok(limit @ 1..) = usize::try_from(printer.arguments.limit) {
         let newest = past::newest_changes(source, selection, period, limit, Some).await?;
+        printer.header = newest.coverage.header;
         newest
             .changes
             .into_iter()
@@ -99,7 +100,11 @@ struct Printer<'a> {
     count: u64,
     batch: Vec<Change>,
     batch_bytes: usize,
-    /// For JSON and YAML, from the first batch on.
+    /// Empty until it is known.
+    header: ResponseHeader,
+    /// The fields of the response that `document` has before its events.
+    leading_fields: usize,
+    /// The output in JSON or YAML, from the first batch on.
     document: Option<Document>,
     /// The column of the times, from the first change with a time on.
     width: Option<usize>,
@@ -118,6 +123,8 @@ impl<'a> Printer<'a> {
             count: 0,
             batch: Vec::new(),
             batch_bytes: 0,
+            header: ResponseHeader::default(),
+            leading_fields: 0,
             document: None,
             width: None,
             has_objects: false,
@@ -131,9 +138,12 @@ impl<'a> Printer<'a> {
             self.context.style.format,
             Format::Simple | Format::Json | Format::Yaml
         );
+        if self.header.revision == 0 {
+            self.header = change.header;
+        }
         // In the other formats, a further batch is a further response.
         if self.batch_bytes >= BATCH_BYTES_MAX || (is_tree_or_text && self.batch.len() >= BATCH_CHANGES_MAX) {
-            self.print_batch(ResponseHeader::default())?;
+            self.print_batch()?;
         }
         self.count += 1;
         self.batch_bytes += change.kv.key.len() + change.kv.value.len();
@@ -141,14 +151,18 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
-    fn print_batch(&mut self, header: ResponseHeader) -> Result<(), Failure> {
+    fn print_batch(&mut self) -> Result<(), Failure> {
+        let header = self.header;
         let (changes, style) = (std::mem::take(&mut self.batch), self.context.style);
         self.batch_bytes = 0;
         match style.format {
             Format::Simple => self.print_lines(&changes),
             Format::Json | Format::Yaml if !changes.is_empty() => {
                 if self.document.is_none() {
-                    self.document = Document::new(style, EVENTS)?;
+                    let mut fields = response_fields(style, header);
+                    fields.truncate(usize::from(header.revision > 0));
+                    self.leading_fields = fields.len();
+                    self.document = Document::after(fields, style, EVENTS)?;
                 }
                 let events = detailed_events(style.tree(&as_watch(&changes, header)), &changes);
                 let document = self.document.as_mut();
@@ -161,16 +175,12 @@ impl<'a> Printer<'a> {
     }
 
     fn finish(mut self, header: ResponseHeader) -> Result<(), Failure> {
-        self.print_batch(header)?;
-        if let (Some(document), Value::Map(fields)) =
-            (self.document, self.context.style.tree(&as_watch(&[], header)))
-        {
-            let others = fields.iter().filter(|(name, _)| name != EVENTS);
-            return document.finish(
-                others
-                    .map(|(name, value)| (name.as_str(), value.clone()))
-                    .collect(),
-            );
+        self.header = header;
+        self.print_batch()?;
+        if let Some(document) = self.document {
+            let fields = response_fields(self.context.style, header);
+            let rest = fields.iter().skip(self.leading_fields);
+            return document.finish(rest.map(|(name, value)| (name.as_str(), value.clone())).collect());
         }
         if self.context.is_simple() && self.count > 0 && self.width.is_none() {
             eprintln!("The times of these changes are not known.");
@@ -303,9 +313,10 @@ fn time(seconds: &Option<RangeInclusive<i64>>) -> String {
 }
 
 fn event_type(change: &Change) -> EventType {
-    match change.is_deletion {
-        true => EventType::Delete,
-        false => EventType::Put,
+    if change.is_deletion {
+        EventType::Delete
+    } else {
+        EventType::Put
     }
 }
 
@@ -324,6 +335,14 @@ fn as_watch(changes: &[Change], header: ResponseHeader) -> Output {
 
 /// The name of the list in a watch response.
 const EVENTS: &str = "Events";
+
+/// The fields of a watch response other than its events. The header is the first.
+fn response_fields(style: Style, header: ResponseHeader) -> Vec<(String, Value)> {
+    match style.tree(&as_watch(&[], header)) {
+        Value::Map(fields) => fields.into_iter().filter(|(name, _)| name != EVENTS).collect(),
+        _ => Vec::new(),
+    }
+}
 
 /// The events of a watch response, with times and the names of objects.
 fn detailed_events(response: Value, changes: &[Change]) -> Vec<Value> {
@@ -372,6 +391,7 @@ mod tests {
             is_deletion: version == 0,
             time: None,
             object: None,
+            header: ResponseHeader::default(),
         };
         let line = |change, with_key| {
             let style = LineStyle {

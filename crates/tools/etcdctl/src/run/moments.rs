@@ -64,10 +64,18 @@ pub fn moment(prefix: &str, at: Option<&str>, revision: i64) -> Result<Option<Mo
 }
 
 pub fn time(flag: &str, text: &str) -> Result<Moment, Failure> {
+    if let Some(moment) = present(text) {
+        return Ok(moment);
+    }
     let secs = moment::parse(text, SystemTime::now());
     Ok(Moment::Time(
         secs.map_err(|why| Failure::arguments(format!("--{flag}: {why}")))?,
     ))
+}
+
+/// A time selects the start of its second, but `now` must include the writes since then.
+pub fn present(text: &str) -> Option<Moment> {
+    text.trim().eq_ignore_ascii_case("now").then_some(Moment::Latest)
 }
 
 /// The source that `--from` or a flag like it names; the cluster if there is none.
@@ -231,6 +239,7 @@ impl From<Error> for Failure {
             Error::OtherCluster(_) => "Check --endpoints. To use it anyway, add --allow=other-cluster.".into(),
             Error::OnlyDeletes(_) => "Check that --from is of this cluster. `etcdctl del` deletes keys.".into(),
             Error::Rivals { .. } => "Set the moment with --at or --rev.".into(),
+            Error::UnclearRange { .. } => "Undo one key at a time, or add --range.".into(),
             Error::Denied(_) => "Select only keys that the user may write, or use another --user.".into(),
             Error::NoSpace => "The store is full. A compaction destroys the history that an undo reads, so first take a backup with \
                                `etcdctl snapshot save FILE`. Then raise --quota-backend-bytes, or delete keys and compact, and \

@@ -9,9 +9,9 @@ use crate::failure::Failure;
 pub struct SplitTime {
     /// The words that may belong to the time.
     rest: String,
-    /// With those words.
+    /// The flag's value, followed by `rest`.
     pub time: String,
-    /// The arguments without them.
+    /// The arguments without `rest`.
     pub words: Vec<OsString>,
 }
 
@@ -58,12 +58,12 @@ impl SplitTime {
             .rev()
             .map(|count| &after[..count])
             .find(|rest| continues(rest));
+        // A time of day counts even if it is not next to its date.
         let rest = rest.or_else(|| {
             let end = words.get(1..).filter(|end| end.len() == 1)?;
             let is_figure = joined(end).starts_with(|it: char| it.is_ascii_digit());
             let is_marked = line.iter().any(|word| word == "--");
-            // Whatever it is, it is nearer to the time than to the key.
-            (after == end || (is_figure && continues(end) && !is_marked)).then_some(end)
+            (is_figure && continues(end) && !is_marked).then_some(end)
         })?;
         let start = words.windows(rest.len()).rposition(|part| part == rest)?;
         Some(SplitTime {
@@ -107,7 +107,7 @@ mod tests {
                 Some("2026-12-26 14:05"),
             ),
             ("k --at 14:05 UTC", "14:05", "k UTC", Some("14:05 UTC")),
-            ("k --at 14:05 Uhr", "14:05", "k Uhr", Some("14:05 Uhr")),
+            ("a --at 14:05 /b", "14:05", "a /b", None),
             ("k --at 10m ago", "10m", "k ago", Some("10m ago")),
             (
                 "--at 10 minutes ago k",

@@ -3,8 +3,6 @@
 pub mod command_line;
 mod report;
 
-use std::ffi::OsStr;
-
 use cli_output::progress::{Progress, Unit};
 use client::Client;
 use past::{Allow, Error, Execution, Options, Plan, PlanFile, Reason, Scope, Selection, Source};
@@ -26,19 +24,18 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
         Err(failure) if !undo.dry_run => return Err(unfinished(failure)),
         prepared => prepared?,
     };
-    let (writes, skipped) = (plan.summary.writes(), plan.summary.left_out());
+    let (writes, selection) = (plan.summary.writes(), selection.as_ref());
     if undo.dry_run || writes == 0 {
         let file = undo
             .plan_file
             .as_deref()
             .map(|path| plan.save(Some(path)))
             .transpose()?;
-        report.finish(&plan, past::Progress::default(), file.as_ref())?;
-        if !undo.dry_run && skipped > 0 {
-            let text = format!("nothing was written, and {} skipped", count(skipped, "key"));
-            return Err(Failure::new(Status::Interrupted, text));
-        }
-        return Ok(());
+        report.finish(&plan, selection, past::Progress::default(), file.as_ref())?;
+        return match plan.summary.conflicts() {
+            conflicts if conflicts > 0 && !undo.dry_run => Err(not_written(conflicts)),
+            _ => Ok(()),
+        };
     }
     let file = plan.save(undo.plan_file.as_deref())?;
     // The terminal keeps this if the process is killed.
@@ -49,7 +46,7 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
     let (mut execution, mut reasons) = (plan.execute(&client, file.clone()), Vec::new());
     let done = interruptible(execute(&mut execution, writes, &mut report, &mut reasons)).await;
     let progress = execution.progress();
-    let reported = report.finish(&plan, progress, Some(&file));
+    let reported = report.finish(&plan, selection, progress, Some(&file));
     let continued = command_line::continued(context, &file);
     if let Err(failure) = done {
         let has_written = progress.written > 0 || progress.is_in_doubt;
@@ -66,7 +63,8 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
         let advice = Vec::from_iter(advice).join("\n  ");
         return Err(unfinished(failure).advice(advice));
     }
-    if progress.left_out == 0 {
+    let missing = progress.left_out + plan.summary.conflicts();
+    if missing == 0 {
         return reported;
     }
     let mut advice = Vec::new();
@@ -82,17 +80,18 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
     if let Some(selection) = selection.filter(|_| reasons != [Reason::TooLarge]) {
         advice.extend([
             "For a new plan:".into(),
-            commands.repeated(&selection, plan.statement().revision),
+            commands.repeated(selection, plan.statement().revision),
         ]);
     }
-    let text = format!(
-        "{} of the plan could not be written",
-        count(progress.left_out, "key")
-    );
     Err(Failure {
         advice: (!advice.is_empty()).then(|| advice.join("\n  ")),
-        ..Failure::new(Status::Interrupted, text)
+        ..not_written(missing)
     })
+}
+
+fn not_written(keys: u64) -> Failure {
+    let text = format!("{} of the plan could not be written", count(keys, "key"));
+    Failure::new(Status::Interrupted, text)
 }
 
 /// Other commands end successfully when the reader closes their output, but an undo has work left.
@@ -165,33 +164,17 @@ fn checked_selection(undo: &Undo, commands: &Commands) -> Result<Selection, Fail
     let selection = moments::selection("undo", keys)?;
     moments::check_archive_flags(&undo.past, None)?;
     match &keys.words[..] {
-        [key, end] if is_stray(key, end) => Err(Failure::arguments(format!(
-            "{end:?} would be the end of a range of keys that begins at {key:?}"
+        [_, end] if (end == "true" || end == "false") && !undo.range => Err(Failure::arguments(format!(
+            "{end:?} would be the end of a range of keys"
         ))
-        .advice(
-            "A flag takes one word, as in --yes=true or --allow=held,changed. For a range, put -- and both keys after all flags.",
-        )),
+        .advice("A switch takes its value after an equals sign, as in --yes=true.")),
+        words if undo.range && words.len() != 2 => Err(Failure::arguments("--range needs two arguments")),
         [key, ..] if key.is_empty() && undo.yes && !undo.dry_run => {
             Err(Failure::arguments("the key is empty, as after an unset variable")
                 .advice("To undo all keys without a question, use --match='*'."))
         }
         _ => Ok(selection),
     }
-}
-
-/// Whether a word of a range may be meant for a flag: the two are apart, or follow a flag's value, or an editor has made a dash
-/// of a `--`.
-fn is_stray(key: &OsStr, end: &OsStr) -> bool {
-    let line = Vec::from_iter(std::env::args_os());
-    let is_switch_value = key == "true" || key == "false";
-    let may_precede = |word: &OsStr| {
-        word == "undo" || word == "--" || word.as_encoded_bytes().starts_with(b"-") && !is_switch_value
-    };
-    let is_apart_from_flags = line
-        .windows(3)
-        .any(|it| may_precede(&it[0]) && it[1] == *key && it[2] == *end);
-    let has_dash = end.to_string_lossy().starts_with(['\u{2013}', '\u{2014}']);
-    !is_apart_from_flags || (has_dash && !line.iter().any(|word| word == "--"))
 }
 
 async fn propose(
@@ -214,9 +197,10 @@ async fn propose(
         },
         allowed: undo.allow.clone(),
         kubernetes_prefix: Some(undo.keys.kubernetes_prefix.clone()),
+        is_range_implied: undo.keys.words.len() == 2 && !undo.range,
     };
     let with_readings = |error: Error| {
-        let Error::Rivals { readings, .. } = &error else {
+        let (Error::Rivals { readings, .. } | Error::UnclearRange { readings, .. }) = &error else {
             return Failure::from(error);
         };
         let readings = Vec::from_iter(readings.iter().map(|reading| commands.offer(reading)));
@@ -229,8 +213,12 @@ async fn propose(
 
 async fn from_file(context: &Context, undo: &Undo) -> Result<(Client, Plan), Failure> {
     let keys = &undo.keys;
-    let selects =
-        !keys.words.is_empty() || !keys.need_words() || keys.prefix || keys.from_key || undo.deleted_only;
+    let selects = !keys.words.is_empty()
+        || !keys.need_words()
+        || keys.prefix
+        || keys.from_key
+        || undo.range
+        || undo.deleted_only;
     if selects || undo.rev != 0 || undo.past.is_given() {
         return Err(Failure::arguments(
             "the file of a plan has its keys and its moment, so no others can be given",

@@ -522,4 +522,22 @@ fn kubernetes_objects_are_yaml_and_secrets_are_masked() {
         );
         assert!(run(&[secret, "--show-secrets"]).contains("+  pw: aHVudGVyMw=="));
     }
+    // A plan has no values in any format. The other formats of `history` are for scripts, which need the stored bytes.
+    for format in ["-w=simple", "-w=json", "-w=yaml"] {
+        let plan = cluster.stdout(&["undo", secret, "--rev=4", "--dry-run", format]);
+        assert!(
+            plan.contains("update") && !plan.contains("hunter") && !plan.contains("azhz"),
+            "{plan}"
+        );
+    }
+    assert!(
+        cluster
+            .stdout(&["history", secret, "-w=fields"])
+            .contains("hunter3")
+    );
+    for command in ["history", "diff"] {
+        let output =
+            crate::servers::etcdctl(&cluster.endpoint, &[command, secret, "--rev=4", "-w=table"]).output();
+        assert!(output.unwrap().stdout.is_empty());
+    }
 }

@@ -342,7 +342,9 @@ fn history_prints_in_batches_and_shortens_values() {
             lines[0],
             format!("2 PUT v1 b \"{}\"... (1.0 MB)", "v".repeat(200))
         );
-        let events = cluster.json(&["history", "a", "c"]);
+        let text = cluster.stdout(&["history", "a", "c", "-w=json"]);
+        assert!(text.starts_with(r#"{"Header":{"cluster_id":"#));
+        let events: Value = serde_json::from_str(&text).unwrap();
         let events = events["Events"].as_array().unwrap().iter();
         assert_eq!(
             Vec::from_iter(events.map(|it| it["kv"]["mod_revision"].as_i64().unwrap())),
@@ -362,7 +364,9 @@ fn history_prints_in_batches_and_shortens_values() {
     );
     let yaml = cluster.stdout(&["history", "compacted", "-w", "yaml"]);
     assert!(
-        yaml.starts_with("---\nEvents:\n- kv:") && yaml.matches("---").count() == 1,
+        yaml.starts_with("---\nHeader:\n")
+            && yaml.contains("\nEvents:\n- kv:")
+            && yaml.matches("---").count() == 1,
         "{yaml}"
     );
 }

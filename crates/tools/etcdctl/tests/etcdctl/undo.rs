@@ -184,6 +184,10 @@ fn undo_can_bring_back_only_deleted_keys() {
         cluster.stdout(&get),
         "a/1\none\n2\na/2\ngone\na/3\nsame\na/4\nnew\n"
     );
+    let command = |field: &str| report[field].as_str().unwrap();
+    assert!(command("undo_command").ends_with(" undo --rev=8 --prefix a/"));
+    run_last_line(command("take_back_command"));
+    assert_eq!(cluster.stdout(&["ls", "a/"]), "a/1\na/3\na/4\n");
 }
 
 #[test]
@@ -270,12 +274,16 @@ fn undo_takes_no_key_from_a_live_lease_unless_allowed() {
         cluster.stdout(&get),
         "pg/config\ngood\npg/leader\nn2\npg/n2\nn2\n"
     );
-    assert!(cluster.failure(5, &undo).contains("nothing was written"));
+    assert!(
+        cluster
+            .stdout(&undo)
+            .contains("Nothing to write to go back to revision 3, 2 skipped")
+    );
     cluster.stdout(&[&undo[..], &["--allow=held"]].concat());
     assert_eq!(cluster.stdout(&get), "pg/config\ngood\npg/leader\nn1\n");
 
     cluster.stdout(&["lease", "revoke", &first]);
-    cluster.failure(5, &undo);
+    assert!(cluster.stdout(&undo).contains("--allow=without-lease"));
     cluster.stdout(&[&undo[..], &["--allow=without-lease"]].concat());
     assert_eq!(cluster.contents()["pg/leader"].lease, 0);
     assert!(cluster.stdout(&undo).contains("Nothing to write"));
@@ -343,7 +351,9 @@ fn undo_checks_the_file_of_a_plan() {
     std::fs::write(&path, &journaled[..journaled.len() - 1]).unwrap();
     assert!(cluster.stdout(&continued).contains("Nothing to write"));
     cluster.put("a/1", "later");
-    let text = cluster.stdout(&taken_back);
+    let output = etcdctl(&cluster.endpoint, &taken_back).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(5));
     assert!(
         text.contains("skip    a/1 (it has changed since the undo)"),
         "{text}"
@@ -433,8 +443,8 @@ fn undo_recognizes_a_source_of_another_cluster() {
     let (own, foreign) = (backup(&cluster, "production"), backup(&other, "staging"));
     let undo = |from| ["undo", "a", "--dry-run", "--from", from];
     cluster.delete("a");
-    for _ in ["with the history", "without it"] {
-        assert!(cluster.stdout(&undo(&own)).contains("which is of this cluster"));
+    for provenance in ["which is of this cluster", "the keys cannot confirm it"] {
+        assert!(cluster.stdout(&undo(&own)).contains(provenance));
         assert!(
             cluster
                 .failure(1, &undo(&foreign))
@@ -446,7 +456,7 @@ fn undo_recognizes_a_source_of_another_cluster() {
     assert!(allowed.contains("NOT of this cluster"), "{allowed}");
     cluster.delete("b");
     cluster.compact();
-    assert!(cluster.stdout(&undo(&own)).contains("may be of another cluster"));
+    assert!(cluster.stdout(&undo(&own)).contains("the keys cannot confirm it"));
 
     let bytes = std::fs::read(&own).unwrap();
     std::fs::write(&own, &bytes[..bytes.len() - 32]).unwrap();
@@ -454,20 +464,106 @@ fn undo_recognizes_a_source_of_another_cluster() {
 }
 
 #[test]
-fn undo_does_not_vouch_for_the_backup_of_a_copy() {
-    let (cluster, copy) = (Cluster::start(&[]), Cluster::start(&[]));
-    for it in [&cluster, &copy] {
-        it.put("name", "shop");
-        it.put("db", "production");
+fn undo_refuses_the_backup_of_a_copy_after_a_compaction() {
+    for has_archive in [false, true] {
+        let cluster = if has_archive {
+            Cluster::with_archive()
+        } else {
+            Cluster::start(&[])
+        };
+        let copy = Cluster::start(&[]);
+        for it in [&cluster, &copy] {
+            it.put("name", "shop");
+            it.put("db", "production");
+        }
+        copy.put("db", "staging");
+        let path = copy.server.directory().join("backup.db").display().to_string();
+        copy.stdout(&["snapshot", "save", &path]);
+        cluster.put("db", "newer");
+        cluster.put("db", "mistake");
+        let why = if has_archive {
+            cluster.compact_into_archive();
+            r#""db" was not the same"#
+        } else {
+            cluster.compact();
+            "none of its members"
+        };
+        let error = cluster.failure(1, &["undo", "db", "--yes", "--from", &path]);
+        assert!(error.contains(why), "{error}");
     }
-    copy.put("db", "staging");
-    let path = copy.server.directory().join("backup.db").display().to_string();
-    copy.stdout(&["snapshot", "save", &path]);
-    cluster.put("db", "newer");
-    cluster.put("db", "mistake");
-    cluster.compact();
-    let text = cluster.stdout(&["undo", "db", "--dry-run", "--from", &path]);
-    assert!(text.contains("or of a copy of it"), "{text}");
+}
+
+#[test]
+fn undo_takes_no_list_and_no_stray_word_for_a_range() {
+    let cluster = Cluster::with_archive();
+    let keys = ["/app/mode", "/db/url", "/queue/1", "orders", "users"];
+    let revision = format!("--rev={}", keys.map(|key| cluster.put(key, "good"))[4]);
+    let undo = |line: &'static str| [vec!["undo", "--yes", &revision], line.split(' ').collect()].concat();
+    for source in ["the cluster", "its archive"] {
+        for key in keys {
+            cluster.put(key, "bad");
+        }
+        cluster.delete("/app/mode");
+        if source == "its archive" {
+            cluster.compact_into_archive();
+        }
+        let contents = cluster.contents();
+        for (line, reading) in [
+            ("/app/mode /queue/1", " /queue/1\n"),
+            ("/app/mode --allow held without-lease", " /app/mode\n"),
+            ("--allow held changed users", " users\n"),
+            ("/app/ \u{2014}prefix", " --prefix /app/\n"),
+            ("/app /queue", " --prefix /queue/\n"),
+        ] {
+            let error = cluster.failure(1, &undo(line));
+            assert!(
+                error.contains(reading) && error.contains(" --range -- "),
+                "{line}: {error}"
+            );
+        }
+        assert_eq!(cluster.contents(), contents);
+        for (line, text) in [
+            ("/app/ /app0", "Wrote 1 key"),
+            ("/b --temp-dir /tmp /e", "Wrote 1 key"),
+            ("orders users", "ends before the key \"users\""),
+            ("--range /app/mode users", "Wrote 1 key"),
+        ] {
+            let output = cluster.stdout(&undo(line));
+            assert!(output.contains(text), "{line}: {output}");
+        }
+    }
+}
+
+#[test]
+fn undo_continued_creates_no_key_that_was_deleted_since_the_plan() {
+    let cluster = Cluster::start(&[]);
+    cluster.put("job/1", "pay");
+    let revision = format!("--rev={}", cluster.put("job/2", "ship"));
+    cluster.stdout(&["del", "job/", "--prefix"]);
+    let path = cluster.server.directory().join("plan");
+    let flag = |name| format!("--{name}={}", path.display());
+    cluster.stdout(&[
+        "undo",
+        "--match=job/*",
+        &revision,
+        "--dry-run",
+        &flag("plan-file"),
+    ]);
+    cluster.put("job/2", "ship");
+    cluster.delete("job/2");
+    cluster.failure(5, &["undo", "--yes", &flag("continue")]);
+    assert_eq!(cluster.stdout(&["ls", "job/"]), "job/1\n");
+}
+
+#[test]
+fn undo_to_now_keeps_the_last_write() {
+    let cluster = Cluster::start(&[]);
+    let revision = cluster.put("k", "new");
+    let report = cluster.json(&["undo", "k", "--at=now", "--yes"]);
+    assert_eq!(
+        (&report["target_revision"], &report["written"]),
+        (&revision.into(), &0.into())
+    );
 }
 
 #[test]
@@ -502,24 +598,12 @@ fn undo_refuses_slips_that_would_delete_keys() {
     for (words, cure) in [
         (&["undo", "a/1", "--rev=2", "--yes", "true"][..], "--yes=true"),
         (
-            &["undo", "--rev=2", "--yes", "--allow", "held", "changed", "z"],
-            "end of a range",
-        ),
-        (
-            &["undo", "a/1", "--rev=2", "--allow", "held", "changed", "--yes"],
-            "end of a range",
-        ),
-        (
-            &["undo", "a/", "\u{2014}prefix", "--rev=2", "--yes"],
-            "end of a range",
-        ),
-        (
             &["undo", "a/1", "--at", "2026-12-26", "14:05", "--yes"],
             "undo --at='2026-12-26 14:05' a/1\n",
         ),
         (
             &["undo", "a/1", "--at", "14:05", "UTC", "--yes"],
-            "undo --at=14:05 -- a/1 UTC\n",
+            "undo --at=14:05 --range -- a/1 UTC\n",
         ),
         (
             &["undo", "a/1", "--at=14:05", "--yes"],
@@ -568,7 +652,18 @@ fn undo_needs_only_permissions_for_its_keys() {
         ]
     };
     assert!(cluster.failure(1, &undo("a")).contains("permission denied"));
-    let denied = cluster.failure(1, &["--user=app:secret", "undo", "a/", "c", "--rev=5", "--yes"]);
+    let denied = cluster.failure(
+        1,
+        &[
+            "--user=app:secret",
+            "undo",
+            "--range",
+            "a/",
+            "c",
+            "--rev=5",
+            "--yes",
+        ],
+    );
     assert!(
         denied.contains(r#"may not write "b""#) && denied.contains("Nothing was written"),
         "{denied}"
@@ -578,6 +673,11 @@ fn undo_needs_only_permissions_for_its_keys() {
         text.contains("Wrote 3 keys") && text.contains("--user=app undo") && !text.contains("secret"),
         "{text}"
     );
+    let path = cluster.server.directory().join("empty.plan");
+    let flag = |name| format!("--{name}={}", path.display());
+    cluster.stdout(&[&undo("a/")[..], &[&flag("plan-file")]].concat());
+    let continued = cluster.stdout(&["--user=app:secret", "undo", &flag("continue")]);
+    assert!(continued.contains("Nothing to write"), "{continued}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::Namespace;
 use crate::error::is_kind;
 use crate::{Error, Moment, Selection, Source, State};
 
-/// Their UIDs, for each namespace that was looked at. The empty name stands for the whole cluster.
+/// The UIDs of these objects, for each namespace that was read. The empty name stands for the whole cluster.
 #[derive(Default)]
 pub struct ClaimOwners(HashMap<String, HashSet<String>>);
 
@@ -47,7 +47,7 @@ async fn read(client: &Client, prefix: &str, name: &str) -> Result<HashSet<Strin
     Ok(found)
 }
 
-/// The UIDs of the owners of each selected object, by its own. There are none if the user may not read the selection.
+/// Maps the UID of each selected object to the UIDs of its owners. The map is empty if the user may not read the selection.
 async fn owners(client: &Client, selection: Selection) -> Result<HashMap<String, Vec<String>>, Error> {
     let mut owners = HashMap::new();
     let read = async {

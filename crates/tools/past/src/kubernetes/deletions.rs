@@ -230,7 +230,7 @@ impl Deletion {
     }
 }
 
-/// What the changes of one object show.
+/// A summary of the changes of one object.
 #[derive(Default)]
 struct Life {
     deletions: Vec<Deletion>,

@@ -1,4 +1,4 @@
-//! An object as a step finds it and as it wants it, and the harm that lies in between.
+//! The present and the wanted version of an object, and the harm that writing the wanted one can do.
 
 use std::ops::Range;
 

@@ -21,6 +21,7 @@ use types::ErrorKind;
 use super::keys::on_wire;
 use super::permissions::readable;
 use crate::failure::{Failure, Status};
+use crate::run::moments::present;
 
 /// Changes in a response. The page requests older ones with an earlier end.
 const CHANGES_MAX: usize = 500;
@@ -85,6 +86,9 @@ pub async fn moment_in(
     name: &str,
 ) -> Result<Option<Moment>, Failure> {
     let text = query.text(name);
+    if let Some(moment) = present(&text) {
+        return Ok(Some(moment));
+    }
     let time = zone(query)?.parse(&text, moment::secs(SystemTime::now()));
     Ok(Some(match text.trim().parse::<i64>() {
         _ if text.trim().is_empty() => return Ok(None),
@@ -218,7 +222,7 @@ pub async fn differences(client: &Client, selection: &Selection, query: &Query) 
     }))
 }
 
-/// Between an earlier and a later value, which are `None` if the key does not exist.
+/// The difference between an earlier and a later value, which are `None` if the key does not exist.
 pub fn difference(key: &[u8], values: [Option<&[u8]>; 2], query: &Query) -> Value {
     let kind = match values {
         [None, _] => "added",

@@ -1,4 +1,5 @@
-//! What was deleted in a period and is still missing, or is being deleted: the response to `lost`, which has the parameters of `past`.
+//! The response to `lost`: keys that were deleted in a period and are still missing, or are being deleted. The request has
+//! the parameters of `past`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::{ControlFlow, RangeInclusive};
@@ -58,7 +59,7 @@ struct Deletion {
 
 /// Deleted keys that one undo brings back.
 struct Loss {
-    /// With `text`, it is a selection of the page.
+    /// This field and `text` form a selection of the page.
     kind: &'static str,
     text: Vec<u8>,
     count: usize,
@@ -88,6 +89,7 @@ impl<'a> Missing<'a> {
             is_deletion,
             time,
             object,
+            ..
         }: Change,
     ) {
         if kubernetes::is_short_lived(self.kubernetes_prefix, &kv.key) {
@@ -199,6 +201,7 @@ mod tests {
                 ..Default::default()
             };
             missing.add(Change {
+                header: Default::default(),
                 kv,
                 is_deletion,
                 time: None,

@@ -29,6 +29,11 @@ impl<'a> Commands<'a> {
         )
     }
 
+    /// Puts all selected keys back to a revision of the cluster. Unlike [`taken_back`], it needs no file.
+    pub fn reverted(&self, selection: &Selection, revision: i64) -> String {
+        self.with_selection(selection, vec![flag("rev", revision.to_string())])
+    }
+
     pub fn at(&self, selection: &Selection, time: &str) -> String {
         self.command(selection, flag("at", time), self.undo.deleted_only)
     }
@@ -57,9 +62,7 @@ impl<'a> Commands<'a> {
     }
 
     fn command(&self, selection: &Selection, moment: String, is_deleted_only: bool) -> String {
-        let Undo {
-            past, keys, allow, ..
-        } = self.undo;
+        let past = &self.undo.past;
         let mut words = vec![moment];
         let from = past.from.as_ref();
         words.extend(from.map(|it| {
@@ -80,6 +83,11 @@ impl<'a> Commands<'a> {
         }
         words.extend(past.history.as_ref().map(|name| flag("history", name)));
         words.extend(is_deleted_only.then(|| "--deleted-only".into()));
+        self.with_selection(selection, words)
+    }
+
+    fn with_selection(&self, selection: &Selection, mut words: Vec<String>) -> String {
+        let Undo { keys, allow, .. } = self.undo;
         words.extend(allow.iter().map(|allow| flag("allow", allow.name())));
         if keys.kubernetes_prefix != past::kubernetes::DEFAULT_PREFIX {
             words.push(flag("kubernetes-prefix", &keys.kubernetes_prefix));
@@ -89,7 +97,7 @@ impl<'a> Commands<'a> {
             Form::Prefix([]) => (Some(flag("match", "*")), vec![]),
             Form::Prefix(prefix) => (Some("--prefix".into()), vec![prefix]),
             Form::From(key) => (Some("--from-key".into()), vec![key]),
-            Form::Range(key, end) => (None, vec![key, end]),
+            Form::Range(key, end) => (Some("--range".into()), vec![key, end]),
             Form::Pattern(pattern) => (Some(flag("match", pattern)), vec![]),
             Form::Namespace(namespace) => (Some(flag("kubernetes-namespace", namespace.name())), vec![]),
         };
@@ -140,9 +148,12 @@ fn quote(word: &[u8]) -> String {
         Ok(text) if !word.is_empty() && word.iter().all(is_plain) => text.to_owned(),
         Ok(text) if !text.chars().any(char::is_control) => format!("'{}'", text.replace('\'', r"'\''")),
         _ => {
-            let escaped = word.iter().map(|byte| match is_plain(byte) {
-                true => char::from(*byte).to_string(),
-                false => format!("\\{byte:03o}"),
+            let escaped = word.iter().map(|byte| {
+                if is_plain(byte) {
+                    char::from(*byte).to_string()
+                } else {
+                    format!("\\{byte:03o}")
+                }
             });
             format!("$'{}'", String::from_iter(escaped))
         }

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use moment::Zone;
-use past::{Action, Note, Plan, PlanFile, Step, Summary};
+use past::{Action, Note, Plan, PlanFile, Selection, Step, Summary};
 
 use super::command_line::{self, Commands};
 use crate::failure::Failure;
@@ -32,7 +32,7 @@ impl<'a> Report<'a> {
         })
     }
 
-    /// What was understood follows the steps, so that it is on the screen with the question.
+    /// The statement follows the steps, so that it is on the screen with the question.
     pub fn plan(&mut self, plan: &Plan, lists_all: bool) -> Result<(), Failure> {
         let lists_all = lists_all || self.document.is_some();
         let mut writes = 0;
@@ -99,6 +99,7 @@ impl<'a> Report<'a> {
     pub fn finish(
         mut self,
         plan: &Plan,
+        selection: Option<&Selection>,
         done: past::Progress,
         file: Option<&PlanFile>,
     ) -> Result<(), Failure> {
@@ -127,11 +128,16 @@ impl<'a> Report<'a> {
                 ("atomic", Value::Bool(plan.is_atomic && done.transactions <= 1)),
                 ("written", Value::Uint(done.written)),
             ];
+            let before = done.revision_before.unwrap_or(plan.revision());
+            let reverted = written
+                .and(selection)
+                .map(|it| self.commands.reverted(it, before));
+            fields.extend(reverted.map(|command| ("undo_command", Value::Text(command))));
             let texts = statement(plan).map(|(_, text)| Value::Text(text));
             fields.extend(["selection", "target", "source"].into_iter().zip(texts));
             fields.push(("notes", Value::List(plan.notes.iter().map(note).collect())));
             fields.extend(file.map(|file| ("plan_file", Value::Text(file.path().display().to_string()))));
-            fields.extend(reverse.map(|command| ("undo_command", Value::Text(command))));
+            fields.extend(reverse.map(|command| ("take_back_command", Value::Text(command))));
             return document.finish(fields);
         }
         if let Some(command) = reverse {

@@ -1,4 +1,4 @@
-//! The directory for temporary files.
+//! The directory in which the tools keep temporary files, such as the copy of a data directory.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -13,7 +13,7 @@ pub fn set_directory(path: PathBuf) {
     DIRECTORY.get_or_init(|| path);
 }
 
-/// The one that was set, that of `TMPDIR`, or else the first usual one that can be written.
+/// Returns the directory of [`set_directory`] or `TMPDIR`, or else the first usual one that is writable.
 pub fn directory() -> &'static PathBuf {
     DIRECTORY.get_or_init(|| match std::env::var_os("TMPDIR").filter(|it| !it.is_empty()) {
         Some(chosen) => chosen.into(),

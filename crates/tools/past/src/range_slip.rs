@@ -1,0 +1,68 @@
+//! Recognizes two arguments that select a range by mistake: a list of two keys, or a key and a stray word.
+//!
+//! The command line alone cannot show that, so the keys decide. If an argument by itself names a key or a folder of keys, the
+//! plan may write only keys that the arguments name.
+
+use bytes::Bytes;
+use types::ErrorKind;
+
+use crate::error::is_kind;
+use crate::{Alternative, Error, Moment, Note, Plan, Selection, Source, State};
+
+/// Fails if the plan for a range writes a key that neither bound names. Returns a note if the end names keys, which the range
+/// excludes.
+pub async fn check(plan: &Plan, source: &Source, target: &State, now: &State) -> Result<Option<Note>, Error> {
+    let range = target.selection();
+    let offer =
+        |it: &Selection| Alternative::new("other_selection", format!("For {it}"), it, target.revision);
+    let start = named_by(&range.key, source, target, now).await?;
+    let end = named_by(&range.range_end, source, target, now).await?;
+    let named = Vec::from_iter(start.iter().chain(&end));
+    if named.is_empty() {
+        return Ok(None);
+    }
+    for step in plan.steps() {
+        let step = step?;
+        if step.reason.is_none() && !named.iter().any(|it| it.contains(&step.key)) {
+            return Err(Error::UnclearRange {
+                key: step.key,
+                readings: named.into_iter().chain([range]).map(offer).collect(),
+            });
+        }
+    }
+    let text = "Two arguments select a range, which ends before {}.";
+    Ok(end.map(|end| Note::new("range_end", text, &[&end.to_string()]).or(Some(offer(&end)))))
+}
+
+/// The key with this name, or else the keys in the folder with this name, if any exist at the target or now.
+async fn named_by(
+    name: &Bytes,
+    source: &Source,
+    target: &State,
+    now: &State,
+) -> Result<Option<Selection>, Error> {
+    let Some(last) = name.last() else {
+        return Ok(None);
+    };
+    let separator: &[u8] = if last.is_ascii_punctuation() { b"" } else { b"/" };
+    let folder = Selection::prefix(&[name, separator].concat());
+    for selection in [Selection::range(name.clone(), ""), folder] {
+        for state in [now, target] {
+            let has_keys = async {
+                let state = match state.of_other(selection.clone()) {
+                    Some(state) => state,
+                    None => State::open(source, &selection, Moment::Revision(state.revision)).await?,
+                };
+                state.has_keys().await
+            };
+            match has_keys.await {
+                Ok(true) => return Ok(Some(selection)),
+                Ok(false) => {}
+                // The end of a range is often the first key that the user may not read.
+                Err(Error::Client(error)) if is_kind(&error, ErrorKind::PermissionDenied) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(None)
+}
