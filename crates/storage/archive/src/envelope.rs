@@ -179,10 +179,14 @@ fn read_key_file(path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Whether a key was given in place of the name of its file.
+/// Whether a key was given in place of the name of its file, as it is or in an encoding such as base64.
 pub fn is_secret_key(path: &Path) -> bool {
+    /// An encoded key has a longer run of letters and digits than this.
+    const WORD_LEN_MAX: usize = 40;
     let text = path.to_string_lossy().to_ascii_uppercase();
-    text.contains("AGE-SECRET-KEY-")
+    let mut words = text.split(|it: char| !it.is_ascii_alphanumeric());
+    let is_encoded = path.is_relative() && !text.contains('.') && words.any(|it| it.len() > WORD_LEN_MAX);
+    text.contains("AGE-SECRET-KEY-") || text.contains("PRIVATE KEY-") || is_encoded && !path.exists()
 }
 
 fn unpack(name: &str, object: &[u8]) -> Result<Bytes, Error> {
@@ -273,6 +277,17 @@ mod tests {
                 assert!(keys.open("a", flipped.into()).is_err(), "{at}");
                 assert!(keys.open("a", object.slice(..at)).is_err(), "{at}");
             }
+        }
+    }
+
+    #[test]
+    fn key_in_place_of_its_file_is_refused_in_any_encoding() {
+        let key = generate_key();
+        let hex: Vec<_> = key.bytes().map(|it| format!("{it:02x}")).collect();
+        let bare = key.rsplit('-').next().unwrap();
+        let base64 = "IyBwdWJsaWMga2V5OiBhZ2UxcXFxcXFxcXFxcXFxcXFxcXFxcXFxcXFxcXFx\ncQo=";
+        for text in [&key, &hex.concat(), bare, base64] {
+            assert_eq!(Keys::read(Path::new(text)).err(), Some(Error::KeyAsFile));
         }
     }
 }

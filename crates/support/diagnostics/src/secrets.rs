@@ -6,11 +6,15 @@ use types::print::without_user;
 /// Replaces a password.
 const MASK: &str = "***";
 
+/// Replaces a key that was given in place of its file.
+pub const KEY_AS_FILE: &str = "(a secret key, given in place of the name of its file)";
+
 /// The value of the flag with this name, without passwords. Some flags contain one, and so may URLs.
 pub fn masked(name: &str, value: &str) -> String {
     let user = value.split_once(':').filter(|_| name.ends_with("discovery-user"));
     match user {
         _ if has_secret_key(value) => MASK.into(),
+        _ if !name.ends_with("token") && is_encoded(value) => MASK.into(),
         Some((user, _)) => format!("{user}:{MASK}"),
         None if name.ends_with("-password") && !value.is_empty() => MASK.into(),
         // Such a URL is refused, but only after the command line is logged.
@@ -20,9 +24,29 @@ pub fn masked(name: &str, value: &str) -> String {
     }
 }
 
-/// Whether a text has a secret key of the archive, which may have been given in place of its file.
-pub fn has_secret_key(text: &str) -> bool {
-    text.to_ascii_uppercase().contains("AGE-SECRET-KEY-")
+/// The value of a flag. If the flag names a file and was given the content of a key instead, as it is or in an encoding
+/// such as base64, this returns a name that errors can show.
+pub fn file_name_without_key<'a>(flag: &str, value: &'a str) -> &'a str {
+    let names_file = flag.ends_with("file") || flag.ends_with("key");
+    let is_key = || has_secret_key(value) || is_encoded(value) && !std::path::Path::new(value).exists();
+    if names_file && is_key() {
+        KEY_AS_FILE
+    } else {
+        value
+    }
+}
+
+/// Whether a text has a secret key of the archive or of TLS.
+fn has_secret_key(text: &str) -> bool {
+    let text = text.to_ascii_uppercase();
+    text.contains("AGE-SECRET-KEY-") || text.contains("PRIVATE KEY-")
+}
+
+/// Whether a text has a longer word than names have, and does not look like a path or a URL.
+fn is_encoded(text: &str) -> bool {
+    const WORD_LEN_MAX: usize = 40;
+    let mut words = text.split(|it: char| !it.is_ascii_alphanumeric());
+    !text.starts_with('/') && !text.contains(['.', ':']) && words.any(|it| it.len() > WORD_LEN_MAX)
 }
 
 /// A command line without passwords.
@@ -35,7 +59,7 @@ pub fn command_line(arguments: impl IntoIterator<Item = String>) -> Vec<String> 
         shown.push(match argument.split_once('=') {
             _ if !value_of.is_empty() => masked(&value_of, &argument),
             Some((name, value)) if is_flag => format!("{name}={}", masked(name, value)),
-            _ if has_secret_key(&argument) => MASK.into(),
+            _ if has_secret_key(&argument) || is_encoded(&argument) => MASK.into(),
             _ => {
                 if is_flag {
                     flag = argument.clone();
@@ -78,6 +102,11 @@ mod tests {
             ("--archive-url=az://c?sig=eight", "--archive-url=***"),
             ("--archive-key-file=#\nAGE-SECRET-KEY-1", "--archive-key-file=***"),
             ("age-secret-key-1", "***"),
+            ("--key-file=-----BEGIN EC PRIVATE KEY-----", "--key-file=***"),
+            (
+                "--archive-key-file=QUdFLVNFQ1JFVC1LRVktMVFRUVFRUVFRUVFRUVFRUVFRUVFR",
+                "--archive-key-file=***",
+            ),
             ("--pre-vote", "--pre-vote"),
             ("--name=a:b", "--name=a:b"),
             ("--name", "--name"),
@@ -89,6 +118,16 @@ mod tests {
         ];
         let shown = command_line(line.map(|(argument, _)| argument.to_owned()));
         assert_eq!(shown, line.map(|(_, shown)| shown));
+    }
+
+    #[test]
+    fn key_in_place_of_a_file_is_replaced() {
+        let (encoded, path) = ("QUdF".repeat(11), format!("/containers/{}/key", "0a".repeat(32)));
+        for key in [&encoded, "age-secret-key-1", "-----BEGIN PRIVATE KEY-----"] {
+            assert_eq!(file_name_without_key("peer_key_file", key), KEY_AS_FILE);
+        }
+        assert_eq!(file_name_without_key("key_file", &path), path);
+        assert_eq!(file_name_without_key("name", &encoded), encoded);
     }
 
     #[test]

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 
-use diagnostics::secrets::masked;
+use diagnostics::secrets::{file_name_without_key, masked};
 use logging::fields;
 use serde_json::{Value, json};
 use settings::{Gate, Gates};
@@ -509,6 +509,7 @@ impl Parser {
     }
 
     fn set_flag(&mut self, flag: &'static Flag, value: &str, source: &Source) -> Result<(), String> {
+        let value = file_name_without_key(flag.field, value);
         (flag.set)(&mut self.settings.flags, value)
             .map_err(|problem| hints::explain_value(flag, value, &problem))?;
         self.record(flag, value.to_owned(), source);
@@ -701,7 +702,7 @@ impl Parser {
         }
         let flags = &mut self.settings.flags;
         let set = match setting {
-            Setting::Text(text) => (flag.set)(flags, &text),
+            Setting::Text(text) => (flag.set)(flags, file_name_without_key(flag.field, &text)),
             Setting::Items(items) => (flag.set_items)(flags, items),
         };
         set.map_err(|problem| entry.refused(flag, &text, &problem))?;

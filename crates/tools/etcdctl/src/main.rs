@@ -44,6 +44,12 @@ fn try_main() -> Result<(), Failure> {
         Parsed::Print(text) => return run::context::print(text.as_bytes()),
         Parsed::Run(line, given) => (*line, given),
     };
+    let files = [&line.global.cert, &line.global.key, &line.global.cacert];
+    if files.iter().any(|file| past::is_secret_key(file.as_ref())) {
+        return Err(Failure::arguments(
+            "--cert, --key and --cacert take the name of a file, not its content",
+        ));
+    }
     if line.global.debug {
         debug::start(&line.global);
     }

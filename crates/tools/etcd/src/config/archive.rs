@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bucket::Location;
-use diagnostics::secrets::has_secret_key;
+use diagnostics::secrets::KEY_AS_FILE;
 use settings::ArchiveConfig;
 
 use super::Invalid;
@@ -11,7 +11,7 @@ use crate::flags::Flags;
 
 const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(3600);
 
-/// Stands for a key that was given in place of its file. The archive refuses it, and nothing can print the key.
+/// Stands for a key that was given in place of its file, in a form that the archive recognizes and refuses.
 const MASKED_KEY: &str = "AGE-SECRET-KEY-***";
 
 pub fn archive(flags: &Flags) -> Result<Option<ArchiveConfig>, Invalid> {
@@ -43,7 +43,7 @@ pub fn archive(flags: &Flags) -> Result<Option<ArchiveConfig>, Invalid> {
         .filter(|it| it.as_secs() > 0);
     Ok(Some(ArchiveConfig {
         url: flags.archive_url.trim().to_owned(),
-        key_file: key_file.map(|path| if has_secret_key(path) { MASKED_KEY } else { path }.into()),
+        key_file: key_file.map(|path| if path == KEY_AS_FILE { MASKED_KEY } else { path }.into()),
         interval: flags.archive_interval,
         retention: retention.ok_or_else(|| {
             invalid(
