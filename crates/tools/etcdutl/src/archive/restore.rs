@@ -1,5 +1,6 @@
 //! `archive restore`.
 
+use std::collections::BTreeSet;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use crate::database::scratch;
 use crate::owner::KeepOwner;
 use crate::{Failure, restore_failure, restore_request};
 
-/// As in `recover`: more revisions than the old cluster can have created after the restored one.
+/// The unit of a bump, as in `recover`: more revisions than the old cluster can have created after the restored one.
 const BUMP_STEP: u64 = 1_000_000_000;
 
 pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
@@ -39,7 +40,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     if let Some(file) = &flags.output {
         return create_backup(source, target, file, &mut progress).map(|done| done.report(format));
     }
-    let ignored = check_variables(&flags.member);
+    let lacking = lacking_flag(&flags.member, |name| std::env::var(name).unwrap_or_default());
     let mut request = restore_request(flags.member, PathBuf::new())?;
     let dir = DataDir::new(&request.data_dir, request.wal_dir.as_deref());
     let skipped = |why: &str| {
@@ -53,7 +54,11 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
         if Storage::is_initialized(&RealDisk, &dir)? && !is_unfinished(&RealDisk, &dir) {
             return skipped("the data directory has a member's data");
         }
-        ignored?;
+        if let Some((flag, variable)) = lacking {
+            return Err(Failure::arguments(format!(
+                "--if-empty needs {flag}: {variable} is set, but this tool reads only flags"
+            )));
+        }
     }
     let _owner = KeepOwner::of_empty(&dir);
     let workspace = Workspace::begin(&request).map_err(|error| restore_failure(&error))?;
@@ -66,7 +71,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
         Err(Error::Empty) if flags.if_empty => return skipped("the archive is empty"),
         selection => selection?,
     };
-    // They may have started meanwhile, and the selected history may be theirs.
+    // The other members may have started meanwhile, and the selected history may be theirs.
     if joins() {
         return skipped(JOINS);
     }
@@ -76,7 +81,12 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     let least = bump_above(revision, selection.highest_revision);
     let bump = *request.bump_revision.get_or_insert(least);
     let first = revision.saturating_add_unsigned(bump);
-    if first < selection.highest_revision {
+    if first < selection.highest_revision && selection.first_revisions.contains(&first) {
+        eprintln!(
+            "Note: a cluster has already begun after revision {first}, and this member can join it. Only another new \
+             cluster needs a higher --bump-revision."
+        );
+    } else if first < selection.highest_revision {
         eprintln!(
             "Warning: another history has served revisions after {first}; --bump-revision={least} avoids them."
         );
@@ -111,29 +121,33 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     Ok(done.report(format))
 }
 
-/// An init container often shares the variables of its server, but this tool reads only flags.
-fn check_variables(member: &NewMember) -> Result<(), Failure> {
-    let is_lacking = |variable, value: &str, default| {
-        value == default && std::env::var(variable).is_ok_and(|it| !it.is_empty() && it != default)
+/// An init container often shares the variables of its server. Returns a flag and its variable, if the server would not
+/// find the restored data without that flag, or each member would become a cluster of its own.
+fn lacking_flag(
+    member: &NewMember,
+    variable: impl Fn(&str) -> String,
+) -> Option<(&'static str, &'static str)> {
+    let is_other_dir = |dir: &str| {
+        let absolute = |it: &str| std::path::absolute(it).ok();
+        !dir.is_empty() && absolute(dir) != absolute(&format!("{}.etcd", member.name))
     };
-    let lacking = [
-        ("--data-dir", member.data_dir.is_empty()),
-        ("--wal-dir", is_lacking("ETCD_WAL_DIR", &member.wal_dir, "")),
-        ("--name", is_lacking("ETCD_NAME", &member.name, "default")),
-        (
-            "--initial-cluster",
-            is_lacking(
-                "ETCD_INITIAL_CLUSTER",
-                &member.initial_cluster,
-                "default=http://localhost:2380",
-            ),
-        ),
-    ];
-    match lacking.iter().find(|(_, is_lacking)| *is_lacking) {
-        Some((flag, _)) => Err(Failure::arguments(format!(
-            "--if-empty needs {flag}: the variables of the server are not read"
-        ))),
-        None => Ok(()),
+    let has_several = |cluster: &str| {
+        let names: BTreeSet<_> = cluster
+            .split(',')
+            .filter_map(|it| Some(it.split_once('=')?.0))
+            .collect();
+        names.len() > 1
+    };
+    if member.data_dir.is_empty() && is_other_dir(&variable("ETCD_DATA_DIR")) {
+        Some(("--data-dir", "ETCD_DATA_DIR"))
+    } else if member.wal_dir.is_empty() && !variable("ETCD_WAL_DIR").is_empty() {
+        Some(("--wal-dir", "ETCD_WAL_DIR"))
+    } else if member.initial_cluster == "default=http://localhost:2380"
+        && has_several(&variable("ETCD_INITIAL_CLUSTER"))
+    {
+        Some(("--initial-cluster", "ETCD_INITIAL_CLUSTER"))
+    } else {
+        None
     }
 }
 
