@@ -43,7 +43,7 @@ const SECTOR_BYTES: u64 = 512;
 /// Number of bytes that are read at a time.
 const READ_BYTES: usize = 1 << 20;
 
-/// The name of the [`Workspace`] in a data directory, and that of the file in it that a running restore has locked.
+/// The name of the [`Workspace`] in a data directory, and the name of the file in it that a running restore has locked.
 const WORKSPACE: &str = "unfinished-restore";
 const LOCK: &str = "lock";
 
@@ -154,7 +154,7 @@ pub struct Workspace {
 }
 
 impl Workspace {
-    /// Checks the request, and removes what a killed restore has left.
+    /// Checks the request, and removes the files of a killed restore.
     pub fn begin(restore: &Restore) -> Result<Self, RestoreError> {
         check(restore)?;
         let path = restore.data_dir.join(WORKSPACE);

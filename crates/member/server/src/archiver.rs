@@ -83,9 +83,9 @@ struct State {
     has_no_leader: bool,
     /// The last status, and when it was computed.
     status: Option<(Status, Instant)>,
-    /// What the upkeep has to do about it.
+    /// The repair that the last status calls for.
     repair: Repair,
-    /// The time after it at which the next one is due.
+    /// The time from the last status to the next.
     status_pause: Duration,
     is_flushed: bool,
 }
@@ -188,11 +188,11 @@ impl Archiver {
     fn is_in_data_dir(&self, node: &Node) -> bool {
         let (Ok(Location::Directory(path)), Ok(data_dir)) = (
             Location::parse(&self.config.url),
-            std::path::absolute(&node.config.data_dir),
+            node.config.data_dir.canonicalize(),
         ) else {
             return false;
         };
-        path.starts_with(data_dir)
+        path.canonicalize().unwrap_or(path).starts_with(data_dir)
     }
 
     /// Uploads the last changes if that is quick, and ends the threads.
@@ -262,14 +262,14 @@ impl Archiver {
         self.state.lock().has_no_leader = has_no_leader;
     }
 
-    /// Shows what the upkeep has uploaded, without waiting for the next upload.
+    /// Publishes the end of the archive after an upload by the upkeep, without waiting for the next upload.
     fn note_end(&self, opened: &Opened) {
         if let Some(archived) = opened.uploader.try_lock().and_then(|it| it.archived()) {
             self.state.lock().archived = Some(archived);
         }
     }
 
-    /// Finds out what a restore would give now. The result also counts for the metrics, and sets off a repair.
+    /// Plans a restore, and compares it with the cluster. The result also counts for the metrics, and sets off a repair.
     fn compute_status(&self, node: &Node, runtime: &Handle) -> Status {
         let compute = |member: &Member<'_>| self.archived()?.status(member, &self.settings());
         let computed = self.as_member(node, runtime, false, compute);
@@ -295,9 +295,9 @@ impl Archiver {
 
     fn record(&self, node: &Node) -> &Record {
         self.record.get_or_init(|| {
-            let (run, has_peers) = (replica::request_ids::random_seed(), node.members().len() > 1);
+            let run = replica::request_ids::random_seed();
             let dir = replica::data_dir_of(&node.config).store();
-            Record::begin(&dir, run, node.last_index_at_start, has_peers)
+            Record::begin(&dir, run, node.last_index_at_start, node.config.force_new_cluster)
         })
     }
 
@@ -368,7 +368,7 @@ impl Archiver {
             let (record, mut upkeep) = (self.record(node), opened.upkeep.lock());
             let repair = std::mem::take(&mut self.state.lock().repair);
             upkeep.request(repair);
-            // The archive may have what was wrong in the store that this one has replaced.
+            // This store may have replaced a wrong one, from which the archive was written.
             if !record.is_compared() {
                 upkeep.request(Repair::Compare);
             }

@@ -137,8 +137,10 @@ fn cure(location: &Location, text: &str) -> String {
         let cure = if text.contains("Permission denied") {
             "open the directory to this user; if it was mounted after a member's start, restart the member, \
              because --confine-files hides it"
+        } else if text.contains("No such file") {
+            "the directory does not exist; mount its volume, or create it for a new archive"
         } else {
-            "check that the directory exists, and has room"
+            "check the directory, and that its volume has room"
         };
         return cure.to_owned();
     };
@@ -173,6 +175,16 @@ mod tests {
         let expected = "cannot list s3://b/p: the credentials are wrong; correct the variables AWS_* \
                         (Generic S3 error: GET http://h/b 403 Forbidden: SignatureDoesNotMatch Check your key)";
         assert_eq!(explain(&location, "list", &error).to_string(), expected);
+    }
+
+    #[test]
+    fn directory_that_is_hidden_or_missing_is_explained() {
+        let directory = Location::Directory("/archive".into());
+        let denied = explain(&directory, "list", &failure("Permission denied (os error 13)").1);
+        assert!(denied.to_string().contains("--confine-files"), "{denied}");
+        let dir = tempfile::tempdir().unwrap();
+        let missing = Location::Directory(dir.path().join("missing")).connect();
+        assert!(missing.is_err_and(|error| error.to_string().contains("mount its volume")));
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod location;
 mod variables;
 
 use std::fs::{DirBuilder, File, Permissions};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -28,6 +29,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
@@ -42,6 +44,9 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 const UPLOAD_BYTES_PER_SEC_MIN: u64 = 32 << 10;
 /// The names that are removed with one deadline.
 const REMOVALS_MAX: usize = 100;
+
+/// The created objects whose tags are kept for [`Bucket::take_written`].
+const WRITTEN_MAX: usize = 10_000;
 
 /// The time for which [`open_with_retries`] repeats a request, and its longest pause.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(600);
@@ -67,6 +72,7 @@ struct Objects {
     runtime: Option<Runtime>,
     is_closed: watch::Sender<bool>,
     on_retry: Option<OnRetry>,
+    written: Mutex<Vec<(String, u64)>>,
 }
 
 impl Objects {
@@ -82,6 +88,7 @@ impl Objects {
             is_closed: watch::Sender::new(false),
             location,
             on_retry,
+            written: Mutex::default(),
         })
     }
 
@@ -125,11 +132,16 @@ impl Objects {
     }
 
     async fn put(&self, name: &str, content: Bytes) -> object_store::Result<()> {
+        let bytes = content.len() as u64;
         let put = self
             .store
             .put_opts(&Path::from(name), content.into(), PutMode::Create.into())
-            .await;
-        put.map(drop)
+            .await?;
+        let mut written = self.written.lock();
+        if written.len() < WRITTEN_MAX {
+            written.push((name.to_owned(), tag(bytes, put.e_tag)));
+        }
+        Ok(())
     }
 
     /// Like [`Self::put`], but a file and its new directories are open only to their owner.
@@ -145,6 +157,12 @@ impl Objects {
         let _ = tasks::run_blocking(restrict).await;
         Ok(())
     }
+}
+
+/// Some storages quote an ETag in a response, but not in a list.
+fn tag(bytes: u64, e_tag: Option<String>) -> u64 {
+    let e_tag = e_tag.unwrap_or_default();
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((bytes, e_tag.trim_matches('"')))
 }
 
 fn create_private_parents(file: PathBuf) -> std::io::Result<()> {
@@ -239,6 +257,7 @@ impl Bucket for Objects {
                     name: object.location.into(),
                     bytes: object.size,
                     secs: object.last_modified.timestamp(),
+                    tag: tag(object.size, object.e_tag),
                 })
             };
             each_in_time(objects, add).await?;
@@ -273,6 +292,10 @@ impl Bucket for Objects {
         })
     }
 
+    fn take_written(&self) -> Vec<(String, u64)> {
+        std::mem::take(&mut *self.written.lock())
+    }
+
     fn close(&self) {
         self.is_closed.send_replace(true);
     }
@@ -302,7 +325,10 @@ mod tests {
         let mode = |name| dir.path().join(name).metadata().unwrap().permissions().mode() & 0o777;
         assert_eq!(["a", "a/b", "a/b/1"].map(mode), [0o700, 0o700, 0o600]);
         let listed = bucket.list("a", "a/b/1").unwrap();
-        assert!(matches!(&listed[..], [Listed { name, bytes: 4, secs: 1.. }] if name == "a/b/2"));
+        assert!(matches!(&listed[..], [Listed { name, bytes: 4, secs: 1.., .. }] if name == "a/b/2"));
+        assert_eq!(bucket.take_written()[1], ("a/b/2".to_owned(), listed[0].tag));
+        std::fs::write(dir.path().join("a/b/2"), "other").unwrap();
+        assert_ne!(bucket.list("a", "a/b/1").unwrap()[0].tag, listed[0].tag);
         assert_eq!(bucket.remove(&["c".into(), "d".into()]), Ok(()));
         assert_eq!(
             (bucket.get("c"), bucket.top_level()),

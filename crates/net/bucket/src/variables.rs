@@ -14,9 +14,9 @@ const URLS: [&str; 6] = [
     "_FULL_URI",
     "_AUTHORITY_HOST",
 ];
-/// Of those that become a part of a host name.
+/// The ends of the names of variables that become a part of a host name.
 const HOST_PARTS: [&str; 2] = ["_REGION", "_ACCOUNT_NAME"];
-/// Of those that have a path or several lines, and are in no request.
+/// The ends of the names of variables that have a path or several lines, and are in no request.
 const FREE_TEXTS: [&str; 7] = [
     "_FILE",
     "_PATH",
@@ -76,7 +76,7 @@ impl Variable {
 fn is_endpoint(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     let rest = lower.strip_prefix("http://").or(lower.strip_prefix("https://"));
-    // `Url` would repair these, but the text is used as it is.
+    // `Url` would repair such a text, but `object_store` uses it as it is.
     let is_plain = |rest: &str| !rest.starts_with('/') && !rest.contains(|it| " \"<>\\^`{|}@#".contains(it));
     rest.is_some_and(is_plain) && Url::parse(text).is_ok()
 }

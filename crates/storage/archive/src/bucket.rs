@@ -18,6 +18,10 @@ pub trait Bucket: Send + Sync {
     fn top_level(&self) -> Result<Vec<String>, Error>;
     /// Removes objects in any order. A missing one is not an error.
     fn remove(&self, names: &[String]) -> Result<(), Error>;
+    /// The names and [tags](Listed::tag) of objects that were created since the last call. It may leave out any.
+    fn take_written(&self) -> Vec<(String, u64)> {
+        Vec::new()
+    }
     /// Ends all calls that wait, and all later ones, with [`Error::Interrupted`].
     fn close(&self) {}
 }
@@ -28,6 +32,8 @@ pub struct Listed {
     pub bytes: u64,
     /// When it was written, by the clock of the storage.
     pub secs: i64,
+    /// A hash of its size and its ETag, which changes when it is overwritten.
+    pub tag: u64,
 }
 
 /// The fate of a request to a [`MemoryBucket`].
@@ -88,6 +94,7 @@ impl Bucket for MemoryBucket {
                     name: name.clone(),
                     bytes: content.len() as u64,
                     secs: self.written_secs.lock().get(name).copied().unwrap_or(0),
+                    tag: crc32c::crc32c(content).into(),
                 })
                 .collect()
         })

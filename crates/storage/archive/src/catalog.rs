@@ -1,4 +1,4 @@
-//! The names of a history's objects, and what a list of them says without reading any.
+//! The names of a history's objects, and the facts that follow from a list of them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -6,6 +6,7 @@ use std::fmt;
 
 use crate::Listed;
 use crate::descent::{ParentName, ReplacedName};
+use crate::starts::StartName;
 
 /// Ends the name of the last part of a base. It is written last and removed first.
 const LAST: &str = "-last";
@@ -57,6 +58,9 @@ pub(crate) struct Catalog {
     pub checks: Vec<CheckName>,
     pub parent: Option<ParentName>,
     pub replaced: Vec<ReplacedName>,
+    pub starts: Vec<StartName>,
+    /// The [`Listed::tag`] of each object, by its full name.
+    pub tags: BTreeMap<String, u64>,
     pub bytes: u64,
     pub objects: u64,
     /// When the newest object was written, by the clock of the storage.
@@ -164,7 +168,14 @@ impl Catalog {
     /// The names begin with the history's directory.
     pub fn of(listed: &[Listed]) -> Catalog {
         let (mut catalog, mut bases) = (Catalog::default(), BTreeMap::new());
-        for Listed { name, bytes, secs } in listed {
+        for Listed {
+            name,
+            bytes,
+            secs,
+            tag,
+        } in listed
+        {
+            catalog.tags.insert(name.clone(), *tag);
             catalog.written_secs = catalog.written_secs.max(*secs);
             (catalog.bytes, catalog.objects) = (catalog.bytes + bytes, catalog.objects + 1);
             match name.split('/').collect::<Vec<_>>()[1..] {
@@ -175,6 +186,7 @@ impl Catalog {
                     catalog.parent = catalog.parent.into_iter().chain(ParentName::parse(name)).min()
                 }
                 ["replaces", name] => catalog.replaced.extend(ReplacedName::parse(name)),
+                ["starts", name] => catalog.starts.extend(StartName::parse(name)),
                 ["bases", name, part] => {
                     let (Some(name), Ok(number)) =
                         (BaseName::parse(name), part.trim_end_matches(LAST).parse())
@@ -302,6 +314,7 @@ mod tests {
             name: format!("h/{name}"),
             bytes: 1,
             secs: 0,
+            tag: 0,
         }));
         let following: Vec<_> = catalog.following(1).map(|it| it.to_string()).collect();
         assert_eq!(following, names[3..5]);

@@ -124,10 +124,11 @@ impl CurrentKeys {
             .hash(&mut hasher);
         let key = hasher.finish();
         crc32c::crc32c(kv).hash(&mut hasher);
-        match tombstone {
-            true => self.0.remove(&key),
-            false => self.0.insert(key, hasher.finish()),
-        };
+        if tombstone {
+            self.0.remove(&key);
+        } else {
+            self.0.insert(key, hasher.finish());
+        }
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! How the histories of an archive descend from each other, and which of them a restore means.
 //!
-//! All of it is in the names of objects, so that no clock, key or failed read can choose among histories. A history that
+//! The descent is in the names of objects, so that no clock, key or failed read can choose among histories. A history that
 //! began with all of its parent *replaces* it, until the parent gets another section. A restore without flags needs
 //! exactly one history that is not replaced.
 
@@ -48,11 +48,13 @@ pub(crate) struct ReplacedName {
 /// The histories of an archive that have objects, by generation.
 pub(crate) struct Descent(Vec<(History, Catalog)>);
 
-/// What a restore has to read and to know of the other histories.
+/// The history that a restore reads, with facts about the others.
 pub struct Selection {
     pub history: History,
     /// The highest revision in the names of any history.
     pub highest_revision: i64,
+    /// The revisions with which restored histories have begun.
+    pub first_revisions: Vec<i64>,
     /// Histories that were lost before their first base.
     pub skipped: Vec<HistoryName>,
 }
@@ -85,6 +87,11 @@ impl Archive {
                 .map(|(_, it)| it.highest_revision())
                 .max()
                 .unwrap_or(0),
+            first_revisions: descent
+                .0
+                .iter()
+                .filter_map(|(_, it)| Some(it.parent?.first_revision))
+                .collect(),
             skipped: descent
                 .0
                 .iter()
@@ -170,7 +177,7 @@ impl Descent {
         }
     }
 
-    /// The history in which all that could be meant have this moment.
+    /// The history that has this moment, if it is the same one for all candidates.
     fn common_ancestor(&self, target: Target) -> Result<Option<History>, Error> {
         let mut found: Option<History> = None;
         for (candidate, _) in self.candidates() {

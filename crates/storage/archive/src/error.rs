@@ -41,8 +41,12 @@ pub enum Error {
         "a restore without flags would not give this cluster's data, because of another history: {0}. Stop any copy that has this URL, and run `etcdutl archive choose URL --history=NAME`"
     )]
     Rivals(String),
-    #[error("history {0} ends with changes that this cluster does not have; a copy of it has written there")]
+    #[error("a copy of this cluster has taken over history {0}; stop the copy, or give it another URL")]
     Diverged(String),
+    #[error(
+        "another copy of this member's data directory has run since this one, so it does not write to history {0}. If this cluster is a copy, give it another URL; if only this member has old data, the next put ends this"
+    )]
+    Displaced(String),
     #[error("the archive lacks the changes of the last {secs} s")]
     Behind { secs: i64 },
     #[error("{error}; use --history for one that has it: {names}")]

@@ -8,7 +8,7 @@ use timeline::Mark;
 
 use crate::catalog::{Base, Catalog, Changes};
 use crate::format::{Object, Position, RepeatedTimes, Section};
-use crate::{Archive, Error, Fork, Keys};
+use crate::{Archive, Error, Fork, Keys, Member};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HistoryName {
@@ -253,34 +253,47 @@ impl History {
             .ok_or_else(|| Error::Missing(name.clone()))?;
         let object = Object::decode(keys.open(&name, sealed)?)
             .map_err(|_| Error::damaged(&name, "it cannot be decoded"))?;
-        match object.name == name {
-            true => Ok(object.sections),
-            false => Err(Error::damaged(&name, "it was written under another name")),
+        if object.name != name {
+            return Err(Error::damaged(&name, "it was written under another name"));
         }
+        Ok(object.sections)
     }
 
     /// The result has exactly the sections that the name promises.
     pub(crate) fn read_changes(&self, changes: Changes) -> Result<Vec<Section>, Error> {
         let sections = self.read(&changes.to_string())?;
-        match sections
-            .iter()
-            .map(|section| section.to.sequence)
-            .eq(changes.first..=changes.last)
-        {
-            true => Ok(sections),
-            false => Err(Error::damaged(
-                &self.path(&changes.to_string()),
-                "it has other sections than its name says",
-            )),
+        let numbers = sections.iter().map(|section| section.to.sequence);
+        if !numbers.eq(changes.first..=changes.last) {
+            let name = self.path(&changes.to_string());
+            return Err(Error::damaged(&name, "it has other sections than its name says"));
         }
+        Ok(sections)
     }
 
     pub(crate) fn remove(&self, names: impl IntoIterator<Item = String>) -> Result<(), Error> {
         let names: Vec<String> = names.into_iter().map(|name| self.path(&name)).collect();
-        match names.is_empty() {
-            true => Ok(()),
-            false => self.archive.bucket.remove(&names),
+        if names.is_empty() {
+            return Ok(());
         }
+        self.archive.bucket.remove(&names)
+    }
+}
+
+impl Head {
+    /// Whether the member has other tables now than this section ends with.
+    pub fn has_other_tables(&self, member: &Member<'_>) -> Result<bool, Error> {
+        let own = state_transfer::digest_tables(member.snapshot()?.tables());
+        Ok(self.tables.is_some_and(|digest| digest != own))
+    }
+
+    /// Whether the tables differ although the member has not changed them since this section.
+    pub fn contradicts_tables(&self, member: &Member<'_>) -> Result<bool, Error> {
+        let differs = self.has_other_tables(member)?;
+        Ok(differs
+            && member
+                .store
+                .rows_after(self.position.index)
+                .is_some_and(|rows| rows.is_empty()))
     }
 }
 

@@ -26,11 +26,13 @@ mod envelope;
 mod error;
 mod format;
 mod history;
+mod inspection;
 mod member;
 mod repeated;
 mod replay;
 mod restore;
 mod section;
+mod starts;
 mod status;
 mod upkeep;
 mod uploader;
@@ -99,6 +101,7 @@ impl Archive {
         match (overwrites, read?) {
             (true, _) => Err(Error::Overwrites),
             (false, None) => Err(Error::Missing(name)),
+            (false, Some(_)) if removed == Err(Error::Interrupted) => Err(Error::Interrupted),
             (false, Some(_)) => Ok(removed.err()),
         }
     }

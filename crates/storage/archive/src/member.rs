@@ -24,9 +24,9 @@ pub struct Member<'a> {
     pub is_forced: bool,
     /// The history that it has last continued with this data directory.
     pub last_history: Option<HistoryName>,
-    /// It must be [held](Store::hold) since it was opened.
+    /// The store, [held](Store::hold) since it was opened.
     pub store: &'a Store,
-    /// It must be locked while the commit for a mark is read.
+    /// The marks of time. Their writer holds the lock while it reads the commit for a mark.
     pub timeline: &'a Mutex<Timeline>,
     /// Waits until all entries are applied that were committed before the call. Returns false if that fails.
     pub catch_up: &'a dyn Fn() -> bool,
@@ -40,7 +40,7 @@ pub struct Member<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EarlierRun {
     pub run: u64,
-    /// The last entry that it has left in this directory. If it has archived a later one, this directory is a copy.
+    /// The last entry that the run has left in this directory. If the run has archived a later one, this directory is a copy.
     pub last_index: Index,
 }
 

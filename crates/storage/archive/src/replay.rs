@@ -11,7 +11,7 @@ use crate::repeated::Place;
 use crate::{Error, History, Span};
 
 /// Objects that are fetched and decrypted at the same time.
-const PARALLEL_READS: usize = 4;
+pub(crate) const PARALLEL_READS: usize = 4;
 /// Size at which a message of [`History::send_changes`] ends. gRPC's usual limit is 4 MiB.
 const MESSAGE_BYTES: usize = 256 << 10;
 
@@ -33,7 +33,7 @@ type Sink<'a> = &'a mut dyn FnMut(Kind) -> Result<(), Error>;
 /// The objects from which a moment can be read.
 pub(crate) struct Plan {
     pub catalog: Catalog,
-    /// Each one would do. The newest is the fastest.
+    /// A restore can begin with any of these. The newest is the fastest.
     pub bases: Vec<Base>,
     pub last_sequence: u64,
     pub target: Target,
@@ -48,7 +48,7 @@ pub(crate) struct Reached {
     pub mark: Mark,
     /// False if the leases, users and roles may be those of another moment.
     pub has_tables: bool,
-    /// Whether it has passed on all events of the plan.
+    /// Whether the replay has passed on all events of the plan.
     pub is_end: bool,
 }
 
@@ -156,7 +156,7 @@ impl History {
                 .zip(in_parallel(&next, |changes| self.read_changes(*changes)))
             {
                 let sections = match read {
-                    // It may have been merged meanwhile, or its sources may still exist.
+                    // The object may have been merged meanwhile, or its sources may still exist.
                     Err(error) if error.is_damage() => {
                         unreadable.push(*changes);
                         let mut catalog = self.catalog()?;
@@ -243,7 +243,7 @@ impl History {
     }
 }
 
-fn in_parallel<T: Sync, R: Send>(
+pub(crate) fn in_parallel<T: Sync, R: Send>(
     items: &[T],
     read: impl Fn(&T) -> Result<R, Error> + Sync,
 ) -> Vec<Result<R, Error>> {

@@ -20,7 +20,7 @@ use crate::format::Kind;
 use crate::replay::{Plan, Reached};
 use crate::{Error, Fork, History, HistoryName, Report, Target};
 
-/// For a lease that was granted and ended while no member could archive table changes one by one.
+/// The TTL of a lease that was granted and ended while no member could archive table changes one by one.
 const UNKNOWN_TTL_SECS: i64 = 60;
 
 pub struct Restore<'a> {
@@ -120,9 +120,10 @@ impl History {
             term: 1,
             conf_state: None,
             revision: reached.revision,
-            compact_revision: match restore.compacts {
-                true => reached.revision,
-                false => compacted.map_or(-1, |it| it.main.clamp(-1, reached.revision)),
+            compact_revision: if restore.compacts {
+                reached.revision
+            } else {
+                compacted.map_or(-1, |it| it.main.clamp(-1, reached.revision))
             },
         };
         let mut batch = Batch::default();

@@ -6,12 +6,12 @@ use crate::history::Head;
 use crate::uploader::continues;
 use crate::{Archived, Error, Member, Repair, Settings, Summary, Target};
 
-/// An upload of the largest object takes less on any usable link.
+/// The lag that passes, beyond one interval. The largest object is uploaded within it on any usable link.
 const UPLOAD_SECS_MAX: i64 = 30;
 
 #[derive(Clone, Debug, Default)]
 pub struct Status {
-    /// Of this member's history.
+    /// The summary of this member's history.
     pub summary: Summary,
     /// The revisions of the cluster that the restore would lack, and the age of the first change that it would lack.
     pub lag_revisions: i64,
@@ -26,11 +26,12 @@ impl Status {
         self.problem.is_none() && check.is_none_or(|it| it.failure.is_empty())
     }
 
-    /// What the member can do about the problem.
+    /// The work with which the member can end the problem.
     pub fn repair(&self) -> Repair {
         match self.problem {
             None | Some(Error::Lagging) => Repair::None,
             Some(Error::Differs { .. }) => Repair::Compare,
+            Some(Error::Damaged { .. }) => Repair::Check,
             Some(_) => Repair::Review,
         }
     }
@@ -63,7 +64,7 @@ impl Archived {
                 .head
                 .as_ref()
                 .ok_or_else(|| history.missing_section(end.sequence))?;
-            if !continues(member, head, Some(self.sequence))? {
+            if catalog.has_unknown_start(member) || !continues(member, catalog, head, Some(self.sequence))? {
                 return Err(Error::Diverged(history.name.to_string()));
             }
             match descent.default() {
@@ -72,7 +73,7 @@ impl Archived {
                 Err(Error::Ambiguous { names }) => return Err(Error::Rivals(names)),
                 Err(error) => return Err(error),
             }
-            if has_other_tables(member, head)? && has_rows_after(member, &end) == Some(false) {
+            if head.contradicts_tables(member)? {
                 return Err(Error::Differs {
                     revision: end.revision,
                     what: "the leases, alarms, users or roles",
@@ -81,7 +82,7 @@ impl Archived {
             if lag_secs > UPLOAD_SECS_MAX.saturating_add_unsigned(settings.interval.as_secs()) {
                 return Err(Error::Behind { secs: lag_secs });
             }
-            Ok(())
+            self.inspection.run(history, &plan, summary.uploader == member.id)
         };
         let problem = find_problem().err();
         Ok(Status {
@@ -93,21 +94,13 @@ impl Archived {
     }
 }
 
-/// `None` if the member no longer knows the table changes after that position.
-fn has_rows_after(member: &Member<'_>, end: &Position) -> Option<bool> {
-    member.store.rows_after(end.index).map(|rows| !rows.is_empty())
-}
-
-fn has_other_tables(member: &Member<'_>, head: &Head) -> Result<bool, Error> {
-    let own = state_transfer::digest_tables(member.snapshot()?.tables());
-    Ok(head.tables.is_some_and(|digest| digest != own))
-}
-
-/// The time since the cluster was last known to have nothing that follows `end`. It is at least 1 if there is something.
+/// The time since the cluster was last known to have nothing that follows `end`. It is at least 1 if the archive lags.
 fn lag_secs(member: &Member<'_>, revision: i64, end: &Position, head: Option<&Head>) -> Result<i64, Error> {
     let first_lacking_row = match (member.store.rows_after(end.index), head) {
         (Some(rows), _) => rows.first().map(|row| row.index),
-        (None, Some(head)) => has_other_tables(member, head)?.then_some(end.index.saturating_add(1)),
+        (None, Some(head)) => head
+            .has_other_tables(member)?
+            .then_some(end.index.saturating_add(1)),
         (None, None) => None,
     };
     if revision <= end.revision && first_lacking_row.is_none() {

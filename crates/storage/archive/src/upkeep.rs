@@ -33,7 +33,7 @@ pub struct Upkeep {
     removal_failed_at: Option<Duration>,
     rechecked_at: Option<Duration>,
     compared_at: Option<Duration>,
-    /// What has been asked for, and is not done yet.
+    /// The repair that was requested, and is not done yet.
     repair: Repair,
 }
 
@@ -46,6 +46,8 @@ pub enum Repair {
     Review,
     /// Compare the archive with the store, unless that was asked for within the hour.
     Compare,
+    /// Compare them in any case, because an object is damaged.
+    Check,
 }
 
 #[derive(Clone, Copy)]
@@ -150,9 +152,9 @@ impl Upkeep {
             .map(|check| member.now().secs.abs_diff(check.secs));
         let since_check = ages.min();
         let is_overdue = since_check.is_some_and(|secs| secs >= CHECK_PERIOD_SECS + CHECK_GRACE_SECS);
-        let compares = self.repair == Repair::Compare
-            && catalog.complete_bases().next().is_some()
-            && self.compared_at.is_none_or(|at| member.since(at) >= HOUR);
+        let may_compare = self.compared_at.is_none_or(|at| member.since(at) >= HOUR);
+        let compares = (self.repair == Repair::Check || self.repair == Repair::Compare && may_compare)
+            && catalog.complete_bases().next().is_some();
         let stands_in = self.repair != Repair::None && !(member.is_connected)(end.position.uploader);
         if end.position.uploader != member.id && !(is_overdue || compares || stands_in) {
             self.covered.clear();
@@ -278,18 +280,19 @@ impl Upkeep {
         let mut groups = retention::outdated(member, history, catalog, cutoff, &mut self.damaged_bases)?;
         groups.push(merge::removable(history, catalog, &self.covered)?);
         let has_any = groups.iter().any(|group| !group.is_empty());
-        if let Err(error) = groups.into_iter().try_for_each(|group| history.remove(group)) {
-            self.removal_failed_at = Some(member.now().uptime);
-            warn_cannot_remove(&error);
+        match groups.into_iter().try_for_each(|group| history.remove(group)) {
+            Ok(()) => {}
+            Err(Error::Interrupted) => return Err(Error::Interrupted),
+            Err(error) => {
+                self.removal_failed_at = Some(member.now().uptime);
+                warn_cannot_remove(&error);
+            }
         }
         Ok(has_any)
     }
 }
 
 pub fn warn_cannot_remove(error: &Error) {
-    if *error == Error::Interrupted {
-        return;
-    }
     tracing::warn!(
         %error,
         cure = "permit the members to delete objects",

@@ -4,10 +4,11 @@
 //! member is disconnected, or when their own changes have waited for long, and take over if nothing was added. If two try
 //! at once, one finds the name of the section taken.
 //!
-//! A copy of a data directory has the IDs of the original. So each start of a member has a random number, its *run*, which
-//! is in its sections and in its directory. A member that finds a run that should be its own and is not, begins a new
-//! history.
+//! A copy of a data directory has the IDs of the original; [`crate::starts`] tells the two apart. A member that has lost
+//! its place to another copy begins a new history. One of several members first waits, because it may only have returned
+//! with an old directory to the cluster that writes the history.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mvcc::Table;
@@ -18,6 +19,7 @@ use crate::catalog::{Catalog, Changes};
 use crate::descent::{Descent, ORIGIN_ROW, ParentName};
 use crate::format::{LastChange, Position};
 use crate::history::{Head, note_unreadable};
+use crate::inspection::Inspection;
 use crate::section::{QUIET_MARK_SECS, has_news, next_section, unmarked_secs};
 use crate::{Archive, EarlierRun, Error, Fork, History, HistoryName, Member, Settings};
 
@@ -26,6 +28,9 @@ const UNREADABLE_INTERVALS: u32 = 5;
 
 /// After a loss, this many more numbers are skipped. Another member may have used them, and still continue from there.
 const UNSEEN_SECTIONS_MAX: u64 = 1000;
+
+/// The intervals for which a displaced member waits for its changes to be archived. A takeover needs up to 60.
+const DISPLACED_INTERVALS: u32 = 90;
 
 pub struct Uploader {
     archive: Archive,
@@ -42,10 +47,15 @@ pub struct Uploader {
     unreadable: Option<(u64, Duration)>,
     /// Members with different keys would otherwise take turns in writing gaps and bases.
     has_skipped_other_key: bool,
-    /// The public key that the key file had at last.
+    /// The public key that the key file had at the last read.
     key: String,
-    /// Histories that the store does not continue. Later it may seem to, once it has passed their revision.
+    /// Histories that the store does not continue. It could seem to later, once it has passed their revision.
     diverged: Vec<HistoryName>,
+    /// The history in which this run is announced.
+    announced: Option<HistoryName>,
+    /// Whether another copy of this member has started in the history since this one last ran. It then only reads.
+    is_displaced: bool,
+    inspection: Arc<Inspection>,
 }
 
 /// The end of this member's history, as it was last seen.
@@ -56,6 +66,7 @@ pub struct Archived {
     pub secs: i64,
     pub uploader: u64,
     pub(crate) sequence: u64,
+    pub(crate) inspection: Arc<Inspection>,
 }
 
 #[derive(Clone)]
@@ -87,29 +98,33 @@ impl Uploader {
             has_skipped_other_key: false,
             key: String::new(),
             diverged: Vec::new(),
+            announced: None,
+            is_displaced: false,
+            inspection: Arc::default(),
         }
     }
 
     /// `None` until this member has found its history.
     pub fn archived(&self) -> Option<Archived> {
-        self.end.as_ref().map(
-            |End {
-                 history, position, ..
-             }| Archived {
-                history: history.clone(),
-                revision: position.revision,
-                secs: position.secs,
-                uploader: position.uploader,
-                sequence: position.sequence,
-            },
-        )
+        let End {
+            history, position, ..
+        } = self.end()?;
+        Some(Archived {
+            history,
+            revision: position.revision,
+            secs: position.secs,
+            uploader: position.uploader,
+            sequence: position.sequence,
+            inspection: self.inspection.clone(),
+        })
     }
 
+    /// The end of the history to which this member may write.
     pub(crate) fn end(&self) -> Option<End> {
-        self.end.clone()
+        self.end.clone().filter(|_| !self.is_displaced)
     }
 
-    /// For an archive that has lost its last sections.
+    /// Makes the next step look for the history again, as after a loss of its last sections.
     pub(crate) fn forget_end(&mut self) {
         self.end = None;
     }
@@ -125,13 +140,13 @@ impl Uploader {
     }
 
     fn step_with_mark_after(&mut self, member: &Member<'_>, quiet_secs: i64) -> Result<(), Error> {
-        // A lone member shows each of its starts, so that a copy from before it can tell that it is one.
-        let is_signal_due = |end: &End| {
-            member.is_alone && end.run != member.run
-                || unmarked_secs(member, &end.position).is_some_and(|secs| secs >= quiet_secs)
-        };
-        let is_due = |end: &End| has_news(member, &end.position) || is_signal_due(end);
+        let is_mark_due =
+            |end: &End| unmarked_secs(member, &end.position).is_some_and(|secs| secs >= quiet_secs);
+        let is_due = |end: &End| has_news(member, &end.position) || is_mark_due(end);
         let seen = self.find_end(member)?;
+        if self.is_displaced {
+            return self.wait_displaced(member, seen);
+        }
         if !is_due(&seen) {
             self.waiting_since = None;
             return Ok(());
@@ -160,13 +175,45 @@ impl Uploader {
                 return Ok(());
             }
         }
-        self.upload(member, is_signal_due(&end)).map(drop)
+        self.upload(member, is_mark_due(&end)).map(drop)
     }
 
-    /// Looks for this member's history anew, and shows that it goes on if another one claims its place.
+    /// A new change that arrives in both the store and the history shows that this member's cluster writes the history.
+    /// If the changes of the store do not arrive, the whole cluster is a copy, and leaves the history.
+    fn wait_displaced(&mut self, member: &Member<'_>, seen: End) -> Result<(), Error> {
+        if has_news(member, &seen.position) {
+            let since = *self.waiting_since.get_or_insert(member.now().uptime);
+            let End {
+                history, position, ..
+            } = self.refresh(member, seen.clone(), false)?;
+            if position.last != seen.position.last && has_last_change(member, &position)? {
+                self.announce(member, &history, &history.catalog()?)?;
+            } else if !has_news(member, &position) {
+                self.waiting_since = None;
+            } else if self.is_displaced && member.since(since) >= self.settings.intervals(DISPLACED_INTERVALS)
+            {
+                self.diverged.push(history.name);
+                self.forget_end();
+            }
+        }
+        self.writable_end(member).map(drop)
+    }
+
+    fn announce(&mut self, member: &Member<'_>, history: &History, catalog: &Catalog) -> Result<(), Error> {
+        history.announce(member, catalog)?;
+        (self.announced, self.is_displaced) = (Some(history.name), false);
+        Ok(())
+    }
+
+    fn writable_end(&mut self, member: &Member<'_>) -> Result<End, Error> {
+        let name = self.find_end(member)?.history.name;
+        self.end().ok_or_else(|| Error::Displaced(name.to_string()))
+    }
+
+    /// Looks for this member's history anew. If another history has replaced it, one more section ends that.
     pub(crate) fn review(&mut self, member: &Member<'_>) -> Result<(), Error> {
         self.forget_end();
-        let end = self.find_end(member)?;
+        let end = self.writable_end(member)?;
         if end.position.gap == 0 || self.archive.descent()?.is_replaced(end.history.name) {
             self.upload(member, true)?;
         }
@@ -189,8 +236,8 @@ impl Uploader {
 
     /// Returns `None` if another member was faster. If it `insists`, it writes a section even without changes.
     fn upload(&mut self, member: &Member<'_>, insists: bool) -> Result<Option<Aligned>, Error> {
-        let mut end = self.find_end(member)?;
-        // Nothing in the archive shows whether this member is behind what was lost.
+        let mut end = self.writable_end(member)?;
+        // A member that lags must not begin anew at an earlier revision than the lost sections had.
         if end.position.gap == 0 && !(member.catch_up)() {
             return Err(Error::Lagging);
         }
@@ -204,9 +251,8 @@ impl Uploader {
             if is_idle && !is_gap && !insists {
                 return Ok(Some(Aligned { snapshot, secs, end }));
             }
-            // The member before this one may have written a base for a section that was then lost.
             let takes_over = from.gap > 0 && from.uploader != member.id;
-            if takes_over && end.history.catalog()?.last_number() > from.sequence {
+            if takes_over && !end.is_open_to(member)? {
                 self.forget_end();
                 return self.find_end(member).map(|_| None);
             }
@@ -286,7 +332,7 @@ impl Uploader {
         if key != self.key {
             (self.key, self.end, self.has_skipped_other_key) = (key, None, false);
         }
-        if let Some(end) = self.end() {
+        if let Some(end) = self.end.clone() {
             return Ok(end);
         }
         if !self.is_probed {
@@ -332,7 +378,10 @@ impl Uploader {
             // Any other history may be that of a copy, or of another cluster with the same flags.
             let is_of_lone_copy = head.is_alone && !member.is_alone && last_name.is_some();
             let has_lost_its_end = catalog.last_number() > head.position.sequence;
-            if is_own || !is_of_lone_copy && !has_lost_its_end && has_last_change(member, &head.position)? {
+            let has_same_end = || {
+                Ok::<_, Error>(has_last_change(member, &head.position)? && !head.contradicts_tables(member)?)
+            };
+            if is_own || !is_of_lone_copy && !has_lost_its_end && has_same_end()? {
                 // The storage may have failed between the two objects of `record_parent`.
                 if let Some((from, Some(sequence))) = restored
                     && catalog.parent.is_some_and(|it| it.fork.parent == from.parent)
@@ -340,6 +389,11 @@ impl Uploader {
                     && catalog.replaced.is_empty()
                 {
                     descent.record_replaced(history, from.parent, sequence)?;
+                }
+                // A store that was fetched has no record of its runs.
+                self.is_displaced = member.last_history.is_some() && catalog.has_unknown_start(member);
+                if !self.is_displaced {
+                    self.announce(member, history, catalog)?;
                 }
                 let position = self.skip_lost(name, catalog, head.position);
                 return Ok(self.remember(member, history.clone(), position, head.run));
@@ -364,6 +418,7 @@ impl Uploader {
         if let Some(parent) = fork.map(|it| (it, None)).or(restored) {
             record_parent(&history, &descent, snapshot.commit().revision, parent)?;
         }
+        self.announce(member, &history, &Catalog::default())?;
         let position = self.skip_lost(name, &Catalog::default(), Position::default());
         Ok(self.remember(member, history, position, 0))
     }
@@ -409,7 +464,11 @@ impl Uploader {
         history: &History,
         catalog: &Catalog,
     ) -> Result<Option<Head>, Error> {
-        if self.diverged.contains(&history.name) {
+        // Only a member of several that has just started in its own history can be one with an old directory.
+        let may_wait = !member.is_alone
+            && self.announced != Some(history.name)
+            && member.last_history.is_none_or(|it| it == history.name);
+        if self.diverged.contains(&history.name) || !may_wait && catalog.has_unknown_start(member) {
             return Ok(None);
         }
         let head = match history.head_of(catalog) {
@@ -425,7 +484,7 @@ impl Uploader {
             }
         };
         let seen = self.seen_in(history.name).map(|it| it.sequence);
-        if !continues(member, &head, seen)? {
+        if !continues(member, catalog, &head, seen)? {
             self.diverged.push(history.name);
             return Ok(None);
         }
@@ -455,6 +514,15 @@ impl Uploader {
 }
 
 impl End {
+    /// Whether a member can take over here. The previous uploader may have written a base for a section that was then
+    /// lost, or belong to a copy of the cluster.
+    fn is_open_to(&self, member: &Member<'_>) -> Result<bool, Error> {
+        let (catalog, sequence) = (self.history.catalog()?, self.position.sequence);
+        Ok(catalog.last_number() <= sequence
+            && !catalog.has_unknown_start(member)
+            && !catalog.has_overlap(self.run, sequence))
+    }
+
     /// Whether the archive still has this very section. If it was lost, another member may have used its number again,
     /// and only a restore would find that the next one does not continue it.
     fn is_stored(&self) -> Result<bool, Error> {
@@ -496,16 +564,35 @@ fn record_parent(
 
 /// Whether the member's cluster has written the last section, as far as it can tell. `seen` is the last one that the
 /// member has accepted since its start.
-pub(crate) fn continues(member: &Member<'_>, head: &Head, seen: Option<u64>) -> Result<bool, Error> {
-    let has_written = |it: &EarlierRun| it.run == head.run && head.position.index <= it.last_index;
-    // Release 0.3.0 records no runs. Its sections may be this member's own, unless it was taken out of its cluster.
-    let is_unknown_run = (head.run != 0 || member.is_forced)
-        && head.run != member.run
-        && !member.earlier_runs.iter().any(has_written);
-    let is_new = seen.is_some_and(|seen| head.position.sequence > seen);
+pub(crate) fn continues(
+    member: &Member<'_>,
+    catalog: &Catalog,
+    head: &Head,
+    seen: Option<u64>,
+) -> Result<bool, Error> {
+    let position = &head.position;
+    let has_written = |it: &EarlierRun| it.run == head.run && position.index <= it.last_index;
+    // Release 0.3.0 records no runs.
+    let is_unknown_run =
+        head.run != 0 && head.run != member.run && !member.earlier_runs.iter().any(has_written);
     // One member of several may return with an old copy of its directory, and catch up with the others.
-    let should_be_own = member.is_alone || head.position.uploader == member.id && is_new;
-    Ok(!(is_unknown_run && should_be_own) && includes(member, &head.position)?)
+    let should_be_own = position.uploader == member.id
+        && (member.is_alone || seen.is_some_and(|seen| position.sequence > seen));
+    let has_left_its_cluster = member.is_forced && member.is_alone && !head.is_alone;
+    if is_unknown_run && should_be_own
+        || has_left_its_cluster
+        || catalog.has_overlap(head.run, position.sequence)
+        || !includes(member, position)?
+    {
+        return Ok(false);
+    }
+    // A cluster from which this one was copied may have changed nothing but tables since.
+    let was_away = seen.is_none()
+        && member
+            .earlier_runs
+            .last()
+            .is_some_and(|it| it.last_index < position.index);
+    Ok(!(was_away && head.contradicts_tables(member)?))
 }
 
 /// Whether the store includes a position, as far as it can tell.
@@ -531,7 +618,7 @@ fn includes(member: &Member<'_>, head: &Position) -> Result<bool, Error> {
     Ok(own.as_ref().map(LastChange::from) == head.last)
 }
 
-/// Whether the store shows that it includes a position. A history without changes has nothing to lose.
+/// Whether the store has the last change before a position. If there is no such change, any store fits.
 fn has_last_change(member: &Member<'_>, head: &Position) -> Result<bool, Error> {
     let Some(last) = head.last else {
         return Ok(head.revision == Revision::FIRST || head.sequence == 0);

@@ -62,6 +62,13 @@ pub fn trials() -> Vec<Trial> {
             "killed_restore_is_not_served_and_can_be_repeated",
             |tools: &Tools| trial::runtime()?.block_on(restore::after_a_kill(&tools.with_our_tools())),
         ),
+        Trial::new(
+            "if_empty_needs_a_flag_only_if_a_variable_differs",
+            |tools: &Tools| trial::runtime()?.block_on(restore::with_variables(&tools.with_our_tools())),
+        ),
+        Trial::new("archive_in_the_data_directory_is_noted", |tools: &Tools| {
+            trial::runtime()?.block_on(archive_in_data_dir(&tools.with_our_tools()))
+        }),
         Trial::new("key_in_place_of_its_file_is_never_shown", |tools: &Tools| {
             trial::runtime()?.block_on(give_key_as_file(&tools.with_our_tools()))
         }),
@@ -133,6 +140,7 @@ impl Place {
             .args(words);
         let output = process
             .envs(self.variables.iter().cloned())
+            .current_dir(self.dir.path())
             .output()
             .await
             .map_err(text)?;
@@ -290,6 +298,23 @@ async fn lose_everything(tools: &Tools) -> Result<(), String> {
     place.etcdutl("verify", &[]).await.map(drop)
 }
 
+async fn archive_in_data_dir(tools: &Tools) -> Result<(), String> {
+    let mut server = new_server(&tools.ours)?;
+    server.launch().await?;
+    server.stop().await?;
+    server.add_flag(format!(
+        "--archive-url=file://{}/archive",
+        server.data_dir().display()
+    ));
+    server.launch().await?;
+    eventually("status and log have the warning", async || {
+        let status = etcdctl(tools, server.address(), &["archive", "status"]).await?;
+        let warning = "the archive is in the data directory";
+        expect(status.contains(warning) && server.has_logged(warning), &status)
+    })
+    .await
+}
+
 async fn give_key_as_file(tools: &Tools) -> Result<(), String> {
     let (place, mut server) = (Place::directory(tools)?, new_server(&tools.ours)?);
     let key = fs::read_to_string(place.path("key")).map_err(text)?;
@@ -302,6 +327,16 @@ async fn give_key_as_file(tools: &Tools) -> Result<(), String> {
         expect(report.contains("a secret key was given"), &report).map(|()| report)
     })
     .await?;
+    let refused = etcdctl(
+        tools,
+        server.address(),
+        &["--debug", "--key", secret, "get", "key"],
+    )
+    .await;
+    expect(
+        refused.is_err_and(|it| it.contains("not its content")),
+        "etcdctl takes a key for a file",
+    )?;
     expect(
         !report.contains(secret) && !server.has_logged(secret),
         "the key is shown",

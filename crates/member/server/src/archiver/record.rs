@@ -1,6 +1,6 @@
-//! What a data directory remembers of its archive. `docs/formats/archive.md` describes the file.
+//! The record of a member's runs and of its history in the archive. `docs/formats/archive.md` describes the file.
 //!
-//! It is among the files of the store, so a member whose store was fetched or replaced has none.
+//! The record is among the files of the store, so a member whose store was fetched or replaced has none.
 
 use std::io::IoSlice;
 use std::os::unix::fs::MetadataExt;
@@ -27,26 +27,26 @@ pub struct Record {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Content {
-    /// Each with its last log entry, which the next start fills in.
+    /// Each run with its last log entry, which the next start fills in.
     runs: Vec<(u64, Option<Index>)>,
     history: String,
     /// The inode of the directory while its member runs. In another one, this is a copy of a running member.
     running_in: Option<u64>,
     is_compared: bool,
-    /// Whether the cluster had other members at last. If they are gone at a start, that was `--force-new-cluster`.
+    /// Whether the cluster had other members. `--force-new-cluster` then makes this directory another cluster than theirs.
     has_peers: bool,
 }
 
 impl Record {
     /// Adds a run to the record in the directory of a store, whose log has ended with `last_index` at the start. A record
     /// that can't be read counts as none.
-    pub fn begin(dir: &Path, run: u64, last_index: Index, has_peers: bool) -> Record {
+    pub fn begin(dir: &Path, run: u64, last_index: Index, is_forced: bool) -> Record {
         let path = dir.join(FILE_NAME);
         let read = || serde_json::from_slice(&disk::read_file(&*RealDisk.open(&path).ok()?).ok()?).ok();
         let mut content: Content = read().unwrap_or_default();
         let inode = dir.metadata().ok().map(|it| it.ino());
         let is_hot_copy = content.running_in.is_some() && content.running_in != inode;
-        if is_hot_copy || content.has_peers && !has_peers {
+        if is_hot_copy || content.has_peers && is_forced {
             content.runs.clear();
         }
         let end_run = |(run, last): &mut (u64, Option<Index>)| EarlierRun {
@@ -64,7 +64,8 @@ impl Record {
                 .runs
                 .drain(..content.runs.len().saturating_sub(RUNS_MAX - 1));
             content.runs.push((run, None));
-            (content.running_in, content.has_peers) = (inode, has_peers);
+            content.running_in = inode;
+            content.has_peers &= !is_forced;
         });
         record.run = if is_saved { run } else { 0 };
         record
@@ -135,13 +136,12 @@ mod tests {
     }
 
     #[test]
-    fn archive_record_keeps_its_runs_only_if_the_peers_were_removed_while_it_ran() {
-        for (were_removed, kept) in [(true, vec![(1, 10)]), (false, vec![])] {
+    fn archive_record_loses_its_runs_only_if_it_is_forced_away_from_peers() {
+        for (has_peers, is_forced) in [(false, true), (true, false), (true, true)] {
             let dir = tempfile::tempdir().unwrap();
-            let first = Record::begin(dir.path(), 1, 0, true);
-            first.set_has_peers(!were_removed);
-            first.end();
-            assert_eq!(runs(Record::begin(dir.path(), 2, 10, false)), kept);
+            Record::begin(dir.path(), 1, 0, false).set_has_peers(has_peers);
+            let kept = runs(Record::begin(dir.path(), 2, 10, is_forced));
+            assert_eq!(kept.is_empty(), has_peers && is_forced);
         }
     }
 }

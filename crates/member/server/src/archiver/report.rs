@@ -22,7 +22,7 @@ impl Archiver {
         since.map_or(0, |since| since.elapsed().as_secs() as i64)
     }
 
-    /// Makes no request. It has the last status, and what this member has uploaded or failed to upload since.
+    /// The last status, updated by this member's uploads and failures since. It makes no request.
     pub fn facts(&self) -> doctor::Archive {
         let (behind_secs, is_compared) = (self.lag_secs(), self.is_compared());
         let state = self.state.lock();

@@ -85,9 +85,10 @@ pub(super) fn write(
             }],
         )?;
         // A request may have been repeated after its response was lost. No other member uses this name.
-        match is_new {
-            true => Ok(()),
-            false => end.history.read(&part).map(drop),
+        if is_new {
+            Ok(())
+        } else {
+            end.history.read(&part).map(drop)
         }
     };
     let mut events: Vec<Event> = all_rows(snapshot.tables()).map(Event::from).collect();

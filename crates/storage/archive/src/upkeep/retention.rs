@@ -41,7 +41,8 @@ pub(super) fn outdated(
     let checks = checks.iter().rev().skip(CHECKS_MAX).chain(future);
     let rest = parts
         .chain(changes.map(ToString::to_string))
-        .chain(checks.map(ToString::to_string));
+        .chain(checks.map(ToString::to_string))
+        .chain(catalog.outdated_starts().map(ToString::to_string));
     Ok(vec![last_parts.collect(), rest.collect()])
 }
 

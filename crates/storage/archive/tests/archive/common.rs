@@ -49,7 +49,7 @@ pub struct Node {
     pub is_forced: bool,
     /// Whether it can confirm that it is up to date.
     pub has_quorum: bool,
-    /// What its data directory records: its starts and its history.
+    /// This field and the next two are the record in its data directory.
     pub run: u64,
     earlier_runs: Vec<EarlierRun>,
     pub last_history: Option<HistoryName>,
@@ -189,7 +189,7 @@ impl Node {
         }
     }
 
-    /// What a start from its directory would find now.
+    /// The runs that a start from its directory would find now.
     fn runs(&self) -> Vec<EarlierRun> {
         let (run, last_index) = (self.run, self.index);
         [&self.earlier_runs[..], &[EarlierRun { run, last_index }]].concat()

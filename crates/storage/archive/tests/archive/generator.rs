@@ -272,6 +272,10 @@ impl World {
             4 => Write::Row(Table::Lease, 10 + key, value.is_multiple_of(2)),
             _ => Write::Put(key, value),
         };
+        self.apply(at, write);
+    }
+
+    fn apply(&mut self, at: usize, write: Write) {
         self.note(format!("cluster {at}: {write:?}"));
         let cluster = &mut self.clusters[at];
         cluster.log.push(write);
@@ -525,7 +529,9 @@ impl World {
             process.node.archive = archive.clone();
         }
         (0..cluster.members.len()).for_each(|member| self.restart(at, member));
-        for _ in 0..4 {
+        for round in 0..4 {
+            // A member that a copy has displaced waits for a change.
+            self.apply(at, Write::Put(0, round));
             self.wait(70);
             self.check_statuses();
         }

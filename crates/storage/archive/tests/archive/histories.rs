@@ -91,6 +91,7 @@ fn prefix_with_other_files_is_refused() {
 struct Limited {
     inner: std::sync::Arc<dyn Bucket>,
     overwrites: bool,
+    removal: Error,
 }
 
 impl Bucket for Limited {
@@ -111,19 +112,29 @@ impl Bucket for Limited {
     }
 
     fn remove(&self, _: &[String]) -> Result<(), Error> {
-        Err(Error::Bucket("removals are forbidden".into()))
+        Err(self.removal.clone())
     }
 }
 
 #[test]
 fn bucket_must_refuse_to_overwrite_but_need_not_remove() {
-    let node = |overwrites| {
+    let node = |overwrites, removal| {
         let (inner, mut archive) = new_archive();
-        archive.archive = Archive::new(std::sync::Arc::new(Limited { inner, overwrites }), None);
+        archive.archive = Archive::new(
+            std::sync::Arc::new(Limited {
+                inner,
+                overwrites,
+                removal,
+            }),
+            None,
+        );
         Node::new(&archive, 1)
     };
-    assert_eq!(node(true).tick(), Err(Error::Overwrites));
-    let mut node = node(false);
+    let forbidden = Error::Bucket("removals are forbidden".into());
+    assert_eq!(node(true, forbidden.clone()).tick(), Err(Error::Overwrites));
+    // A stop during a removal is no missing permission.
+    assert_eq!(node(false, Error::Interrupted).tick(), Err(Error::Interrupted));
+    let mut node = node(false, forbidden);
     for number in 0..200 {
         node.put("key", &number.to_string());
         node.wait(1);

@@ -1,5 +1,6 @@
 mod clocks;
 mod common;
+mod copies;
 mod descent;
 mod generator;
 mod histories;

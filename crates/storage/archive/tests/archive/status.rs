@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use archive::{Error, Repair, Settings, Target};
 
-use crate::common::{Node, names, new_archive, remove_all, restore_default};
+use crate::common::{Node, flip_bit, names, new_archive, remove_all, restore_default};
 
 fn write(node: &mut Node, secs: usize) {
     for number in 0..secs {
@@ -30,6 +30,33 @@ fn lost_objects_fail_the_status_until_the_next_round_has_repaired_them() {
         assert!(node.problem().is_some(), "{part}");
         node.wait(1);
         assert_eq!(node.problem(), None, "{part}");
+        assert_eq!(restore_default(&archive, Target::Latest), Ok(node.state()));
+    }
+}
+
+#[test]
+fn damage_in_the_middle_fails_the_status_until_a_new_base_is_checked() {
+    for (part, restarts) in [
+        ("/000000000003", false),
+        ("/000000000003", true),
+        ("/000000", false),
+    ] {
+        let (bucket, archive) = new_archive();
+        let mut node = Node::start(&archive);
+        write(&mut node, 5);
+        assert_eq!(node.problem(), None);
+        let name = names(&bucket, "")
+            .into_iter()
+            .find(|it| it.ends_with(part))
+            .unwrap();
+        flip_bit(&bucket, &name);
+        if restarts {
+            node = node.restart();
+            node.wait(1);
+        }
+        assert!(node.problem().is_some_and(|it| it.to_string().contains(&name)));
+        node.wait(62);
+        assert!(node.status().unwrap().passes());
         assert_eq!(restore_default(&archive, Target::Latest), Ok(node.state()));
     }
 }

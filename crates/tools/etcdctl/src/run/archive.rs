@@ -120,7 +120,7 @@ async fn find_archiver(client: &Client) -> Result<(String, ArchiveStatusResponse
     Ok((endpoint, status, members))
 }
 
-/// Gives a report the problems of all members. One that not all of them have begins with the member's name.
+/// Adds the problems of all members to a report. A problem that only some have begins with the member's name.
 fn add_others(status: &mut ArchiveStatusResponse, reports: &[(&str, &ArchiveStatusResponse)]) {
     let is_common = |problem: &String| reports.iter().all(|(_, it)| it.problems.contains(problem));
     status.problems.retain(is_common);

@@ -67,6 +67,11 @@ pub async fn three_members(tools: &Tools) -> Result<(), String> {
     .await?;
     members[0].kill();
     members[0].remove_data()?;
+    etcdctl(tools, members[1].address(), &["put", "later", "value"]).await?;
+    place.wait_for(1_000_000_003).await?;
+    let late = ["--history=1", "--bump-revision=1000000000", "--data-dir=late"];
+    let printed = place.etcdutl("restore", &late).await?;
+    expect(!printed.contains("Warning: another history"), &printed)?;
     let skipped = restore(&members[0]).await?;
     expect(skipped.contains("a quorum of the other members runs"), &skipped)?;
     members[0].launch().await?;
@@ -92,10 +97,6 @@ pub async fn after_a_kill(tools: &Tools) -> Result<(), String> {
     server.wait_for_exit().await?;
     expect(server.has_logged("has not ended"), &server.log_end())?;
 
-    expect_error(
-        place.etcdutl("restore", &["--if-empty"]).await,
-        "needs --data-dir",
-    )?;
     let [data_dir, name, cluster, peer_url] = member_flags(&server);
     let flags = [&data_dir, &name, &cluster, &peer_url, "--if-empty"];
     place.etcdutl("restore", &flags).await?;
@@ -103,4 +104,22 @@ pub async fn after_a_kill(tools: &Tools) -> Result<(), String> {
     server.launch().await?;
     let key = etcdctl(tools, server.address(), &["get", "key"]).await?;
     expect(key.contains("precious"), &key)
+}
+
+/// The defaults of the tool and of the server agree, unless the server has a variable.
+pub async fn with_variables(tools: &Tools) -> Result<(), String> {
+    let mut place = Place::directory(tools)?;
+    expect_error(
+        place.etcdutl("restore", &["--if-empty"]).await,
+        "mount its volume",
+    )?;
+    start_archived(tools, &place).await?.stop().await?;
+    place.variables = vec![("ETCD_DATA_DIR", place.path("data"))];
+    expect_error(
+        place.etcdutl("restore", &["--if-empty"]).await,
+        "needs --data-dir",
+    )?;
+    place.variables = vec![("ETCD_NAME", "only".to_owned())];
+    let printed = place.etcdutl("restore", &["--if-empty"]).await?;
+    expect(printed.contains("Created default.etcd"), &printed)
 }
