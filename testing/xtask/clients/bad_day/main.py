@@ -24,7 +24,7 @@ from relay import Relay
 
 LEASE_SECS = 15
 CLOSED_WATCHERS = 20_000
-# The time for an application to start, to get what it lacks, or to open more watchers.
+# The time for an application to start, to receive its missing events, or to open more watchers.
 TIMEOUT_SECS = 60
 # Fewer bytes in that time are only pings.
 PROGRESS_BYTES = 1000
@@ -65,7 +65,7 @@ class Application:
         self.relay.close()
 
 
-# What went wrong for each library; None if nothing did.
+# The fault of each library, or None.
 Faults = dict[str, str | None]
 
 
@@ -134,11 +134,20 @@ async def large_values(day: Day) -> Faults:
     return await stall_and_cut(day, 6, 1_000_000)
 
 
-async def broken_catching_up(day: Day) -> Faults:
+async def cut_backlog(day: Day, after_bytes: int) -> Faults:
     start = await day.members.revision() + 1
     await day.write(200, 1500)
-    await day.start(lambda _: ["watch", start], cut_after_bytes=150_000)
+    await day.start(lambda _: ["watch", start], cut_after_bytes=after_bytes)
     return await day.check_events()
+
+
+async def broken_catching_up(day: Day) -> Faults:
+    return await cut_backlog(day, 150_000)
+
+
+async def cut_after_creation(day: Day) -> Faults:
+    """The first response with events is incomplete, so the last header is that of the watcher's creation."""
+    return await cut_backlog(day, 20_000)
 
 
 async def killed_leader(day: Day) -> Faults:
@@ -177,7 +186,7 @@ async def lease_and_lock(day: Day) -> Faults:
     day.members.kill_serving()
     await asyncio.sleep(2 * LEASE_SECS)
     left = (await day.members.call("lease/leases", {})).get("leases", [])
-    # The waiter of a lock gets it if the holder's lease ends, so this only has to explain that.
+    # This count only explains a second holder: a waiter gets the lock when the holder's lease expires.
     expired = sum(lease not in left for lease in leases)
 
     async def check(holder: Application, waiter: Application) -> str | None:
@@ -209,6 +218,7 @@ SCENARIOS: list[Scenario] = [
     broken_delivery,
     large_values,
     broken_catching_up,
+    cut_after_creation,
     killed_leader,
     compaction,
     lease_and_lock,
