@@ -41,8 +41,15 @@ impl Client {
     /// Runs until it is dropped.
     pub async fn run(self) {
         let kv = KvClient::new(channel(self.ports.at(self.ports.client)));
+        let write = async {
+            // The first read tells the ledger which marks the writes need.
+            while !matches!(timeout(CALL_TIMEOUT, self.read(kv.clone())).await, Ok(Some(()))) {
+                sleep(PAUSE).await;
+            }
+            repeat(|| self.write(kv.clone())).await;
+        };
         join3(
-            repeat(|| self.write(kv.clone())),
+            write,
             repeat(|| self.read(kv.clone())),
             repeat(|| self.probe_peer_port()),
         )

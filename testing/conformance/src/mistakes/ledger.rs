@@ -43,6 +43,8 @@ pub struct Data {
     /// Whether a member with this data may not connect to the others: it is a copy from another member, or of a
     /// cluster of one.
     pub is_isolated: bool,
+    /// Whether it was restored for other founders than the flags of the first member list, and so has another cluster ID.
+    pub has_other_founders: bool,
 }
 
 /// One run of a member, from its start to its end.
@@ -220,11 +222,6 @@ impl Ledger {
 
     pub fn record_read(&mut self, mut read: Read) {
         let writes = std::mem::take(&mut read.writes);
-        let process = &mut self.processes[read.process.0];
-        for number in &writes {
-            process.shown.entry(*number).or_insert(read.end);
-        }
-        read.branch.marks.extend(&process.data.marks);
         let earlier = self
             .writes
             .iter()
@@ -233,10 +230,51 @@ impl Ledger {
             .map(|(number, _)| *number)
             .filter(|it| !writes.contains(it))
             .collect();
+        let joined = self.joined_order(&read, &writes, &missing);
+        let process = &mut self.processes[read.process.0];
+        for number in &writes {
+            process.shown.entry(*number).or_insert(read.end);
+        }
+        process.data.marks.extend(joined);
+        read.branch.marks.extend(&process.data.marks);
         process.last_read = writes;
         if !missing.is_empty() {
             self.incomplete.push((read, missing));
         }
+    }
+
+    /// The mark of the restored cluster that a member without data has joined. Its first read can come before the first write
+    /// of that cluster, and then only the keys show the branch.
+    fn joined_order(&self, read: &Read, writes: &Writes, missing: &Writes) -> Option<Number> {
+        let reader = &self.processes[read.process.0];
+        let is_cut_short = missing
+            .iter()
+            .any(|it| self.writes[it].branch.founding == read.branch.founding);
+        if !reader.data.writes.is_empty() || !reader.shown.is_empty() || !is_cut_short {
+            return None;
+        }
+        let has_left_mark = |mark: &Number| {
+            let mut writes = self.writes.values();
+            writes.any(|it| it.acknowledged < read.begin && it.branch.marks.contains(mark))
+        };
+        let is_running = |it: &&Process| {
+            it.reachable
+                .is_some_and(|(_, last)| read.begin < last + MEETING_TIME)
+        };
+        let marks = self
+            .processes
+            .iter()
+            .filter(is_running)
+            .flat_map(|it| &it.data.marks);
+        let has_data_of = |mark: &Number| {
+            self.orders
+                .get(mark)
+                .is_some_and(|kept| !kept.is_empty() && kept.is_subset(writes))
+        };
+        marks
+            .copied()
+            .filter(|mark| has_data_of(mark) && !has_left_mark(mark))
+            .max()
     }
 
     /// Describes the first read that lacks a write which it must have.
@@ -289,8 +327,9 @@ impl Ledger {
                 && witness
                     .reachable
                     .is_some_and(|(first, _)| first + MEETING_TIME <= reader.start.time);
-            let is_named =
-                write.founding >= Some(self.disowned_before) && (was_asked || !reader.start.lists_others);
+            let is_named = write.founding >= Some(self.disowned_before)
+                && !witness.data.has_other_founders
+                && (was_asked || !reader.start.lists_others);
             is_later && (is_named || std::ptr::eq(witness, reader))
         };
         // Only a member without data listens for others before it serves.
@@ -410,6 +449,28 @@ mod tests {
         ledger.record_reachable(b, secs(20));
         assert!(read(&mut ledger, b, 15, founded(1), &[1]));
         assert!(!read(&mut ledger, b, 15, founded(1), &[]));
+    }
+
+    #[test]
+    fn mistakes_member_without_data_may_join_a_restore_that_has_no_write_yet() {
+        for (is_marked, writes, is_right) in
+            [(false, &[1][..], true), (false, &[], false), (true, &[1], false)]
+        {
+            let (mut ledger, a) = with_witness();
+            let mut backup = ledger.data(a);
+            let later = ledger.next_number();
+            ledger.record_write(a, later, founded(1), secs(11));
+            ledger.order(&mut backup);
+            let marks = backup.marks.clone();
+            let b = ledger.start(Member(1), backup, Start::default());
+            ledger.record_reachable(b, secs(15));
+            if is_marked {
+                let number = ledger.next_number();
+                ledger.record_write(b, number, Branch { marks, ..founded(1) }, secs(12));
+            }
+            let c = ledger.start(Member(2), Data::default(), Start::default());
+            assert_eq!(read(&mut ledger, c, 15, founded(1), writes), is_right);
+        }
     }
 
     #[test]

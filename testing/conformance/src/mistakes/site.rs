@@ -371,6 +371,7 @@ impl Site {
         let mut data = self.backup.clone();
         self.ledger.borrow_mut().order(&mut data);
         data.is_isolated = founders.len() == 1;
+        data.has_other_founders = self[Member(0)].settings.initial_cluster != self.initial_cluster(founders);
         self[member].set_data(data);
         checks::accept_disk(&mut self[member])
     }
