@@ -60,8 +60,8 @@ use std::path::PathBuf;
 
 use client::Client;
 
-pub use data_dir::temporary;
 pub use archive::is_secret_key;
+pub use data_dir::temporary;
 pub use diff::{Diff, Difference};
 pub use error::Error;
 pub use execution::{Execution, Progress};
