@@ -17,7 +17,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use proto::etcdserverpb::LeaseGrantRequest;
-use testkit::relay::Relay;
+use testkit::relay::{Mode, Relay};
 use tokio::net::TcpListener;
 use tonic::Code;
 
@@ -300,7 +300,7 @@ async fn retries_wait_for_a_learner_that_was_just_promoted() {
 #[tokio::test]
 async fn calls_do_not_fail_because_of_an_unreachable_member() {
     let (member, away) = (Member::with(&[]).await, Relay::to("127.0.0.1:1").await);
-    away.close();
+    away.set(Mode::Refuses);
     let config = Config {
         call_timeout: Some(Duration::from_secs(60)),
         ..Config::new([&away.endpoint, &member.endpoint])

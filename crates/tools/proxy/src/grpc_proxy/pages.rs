@@ -11,7 +11,7 @@ use client::srv::Target;
 use client::{Client, Error};
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Response, StatusCode};
 use http_body_util::Full;
 use http2_limits::{HalfClose, half_closed};
 use proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
