@@ -227,7 +227,10 @@ impl Default for Config {
             listen_client_http: vec![],
             listen_metrics: vec![],
             client_tls: Tls::default(),
-            peer_tls: Tls::default(),
+            peer_tls: Tls {
+                checks_address: true,
+                ..Tls::default()
+            },
             self_signed_cert_validity: 1,
             advertise_peer: url("http://localhost:2380"),
             advertise_client: url("http://localhost:2379"),
