@@ -20,12 +20,13 @@ use bucket::Location;
 use parking_lot::{Condvar, Mutex};
 use proto::etcdserverpb::AlarmType;
 use proto::keelson::v1::ArchiveCheck;
+use replica::Replica;
 use replica::pacer::Pacer;
 use settings::ArchiveConfig;
 use tokio::runtime::Handle;
 use types::MemberId;
 
-use crate::node::Node;
+use crate::times::Times;
 use record::Record;
 
 pub use report::write_metrics;
@@ -49,6 +50,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 pub struct Archiver {
     config: ArchiveConfig,
+    times: Arc<Times>,
     /// Set once the bucket could be opened.
     opened: OnceLock<Opened>,
     record: OnceLock<Record>,
@@ -133,9 +135,10 @@ pub fn create_directory(config: &ArchiveConfig) -> Option<std::path::PathBuf> {
 }
 
 impl Archiver {
-    pub fn new(config: ArchiveConfig) -> Self {
+    pub fn new(config: ArchiveConfig, times: Arc<Times>) -> Self {
         Archiver {
             config,
+            times,
             opened: OnceLock::new(),
             record: OnceLock::new(),
             has_had_peers: AtomicBool::new(false),
@@ -149,22 +152,18 @@ impl Archiver {
     }
 
     /// Starts the threads. The member must have caught up.
-    pub fn start(&self, node: &Node, runtime: &Handle) {
+    pub fn start(self: &Arc<Self>, replica: &Replica, runtime: &Handle) {
         self.state.lock().is_starting = true;
-        if self.is_in_data_dir(node) {
+        if self.is_in_data_dir(replica) {
             tracing::warn!("the archive is in the data directory, and would be lost with it");
         }
-        type Work = fn(&Archiver, &Node, &Handle);
+        type Work = fn(&Archiver, &Replica, &Handle);
         for (name, work) in [
             ("archive-upload", Self::upload as Work),
             ("archive-upkeep", Self::keep_up),
         ] {
-            let (node, runtime) = (node.clone(), runtime.clone());
-            let run = move || {
-                if let Some(archiver) = &node.archiver {
-                    archiver.end_after_panic(|| work(archiver, &node, &runtime));
-                }
-            };
+            let (archiver, replica, runtime) = (self.clone(), replica.clone(), runtime.clone());
+            let run = move || archiver.end_after_panic(|| work(&archiver, &replica, &runtime));
             match std::thread::Builder::new().name(name.to_owned()).spawn(run) {
                 Ok(thread) => self.threads.lock().push(thread),
                 Err(error) => self.state.lock().upload_error = Some(Error::Store(error.to_string())),
@@ -185,10 +184,10 @@ impl Archiver {
         self.upload_ended.notify_all();
     }
 
-    fn is_in_data_dir(&self, node: &Node) -> bool {
+    fn is_in_data_dir(&self, replica: &Replica) -> bool {
         let (Ok(Location::Directory(path)), Ok(data_dir)) = (
             Location::parse(&self.config.url),
-            node.config.data_dir.canonicalize(),
+            replica.config.data_dir.canonicalize(),
         ) else {
             return false;
         };
@@ -243,22 +242,22 @@ impl Archiver {
     }
 
     /// Compares the archive with the store now. Blocks until that is done.
-    pub fn check(&self, node: &Node, runtime: &Handle) -> Result<ArchiveCheck, Error> {
+    pub fn check(&self, replica: &Replica, runtime: &Handle) -> Result<ArchiveCheck, Error> {
         contained(|| {
             let (_, opened) = (self.archived()?, self.open()?);
             let mut upkeep = opened.upkeep.lock();
-            let check = self.as_member(node, runtime, true, |member| {
+            let check = self.as_member(replica, runtime, true, |member| {
                 upkeep.check(member, &opened.uploader)
             })?;
-            self.record(node).set_compared();
+            self.record(replica).set_compared();
             self.note_end(opened);
-            self.compute_status(node, runtime);
+            self.compute_status(replica, runtime);
             Ok(check)
         })
     }
 
-    fn note_leader(&self, node: &Node) {
-        let has_no_leader = node.leader().is_none();
+    fn note_leader(&self, replica: &Replica) {
+        let has_no_leader = replica.leader().is_none();
         self.state.lock().has_no_leader = has_no_leader;
     }
 
@@ -270,15 +269,15 @@ impl Archiver {
     }
 
     /// Plans a restore, and compares it with the cluster. The result also counts for the metrics, and sets off a repair.
-    fn compute_status(&self, node: &Node, runtime: &Handle) -> Status {
+    fn compute_status(&self, replica: &Replica, runtime: &Handle) -> Status {
         let compute = |member: &Member<'_>| self.archived()?.status(member, &self.settings());
-        let computed = self.as_member(node, runtime, false, compute);
+        let computed = self.as_member(replica, runtime, false, compute);
         let (period, mut state) = (self.settings().upkeep_period(), self.state.lock());
         state.repair = computed.as_ref().map_or(Repair::None, Status::repair);
         let status = computed.unwrap_or_else(|error| state.status_with(error));
         let has_failed_before = state.status.as_ref().is_some_and(|(it, _)| !it.passes());
         state.status_pause = if status.passes() {
-            let is_uploader = status.summary.uploader == node.id.0;
+            let is_uploader = status.summary.uploader == replica.id.0;
             period * if is_uploader { 1 } else { STANDBY_PERIODS }
         } else if has_failed_before {
             (state.status_pause * 2).clamp(self.settings().intervals(1), period)
@@ -293,11 +292,16 @@ impl Archiver {
         Settings::new(self.config.interval, self.config.retention)
     }
 
-    fn record(&self, node: &Node) -> &Record {
+    fn record(&self, replica: &Replica) -> &Record {
         self.record.get_or_init(|| {
             let run = replica::request_ids::random_seed();
-            let dir = replica::data_dir_of(&node.config).store();
-            Record::begin(&dir, run, node.last_index_at_start, node.config.force_new_cluster)
+            let dir = replica::data_dir_of(&replica.config).store();
+            Record::begin(
+                &dir,
+                run,
+                replica.last_index_at_start,
+                replica.config.force_new_cluster,
+            )
         })
     }
 
@@ -316,7 +320,7 @@ impl Archiver {
         }))
     }
 
-    fn upload(&self, node: &Node, runtime: &Handle) {
+    fn upload(&self, replica: &Replica, runtime: &Handle) {
         let mut is_last = false;
         loop {
             self.state.lock().behind_since.get_or_insert_with(Instant::now);
@@ -333,12 +337,12 @@ impl Archiver {
                     .as_ref()
                     .filter(|it| member.last_history != Some(it.history.name))
                 {
-                    self.record(node).set_history(archived.history.name);
+                    self.record(replica).set_history(archived.history.name);
                 }
                 Ok(archived)
             };
-            self.note_leader(node);
-            self.end_upload(self.as_member(node, runtime, false, step), is_last);
+            self.note_leader(replica);
+            self.end_upload(self.as_member(replica, runtime, false, step), is_last);
             if is_last {
                 return;
             }
@@ -358,21 +362,21 @@ impl Archiver {
         self.upload_ended.notify_all();
     }
 
-    fn keep_up(&self, node: &Node, runtime: &Handle) {
+    fn keep_up(&self, replica: &Replica, runtime: &Handle) {
         // A first base is due soon, even if uploads are rare.
         while self.wait(self.config.interval.min(Duration::from_secs(1))) {
             let Some(opened) = self.opened.get() else {
                 continue;
             };
-            self.note_leader(node);
-            let (record, mut upkeep) = (self.record(node), opened.upkeep.lock());
+            self.note_leader(replica);
+            let (record, mut upkeep) = (self.record(replica), opened.upkeep.lock());
             let repair = std::mem::take(&mut self.state.lock().repair);
             upkeep.request(repair);
             // This store may have replaced a wrong one, from which the archive was written.
             if !record.is_compared() {
                 upkeep.request(Repair::Compare);
             }
-            let result = self.as_member(node, runtime, true, |member| {
+            let result = self.as_member(replica, runtime, true, |member| {
                 upkeep.step(member, &opened.uploader)
             });
             drop(upkeep);
@@ -388,11 +392,11 @@ impl Archiver {
                 .status
                 .as_ref()
                 .is_none_or(|(_, at)| at.elapsed() >= state.status_pause);
-            let is_outdated = result == Ok(true) && repair == Repair::None && state.is_uploader(node);
+            let is_outdated = result == Ok(true) && repair == Repair::None && state.is_uploader(replica);
             let has_work = state.archived.is_some() && (is_due || is_outdated);
             drop(state);
             if has_work {
-                self.compute_status(node, runtime);
+                self.compute_status(replica, runtime);
                 self.upload_ended.notify_all();
             }
         }
@@ -414,22 +418,22 @@ impl Archiver {
     /// Long work gives way to writes, and ends when the member stops.
     fn as_member<T>(
         &self,
-        node: &Node,
+        replica: &Replica,
         runtime: &Handle,
         is_long: bool,
         work: impl FnOnce(&Member<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let is_own_alarm = |it: &proto::etcdserverpb::AlarmMember| {
-            it.member_id == node.id.0 && it.alarm() == AlarmType::Corrupt
+            it.member_id == replica.id.0 && it.alarm() == AlarmType::Corrupt
         };
-        if node.alarms().iter().any(is_own_alarm) {
+        if replica.alarms().iter().any(is_own_alarm) {
             return Err(Error::Store(
                 "this member has alarm CORRUPT, so its data is not archived".to_owned(),
             ));
         }
         let (history, pacer, calls) = (
-            node.lineages.identity().lineage(),
-            Pacer::new(&node.status),
+            replica.lineages.identity().lineage(),
+            Pacer::new(&replica.status),
             std::cell::Cell::new(0u8),
         );
         let is_stopping = || self.is_stopping.load(Ordering::SeqCst);
@@ -440,29 +444,29 @@ impl Archiver {
             }
             !(is_long && is_stopping())
         };
-        let record = self.record(node);
-        let has_peers = node.members().len() > 1;
+        let record = self.record(replica);
+        let has_peers = replica.members().len() > 1;
         record.set_has_peers(has_peers);
-        let barrier = async || tokio::time::timeout(CATCH_UP_TIMEOUT, node.read_barrier()).await;
+        let barrier = async || tokio::time::timeout(CATCH_UP_TIMEOUT, replica.read_barrier()).await;
         let member = Member {
-            id: node.id.0,
-            cluster_id: node.cluster_id.0,
+            id: replica.id.0,
+            cluster_id: replica.cluster_id.0,
             history_id: history.map(|it| it.id),
             run: record.run,
             earlier_runs: &record.earlier_runs,
             is_alone: !(self.has_had_peers.fetch_or(has_peers, Ordering::SeqCst) || has_peers),
-            is_forced: node.config.force_new_cluster,
+            is_forced: replica.config.force_new_cluster,
             last_history: record.history(),
-            store: &node.store,
-            timeline: &node.times.timeline,
+            store: &replica.store,
+            timeline: &self.times.timeline,
             catch_up: &|| {
-                !is_stopping() && node.leader().is_some() && runtime.block_on(barrier()) == Ok(Ok(()))
+                !is_stopping() && replica.leader().is_some() && runtime.block_on(barrier()) == Ok(Ok(()))
             },
-            is_connected: &|id| node.peers.active_since(MemberId(id)).is_some(),
+            is_connected: &|id| replica.peers.active_since(MemberId(id)).is_some(),
             proceed: &proceed,
             clock: &|| Now {
                 secs: moment::secs(SystemTime::now()),
-                uptime: node.started.elapsed(),
+                uptime: replica.started.elapsed(),
             },
         };
         work(&member)
@@ -470,8 +474,10 @@ impl Archiver {
 }
 
 impl State {
-    fn is_uploader(&self, node: &Node) -> bool {
-        self.archived.as_ref().is_some_and(|it| it.uploader == node.id.0)
+    fn is_uploader(&self, replica: &Replica) -> bool {
+        self.archived
+            .as_ref()
+            .is_some_and(|it| it.uploader == replica.id.0)
     }
 
     /// The last known state of the archive, with the reason why there is no newer one.
@@ -505,11 +511,11 @@ impl State {
 
 /// Lets the store drop compacted changes that are not archived, if they take too much space. The archive then gets a gap,
 /// unless another member has them. The next upload that succeeds restores the hold.
-pub async fn limit_hold(node: Node) {
+pub async fn limit_hold(replica: Replica, archiver: Arc<Archiver>) {
     let mut full_since = None;
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let store = node.store.clone();
+        let store = replica.store.clone();
         let measure = move || {
             Some(store.held_bytes())
                 .filter(|bytes| *bytes > 0)
@@ -520,20 +526,16 @@ pub async fn limit_hold(node: Node) {
             continue;
         };
         let is_full = is_disk_full
-            || node
+            || replica
                 .config
                 .quota_bytes
-                .is_some_and(|quota| node.store.size() > quota / 4 * 3);
+                .is_some_and(|quota| replica.store.size() > quota / 4 * 3);
         full_since = is_full.then(|| full_since.unwrap_or_else(Instant::now));
         if bytes > HELD_BYTES_MAX
             || full_since.is_some_and(|since: Instant| since.elapsed() >= HOLD_WHILE_FULL)
         {
-            node.store.hold(i64::MAX, 0);
-            if node
-                .archiver
-                .as_ref()
-                .is_some_and(|archiver| archiver.lag_secs() > 0)
-            {
+            replica.store.hold(i64::MAX, 0);
+            if archiver.lag_secs() > 0 {
                 tracing::warn!(
                     size = types::print::size(bytes),
                     "this member needs the space of compacted changes that are not archived; the archive may get a gap"
@@ -548,12 +550,13 @@ mod tests {
     use super::*;
 
     fn archiver() -> Archiver {
-        Archiver::new(ArchiveConfig {
+        let config = ArchiveConfig {
             url: "file:///archive".to_owned(),
             key_file: None,
             interval: Duration::from_secs(1),
             retention: Duration::from_secs(60),
-        })
+        };
+        Archiver::new(config, Arc::default())
     }
 
     #[test]

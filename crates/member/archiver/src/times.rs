@@ -10,12 +10,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use disk::{Disk, File, RealDisk};
 use parking_lot::Mutex;
+use replica::Replica;
 use settings::Config;
 use timeline::file::{FILE_NAME, RECORD_BYTES, decode, encode};
 use timeline::{Mark, Timeline};
 use types::ErrorKind;
 
-use crate::node::Node;
+use crate::archiver::Archiver;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// A revision that is read later than this after the start of a second is no mark for it.
@@ -24,6 +25,7 @@ const DELAY_MAX: Duration = Duration::from_millis(500);
 /// The file is rewritten when it has this many more records than twice the timeline.
 const OUTDATED_RECORDS_MAX: usize = 4096;
 
+#[cfg_attr(test, derive(Default))]
 pub struct Times {
     pub timeline: Mutex<Timeline>,
     /// `None` if the file can't be used. Times then last until the next restart.
@@ -85,10 +87,19 @@ impl Times {
     }
 }
 
+/// The parts of a member that its marks depend on.
+#[derive(Clone)]
+pub struct Timekeeper {
+    pub replica: Replica,
+    pub times: Arc<Times>,
+    /// Marks are kept until it has archived their revisions.
+    pub archiver: Option<Arc<Archiver>>,
+}
+
 /// Adds a mark with the current state. Returns whether that differs from the last one.
-fn add_mark(node: &Node, secs: i64) -> bool {
-    let mut timeline = node.times.timeline.lock();
-    let commit = node.store.appended();
+fn add_mark(keeper: &Timekeeper, secs: i64) -> bool {
+    let mut timeline = keeper.times.timeline.lock();
+    let commit = keeper.replica.store.appended();
     let mark = Mark {
         secs,
         revision: commit.revision,
@@ -99,7 +110,7 @@ fn add_mark(node: &Node, secs: i64) -> bool {
         .next_back()
         .is_none_or(|last| Mark { secs, ..last } != mark);
     timeline.push(mark);
-    let archived = node
+    let archived = keeper
         .archiver
         .as_ref()
         .map_or(i64::MAX, |archiver| archiver.revision());
@@ -108,33 +119,33 @@ fn add_mark(node: &Node, secs: i64) -> bool {
 }
 
 /// Marks the current second if no revision can have been created in it. The member must have caught up.
-pub fn mark_start(node: &Node) {
-    let last = node.times.timeline.lock().marks().next_back();
-    if node.mvcc.current() == last.map_or(types::Revision::FIRST, |last| last.revision) {
-        add_mark(node, moment::secs(SystemTime::now()));
+pub fn mark_start(keeper: &Timekeeper) {
+    let last = keeper.times.timeline.lock().marks().next_back();
+    if keeper.replica.mvcc.current() == last.map_or(types::Revision::FIRST, |last| last.revision) {
+        add_mark(keeper, moment::secs(SystemTime::now()));
     }
 }
 
 /// Marks the next second, if the cluster stops with this member.
-pub fn mark_stop(node: &Node) {
-    if node.status.raft().lone_leader && node.times.timeline.lock().marks().len() > 0 {
-        add_mark(node, moment::secs(SystemTime::now()) + 1);
-        node.times.save();
+pub fn mark_stop(keeper: &Timekeeper) {
+    if keeper.replica.status.raft().lone_leader && keeper.times.timeline.lock().marks().len() > 0 {
+        add_mark(keeper, moment::secs(SystemTime::now()) + 1);
+        keeper.times.save();
     }
 }
 
 /// Adds a mark each second, and never returns.
-pub async fn keep(node: Node) {
+pub async fn keep(keeper: Timekeeper) {
     let since_1970 = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     loop {
         tokio::time::sleep(SECOND - delay(since_1970())).await;
-        if node.status.raft().leader.is_some()
-            && let Some(secs) = confirmed_second(node.read_barrier(), since_1970).await
-            && add_mark(&node, secs)
+        if keeper.replica.status.raft().leader.is_some()
+            && let Some(secs) = confirmed_second(keeper.replica.read_barrier(), since_1970).await
+            && add_mark(&keeper, secs)
         {
-            let node = node.clone();
+            let keeper = keeper.clone();
             // It fails only while the server stops.
-            let _ = tasks::run_blocking(move || node.times.save()).await;
+            let _ = tasks::run_blocking(move || keeper.times.save()).await;
         }
     }
 }

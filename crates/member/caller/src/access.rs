@@ -23,20 +23,22 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use auth::{Access, Auth, Identity, Tokens};
+use auth::{Auth, Identity, Tokens};
 use bytes::Bytes;
+use connections::{ClientAddress, ClientLoad, TlsClient};
 use http::HeaderMap;
 use parking_lot::Mutex;
+use replica::Replica;
+use settings::{AuthToken, Config};
 use state_machine::authorize::Caller;
-use tonic::Request;
+use tonic::{Request, Status};
 use types::{ErrorKind, Index, KeyRange};
 
-use crate::audit;
-use crate::listen::{ClientAddress, ClientLoad, TlsClient};
-use crate::node::Node;
-use settings::{AuthToken, Config};
-
+use crate::audit::Record;
+use crate::status;
 use jwt::{Jwt, JwtError};
+use login_limit::LoginAttempt;
+use passwords::{LoginError, Passwords};
 
 /// The metadata keys that may hold a token, in order of precedence.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
@@ -44,8 +46,7 @@ const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 /// Only requests from a gRPC gateway have this metadata key.
 pub const GATEWAY_KEY: &str = "grpcgateway-accept";
 
-/// A call's metadata and extensions, without the message.
-pub type Head = Request<()>;
+pub use connections::direct::Head;
 
 pub fn split<T>(request: Request<T>) -> (Head, T) {
     let (metadata, extensions, message) = request.into_parts();
@@ -61,6 +62,13 @@ pub fn token(head: &Head) -> Option<&str> {
 pub fn token_in(headers: &HeaderMap) -> Option<&str> {
     let value = TOKEN_KEYS.iter().find_map(|key| headers.get(*key))?;
     Some(value.to_str().unwrap_or_default())
+}
+
+/// Whether the client wants an error instead of a response from a member without a leader.
+#[inline]
+pub fn requires_leader(head: &Head) -> bool {
+    let insists = head.metadata().get("hasleader");
+    insists.is_some_and(|value| value == "true")
 }
 
 /// The client's IP address. `None` for calls that did not arrive over the network.
@@ -149,14 +157,74 @@ fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-impl Node {
+/// Identifies the callers of this member, and checks their calls.
+pub struct Access {
+    pub replica: Replica,
+    pub tokens: TokenProvider,
+    pub passwords: Passwords,
+}
+
+impl Access {
+    pub fn new(replica: Replica, tokens: TokenProvider) -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let passwords = Passwords::new(replica.config.bcrypt_cost, cores);
+        Access {
+            replica,
+            tokens,
+            passwords,
+        }
+    }
+
+    /// Checks a call that learners reject. It also fails if the client requires a leader and there is none.
+    #[inline]
+    pub fn admit(&self, head: &Head) -> Result<(), Status> {
+        self.refuse_learner()?;
+        self.admit_on_learner(head)
+    }
+
+    /// Like [`admit`](Self::admit), for calls that learners serve too.
+    #[inline]
+    pub fn admit_on_learner(&self, head: &Head) -> Result<(), Status> {
+        match requires_leader(head) && self.replica.leader().is_none() {
+            true => Err(status(ErrorKind::NoLeader)),
+            false => Ok(()),
+        }
+    }
+
+    #[inline]
+    pub fn refuse_learner(&self) -> Result<(), Status> {
+        match self.replica.is_learner() {
+            true => Err(status(ErrorKind::NotSupportedForLearner)),
+            false => Ok(()),
+        }
+    }
+
+    /// Verifies a password and returns the auth revision at which it was the user's.
+    pub async fn check_password(
+        &self,
+        attempt: LoginAttempt,
+        name: &str,
+        password: String,
+    ) -> Result<u64, LoginError> {
+        let (hash, revision) = match self.replica.status.auth().credentials(name) {
+            Ok(credentials) => (Some(credentials.hash), credentials.revision),
+            Err(ErrorKind::AuthFailed) => (None, 0),
+            Err(error) => return Err(error.into()),
+        };
+        let now_ms = || self.replica.now_ms();
+        match self.passwords.verify(attempt, password, hash, now_ms).await? {
+            true => Ok(revision),
+            false => Err(ErrorKind::AuthFailed.into()),
+        }
+    }
+
     /// The user who makes this call. The identity is empty if the call has neither a token nor a usable
     /// certificate, and while authentication is off.
     ///
     /// # Errors
     /// `InvalidAuthToken`.
     pub async fn identify(&self, head: &Head) -> Result<Identity, ErrorKind> {
-        if !self.status.auth_enabled() {
+        if !self.replica.status.auth_enabled() {
             return Ok(Identity::default());
         }
         let identity = match token(head) {
@@ -169,23 +237,23 @@ impl Node {
         {
             client.set_user(&identity.user);
         }
-        if let Some(record) = audit::record(head) {
+        if let Some(record) = head.extensions().get::<Record>() {
             record.set_user(&identity.user);
         }
         Ok(identity)
     }
 
     fn identify_certificate(&self, head: &Head) -> Identity {
-        let client_cert_auth = self.config.client_tls.client_cert_auth;
+        let client_cert_auth = self.replica.config.client_tls.client_cert_auth;
         match client_cert_auth.then(|| common_name(head)).flatten() {
-            Some(name) => self.status.auth().identity(name),
+            Some(name) => self.replica.status.auth().identity(name),
             None => Identity::default(),
         }
     }
 
     /// Like [`identify`](Self::identify), for a token that did not arrive in gRPC metadata.
     pub async fn identify_token(&self, token: Option<&str>) -> Result<Identity, ErrorKind> {
-        let Some(token) = token.filter(|_| self.status.auth_enabled()) else {
+        let Some(token) = token.filter(|_| self.replica.status.auth_enabled()) else {
             return Ok(Identity::default());
         };
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
@@ -196,7 +264,7 @@ impl Node {
     pub fn known_user(&self, token: &str) -> Option<Bytes> {
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         match &self.tokens {
-            TokenProvider::Simple(tokens) => tokens.lock().resolve(token, self.now_ms()).cloned(),
+            TokenProvider::Simple(tokens) => tokens.lock().resolve(token, self.replica.now_ms()).cloned(),
             TokenProvider::Jwt(jwt) => jwt.verify(token, unix_time()).map(|identity| identity.user),
             TokenProvider::None => None,
         }
@@ -213,13 +281,15 @@ impl Node {
         };
         let (_, index) = token.split_once('.')?;
         let number: Index = index.parse().ok()?;
-        let known = self.status.wait_applied(number.saturating_add(1));
-        tokio::time::timeout(self.request_timeout(), known).await.ok()?;
+        let known = self.replica.status.wait_applied(number.saturating_add(1));
+        tokio::time::timeout(self.replica.request_timeout(), known)
+            .await
+            .ok()?;
         // Take the auth state before the token is resolved. Any later change that invalidates the token also
         // makes this auth revision outdated.
-        let auth = self.status.auth();
+        let auth = self.replica.status.auth();
         let mut tokens = tokens.lock();
-        let user = tokens.resolve(token, self.now_ms())?;
+        let user = tokens.resolve(token, self.replica.now_ms())?;
         Some(auth.identity(user))
     }
 
@@ -229,7 +299,7 @@ impl Node {
     /// `InvalidAuthToken`, `UserEmpty`.
     pub async fn require_user(&self, head: &Head) -> Result<Identity, ErrorKind> {
         let identity = self.identify(head).await?;
-        match self.status.auth_enabled() && identity.revision == 0 {
+        match self.replica.status.auth_enabled() && identity.revision == 0 {
             true => Err(ErrorKind::UserEmpty),
             false => Ok(identity),
         }
@@ -241,33 +311,40 @@ impl Node {
     /// `InvalidAuthToken`, `UserEmpty`, `UserNotFound`, `PermissionDenied`.
     pub async fn require_root(&self, head: &Head) -> Result<Identity, ErrorKind> {
         let identity = self.identify(head).await?;
-        self.status.auth().require_root(&identity)?;
+        self.replica.status.auth().require_root(&identity)?;
         Ok(identity)
     }
 
     /// Checks that the user may read all keys in `range`.
+    #[inline]
     pub fn may_read(&self, identity: &Identity, range: &KeyRange) -> Result<(), ErrorKind> {
-        match self.status.auth_enabled() {
-            true => self.status.auth().permit(identity, Access::Read, range),
+        match self.replica.status.auth_enabled() {
+            true => self
+                .replica
+                .status
+                .auth()
+                .permit(identity, auth::Access::Read, range),
             false => Ok(()),
         }
     }
 
     /// Checks that users and roles are unchanged since `identity` was determined, so that permissions checked
     /// then still hold.
+    #[inline]
     pub fn check_auth_revision(&self, identity: &Identity) -> Result<(), ErrorKind> {
-        match identity.revision != 0 && identity.revision != self.status.auth().revision() {
+        match identity.revision != 0 && identity.revision != self.replica.status.auth().revision() {
             true => Err(ErrorKind::AuthOldRevision),
             false => Ok(()),
         }
     }
 
     /// Combines a user with the state needed to check requests that affect more than one range.
+    #[inline]
     pub fn caller<'a>(&'a self, auth: &'a Auth, identity: &'a Identity) -> Caller<'a> {
         Caller {
             auth,
             identity,
-            lessor: &self.lessor,
+            lessor: &self.replica.lessor,
         }
     }
 }

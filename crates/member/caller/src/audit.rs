@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use connections::{ClientAddress, TlsClient};
 use http::request::Parts;
 use http::{Extensions, HeaderMap, StatusCode};
 use logging::QueuedLog;
@@ -38,10 +39,8 @@ use tokio::sync::oneshot;
 use tonic::{Code, Request, Status};
 use types::LeaseId;
 
-use crate::access::{self, Head};
-use crate::listen::{ClientAddress, TlsClient};
-use crate::node::Node;
-use crate::rpc::status;
+use crate::access::{self, Access, Head};
+use crate::status;
 use line::Line;
 use methods::Kind;
 use subject::Details;
@@ -49,6 +48,32 @@ use subject::Details;
 pub use methods::{AUTHENTICATE, MEMBER_PROMOTE, TXN};
 pub use own_changes::add_own_change;
 pub use subject::Subject;
+
+/// The audit log of this member, if it has one. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Audit(Option<Arc<AuditLog>>);
+
+struct AuditLog {
+    output: Arc<QueuedLog>,
+    /// Finds the users of calls that are refused early.
+    access: Arc<Access>,
+}
+
+impl Audit {
+    pub fn new(output: Option<Arc<QueuedLog>>, access: Arc<Access>) -> Self {
+        Audit(output.map(|output| Arc::new(AuditLog { output, access })))
+    }
+
+    #[inline]
+    pub fn is_enabled(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// `None` without an audit log.
+    pub fn dropped_lines(&self) -> Option<u64> {
+        self.0.as_ref().map(|log| log.output.dropped())
+    }
+}
 
 /// The way by which a call has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +95,7 @@ pub enum Via {
 pub struct Record(Arc<Shared>);
 
 struct Shared {
-    node: Node,
+    log: Arc<AuditLog>,
     began: SystemTime,
     method: &'static str,
     kind: Kind,
@@ -100,18 +125,18 @@ struct State {
 impl Record {
     /// Begins the record of a call with this gRPC path. `None` if the method only reads, or without an audit log.
     pub fn begin(
-        node: &Node,
+        audit: &Audit,
         path: &str,
         via: Via,
         headers: &HeaderMap,
         extensions: &Extensions,
     ) -> Option<Self> {
-        node.audit_log.as_ref()?;
+        let log = audit.0.as_ref()?;
         let (method, kind) = methods::audited(path)?;
         let tls = extensions.get::<TlsClient>();
         let certificate = tls.and_then(|tls| tls.common_name.clone());
         let may_name_user = via == Via::Grpc
-            && node.config.client_tls.client_cert_auth
+            && log.access.replica.config.client_tls.client_cert_auth
             && !headers.contains_key(access::GATEWAY_KEY);
         let credential = match access::token_in(headers) {
             // The user of a login is the one whose password was right.
@@ -123,7 +148,7 @@ impl Record {
                 .map(Credential::Certificate),
         };
         Some(Record(Arc::new(Shared {
-            node: node.clone(),
+            log: log.clone(),
             began: SystemTime::now(),
             method,
             kind,
@@ -136,15 +161,15 @@ impl Record {
     }
 
     /// Like [`begin`](Self::begin), for a request that is not a gRPC call but has the effect of one.
-    pub fn begin_http(node: &Node, path: &str, via: Via, request: &Parts) -> Option<Self> {
-        Record::begin(node, path, via, &request.headers, &request.extensions)
+    pub fn begin_http(audit: &Audit, path: &str, via: Via, request: &Parts) -> Option<Self> {
+        Record::begin(audit, path, via, &request.headers, &request.extensions)
     }
 
     /// Begins the record of what this member does by itself. `None` without an audit log.
-    pub fn of_member(node: &Node, method: &'static str) -> Option<Self> {
-        node.audit_log.as_ref()?;
+    pub fn of_member(audit: &Audit, method: &'static str) -> Option<Self> {
+        let log = audit.0.as_ref()?;
         Some(Record(Arc::new(Shared {
-            node: node.clone(),
+            log: log.clone(),
             began: SystemTime::now(),
             method,
             kind: Kind::Single,
@@ -222,8 +247,8 @@ impl Drop for Shared {
     fn drop(&mut self) {
         let state = std::mem::take(self.state.get_mut());
         let is_read = state.details.is_read && self.kind == Kind::Single;
-        if let Some(log) = self.node.audit_log.as_ref().filter(|_| !is_read) {
-            log.add(self.line(state));
+        if !is_read {
+            self.log.output.add(self.line(state));
         }
     }
 }
@@ -247,7 +272,7 @@ impl Shared {
         line.add("method", self.method);
         state
             .details
-            .name_login(|name| self.node.status.auth().has_user(name));
+            .name_login(|name| self.log.access.replica.status.auth().has_user(name));
         state.details.write(&mut line);
         let response = state.response.unwrap_or_else(|| Status::cancelled(""));
         let is_abandoned = matches!(response.code(), Code::Cancelled | Code::DeadlineExceeded);
@@ -270,20 +295,22 @@ impl Shared {
         match self
             .credential
             .as_ref()
-            .filter(|_| self.node.status.auth_enabled())?
+            .filter(|_| self.log.access.replica.status.auth_enabled())?
         {
-            Credential::Token(token) => self.node.known_user(token),
+            Credential::Token(token) => self.log.access.known_user(token),
             Credential::Certificate(name) => Some(Bytes::copy_from_slice(name.as_bytes())),
         }
     }
 }
 
 /// The record of a call, if it has one.
+#[inline]
 pub fn record(head: &Head) -> Option<&Record> {
     head.extensions().get()
 }
 
 /// The record of a call, for its proposal.
+#[inline]
 pub fn witness(head: &Head) -> Option<&dyn Witness> {
     record(head).map(|record| record as &dyn Witness)
 }
@@ -310,9 +337,9 @@ pub fn set_wrapped(head: &Head) {
 }
 
 /// Returns a function that writes the line for the expiry of a lease.
-pub fn expiries(node: Node) -> impl Fn(LeaseId, &ProposalResult) + Sync {
+pub fn expiries(audit: Audit) -> impl Fn(LeaseId, &ProposalResult) + Sync {
     move |lease, result| {
-        if let Some(record) = Record::of_member(&node, "LeaseExpire") {
+        if let Some(record) = Record::of_member(&audit, "LeaseExpire") {
             record.describe(&LeaseRevokeRequest { id: lease.0 });
             record.completed(result);
             record.end(
@@ -325,7 +352,10 @@ pub fn expiries(node: Node) -> impl Fn(LeaseId, &ProposalResult) + Sync {
 }
 
 /// Adds the metrics of the audit log to a response.
-pub fn write_metrics(log: &QueuedLog, out: &mut Text) {
+pub fn write_metrics(audit: &Audit, out: &mut Text) {
+    let Some(AuditLog { output: log, .. }) = audit.0.as_deref() else {
+        return;
+    };
     out.family(
         "keelson_audit_lines_total",
         "counter",

@@ -8,6 +8,7 @@
 //! given password.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Auth, Identity, ROOT};
@@ -15,13 +16,13 @@ use disk::{Disk, RealDisk};
 use proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, InternalRaftRequest,
 };
-use replica::Witness;
+use replica::{Proposer, Replica, Witness};
 use settings::Password;
 use types::{ErrorKind, Revision};
 
-use crate::audit::{Record, Subject};
-use crate::node::Node;
-use crate::rpc::status;
+use crate::access::Access;
+use crate::audit::{Audit, Record, Subject};
+use crate::status;
 
 /// Pause after a failed attempt, during which the cluster may elect a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -29,46 +30,57 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The steps that increase the auth revision: adding the user, adding the role, and granting it.
 const AUTH_CHANGES: u64 = 3;
 
-/// A file that exists from the founding until `root` is created. A member that restarts after its publication has no other
-/// sign that it is a founder.
-fn marker(node: &Node) -> PathBuf {
-    node.config.member_dir().join("first-user.pending")
+/// The parts of a member that create the first user.
+pub struct FirstUser {
+    pub replica: Replica,
+    pub access: Arc<Access>,
+    pub audit: Audit,
+    /// Whether this member started before it had seen its cluster founded, and without a backup.
+    pub is_founder: bool,
 }
 
-fn is_pending(node: &Node) -> bool {
-    RealDisk.exists(&marker(node)).unwrap_or(false)
+/// A file that exists from the founding until `root` is created. A member that restarts after its publication has no other
+/// sign that it is a founder.
+fn marker(first: &FirstUser) -> PathBuf {
+    first.replica.config.member_dir().join("first-user.pending")
+}
+
+fn is_pending(first: &FirstUser) -> bool {
+    RealDisk.exists(&marker(first)).unwrap_or(false)
 }
 
 /// Refuses the start of an interrupted founder that no longer has the password, because it would serve every client.
-pub fn check(node: &Node) -> Result<(), String> {
-    let config = &node.config;
-    let is_due = is_pending(node) || node.is_founder && config.is_root_password_invalid;
+pub fn check(first: &FirstUser) -> Result<(), String> {
+    let config = &first.replica.config;
+    let is_due = is_pending(first) || first.is_founder && config.is_root_password_invalid;
     if !is_due || config.root_password.is_some() || config.leaves_root_to_script {
         return Ok(());
     }
     Err(format!(
         "the founding of this cluster was interrupted before user root was created; set a valid ETCD_ROOT_PASSWORD or \
          ETCD_ROOT_PASSWORD_FILE again. To serve without authentication, unset both and delete {} if it exists",
-        marker(node).display()
+        marker(first).display()
     ))
 }
 
 /// Records that `root` has to be created. This must precede the member's publication.
-pub fn begin(node: &Node) {
-    let is_due = node.is_founder && node.config.root_password.is_some() && !node.config.leaves_root_to_script;
-    if is_due && let Err(error) = disk::replace_file(&RealDisk, &marker(node), &[]) {
+pub fn begin(first: &FirstUser) {
+    let is_due = first.is_founder
+        && first.replica.config.root_password.is_some()
+        && !first.replica.config.leaves_root_to_script;
+    if is_due && let Err(error) = disk::replace_file(&RealDisk, &marker(first), &[]) {
         tracing::warn!(%error, "cannot record that user root has to be created");
     }
 }
 
 /// Returns when clients may be served. The member must have caught up.
-pub async fn create(node: &Node) {
-    let Some(password) = &node.config.root_password else {
+pub async fn create(first: &FirstUser) {
+    let Some(password) = &first.replica.config.root_password else {
         return;
     };
-    let is_pending = is_pending(node);
-    if (node.is_founder || is_pending) && !node.config.leaves_root_to_script {
-        while let Err(error) = attempt(node, password).await {
+    let is_pending = is_pending(first);
+    if (first.is_founder || is_pending) && !first.replica.config.leaves_root_to_script {
+        while let Err(error) = attempt(first, password).await {
             match error {
                 ErrorKind::Stopped => return,
                 // Another founder has enabled authentication between two steps.
@@ -80,10 +92,10 @@ pub async fn create(node: &Node) {
             }
         }
     }
-    if is_pending && let Err(error) = RealDisk.remove(&marker(node)) {
+    if is_pending && let Err(error) = RealDisk.remove(&marker(first)) {
         tracing::warn!(%error, "cannot remove first-user.pending");
     }
-    if is_password_unused(node) {
+    if is_password_unused(&first.replica) {
         tracing::warn!(
             cure = "it counts only when a cluster is founded. Unset it, or run `etcdctl user add root` and `etcdctl \
                     auth enable`",
@@ -93,39 +105,39 @@ pub async fn create(node: &Node) {
 }
 
 /// Whether an operator may believe that the cluster needs a password, although it is open to every client.
-pub fn is_password_unused(node: &Node) -> bool {
-    node.config.root_password.is_some() && !node.status.auth_enabled()
+pub fn is_password_unused(replica: &Replica) -> bool {
+    replica.config.root_password.is_some() && !replica.status.auth_enabled()
 }
 
-async fn attempt(node: &Node, password: &Password) -> Result<(), ErrorKind> {
-    node.read_barrier().await?;
-    let auth_changes = node.status.auth().revision() - Auth::default().revision();
-    let is_used = node.mvcc.current() > Revision::FIRST || !node.lessor.lock().is_empty();
-    if is_used || auth_changes > AUTH_CHANGES || node.status.auth_enabled() {
+async fn attempt(first: &FirstUser, password: &Password) -> Result<(), ErrorKind> {
+    first.replica.read_barrier().await?;
+    let auth_changes = first.replica.status.auth().revision() - Auth::default().revision();
+    let is_used = first.replica.mvcc.current() > Revision::FIRST || !first.replica.lessor.lock().is_empty();
+    if is_used || auth_changes > AUTH_CHANGES || first.replica.status.auth_enabled() {
         return Ok(());
     }
     if auth_changes == 0 {
         let user = AuthUserAddRequest {
             name: ROOT.into(),
-            hashed_password: auth::hash_in_request(&node.passwords.hash(password.0.clone()).await?),
+            hashed_password: auth::hash_in_request(&first.access.passwords.hash(password.0.clone()).await?),
             ..Default::default()
         };
-        propose(node, "UserAdd", user, |entry| &mut entry.auth_user_add).await?;
+        propose(first, "UserAdd", user, |entry| &mut entry.auth_user_add).await?;
     }
-    if !is_password_of_root(node, password).await {
+    if !is_password_of_root(first, password).await {
         return Ok(());
     }
     let role = AuthRoleAddRequest { name: ROOT.into() };
-    propose(node, "RoleAdd", role, |entry| &mut entry.auth_role_add).await?;
+    propose(first, "RoleAdd", role, |entry| &mut entry.auth_role_add).await?;
     let grant = AuthUserGrantRoleRequest {
         user: ROOT.into(),
         role: ROOT.into(),
     };
-    propose(node, "UserGrantRole", grant, |entry| {
+    propose(first, "UserGrantRole", grant, |entry| {
         &mut entry.auth_user_grant_role
     })
     .await?;
-    propose(node, "AuthEnable", AuthEnableRequest {}, |entry| {
+    propose(first, "AuthEnable", AuthEnableRequest {}, |entry| {
         &mut entry.auth_enable
     })
     .await?;
@@ -133,8 +145,8 @@ async fn attempt(node: &Node, password: &Password) -> Result<(), ErrorKind> {
     Ok(())
 }
 
-async fn is_password_of_root(node: &Node, password: &Password) -> bool {
-    let Some(hash) = node.status.auth().password_hash(ROOT) else {
+async fn is_password_of_root(first: &FirstUser, password: &Password) -> bool {
+    let Some(hash) = first.replica.status.auth().password_hash(ROOT) else {
         return false;
     };
     let password = password.clone();
@@ -144,20 +156,21 @@ async fn is_password_of_root(node: &Node, password: &Password) -> bool {
 
 /// Proposes a request in this field of a log entry, with a line in the audit log.
 async fn propose<R: Subject>(
-    node: &Node,
+    first: &FirstUser,
     method: &'static str,
     request: R,
     field: fn(&mut InternalRaftRequest) -> &mut Option<R>,
 ) -> Result<(), ErrorKind> {
-    let record = Record::of_member(node, method);
+    let record = Record::of_member(&first.audit, method);
     if let Some(record) = &record {
         record.describe(&request);
     }
     let mut entry = InternalRaftRequest::default();
     *field(&mut entry) = Some(request);
     let witness = record.as_ref().map(|record| record as &dyn Witness);
-    let result = node
-        .propose_witnessed(Identity::default(), entry, witness)
+    let result = first
+        .replica
+        .propose_as(Proposer::user(Identity::default(), witness), entry)
         .await
         .map(drop);
     if let Some(record) = &record {

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
+use connections::ClientLoad;
 use doctor::insight::SlowRequest;
 
-use super::text;
-use crate::listen::ClientLoad;
+use crate::printable;
 
 /// Number of requests that are kept.
 const KEPT_MAX: usize = 50;
@@ -43,9 +43,9 @@ impl SlowRequests {
         let request = SlowRequest {
             time: rfc3339(time),
             method: method.to_owned(),
-            key: text(&key[..key.len().min(KEY_BYTES_MAX)]),
+            key: printable(&key[..key.len().min(KEY_BYTES_MAX)]),
             took_secs,
-            user: client.map_or(String::new(), |client| text(&client.user())),
+            user: client.map_or(String::new(), |client| printable(&client.user())),
             certificate: client
                 .and_then(|client| client.certificate.as_deref())
                 .unwrap_or_default()

@@ -19,7 +19,8 @@ mod variables;
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -29,14 +30,14 @@ use proto::otlp::any_value::Value;
 use proto::otlp::span::{Event, SpanKind};
 use proto::otlp::status::StatusCode;
 use proto::otlp::{AnyValue, KeyValue, Span, Status};
+use settings::Tracing;
 use tokio::sync::mpsc;
 
 use crate::access::Head;
-use settings::Tracing;
-
 use context::Parent;
-pub use export::{Exporter, Flush};
 use variables::Variables;
+
+pub use export::{Exporter, Flush};
 
 /// Size of the queue for the collector, which is that of etcd's exporter. Further spans are dropped.
 pub const SPANS_MAX: usize = 2048;
@@ -206,6 +207,7 @@ impl Drop for ActiveSpan {
 pub struct HandlerSpan(Option<Box<ActiveSpan>>);
 
 impl HandlerSpan {
+    #[inline]
     pub fn event(&mut self, name: &str) {
         if let Some(span) = &mut self.0 {
             span.event(name);

@@ -17,11 +17,9 @@ use proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Member,
 };
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
-use types::{ErrorKind, LeaseId, MemberId};
-
 use replica::background::lease_checkpoints;
-
-use replica::Replica;
+use replica::{Proposer, Replica};
+use types::{ErrorKind, LeaseId, MemberId};
 
 /// Pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -74,7 +72,8 @@ pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
                 if renewed.clear_checkpoint {
                     // Before the client gets the response, because the next leader would use the checkpoint.
                     let term = node.status.raft().term;
-                    node.propose_as_leader(term, lease_checkpoints([(id, 0)])).await?;
+                    node.propose_as(Proposer::Leader(term), lease_checkpoints([(id, 0)]))
+                        .await?;
                 }
                 if node.lessor.lock().get(id).is_none() {
                     // It was revoked in the meantime.

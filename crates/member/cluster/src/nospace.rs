@@ -12,13 +12,13 @@ use cluster_policy::quota::{RoomTimer, StoreSize};
 use http::{Response, StatusCode};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Member};
+use replica::{Proposer, Replica};
 use tasks::join_all;
 use types::{ErrorKind, MemberId, Term};
 
 use crate::full_disk::{STORE_SIZE_PATH, ask_voters};
 use crate::member_client::MemberClient;
 use crate::response;
-use replica::Replica;
 
 /// Interval between two observations, at most. A shorter `--nospace-clear-delay` has ten in its time.
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
@@ -86,7 +86,7 @@ async fn clear(replica: &Replica, term: Term, alarms: Vec<AlarmMember>) -> Resul
             alarm: Some(request),
             ..Default::default()
         };
-        replica.propose_as_leader(term, request).await?;
+        replica.propose_as(Proposer::Leader(term), request).await?;
     }
     Ok(())
 }

@@ -20,15 +20,15 @@ use http::{Response, StatusCode};
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{InternalRaftRequest, Member};
 use proto::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
+use replica::{Proposer, Replica};
 use serde::Deserialize;
+use settings::VERSION;
 use state_machine::Version;
 use tasks::join_all;
 use types::{ErrorKind, MemberId, Term};
 
 use crate::member_client::MemberClient;
 use crate::response;
-use replica::Replica;
-use settings::VERSION;
 
 /// Interval at which the leader checks the version.
 const INTERVAL: Duration = Duration::from_secs(4);
@@ -109,7 +109,10 @@ async fn update_cluster_version(
         ..Default::default()
     };
     // A later leader may have decided otherwise since, so the request must not be forwarded to it.
-    let outcome = replica.propose_as_leader(term, request).await.map(|_| ());
+    let outcome = replica
+        .propose_as(Proposer::Leader(term), request)
+        .await
+        .map(|_| ());
     match &outcome {
         Ok(()) => tracing::info!(
             "cluster-version" = version.major_minor(),
@@ -138,7 +141,10 @@ pub async fn end_downgrade(replica: Replica, client: MemberClient) {
         if versions.is_downgraded(server_versions(&replica, &client).await) {
             let target = &versions.downgrade().target_version;
             tracing::info!("cluster-version" = target, "the cluster has been downgraded");
-            if let Err(error) = replica.propose_as_leader(raft.term, set_downgrade(None)).await {
+            if let Err(error) = replica
+                .propose_as(Proposer::Leader(raft.term), set_downgrade(None))
+                .await
+            {
                 tracing::warn!(error = %error, "failed to cancel downgrade");
             }
         }

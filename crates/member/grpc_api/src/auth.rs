@@ -3,24 +3,28 @@
 //! All requests go through the log, including reads, and the state machine checks permissions. Passwords
 //! never get into the log. It contains only their hashes, or that a password was correct.
 
+use std::sync::Arc;
+
 use auth::Identity;
 use auth::password::BYTES_MAX;
+use caller::access::login_limit::LoginAttempt;
+use caller::access::passwords::LoginError;
+use caller::access::{self, Access, Head};
+use caller::{audit, status};
 use grpc::etcdserverpb::auth_server;
 use proto::etcdserverpb::*;
+use replica::pending::Done;
+use replica::{Proposer, Replica, Witness};
 use state_machine::{Outcome, check};
 use tonic::{Request, Response, Status};
 use types::ErrorKind;
 
-use super::{status, unexpected_outcome};
-use crate::access::login_limit::LoginAttempt;
-use crate::access::passwords::LoginError;
-use crate::access::{self, Head};
-use crate::audit;
-use crate::node::Node;
-use replica::Witness;
-use replica::pending::Done;
+use crate::responses::unexpected_outcome;
 
-pub struct Auth(pub Node);
+pub struct Auth {
+    pub replica: Replica,
+    pub access: Arc<Access>,
+}
 
 impl Auth {
     /// Proposes a request on behalf of the caller.
@@ -29,9 +33,8 @@ impl Auth {
         head: &Head,
         request: InternalRaftRequest,
     ) -> Result<(Option<ResponseHeader>, auth::Response), Status> {
-        let node = &self.0;
-        node.admit(head)?;
-        let identity = node.identify(head).await.map_err(status)?;
+        self.access.admit(head)?;
+        let identity = self.access.identify(head).await.map_err(status)?;
         self.propose_as(identity, request, audit::witness(head)).await
     }
 
@@ -41,14 +44,16 @@ impl Auth {
         request: InternalRaftRequest,
         witness: Option<&dyn Witness>,
     ) -> Result<(Option<ResponseHeader>, auth::Response), Status> {
-        let node = &self.0;
-        let done = node.propose_witnessed(identity, request, witness).await;
+        let done = self
+            .replica
+            .propose_as(Proposer::user(identity, witness), request)
+            .await;
         match done.map_err(status)? {
             Done {
                 outcome: Outcome::Auth(response),
                 revision,
                 ..
-            } => Ok((Some(node.header(revision)), response)),
+            } => Ok((Some(self.replica.header(revision)), response)),
             other => Err(unexpected_outcome(other)),
         }
     }
@@ -76,8 +81,8 @@ impl Auth {
 
     /// Hashing a password is expensive, so only callers that may set passwords get that far.
     async fn admit_root(&self, head: &Head) -> Result<(), Status> {
-        self.0.admit(head)?;
-        self.0.require_root(head).await.map_err(status)?;
+        self.access.admit(head)?;
+        self.access.require_root(head).await.map_err(status)?;
         Ok(())
     }
 
@@ -89,34 +94,14 @@ impl Auth {
                 "etcdserver: the password contains a zero byte; bcrypt may ignore everything after it",
             ));
         }
-        let least = self.0.config.password_chars_min;
+        let least = self.replica.config.password_chars_min;
         if password.chars().count() < least {
             return Err(Status::invalid_argument(format!(
                 "etcdserver: the password has fewer than {least} characters (--auth-min-password-length)"
             )));
         }
-        let hash = self.0.passwords.hash(password).await.map_err(status)?;
+        let hash = self.access.passwords.hash(password).await.map_err(status)?;
         Ok(auth::hash_in_request(&hash))
-    }
-
-    /// Verifies a password and returns the auth revision at which it was the user's.
-    pub(crate) async fn check_password(
-        &self,
-        attempt: LoginAttempt,
-        name: &str,
-        password: String,
-    ) -> Result<u64, LoginError> {
-        let node = &self.0;
-        let (hash, revision) = match node.status.auth().credentials(name) {
-            Ok(credentials) => (Some(credentials.hash), credentials.revision),
-            Err(ErrorKind::AuthFailed) => (None, 0),
-            Err(error) => return Err(error.into()),
-        };
-        let now_ms = || node.now_ms();
-        match node.passwords.verify(attempt, password, hash, now_ms).await? {
-            true => Ok(revision),
-            false => Err(ErrorKind::AuthFailed.into()),
-        }
     }
 
     /// Grants a permission and revokes other permissions on the same range, so that the last grant counts.
@@ -130,11 +115,15 @@ impl Auth {
         head: &Head,
         request: AuthRoleGrantPermissionRequest,
     ) -> Result<Option<ResponseHeader>, Status> {
-        let node = &self.0;
-        node.admit(head)?;
-        node.read_barrier().await.map_err(status)?;
+        self.access.admit(head)?;
+        self.replica.read_barrier().await.map_err(status)?;
         let granted = request.perm.clone().unwrap_or_default();
-        if node.status.auth().grant_leaves_other(&request.name, &granted) {
+        if self
+            .replica
+            .status
+            .auth()
+            .grant_leaves_other(&request.name, &granted)
+        {
             let revocation = AuthRoleRevokePermissionRequest {
                 role: request.name.clone(),
                 key: granted.key,
@@ -145,7 +134,7 @@ impl Auth {
                 ..Default::default()
             };
             // Its result is not that of the call, so the audit log does not get it.
-            let identity = node.identify(head).await.map_err(status)?;
+            let identity = self.access.identify(head).await.map_err(status)?;
             match self.propose_as(identity, revocation, None).await {
                 // Another client has just revoked it.
                 Err(error) if error.message() == ErrorKind::PermissionNotGranted.text() => {}
@@ -167,7 +156,11 @@ impl Auth {
         password: &str,
     ) -> Result<(Option<ResponseHeader>, String), Status> {
         loop {
-            let revision = match self.check_password(attempt, name, password.to_owned()).await {
+            let revision = match self
+                .access
+                .check_password(attempt, name, password.to_owned())
+                .await
+            {
                 Ok(revision) => revision,
                 Err(error @ (LoginError::Other(ErrorKind::AuthNotEnabled) | LoginError::OverLimit(_))) => {
                     return Err(error.status());
@@ -183,7 +176,7 @@ impl Auth {
             };
             let request = InternalAuthenticateRequest {
                 name: name.to_owned().into(),
-                simple_token: self.0.tokens.prefix().map_err(status)?,
+                simple_token: self.access.tokens.prefix().map_err(status)?,
                 ..Default::default()
             };
             let request = InternalRaftRequest {
@@ -199,7 +192,7 @@ impl Auth {
                         revision: then,
                     },
                 ) if then == revision => {
-                    let token = self.0.tokens.token(&Identity { user, revision }, token);
+                    let token = self.access.tokens.token(&Identity { user, revision }, token);
                     return Ok((header, token.map_err(status)?));
                 }
                 (_, auth::Response::Authenticated { .. }) => {}
@@ -291,13 +284,13 @@ impl auth_server::Auth for Auth {
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
         let (head, request) = audit::split(request);
-        self.0.admit(&head)?;
+        self.access.admit(&head)?;
         let AuthenticateRequest { name, password } = request;
         let attempt = LoginAttempt::new(&name, access::address(&head));
         // The limit comes first, so that rejected attempts cost little.
-        let allowed = self.0.passwords.admit(attempt, self.0.now_ms());
+        let allowed = self.access.passwords.admit(attempt, self.replica.now_ms());
         allowed.await.map_err(LoginError::status)?;
-        match self.0.read_barrier().await {
+        match self.replica.read_barrier().await {
             // A halted member takes logins, for `etcdctl endpoint keep`.
             Ok(()) | Err(ErrorKind::TwoLineages) => {}
             Err(error) => return Err(status(error)),
@@ -364,7 +357,7 @@ impl auth_server::Auth for Auth {
         let (head, mut user) = audit::split(request);
         self.admit_root(&head).await?;
         let password = std::mem::take(&mut user.password);
-        user.hashed_password = match password.is_empty() && self.0.config.password_chars_min == 0 {
+        user.hashed_password = match password.is_empty() && self.replica.config.password_chars_min == 0 {
             true => String::new(),
             false => self.hash(password).await?,
         };

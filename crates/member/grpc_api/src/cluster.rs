@@ -6,32 +6,35 @@
 //! example whether a peer URL is already in use. The state machine checks them on all members when it applies
 //! the change.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use auth::Identity;
+use caller::access::{self, Access};
+use caller::{audit, status};
+use cluster::leader_requests;
+use cluster::learners::promote_learner;
 use grpc::etcdserverpb::cluster_server;
 use proto::etcdserverpb::{
     self, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
     MemberUpdateResponse,
 };
+use replica::Replica;
+use settings::Url;
 use state_machine::membership::member_id;
 use state_machine::{Member, MemberChange, Outcome};
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, MemberId};
 
-use super::{status, unexpected_outcome};
-use crate::access;
-use crate::audit;
-use crate::node::Node;
-use cluster::leader_requests;
-use cluster::learners::promote_learner;
-use settings::Url;
+use crate::responses::unexpected_outcome;
 
 /// Time for which a member must have been connected to count as healthy.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
-pub struct Cluster(pub Node);
+pub struct Cluster {
+    pub replica: Replica,
+    pub access: Arc<Access>,
+}
 
 #[tonic::async_trait]
 impl cluster_server::Cluster for Cluster {
@@ -40,14 +43,14 @@ impl cluster_server::Cluster for Cluster {
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         let (head, request) = access::split(request);
-        self.0.refuse_learner()?;
+        self.access.refuse_learner()?;
         if request.linearizable {
-            self.0.read_barrier().await.map_err(status)?;
+            self.replica.read_barrier().await.map_err(status)?;
         }
-        self.0.require_user(&head).await.map_err(status)?;
-        let members = self.0.status.replicated().members.clone();
+        self.access.require_user(&head).await.map_err(status)?;
+        let members = self.replica.status.replicated().members.clone();
         Ok(Response::new(MemberListResponse {
-            header: Some(self.0.header_without_revision()),
+            header: Some(self.replica.header_without_revision()),
             members,
         }))
     }
@@ -56,17 +59,16 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
-        let node = &self.0;
         let (head, request) = audit::split(request);
-        node.admit(&head)?;
+        self.access.admit(&head)?;
         let MemberAddRequest {
             peer_ur_ls,
             is_learner,
             promote_when_ready,
         } = request;
         let peer_urls = peer_urls(&peer_ur_ls).map_err(status)?;
-        node.require_root(&head).await.map_err(status)?;
-        may_add(node, is_learner).map_err(status)?;
+        self.access.require_root(&head).await.map_err(status)?;
+        may_add(&self.replica, is_learner).map_err(status)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let member = Member {
             id: member_id(&peer_urls, "", Some(now.as_secs())),
@@ -77,9 +79,9 @@ impl cluster_server::Cluster for Cluster {
         };
         let added = etcdserverpb::Member::from(&member);
         audit::describe(&head, &added);
-        let members = change(node, MemberChange::Add(member)).await?;
+        let members = change(&self.replica, MemberChange::Add(member)).await?;
         Ok(Response::new(MemberAddResponse {
-            header: Some(node.header_without_revision()),
+            header: Some(self.replica.header_without_revision()),
             member: Some(added),
             members,
         }))
@@ -90,14 +92,13 @@ impl cluster_server::Cluster for Cluster {
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let (head, request) = audit::split(request);
-        let node = &self.0;
-        node.admit(&head)?;
-        node.require_root(&head).await.map_err(status)?;
+        self.access.admit(&head)?;
+        self.access.require_root(&head).await.map_err(status)?;
         let id = MemberId(request.id);
-        may_remove(node, id).map_err(status)?;
-        let members = change(node, MemberChange::Remove(id)).await?;
+        may_remove(&self.replica, id).map_err(status)?;
+        let members = change(&self.replica, MemberChange::Remove(id)).await?;
         Ok(Response::new(MemberRemoveResponse {
-            header: Some(node.header_without_revision()),
+            header: Some(self.replica.header_without_revision()),
             members,
         }))
     }
@@ -106,18 +107,17 @@ impl cluster_server::Cluster for Cluster {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        let node = &self.0;
         let (head, request) = audit::split(request);
-        node.admit(&head)?;
+        self.access.admit(&head)?;
         let MemberUpdateRequest { id, peer_ur_ls } = request;
         let update = MemberChange::Update {
             id: MemberId(id),
             peer_urls: peer_urls(&peer_ur_ls).map_err(status)?,
         };
-        node.require_root(&head).await.map_err(status)?;
-        let members = change(node, update).await?;
+        self.access.require_root(&head).await.map_err(status)?;
+        let members = change(&self.replica, update).await?;
         Ok(Response::new(MemberUpdateResponse {
-            header: Some(node.header_without_revision()),
+            header: Some(self.replica.header_without_revision()),
             members,
         }))
     }
@@ -127,38 +127,30 @@ impl cluster_server::Cluster for Cluster {
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         let (head, request) = audit::split(request);
-        let node = &self.0;
-        node.admit(&head)?;
+        self.access.admit(&head)?;
         let id = MemberId(request.id);
-        let identity = node.identify(&head).await.map_err(status)?;
-        let members = match promote_here(node, &identity, id).await {
+        let identity = self.access.identify(&head).await.map_err(status)?;
+        self.replica
+            .status
+            .auth()
+            .require_root(&identity)
+            .map_err(status)?;
+        let members = match promote_learner(&self.replica, id).await {
             // Only the leader knows how much of the log the learner has.
-            Err(ErrorKind::NotLeader) => leader_requests::promote(node, access::token(&head), id).await,
+            Err(ErrorKind::NotLeader) => {
+                leader_requests::promote(&self.replica, access::token(&head), id).await
+            }
             promoted => promoted,
         };
         Ok(Response::new(MemberPromoteResponse {
-            header: Some(node.header_without_revision()),
+            header: Some(self.replica.header_without_revision()),
             members: members.map_err(status)?,
         }))
     }
 }
 
-/// Promotes a learner. Works only on the leader.
-///
-/// # Errors
-/// Those of [`Node::require_root`], `NotLeader` on other members, `MemberNotFound`, `MemberNotLearner`,
-/// `LearnerNotReady`, `NotEnoughStarted`.
-pub async fn promote_here(
-    node: &Node,
-    identity: &Identity,
-    id: MemberId,
-) -> Result<Vec<etcdserverpb::Member>, ErrorKind> {
-    node.status.auth().require_root(identity)?;
-    promote_learner(node, id).await
-}
-
-async fn change(node: &Node, change: MemberChange) -> Result<Vec<etcdserverpb::Member>, Status> {
-    let done = node.change_members(&change).await.map_err(status)?;
+async fn change(replica: &Replica, change: MemberChange) -> Result<Vec<etcdserverpb::Member>, Status> {
+    let done = replica.change_members(&change).await.map_err(status)?;
     match done.outcome {
         Outcome::Members(members) => Ok(members),
         _ => Err(unexpected_outcome(done)),
@@ -177,28 +169,28 @@ fn peer_urls(urls: &[String]) -> Result<Vec<String>, ErrorKind> {
     Ok(urls)
 }
 
-fn may_add(node: &Node, is_learner: bool) -> Result<(), ErrorKind> {
-    if !node.config.strict_reconfig_check {
+fn may_add(replica: &Replica, is_learner: bool) -> Result<(), ErrorKind> {
+    if !replica.config.strict_reconfig_check {
         return Ok(());
     }
-    let replicated = node.status.replicated();
+    let replicated = replica.status.replicated();
     if !is_learner {
         replicated.membership.may_add_voter()?;
     }
     let voters = replicated.membership.voters().count();
     // The new member counts as unhealthy. A cluster of one can always grow.
     let quorum = quorum(voters + 1);
-    match voters == 1 || healthy(node) >= quorum {
+    match voters == 1 || healthy(replica) >= quorum {
         true => Ok(()),
         false => Err(ErrorKind::Unhealthy),
     }
 }
 
-fn may_remove(node: &Node, id: MemberId) -> Result<(), ErrorKind> {
-    if !node.config.strict_reconfig_check {
+fn may_remove(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
+    if !replica.config.strict_reconfig_check {
         return Ok(());
     }
-    let replicated = node.status.replicated();
+    let replicated = replica.status.replicated();
     let membership = &replicated.membership;
     match membership.get(id) {
         // The state machine returns the error.
@@ -206,12 +198,12 @@ fn may_remove(node: &Node, id: MemberId) -> Result<(), ErrorKind> {
         Some(member) if member.is_learner => return Ok(()),
         Some(_) => membership.may_remove(id)?,
     }
-    if !node.is_connected_since(id, Instant::now()) {
+    if !replica.is_connected_since(id, Instant::now()) {
         return Ok(());
     }
     // The member is healthy, so removing it leaves one healthy member less.
     let left = membership.voters().count() - 1;
-    match healthy(node) > quorum(left) {
+    match healthy(replica) > quorum(left) {
         true => Ok(()),
         false => Err(ErrorKind::Unhealthy),
     }
@@ -222,9 +214,9 @@ fn quorum(voters: usize) -> usize {
 }
 
 /// The number of voters that have been connected for a while, including this member.
-fn healthy(node: &Node) -> usize {
+fn healthy(replica: &Replica) -> usize {
     match Instant::now().checked_sub(HEALTHY_AFTER) {
-        Some(since) => node.connected_since(since),
+        Some(since) => replica.connected_since(since),
         None => 1,
     }
 }

@@ -2,6 +2,7 @@
 //! ends.
 
 use std::pin::Pin;
+use std::sync::Arc;
 
 use grpc::v3electionpb::election_server;
 use lock_queue::Queue;
@@ -15,10 +16,11 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 use types::KeyRange;
 
-use super::lock_steps::{AcquireOptions, InternalClient, InternalWatch, acquire, is_compacted, is_deletion};
-use crate::node::Node;
+use crate::lock_steps::{
+    AcquireOptions, InternalClient, InternalWatch, LockSteps, acquire, is_compacted, is_deletion,
+};
 
-pub struct Election(pub Node);
+pub struct Election(pub Arc<LockSteps>);
 
 #[tonic::async_trait]
 impl election_server::Election for Election {

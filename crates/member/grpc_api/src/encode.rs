@@ -1,14 +1,12 @@
 //! Encodes the responses of [direct](super::direct) calls.
 
 use bytes::Bytes;
+use connections::direct::PREFIX_BYTES;
 use http2::Parts;
 use prost::Message;
 use prost::encoding::{WireType, encoded_len_varint};
 use proto::etcdserverpb::{LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRevokeResponse};
 use proto::raw;
-
-/// Length of the flag and the size in front of a message.
-pub const PREFIX_BYTES: usize = 5;
 
 /// Size of the parts of a large range: that of the four frames that a stream sends in its turn. A smaller range is encoded
 /// at once.

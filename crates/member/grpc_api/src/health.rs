@@ -2,7 +2,10 @@
 
 use std::collections::HashMap;
 use std::pin::Pin;
+use std::sync::Arc;
 
+use caller::access::Access;
+use caller::status;
 use grpc::grpc::health::v1::health_server;
 use proto::grpc::health::v1::health_check_response::ServingStatus;
 use proto::grpc::health::v1::{
@@ -12,10 +15,9 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 use types::ErrorKind;
 
-use super::status;
-use crate::node::Node;
-
-pub struct Health(pub Node);
+pub struct Health {
+    pub access: Arc<Access>,
+}
 
 fn response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse {
@@ -29,7 +31,7 @@ impl health_server::Health for Health {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        self.0.refuse_learner()?;
+        self.access.refuse_learner()?;
         match request.get_ref().service.as_str() {
             "" => Ok(Response::new(response(ServingStatus::Serving))),
             _ => Err(status(ErrorKind::UnknownService)),

@@ -2,32 +2,34 @@
 //! until they have finished. etcd has no such service.
 
 use std::pin::Pin;
+use std::sync::Arc;
 
+use caller::access::{self, Access};
+use caller::status;
 use futures_util::StreamExt;
 use grpc::keelson::v1::progress_server;
 use proto::keelson::v1::progress_request::Job;
 use proto::keelson::v1::{ProgressRequest, ProgressResponse};
+use replica::Replica;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-use super::status;
-use crate::access;
-use crate::node::Node;
-
-pub struct JobProgress(pub Node);
+pub struct JobProgress {
+    pub replica: Replica,
+    pub access: Arc<Access>,
+}
 
 #[tonic::async_trait]
 impl progress_server::Progress for JobProgress {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<ProgressResponse, Status>> + Send>>;
 
     async fn watch(&self, request: Request<ProgressRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let node = &self.0;
         let (head, request) = access::split(request);
-        node.admit_on_learner(&head)?;
-        node.require_root(&head).await.map_err(status)?;
+        self.access.admit_on_learner(&head)?;
+        self.access.require_root(&head).await.map_err(status)?;
         let job = match request.job() {
-            Job::Defragmentation => &node.defragmentation,
-            Job::Compaction => &node.compactions.progress,
+            Job::Defragmentation => &self.replica.defragmentation,
+            Job::Compaction => &self.replica.compactions.progress,
             Job::Unspecified => return Err(Status::invalid_argument("keelson: no such job")),
         };
         Ok(Response::new(Box::pin(job.follow().map(Ok))))

@@ -1,13 +1,14 @@
 //! `v3lockpb.Lock`: locks that are released at the latest when their lease ends.
 
+use std::sync::Arc;
+
 use grpc::v3lockpb::lock_server;
 use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
 
-use super::lock_steps::{AcquireOptions, InternalClient, acquire};
-use crate::node::Node;
+use crate::lock_steps::{AcquireOptions, InternalClient, LockSteps, acquire};
 
-pub struct Lock(pub Node);
+pub struct Lock(pub Arc<LockSteps>);
 
 #[tonic::async_trait]
 impl lock_server::Lock for Lock {

@@ -5,9 +5,13 @@
 //! single steps.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caller::access::{self, Access, Head};
+use caller::audit::{self, Subject};
+use caller::status;
 use grpc::encoded::etcdserverpb::kv_server::Kv as _;
 use grpc::etcdserverpb::lease_server::Lease;
 use lock_queue::{Contender, Grant, Queue, Step};
@@ -18,6 +22,8 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
+use replica::loops::watch::{OpenStream, Request as WatchRequest, StreamGuard};
+use replica::{Proposer, Replica};
 use state_machine::Outcome;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -25,12 +31,9 @@ use tonic::{Code, Request, Status};
 use types::{ErrorKind, KeyRange};
 use watch::{Create, Frames};
 
-use super::watch::may_watch;
-use super::{Kv, Leases, status};
-use crate::access::{self, Head};
-use crate::audit::{self, Subject};
-use crate::node::Node;
-use replica::loops::watch::{OpenStream, Request as WatchRequest, StreamGuard};
+use crate::kv::Kv;
+use crate::lease::Leases;
+use crate::watch::may_watch;
 
 /// TTL of the lease that is created for a call without one. It is not renewed.
 const NEW_LEASE_TTL_SECS: i64 = 60;
@@ -39,28 +42,36 @@ const NEW_LEASE_TTL_SECS: i64 = 60;
 /// so it is repeated until it succeeds.
 const LEAVE_PAUSE: Duration = Duration::from_secs(1);
 
+/// The services that carry out the steps of locks and elections.
+pub struct LockSteps {
+    pub replica: Replica,
+    pub access: Arc<Access>,
+    pub kv: Arc<Kv>,
+    pub leases: Arc<Leases>,
+}
+
 /// Calls this member's services on behalf of a client.
 pub struct InternalClient {
-    node: Node,
+    steps: Arc<LockSteps>,
     head: Head,
 }
 
 impl InternalClient {
-    /// Checks the request with [`Node::admit`], and splits it into the client and the message.
-    pub fn admit<T>(node: &Node, request: Request<T>) -> Result<(Self, T), Status> {
+    /// Checks the request with [`Access::admit`], and splits it into the client and the message.
+    pub fn admit<T>(steps: &Arc<LockSteps>, request: Request<T>) -> Result<(Self, T), Status> {
         let (head, request) = access::split(request);
-        node.admit(&head)?;
+        steps.access.admit(&head)?;
         let client = InternalClient {
-            node: node.clone(),
+            steps: steps.clone(),
             head,
         };
         Ok((client, request))
     }
 
     /// Like [`admit`](Self::admit), for a call that writes.
-    pub fn admit_write<T: Subject>(node: &Node, request: Request<T>) -> Result<(Self, T), Status> {
+    pub fn admit_write<T: Subject>(steps: &Arc<LockSteps>, request: Request<T>) -> Result<(Self, T), Status> {
         let (head, request) = audit::split(request);
-        Self::admit(node, head.map(|()| request))
+        Self::admit(steps, head.map(|()| request))
     }
 
     fn request<T>(&self, request: T) -> Request<T> {
@@ -80,17 +91,17 @@ impl InternalClient {
             ttl: NEW_LEASE_TTL_SECS,
             id: 0,
         });
-        let granted = Leases(self.node.clone()).lease_grant(grant).await;
+        let granted = self.steps.leases.lease_grant(grant).await;
         Ok(granted.map_err(as_client_error)?.into_inner().id)
     }
 
     pub async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Status> {
-        let done = Kv::new(&self.node).txn(self.request(txn)).await;
+        let done = self.steps.kv.txn(self.request(txn)).await;
         decoded(&done.map_err(as_client_error)?.into_inner())
     }
 
     pub async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
-        let found = Kv::new(&self.node).range(self.request(range)).await;
+        let found = self.steps.kv.range(self.request(range)).await;
         decoded(&found.map_err(as_client_error)?.into_inner())
     }
 
@@ -100,7 +111,7 @@ impl InternalClient {
             key,
             ..Default::default()
         });
-        let deleted = Kv::new(&self.node).delete_range(delete).await;
+        let deleted = self.steps.kv.delete_range(delete).await;
         Ok(deleted.map_err(as_client_error)?.into_inner())
     }
 
@@ -114,13 +125,17 @@ impl InternalClient {
     }
 
     async fn watch_all<const N: usize>(&self, watchers: [Create; N]) -> Result<InternalWatch, Status> {
-        let (stream, frames, counted) = self.node.watches.open();
+        let (stream, frames, counted) = self.steps.replica.watches.open();
         for create in watchers {
-            may_watch(&self.node, &self.head, &create)
+            may_watch(&self.steps.access, &self.head, &create)
                 .await
                 .map_err(|error| as_client_error(status(error)))?;
             if stream.outbox.room().await {
-                stream.send(WatchRequest::Create(stream.id, create, self.node.mvcc.current()));
+                stream.send(WatchRequest::Create(
+                    stream.id,
+                    create,
+                    self.steps.replica.mvcc.current(),
+                ));
             }
         }
         Ok(InternalWatch {
@@ -203,7 +218,7 @@ pub async fn acquire<T: Send + 'static>(
         };
         let contender = Contender::new(Queue::of(&options.name), lease, options.value);
         let mut entry = QueueEntry {
-            node: client.node.clone(),
+            replica: client.steps.replica.clone(),
             contender,
             own_lease: (options.lease == 0).then_some(lease),
         };
@@ -231,7 +246,7 @@ pub async fn acquire<T: Send + 'static>(
 
 /// A call in the queue, which has to be removed if it gives up.
 struct QueueEntry {
-    node: Node,
+    replica: Replica,
     contender: Contender,
     /// The lease that was created for this call.
     own_lease: Option<i64>,
@@ -257,7 +272,11 @@ impl QueueEntry {
                 lease_revoke: Some(LeaseRevokeRequest { id }),
                 ..Default::default()
             };
-            return match self.node.propose_as(self.node.root(), revoke).await {
+            return match self
+                .replica
+                .propose_as(Proposer::user(self.replica.root(), None), revoke)
+                .await
+            {
                 Ok(_) | Err(ErrorKind::LeaseNotFound) => Ok(()),
                 Err(error) => Err(error),
             };
@@ -269,7 +288,10 @@ impl QueueEntry {
                 txn: Some(*txn),
                 ..Default::default()
             };
-            let done = self.node.propose_as(self.node.root(), txn).await?;
+            let done = self
+                .replica
+                .propose_as(Proposer::user(self.replica.root(), None), txn)
+                .await?;
             if let Outcome::Txn(response) = done.outcome {
                 self.contender.responded(decoded(&response).unwrap_or_default());
             }

@@ -1,7 +1,11 @@
 //! `etcdserverpb.Maintenance`.
 
 use std::pin::Pin;
+use std::sync::Arc;
 
+use caller::access::{self, Access};
+use caller::{audit, status};
+use cluster::{corruption, versions};
 use grpc::etcdserverpb::maintenance_server;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
@@ -10,6 +14,10 @@ use proto::etcdserverpb::{
     InternalRaftRequest, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
     StatusRequest, StatusResponse,
 };
+use replica::pending::Done;
+use replica::snapshot_stream::{Aborted, send_piece};
+use replica::{Proposer, Replica};
+use settings::VERSION;
 use state_machine::{Outcome, check};
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
@@ -17,14 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, MemberId};
 
-use super::{blocking, status, unexpected_outcome};
-use crate::access;
-use crate::audit;
-use crate::node::Node;
-use cluster::{corruption, versions};
-use replica::pending::Done;
-use replica::snapshot_stream::{Aborted, send_piece};
-use settings::VERSION;
+use crate::responses::{blocking, range_failed, unexpected_outcome};
 
 /// Pieces of a backup that may wait for a client that reads slowly.
 const SNAPSHOT_QUEUE: usize = 8;
@@ -33,22 +34,24 @@ const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// The metadata of a response to `Status` with one of the member's [`notices`]. Crate `client` reads it.
 const NOTICE_KEY: &str = "keelson-notice";
 
-pub struct Maintenance(pub Node);
+pub struct Maintenance {
+    pub replica: Replica,
+    pub access: Arc<Access>,
+}
 
 #[tonic::async_trait]
 impl maintenance_server::Maintenance for Maintenance {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
-        let node = &self.0;
         let (head, mut alarm) = audit::split(request);
-        node.admit(&head)?;
+        self.access.admit(&head)?;
         let identity = match alarm.action == AlarmAction::Get as i32 {
-            true => node.require_user(&head).await,
-            false => node.require_root(&head).await,
+            true => self.access.require_user(&head).await,
+            false => self.access.require_root(&head).await,
         }
         .map_err(status)?;
         if AlarmAction::try_from(alarm.action).is_err() {
             return Ok(Response::new(AlarmResponse {
-                header: Some(node.header(0)),
+                header: Some(self.replica.header(0)),
                 alarms: Vec::new(),
             }));
         }
@@ -57,14 +60,14 @@ impl maintenance_server::Maintenance for Maintenance {
             // Listing ignores the ID, and one ID would make all members compare their contents.
             alarm.member_id = 0;
         }
-        match node
-            .propose_witnessed(
-                identity,
+        match self
+            .replica
+            .propose_as(
+                Proposer::user(identity, audit::witness(&head)),
                 InternalRaftRequest {
                     alarm: Some(alarm),
                     ..Default::default()
                 },
-                audit::witness(&head),
             )
             .await
         {
@@ -73,7 +76,7 @@ impl maintenance_server::Maintenance for Maintenance {
                 revision,
                 ..
             }) => Ok(Response::new(AlarmResponse {
-                header: Some(node.header(revision)),
+                header: Some(self.replica.header(revision)),
                 alarms,
             })),
             Ok(other) => Err(unexpected_outcome(other)),
@@ -83,10 +86,9 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let (head, _) = access::split(request);
-        let node = &self.0;
-        node.admit_on_learner(&head)?;
-        node.require_user(&head).await.map_err(status)?;
-        let (raft, replicated) = (node.status.raft(), node.status.replicated());
+        self.access.admit_on_learner(&head)?;
+        self.access.require_user(&head).await.map_err(status)?;
+        let (raft, replicated) = (self.replica.status.raft(), self.replica.status.replicated());
         let downgrade = replicated.versions.downgrade();
         // k3s and other operators take a member with any entry here for unhealthy.
         let mut errors = Vec::new();
@@ -97,27 +99,29 @@ impl maintenance_server::Maintenance for Maintenance {
             errors.push(ErrorKind::LogsContradict.text().to_owned());
         }
         errors.extend(
-            node.status
+            self.replica
+                .status
                 .stall()
                 .map(|stall| ErrorKind::from(stall).to_string()),
         );
-        errors.extend(cluster::meetings::notice(node).filter(|_| !can_serve(node)));
-        errors.extend(cluster::damage::notice(node));
-        errors.extend(node.comparisons.difference());
+        errors.extend(cluster::meetings::notice(&self.replica).filter(|_| !can_serve(&self.replica)));
+        errors.extend(cluster::damage::notice(&self.replica));
+        errors.extend(self.replica.comparisons.difference());
         errors.extend(replicated.alarms.iter().map(alarm_text));
         let mut response = Response::new(StatusResponse {
-            header: Some(node.header(0)),
+            header: Some(self.replica.header(0)),
             version: VERSION.to_owned(),
-            db_size: node.store.size() as i64,
+            db_size: self.replica.store.size() as i64,
             leader: raft.leader.map_or(0, |id| id.0),
             raft_index: raft.committed,
             raft_term: raft.term,
-            raft_applied_index: node.status.applied(),
+            raft_applied_index: self.replica.status.applied(),
             errors,
-            db_size_in_use: node.store.size_in_use() as i64,
+            db_size_in_use: self.replica.store.size_in_use() as i64,
             is_learner: raft.learner,
-            storage_version: node.storage_version().unwrap_or_default(),
-            db_size_quota: node
+            storage_version: self.replica.storage_version().unwrap_or_default(),
+            db_size_quota: self
+                .replica
                 .config
                 .quota_bytes
                 .map_or(DEFAULT_QUOTA_BYTES, |quota| quota as i64),
@@ -126,7 +130,7 @@ impl maintenance_server::Maintenance for Maintenance {
                 target_version: downgrade.target_version.clone(),
             }),
         });
-        for notice in notices(node).filter_map(|notice| notice.parse().ok()) {
+        for notice in notices(&self.replica).filter_map(|notice| notice.parse().ok()) {
             response.metadata_mut().append(NOTICE_KEY, notice);
         }
         Ok(response)
@@ -137,17 +141,17 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
         let (head, _) = access::split(request);
-        let node = self.0.clone();
-        node.admit_on_learner(&head)?;
-        node.require_root(&head).await.map_err(status)?;
-        let turn = node.defragmentation_lock.clone().lock_owned().await;
+        let replica = self.replica.clone();
+        self.access.admit_on_learner(&head)?;
+        self.access.require_root(&head).await.map_err(status)?;
+        let turn = replica.defragmentation_lock.clone().lock_owned().await;
         // This continues even if the client disconnects.
         let outcome = blocking(move || {
             let injected =
                 failpoint::error("defragOpenFileError").or_else(|| failpoint::error("defragdbFail"));
             let outcome = match injected {
                 Some(error) => Err(error),
-                None => defragment(&node).map_err(|error| error.to_string()),
+                None => defragment(&replica).map_err(|error| error.to_string()),
             };
             drop(turn);
             outcome
@@ -159,15 +163,16 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         let (head, _) = access::split(request);
-        let node = self.0.clone();
-        node.admit(&head)?;
-        node.require_root(&head).await.map_err(status)?;
-        let (header, began) = (Some(node.header(0)), std::time::Instant::now());
+        let replica = self.replica.clone();
+        self.access.admit(&head)?;
+        self.access.require_root(&head).await.map_err(status)?;
+        let (header, began) = (Some(replica.header(0)), std::time::Instant::now());
         let hash = blocking({
-            let node = node.clone();
+            let replica = replica.clone();
             move || {
-                let finished = node.compactions.finished();
-                node.paced_snapshot()
+                let finished = replica.compactions.finished();
+                replica
+                    .paced_snapshot()
                     .map_err(|error| error.to_string())
                     .and_then(|snapshot| {
                         snapshot_db::hash(&snapshot, finished).map_err(|error| error.to_string())
@@ -175,7 +180,8 @@ impl maintenance_server::Maintenance for Maintenance {
             }
         })
         .await?;
-        node.metrics
+        replica
+            .metrics
             .mvcc_hash_duration_seconds
             .observe_duration(began.elapsed());
         Ok(Response::new(HashResponse {
@@ -186,14 +192,14 @@ impl maintenance_server::Maintenance for Maintenance {
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
         let (head, request) = access::split(request);
-        let node = self.0.clone();
-        node.admit(&head)?;
-        node.require_root(&head).await.map_err(status)?;
+        let replica = self.replica.clone();
+        self.access.admit(&head)?;
+        self.access.require_root(&head).await.map_err(status)?;
         let revision = request.revision;
-        let hashed = corruption::own_hash(&node, revision).await;
-        let hashed = hashed.map_err(|error| node.range_failed(error))?;
+        let hashed = corruption::own_hash(&replica, revision).await;
+        let hashed = hashed.map_err(range_failed)?;
         Ok(Response::new(HashKvResponse {
-            header: Some(node.header(0)),
+            header: Some(replica.header(0)),
             hash: hashed.hash,
             compact_revision: hashed.compact_revision,
             hash_revision: hashed.revision,
@@ -207,21 +213,22 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let (head, _) = access::split(request);
-        let node = self.0.clone();
-        node.admit_on_learner(&head)?;
-        node.require_root(&head).await.map_err(status)?;
-        let version = node.storage_version().unwrap_or_default();
+        let replica = self.replica.clone();
+        self.access.admit_on_learner(&head)?;
+        self.access.require_root(&head).await.map_err(status)?;
+        let version = replica.storage_version().unwrap_or_default();
         let (pieces, stream) = mpsc::channel(SNAPSHOT_QUEUE);
         drop(tasks::run_blocking(move || {
             let started = std::time::Instant::now();
-            if let Err(status) = send_backup(&node, &version, &pieces) {
+            if let Err(status) = send_backup(&replica, &version, &pieces) {
                 tracing::error!(
                     error = status.message(),
                     "failed to send a database snapshot to the client"
                 );
                 let _ = pieces.blocking_send(Err(status));
             }
-            node.metrics
+            replica
+                .metrics
                 .disk_backend_snapshot_duration_seconds
                 .observe(started.elapsed().as_secs_f64());
         }));
@@ -233,11 +240,10 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         let (head, request) = audit::split(request);
-        let node = &self.0;
-        node.admit(&head)?;
-        node.require_root(&head).await.map_err(status)?;
+        self.access.admit(&head)?;
+        self.access.require_root(&head).await.map_err(status)?;
         let target = MemberId(request.target_id);
-        node.transfer_leader(target).await.map_err(status)?;
+        self.replica.transfer_leader(target).await.map_err(status)?;
         Ok(Response::new(MoveLeaderResponse::default()))
     }
 
@@ -246,40 +252,39 @@ impl maintenance_server::Maintenance for Maintenance {
         request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
         let (head, request) = audit::split(request);
-        let node = &self.0;
-        node.admit(&head)?;
-        node.require_root(&head).await.map_err(status)?;
+        self.access.admit(&head)?;
+        self.access.require_root(&head).await.map_err(status)?;
         let DowngradeRequest { action, version } = request;
-        let version = versions::downgrade(node, action, &version)
+        let version = versions::downgrade(&self.replica, action, &version)
             .await
             .map_err(status)?;
         Ok(Response::new(DowngradeResponse {
-            header: Some(node.header(0)),
+            header: Some(self.replica.header(0)),
             version,
         }))
     }
 }
 
 /// Notices for operators that are not errors of this member. The texts are ASCII.
-fn notices(node: &Node) -> impl Iterator<Item = String> {
-    let progress = node.received.progress(node.mvcc.current());
+fn notices(replica: &Replica) -> impl Iterator<Item = String> {
+    let progress = replica.received.progress(replica.mvcc.current());
     let own = progress.map(|progress| format!("receiving missing changes: {progress}"));
-    let meeting = cluster::meetings::notice(node).filter(|_| can_serve(node));
-    own.into_iter().chain(node.transfers.describe()).chain(meeting)
+    let meeting = cluster::meetings::notice(replica).filter(|_| can_serve(replica));
+    own.into_iter().chain(replica.transfers.describe()).chain(meeting)
 }
 
-fn can_serve(node: &Node) -> bool {
-    node.leader().is_some() && !node.status.is_halted()
+fn can_serve(replica: &Replica) -> bool {
+    replica.leader().is_some() && !replica.status.is_halted()
 }
 
 /// Blocks until the backup is sent, or the client is gone.
 fn send_backup(
-    node: &Node,
+    replica: &Replica,
     version: &str,
     pieces: &mpsc::Sender<Result<SnapshotResponse, Status>>,
 ) -> Result<(), Status> {
-    let finished = node.compactions.finished();
-    let snapshot = node
+    let finished = replica.compactions.finished();
+    let snapshot = replica
         .paced_snapshot()
         .map_err(|error| Status::unknown(error.to_string()))?;
     let mut sent = Ok(());
@@ -290,10 +295,10 @@ fn send_backup(
             blob,
             version: version.to_owned(),
         };
-        sent = send_piece(&node.store, pieces, Ok(piece));
+        sent = send_piece(&replica.store, pieces, Ok(piece));
         sent.is_ok()
     };
-    let history = node.lineages.identity().lineage().map(|history| history.id);
+    let history = replica.lineages.identity().lineage().map(|history| history.id);
     snapshot_db::backup(snapshot, finished, history, send)
         .map_err(|error| Status::unknown(error.to_string()))?;
     match sent {
@@ -303,15 +308,16 @@ fn send_backup(
 }
 
 /// Rewrites the store, and reports the progress in metrics and to `keelson.v1.Progress`.
-fn defragment(node: &Node) -> Result<(), store::RewriteError> {
-    let (started, job) = (std::time::Instant::now(), &node.defragmentation);
-    node.metrics.disk_defrag_inflight.set(1);
+fn defragment(replica: &Replica) -> Result<(), store::RewriteError> {
+    let (started, job) = (std::time::Instant::now(), &replica.defragmentation);
+    replica.metrics.disk_defrag_inflight.set(1);
     failpoint::hit("defragBeforeCopy");
-    let outcome = node.store.rewrite_all(|done, total| job.report(done, total));
+    let outcome = replica.store.rewrite_all(|done, total| job.report(done, total));
     failpoint::hit("defragBeforeRename");
-    node.metrics.disk_defrag_inflight.set(0);
+    replica.metrics.disk_defrag_inflight.set(0);
     job.finish();
-    node.metrics
+    replica
+        .metrics
         .disk_backend_defrag_duration_seconds
         .observe_duration(started.elapsed());
     outcome.inspect_err(|error| tracing::error!(error = %error, "failed to rewrite the store"))

@@ -6,13 +6,12 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use caller::access::{Head, requires_leader};
+use caller::status;
+use replica::Replica;
 use tokio_stream::Stream;
 use tonic::Status;
 use types::ErrorKind;
-
-use super::status;
-use crate::access::Head;
-use crate::node::Node;
 
 /// Number of election timeouts without a leader after which it counts as lost. An election may fail and be
 /// repeated.
@@ -29,12 +28,13 @@ pub struct RequireLeader<S> {
 }
 
 impl<S> RequireLeader<S> {
-    pub fn new(node: &Node, head: &Head, responses: S) -> Self {
-        let lost = Node::requires_leader(head).then(|| -> Lost {
-            let node = node.clone();
+    pub fn new(replica: &Replica, head: &Head, responses: S) -> Self {
+        let lost = requires_leader(head).then(|| -> Lost {
+            let replica = replica.clone();
             Box::pin(async move {
-                node.status
-                    .wait_leaderless(LOST_AFTER_ELECTIONS * node.config.election_timeout)
+                replica
+                    .status
+                    .wait_leaderless(LOST_AFTER_ELECTIONS * replica.config.election_timeout)
                     .await
             })
         });

@@ -6,12 +6,23 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use archiver::Archiver;
+use archiver::times::Times;
+use caller::access::Access;
+use caller::admission::Admission;
+use caller::admission::fair_pool::Kind;
+use caller::admission::response_memory::Reservation;
+use caller::services::{ConsoleCalls, DirectService, GrpcFuture, GrpcRequestBody, GrpcService};
+use caller::slow_requests::SlowRequests;
+use cluster::refetch::OrderSlot;
+use connections::direct::BoxFuture;
 use futures_util::FutureExt;
-use grpc::encoded::etcdserverpb::kv_server::KvServer;
+use grpc::encoded::etcdserverpb::kv_server::{Kv as _, KvServer};
 use grpc::encoded::etcdserverpb::watch_server::WatchServer;
-use grpc::etcdserverpb::auth_server::AuthServer;
+use grpc::etcdserverpb::auth_server::{Auth as _, AuthServer};
 use grpc::etcdserverpb::cluster_server::ClusterServer;
 use grpc::etcdserverpb::lease_server::LeaseServer;
 use grpc::etcdserverpb::maintenance_server::MaintenanceServer;
@@ -22,23 +33,43 @@ use grpc::keelson::v1::repair_server::RepairServer;
 use grpc::keelson::v1::times_server::TimesServer;
 use grpc::v3electionpb::election_server::ElectionServer;
 use grpc::v3lockpb::lock_server::LockServer;
-use grpc_encoding::{Encoding, RequestBody, Serving};
+use grpc_encoding::{Encoding, RequestBody};
 use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt;
-use hyper::service::Service;
+use parking_lot::Mutex;
+use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, TxnRequest};
+use proto::raw;
+use replica::Replica;
+use settings::GRPC_OVERHEAD_BYTES;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::{
-    Auth, Cluster, Election, Health, JobProgress, Kv, Leases, Lock, Maintenance, Past, Repair, Watches,
-};
-use crate::admission::fair_pool::Kind;
-use crate::admission::response_memory::Reservation;
-use crate::listen::GrpcRequestBody;
-use crate::node::Node;
-use settings::GRPC_OVERHEAD_BYTES;
+use crate::auth::Auth;
+use crate::cluster::Cluster;
+use crate::direct::DirectHandlers;
+use crate::election::Election;
+use crate::health::Health;
+use crate::job_progress::JobProgress;
+use crate::kv::Kv;
+use crate::lease::Leases;
+use crate::lock::Lock;
+use crate::lock_steps::LockSteps;
+use crate::maintenance::Maintenance;
+use crate::past::Past;
+use crate::repair::Repair;
+use crate::watch::Watches;
 
-#[derive(Clone)]
+/// The parts of a member that the handlers use.
+pub struct Parts {
+    pub replica: Replica,
+    pub access: Arc<Access>,
+    pub admission: Arc<Admission>,
+    pub slow_requests: Arc<Mutex<SlowRequests>>,
+    pub times: Arc<Times>,
+    pub archiver: Option<Arc<Archiver>>,
+    pub refetch_order: Arc<OrderSlot>,
+}
+
 pub struct Services {
     kv: KvServer<Kv>,
     watch: WatchServer<Watches>,
@@ -53,31 +84,108 @@ pub struct Services {
     times: TimesServer<Past>,
     archive: ArchiveServer<Past>,
     repair: RepairServer<Repair>,
-    /// For [`direct`](super::direct) calls.
-    pub(super) node: Node,
-    pub(super) message_bytes_max: usize,
+    /// For the calls that skip tonic's servers.
+    handlers: DirectHandlers,
+    auth_handler: Arc<Auth>,
 }
 
 impl Services {
-    pub fn new(node: &Node) -> Self {
-        let max = node.config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
+    pub fn new(parts: Parts) -> Self {
+        let Parts {
+            slow_requests,
+            times,
+            archiver,
+            refetch_order,
+            ..
+        } = parts;
+        let (replica, access) = (|| parts.replica.clone(), || parts.access.clone());
+        let max = parts
+            .replica
+            .config
+            .max_request_bytes
+            .saturating_add(GRPC_OVERHEAD_BYTES);
+        let kv = Arc::new(Kv {
+            replica: replica(),
+            access: access(),
+            admission: parts.admission.clone(),
+            slow_requests,
+        });
+        let leases = Arc::new(Leases {
+            replica: replica(),
+            access: access(),
+            admission: parts.admission,
+        });
+        let watches = Arc::new(Watches {
+            replica: replica(),
+            access: access(),
+        });
+        let auth = Arc::new(Auth {
+            replica: replica(),
+            access: access(),
+        });
+        let past = Arc::new(Past {
+            replica: replica(),
+            access: access(),
+            times,
+            archiver,
+        });
+        let steps = Arc::new(LockSteps {
+            replica: replica(),
+            access: access(),
+            kv: kv.clone(),
+            leases: leases.clone(),
+        });
+        let cluster = Cluster {
+            replica: replica(),
+            access: access(),
+        };
+        let maintenance = Maintenance {
+            replica: replica(),
+            access: access(),
+        };
+        let job_progress = JobProgress {
+            replica: replica(),
+            access: access(),
+        };
+        let repair = Repair {
+            replica: replica(),
+            access: access(),
+            refetch_order,
+        };
         Services {
-            kv: KvServer::new(Kv::new(node)).max_decoding_message_size(max),
-            watch: WatchServer::new(Watches(node.clone())).max_decoding_message_size(max),
-            lease: LeaseServer::new(Leases(node.clone())).max_decoding_message_size(max),
-            cluster: ClusterServer::new(Cluster(node.clone())).max_decoding_message_size(max),
-            maintenance: MaintenanceServer::new(Maintenance(node.clone())).max_decoding_message_size(max),
-            auth: AuthServer::new(Auth(node.clone())).max_decoding_message_size(max),
-            health: HealthServer::new(Health(node.clone())).max_decoding_message_size(max),
-            lock: LockServer::new(Lock(node.clone())).max_decoding_message_size(max),
-            election: ElectionServer::new(Election(node.clone())).max_decoding_message_size(max),
-            job_progress: ProgressServer::new(JobProgress(node.clone())).max_decoding_message_size(max),
-            times: TimesServer::new(Past(node.clone())).max_decoding_message_size(max),
-            archive: ArchiveServer::new(Past(node.clone())).max_decoding_message_size(max),
-            repair: RepairServer::new(Repair(node.clone())).max_decoding_message_size(max),
-            node: node.clone(),
-            message_bytes_max: max,
+            kv: KvServer::from_arc(kv.clone()).max_decoding_message_size(max),
+            watch: WatchServer::from_arc(watches.clone()).max_decoding_message_size(max),
+            lease: LeaseServer::from_arc(leases.clone()).max_decoding_message_size(max),
+            cluster: ClusterServer::new(cluster).max_decoding_message_size(max),
+            maintenance: MaintenanceServer::new(maintenance).max_decoding_message_size(max),
+            auth: AuthServer::from_arc(auth.clone()).max_decoding_message_size(max),
+            health: HealthServer::new(Health { access: access() }).max_decoding_message_size(max),
+            lock: LockServer::new(Lock(steps.clone())).max_decoding_message_size(max),
+            election: ElectionServer::new(Election(steps)).max_decoding_message_size(max),
+            job_progress: ProgressServer::new(job_progress).max_decoding_message_size(max),
+            times: TimesServer::from_arc(past.clone()).max_decoding_message_size(max),
+            archive: ArchiveServer::from_arc(past).max_decoding_message_size(max),
+            repair: RepairServer::new(repair).max_decoding_message_size(max),
+            handlers: DirectHandlers {
+                kv,
+                leases,
+                watches,
+                message_bytes_max: max,
+            },
+            auth_handler: auth,
         }
+    }
+}
+
+impl ConsoleCalls for Services {
+    fn authenticate(&self, request: tonic::Request<AuthenticateRequest>) -> BoxFuture<AuthenticateResponse> {
+        let auth = self.auth_handler.clone();
+        Box::pin(async move { Ok(auth.authenticate(request).await?.into_inner()) })
+    }
+
+    fn txn(&self, request: tonic::Request<TxnRequest>) -> BoxFuture<raw::TxnResponse> {
+        let kv = self.handlers.kv.clone();
+        Box::pin(async move { Ok(kv.txn(request).await?.into_inner()) })
     }
 }
 
@@ -92,16 +200,18 @@ where
     service.clone().call(request)
 }
 
-impl Service<Request<GrpcRequestBody>> for Services {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Serving<ServiceFuture>;
-
-    fn call(&self, request: Request<GrpcRequestBody>) -> Serving<ServiceFuture> {
+impl GrpcService for Services {
+    fn serve(&self, request: Request<GrpcRequestBody>) -> GrpcFuture {
         let encoding = Encoding::Decompress {
-            message_bytes_max: self.message_bytes_max,
+            message_bytes_max: self.handlers.message_bytes_max,
         };
-        grpc_encoding::serve(request, encoding, |request| self.route(request))
+        Box::pin(grpc_encoding::serve(request, encoding, |request| {
+            self.route(request)
+        }))
+    }
+
+    fn direct(&self) -> Option<&dyn DirectService> {
+        Some(&self.handlers)
     }
 }
 
@@ -110,14 +220,17 @@ impl Services {
         let path = request.uri().path();
         let Some((service, method)) = path.trim_start_matches('/').rsplit_once('/') else {
             let refusal = Status::unimplemented(format!("malformed method name: {path:?}"));
-            return ServiceFuture::ready(refusal, self.message_bytes_max);
+            return ServiceFuture::ready(refusal, self.handlers.message_bytes_max);
         };
         let method = Method {
             path: format!("{method} for service {service}"),
-            message_bytes_max: self.message_bytes_max,
+            message_bytes_max: self.handlers.message_bytes_max,
         };
-        let future: BoxFuture = match service {
-            "etcdserverpb.KV" => Box::pin(encode_elsewhere(self.node.clone(), call(&self.kv, request))),
+        let future: GrpcFuture = match service {
+            "etcdserverpb.KV" => Box::pin(encode_elsewhere(
+                self.handlers.kv.admission.clone(),
+                call(&self.kv, request),
+            )),
             "etcdserverpb.Watch" => call(&self.watch, request),
             "etcdserverpb.Lease" => call(&self.lease, request),
             "etcdserverpb.Cluster" => call(&self.cluster, request),
@@ -132,7 +245,7 @@ impl Services {
             "keelson.v1.Repair" => call(&self.repair, request),
             unknown => {
                 let refusal = Status::unimplemented(format!("unknown service {unknown}"));
-                return ServiceFuture::ready(refusal, self.message_bytes_max);
+                return ServiceFuture::ready(refusal, self.handlers.message_bytes_max);
             }
         };
         ServiceFuture { future, method }
@@ -141,7 +254,7 @@ impl Services {
 
 /// Encodes the response to a call, on another thread if it is large.
 async fn encode_elsewhere(
-    node: Node,
+    admission: Arc<Admission>,
     call: impl Future<Output = Result<Response<Body>, Infallible>>,
 ) -> Result<Response<Body>, Infallible> {
     let Ok(response) = call.await;
@@ -154,7 +267,7 @@ async fn encode_elsewhere(
     let (head, body) = response.into_parts();
     // The message exists, so its body never has to wait.
     let encode = move || body.collect().now_or_never();
-    let encoded = node
+    let encoded = admission
         .large_reads
         .run(large.requester(), large.bytes(), encode)
         .await;
@@ -165,11 +278,9 @@ async fn encode_elsewhere(
     })
 }
 
-type BoxFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
-
 /// The future response of a service. Replaces tonic's error texts.
-pub struct ServiceFuture {
-    future: BoxFuture,
+struct ServiceFuture {
+    future: GrpcFuture,
     method: Method,
 }
 

@@ -9,29 +9,33 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+use caller::access::{self, Access, Head};
+use caller::status;
 use grpc::encoded::etcdserverpb::watch_server;
+use logging::Limit;
+use metrics::Metrics;
 use proto::etcdserverpb::WatchRequest;
 use proto::etcdserverpb::watch_request::RequestUnion;
+use replica::Replica;
+use replica::loops::watch::{self as watch_loop, OpenStream, StreamGuard};
 use tokio::sync::oneshot;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 use types::ErrorKind;
 use watch::{Create, Frame, Frames, TOO_MANY_WATCHERS};
 
-use super::require_leader::RequireLeader;
-use super::{count_failure, status};
-use crate::access::{self, Head};
-use crate::node::Node;
-use logging::Limit;
-use metrics::Metrics;
-use replica::loops::watch::{self as watch_loop, OpenStream, StreamGuard};
+use crate::require_leader::RequireLeader;
+use crate::responses::count_failure;
 
 static WATCHERS: Limit = Limit::new(
     "watchers of a stream",
     "cancel unused watchers, or use several streams",
 );
 
-pub struct Watches(pub Node);
+pub struct Watches {
+    pub replica: Replica,
+    pub access: Arc<Access>,
+}
 
 #[tonic::async_trait]
 impl watch_server::Watch for Watches {
@@ -41,21 +45,21 @@ impl watch_server::Watch for Watches {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<RequireLeader<ResponseStream>>, Status> {
-        let node = self.0.clone();
+        let access = self.access.clone();
         let (head, requests) = access::split(request);
-        node.admit(&head)?;
-        let (stream, frames, counted) = node.watches.open();
+        self.access.admit(&head)?;
+        let (stream, frames, counted) = self.replica.watches.open();
         let (fail, failure) = oneshot::channel();
         let responses = ResponseStream {
             frames,
             failure,
-            metrics: node.metrics.clone(),
+            metrics: self.replica.metrics.clone(),
             sending: None,
             _counted: counted,
         };
-        let responses = RequireLeader::new(&node, &head, responses);
+        let responses = RequireLeader::new(&self.replica, &head, responses);
         tasks::spawn(async move {
-            if let Err(error) = forward_requests(node, stream, head, requests).await {
+            if let Err(error) = forward_requests(&access, stream, head, requests).await {
                 let _client_is_gone = fail.send(error);
             }
         });
@@ -66,7 +70,7 @@ impl watch_server::Watch for Watches {
 /// Passes the client's requests to the watch loop until there are no more or the stream has ended. The
 /// watchers continue after the last request. Permissions are checked once, when a watcher is created.
 async fn forward_requests(
-    node: Node,
+    access: &Access,
     stream: OpenStream,
     head: Head,
     mut requests: Streaming<WatchRequest>,
@@ -75,7 +79,8 @@ async fn forward_requests(
     let mut has_checked_start = false;
     loop {
         let request = requests.message().await;
-        let Some(request) = request.inspect_err(|error| count_failure(&node, "watch", error))? else {
+        let Some(request) = request.inspect_err(|error| count_failure(&access.replica, "watch", error))?
+        else {
             stream.send(watch_loop::Request::HalfClose(stream.id));
             return Ok(());
         };
@@ -85,14 +90,21 @@ async fn forward_requests(
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let create = Create::from(create);
-                let permitted = may_watch(&node, &head, &create).await;
-                if permitted.is_ok() && !has_checked_start && is_in_future(&node, create.start_revision) {
+                let permitted = may_watch(access, &head, &create).await;
+                if permitted.is_ok()
+                    && !has_checked_start
+                    && is_in_future(&access.replica, create.start_revision)
+                {
                     has_checked_start = true;
                     let address = access::address(&head);
-                    tasks::spawn(warn_of_future_start(node.clone(), create.start_revision, address));
+                    tasks::spawn(warn_of_future_start(
+                        access.replica.clone(),
+                        create.start_revision,
+                        address,
+                    ));
                 }
                 stream.send(match permitted {
-                    Ok(()) => watch_loop::Request::Create(stream.id, create, node.mvcc.current()),
+                    Ok(()) => watch_loop::Request::Create(stream.id, create, access.replica.mvcc.current()),
                     Err(error) => watch_loop::Request::Refuse(stream.id, error),
                 });
             }
@@ -105,16 +117,16 @@ async fn forward_requests(
     }
 }
 
-fn is_in_future(node: &Node, start_revision: i64) -> bool {
-    watch::skips_changes(start_revision, node.mvcc.current())
+fn is_in_future(replica: &Replica, start_revision: i64) -> bool {
+    watch::skips_changes(start_revision, replica.mvcc.current())
 }
 
 /// Logs a watcher that skips the next changes, unless this member only lags behind the revision that its client has seen.
-async fn warn_of_future_start(node: Node, start_revision: i64, address: Option<IpAddr>) {
-    if node.read_barrier().await.is_ok() && is_in_future(&node, start_revision) {
+async fn warn_of_future_start(replica: Replica, start_revision: i64, address: Option<IpAddr>) {
+    if replica.read_barrier().await.is_ok() && is_in_future(&replica, start_revision) {
         tracing::warn!(
             "start-revision" = start_revision,
-            "current-revision" = node.mvcc.current(),
+            "current-revision" = replica.mvcc.current(),
             "remote-addr" = address.map(|address| address.to_string()),
             cure = "it gets no event until then. If the cluster was restored without --bump-revision, restart its clients",
             "a watcher starts at a future revision"
@@ -124,12 +136,12 @@ async fn warn_of_future_start(node: Node, start_revision: i64, address: Option<I
 
 /// Checks that the caller may watch this range. A negative start revision is not checked here, because the
 /// watch loop rejects it with its own error, which takes precedence.
-pub async fn may_watch(node: &Node, head: &Head, create: &Create) -> Result<(), ErrorKind> {
+pub async fn may_watch(access: &Access, head: &Head, create: &Create) -> Result<(), ErrorKind> {
     if create.start_revision < 0 {
         return Ok(());
     }
-    let identity = node.identify(head).await?;
-    node.may_read(&identity, &create.range)
+    let identity = access.identify(head).await?;
+    access.may_read(&identity, &create.range)
 }
 
 /// The responses from the stream's outbox, with metrics.

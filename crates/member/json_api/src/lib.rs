@@ -1,6 +1,6 @@
 //! The JSON gateway: calls that arrive as JSON over HTTP.
 //!
-//! Crate [`json_gateway`] maps paths to methods, and JSON to messages. This module reads and writes the
+//! Crate [`json_gateway`] maps paths to methods, and JSON to messages. This crate reads and writes the
 //! bodies, and makes the call. It calls the same gRPC services as clients from the network do, with the same
 //! metrics, but without a connection: the channel of the client stub is the service itself.
 //!
@@ -10,6 +10,9 @@
 //! Only a token identifies the user. The certificate of a TLS connection is not passed to the services,
 //! because it does not identify the user of a call through the gateway (CVE-2018-16886). The client's address,
 //! the counters of its connection and the record for the audit log are passed on.
+
+// Deadlines need a clock.
+#![allow(clippy::disallowed_methods)]
 
 mod websocket;
 
@@ -21,6 +24,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use caller::admission::response_memory::{AsJson, Reservation, release_when_sent};
+use caller::audit::{Record, Via};
+use caller::metered::{Metered, MeteredBody, MeteredFuture};
+use caller::services::CallBody;
+use connections::{
+    ClientAddress, ClientLoad, ConnectionGuard, DrainOnDrop, HalfClose, ResponseBody, ResponseFuture,
+    half_closed,
+};
 use futures_util::stream::{self, Stream, StreamExt};
 use grpc_encoding::EncodedCodec;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE};
@@ -28,22 +39,12 @@ use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use http2_limits::half_closed;
-use hyper::service::Service;
 use json_gateway::{Method, Refusal, Values};
+use settings::{Config, GRPC_OVERHEAD_BYTES};
 use tokio::time::{Instant, sleep_until};
 use tonic::client::Grpc;
 use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
-
-use crate::admission::response_memory::{AsJson, Reservation, release_when_sent};
-use crate::audit::{Record, Via};
-use crate::listen::{
-    CallBody, ClientAddress, ClientLoad, ConnectionGuard, DrainOnDrop, GrpcService, HalfClose, ResponseBody,
-};
-use crate::rpc_metrics::{Metered, MeteredBody, MeteredFuture};
-use settings::Config;
-use settings::GRPC_OVERHEAD_BYTES;
 
 /// Maximum size of the JSON of a request, relative to the largest request. Base64 needs four bytes for three,
 /// and the JSON of small fields in a transaction is a few times as large as the fields.
@@ -57,28 +58,17 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 const LONG_CALLS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 
 /// The gateway, as one connection uses it.
-pub struct Gateway<G> {
-    channel: ServiceChannel<G>,
+#[derive(Clone)]
+pub struct Gateway {
+    channel: ServiceChannel,
     json_bytes_max: usize,
-}
-
-impl<G: Clone> Clone for Gateway<G> {
-    fn clone(&self) -> Self {
-        Gateway {
-            channel: ServiceChannel(self.channel.0.clone()),
-            json_bytes_max: self.json_bytes_max,
-        }
-    }
 }
 
 /// The body of a request, in chunks.
 type BodyChunks = Pin<Box<dyn Stream<Item = Result<Bytes, Refusal>> + Send>>;
 
-/// A response body with one line of JSON for each message of a stream.
-pub type JsonLinesBody = StreamBody<Pin<Box<dyn Stream<Item = Result<Frame<Bytes>, Infallible>> + Send>>>;
-
-impl<G: GrpcService> Gateway<G> {
-    pub fn new(services: Metered<G>, config: &Config) -> Self {
+impl Gateway {
+    pub fn new(services: Metered, config: &Config) -> Self {
         let message_bytes_max = config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         Gateway {
             channel: ServiceChannel(services),
@@ -86,17 +76,13 @@ impl<G: GrpcService> Gateway<G> {
         }
     }
 
-    /// Sets the local address of the connection.
-    pub fn with_local_address(self, local_address: Option<SocketAddr>) -> Self {
-        Gateway {
-            channel: ServiceChannel(self.channel.0.with_local_address(local_address)),
-            ..self
-        }
+    pub fn set_local_address(&mut self, address: Option<SocketAddr>) {
+        self.channel.0.set_local_address(address);
     }
 
     /// Begins the record of a request for the audit log, and adds it to the request.
     pub fn audit(&self, request: &mut Parts) -> Option<Record> {
-        let node = self.channel.0.audited()?;
+        let audit = Some(self.channel.0.audit()).filter(|audit| audit.is_enabled())?;
         let method = Method::at(&route(request.uri.path()))?;
         let (via, headers) = match websocket::is_requested(&request.headers) {
             true => (Via::Websocket, websocket::authorization(&request.headers)),
@@ -105,13 +91,17 @@ impl<G: GrpcService> Gateway<G> {
             }
             false => return None,
         };
-        let record = Record::begin(node, &method.rpc, via, &headers, &request.extensions)?;
+        let record = Record::begin(audit, &method.rpc, via, &headers, &request.extensions)?;
         request.extensions.insert(record.clone());
         Some(record)
     }
 
     /// Handles a request for one of the gateway's paths.
-    pub async fn respond(self, mut request: Request<DrainOnDrop>) -> Response<ResponseBody> {
+    pub fn respond(self, request: Request<DrainOnDrop>) -> ResponseFuture {
+        Box::pin(self.serve(request))
+    }
+
+    async fn serve(self, mut request: Request<DrainOnDrop>) -> Response<ResponseBody> {
         let method = Method::at(&route(request.uri().path()));
         if websocket::is_requested(request.headers()) {
             let (upgrade, guard) = (
@@ -221,6 +211,12 @@ impl Caller {
     }
 }
 
+/// Whether the path belongs to the JSON gateway.
+pub fn is_gateway_path(path: &str) -> bool {
+    let path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+    path.starts_with("/v3/") || path.starts_with("/v3beta/")
+}
+
 /// Whether the method at a path of the gateway takes a stream of requests.
 pub fn takes_stream(path: &str) -> bool {
     Method::at(&route(path)).is_some_and(|method| method.client_streaming)
@@ -313,15 +309,15 @@ async fn convert<T: Send + 'static>(
 }
 
 /// A call that has not been made yet.
-struct Call<G> {
+struct Call {
     method: &'static Method,
     metadata: MetadataMap,
     extensions: tonic::Extensions,
     limits: CallLimits,
-    grpc: Grpc<ServiceChannel<G>>,
+    grpc: Grpc<ServiceChannel>,
 }
 
-impl<G: GrpcService> Call<G> {
+impl Call {
     async fn unary(mut self, reader: RequestReader) -> Result<ResponseBody, Refusal> {
         let request = reader.single_request().await?;
         let (request, path) = self.request(request);
@@ -362,10 +358,8 @@ impl<G: GrpcService> Call<G> {
         };
         // As in etcd's gateway, the headers are sent only when the first message is there.
         match responses.next().await {
-            Ok(Some(first)) => ok_response(ResponseBody::JsonLines(lines(
-                stream::iter([first]).chain(responses.into_lines()),
-            ))),
-            Ok(None) => Response::new(ResponseBody::JsonLines(lines(stream::empty()))),
+            Ok(Some(first)) => ok_response(lines(stream::iter([first]).chain(responses.into_lines()))),
+            Ok(None) => Response::new(lines(stream::empty())),
             Err(refusal) => stream_error_response(refusal),
         }
     }
@@ -469,7 +463,7 @@ fn error_response(refusal: &Refusal) -> Response<ResponseBody> {
 #[expect(clippy::needless_pass_by_value, reason = "it ends here")]
 fn stream_error_response(refusal: Refusal) -> Response<ResponseBody> {
     let only = stream::iter([Bytes::from(refusal.line())]);
-    error_with_body(&refusal, ResponseBody::JsonLines(lines(only)))
+    error_with_body(&refusal, lines(only))
 }
 
 fn error_with_body(refusal: &Refusal, body: ResponseBody) -> Response<ResponseBody> {
@@ -480,19 +474,21 @@ fn error_with_body(refusal: &Refusal, body: ResponseBody) -> Response<ResponseBo
     response
 }
 
-fn lines(lines: impl Stream<Item = Bytes> + Send + 'static) -> JsonLinesBody {
-    StreamBody::new(Box::pin(lines.map(|line| Ok(Frame::data(line)))))
+/// A response body with one line of JSON for each message of a stream.
+fn lines(lines: impl Stream<Item = Bytes> + Send + 'static) -> ResponseBody {
+    ResponseBody::stream(StreamBody::new(lines.map(|line| Ok(Frame::data(line)))))
 }
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// The gRPC services, as the channel of a client stub.
-struct ServiceChannel<G>(Metered<G>);
+#[derive(Clone)]
+struct ServiceChannel(Metered);
 
-impl<G: GrpcService> tower_service::Service<Request<tonic::body::Body>> for ServiceChannel<G> {
+impl tower_service::Service<Request<tonic::body::Body>> for ServiceChannel {
     type Response = Response<MeteredBody<tonic::body::Body>>;
     type Error = Infallible;
-    type Future = MeteredFuture<G::Future>;
+    type Future = MeteredFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))

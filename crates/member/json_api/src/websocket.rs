@@ -8,6 +8,8 @@ use std::future::Future;
 
 use base64::Engine;
 use bytes::Bytes;
+use connections::response::text;
+use connections::{ConnectionGuard, ResponseBody};
 use futures_util::{Sink, SinkExt, Stream, StreamExt};
 use http::header::{
     AUTHORIZATION, CONNECTION, COOKIE, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_ACCEPT,
@@ -26,9 +28,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
-use super::{BodyChunks, Caller, Gateway};
-use crate::http::text;
-use crate::listen::{ConnectionGuard, GrpcService, ResponseBody};
+use crate::{BodyChunks, Caller, Gateway};
 
 /// Messages of the client that are queued for the call. One more is held by the task that reads them.
 const MESSAGES_MAX: usize = 1;
@@ -49,8 +49,8 @@ fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
 }
 
 /// Opens a websocket for a call. A separate task serves it until the call ends or the connection closes.
-pub fn open<G: GrpcService>(
-    gateway: Gateway<G>,
+pub fn open(
+    gateway: Gateway,
     method: Option<&'static Method>,
     request: &Parts,
     upgrade: OnUpgrade,

@@ -5,33 +5,51 @@
 //!
 //! Keys can be changed only with `--console-writes`: see [`write`].
 //!
-//! [`crate::http::decide`] says who sees what. A page of another site can't use the console: browsers don't send the
+//! [`crate::policy::decide`] says who sees what. A page of another site can't use the console: browsers don't send the
 //! token by themselves, and no header allows other origins. If the name of that site resolves to this server (DNS
-//! rebinding), it gets no details and can't log in: see [`crate::insight::host`].
+//! rebinding), it gets no details and can't log in: see [`crate::known_hosts`].
 
-pub mod address;
 mod keys;
 pub mod state;
 mod write;
 
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caller::access::Access;
+use caller::audit::{AUTHENTICATE, Audit, Record, Via};
+use caller::services::ConsoleCalls;
+use connections::response::{HttpResponse, method_not_allowed, not_found, text, typed};
 use http::header::{HeaderValue, LOCATION, ORIGIN};
 use http::request::Parts;
 use http::{Method, StatusCode};
+use replica::Replica;
 
-use crate::audit::{AUTHENTICATE, Record, Via};
-use crate::http::{
-    ConsoleRoute, Grant, HttpResponse, KeysRoute, is_same_origin, method_not_allowed, not_found, refused,
-    text, typed,
-};
-use crate::insight::json;
-use crate::node::Node;
+use crate::console_address::PATH;
+use crate::insight::Insight;
+use crate::login::login_with_password;
+use crate::policy::Grant;
+use crate::request_checks::is_same_origin;
+use crate::response::{json, refused};
+use crate::routes::{ConsoleRoute, KeysRoute};
 
-const PATH: &str = "/console/";
+/// The body of a request that the console sends, as an extension of its head.
+#[derive(Clone, Debug)]
+pub struct ReceivedValue(pub Bytes);
+
+/// The parts of a member that the console uses.
+pub struct Console {
+    pub replica: Replica,
+    pub access: Arc<Access>,
+    pub audit: Audit,
+    pub insight: Arc<Insight>,
+    pub calls: Arc<dyn ConsoleCalls>,
+}
 
 /// Counts a request for keys as load of its caller, and begins the audit record of a change or a login.
-pub fn begin(node: &Node, route: ConsoleRoute, request: &mut Parts) -> Option<Record> {
+pub fn begin(console: &Console, route: ConsoleRoute, request: &mut Parts) -> Option<Record> {
     if let ConsoleRoute::Keys(_) = route {
-        let load = node
+        let load = console
             .insight
             .client_loads
             .open(request.extensions.get().copied(), request.extensions.get());
@@ -40,10 +58,10 @@ pub fn begin(node: &Node, route: ConsoleRoute, request: &mut Parts) -> Option<Re
     }
     let record = match (route, &request.method) {
         (ConsoleRoute::Login, &Method::POST) => {
-            Record::begin_http(node, AUTHENTICATE, Via::Console, request)?
+            Record::begin_http(&console.audit, AUTHENTICATE, Via::Console, request)?
         }
         (ConsoleRoute::Keys(KeysRoute::Value), &Method::PUT | &Method::DELETE) => {
-            write::audit(node, request)?
+            write::audit(console, request)?
         }
         _ => return None,
     };
@@ -51,21 +69,23 @@ pub fn begin(node: &Node, route: ConsoleRoute, request: &mut Parts) -> Option<Re
     Some(record)
 }
 
-pub async fn respond(node: &Node, route: ConsoleRoute, request: &Parts, grant: Grant) -> HttpResponse {
+pub async fn respond(console: &Console, route: ConsoleRoute, request: &Parts, grant: Grant) -> HttpResponse {
     let mut response = match (route, &request.method) {
         (ConsoleRoute::Page, _) if request.uri.path() == "/console" => {
             redirect(StatusCode::PERMANENT_REDIRECT)
         }
         // Another server may have this address later, so browsers must not remember the redirection.
         (ConsoleRoute::Page, _) if request.uri.path() == "/" => redirect(StatusCode::FOUND),
-        (ConsoleRoute::Login, &Method::POST) => login(node, request).await,
+        (ConsoleRoute::Login, &Method::POST) => login(console, request).await,
         (ConsoleRoute::Login, _) => text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"),
         (ConsoleRoute::Keys(KeysRoute::Value), &Method::PUT | &Method::DELETE) => {
-            write::respond(node, request).await
+            write::respond(console, request).await
         }
         (_, method) if !matches!(*method, Method::GET | Method::HEAD) => method_not_allowed(),
-        (ConsoleRoute::State, _) => state::respond(node, request, grant.hidden).await,
-        (ConsoleRoute::Keys(route), _) => keys::respond(node, route, request, grant.identity).await,
+        (ConsoleRoute::State, _) => state::respond(&console.insight, request, grant.hidden).await,
+        (ConsoleRoute::Keys(route), _) => {
+            keys::respond(&console.access, route, request, grant.identity).await
+        }
         (ConsoleRoute::Page, _) => match request.uri.path().strip_prefix(PATH).and_then(console_page::file) {
             Some((kind, content)) => typed(StatusCode::OK, kind, content),
             None => not_found(),
@@ -99,11 +119,11 @@ fn refuse_other_pages(request: &Parts) -> Option<HttpResponse> {
 }
 
 /// Exchanges a name and a password, which are in the header `Authorization`, for a token.
-async fn login(node: &Node, request: &Parts) -> HttpResponse {
+async fn login(console: &Console, request: &Parts) -> HttpResponse {
     if let Some(refusal) = refuse_other_pages(request) {
         return refusal;
     }
-    match node.login_over_http(request).await {
+    match login_with_password(&*console.calls, request).await {
         Ok(token) => json(&serde_json::json!({ "token": token })),
         Err(status) => refused(&status),
     }

@@ -4,6 +4,8 @@ use std::net::IpAddr;
 
 use settings::{Config, Url};
 
+pub const PATH: &str = "/console/";
+
 /// Logs where the console is, or how to get one.
 pub fn log(config: &Config) {
     let urls = Vec::from_iter(urls(config).map(|(_, url)| url));
@@ -34,7 +36,7 @@ fn urls(config: &Config) -> impl Iterator<Item = (&str, String)> {
             host => host,
         };
         let scheme = if url.scheme().is_tls() { "https" } else { "http" };
-        let (port, path) = (url.port()?, super::PATH);
+        let (port, path) = (url.port()?, PATH);
         let link = match ip_address(host) {
             Some(IpAddr::V6(address)) => format!("{scheme}://[{address}]:{port}{path}"),
             _ => format!("{scheme}://{host}:{port}{path}"),

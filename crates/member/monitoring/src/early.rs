@@ -2,25 +2,26 @@
 
 use std::sync::{Arc, OnceLock};
 
+use cluster::waiting::{CATCHING_UP, Waiting};
+use connections::response::{HttpResponse, not_found, text, typed};
 use http::StatusCode;
 use http::request::Parts;
 use metrics::Metrics;
 
-use super::{HttpEndpoints, HttpResponse, Route, health, not_found, text, typed};
-use crate::node::Node;
-use cluster::waiting::{CATCHING_UP, Waiting};
+use crate::endpoints::{HttpEndpoints, health};
+use crate::routes::Route;
 
 /// Serves health and metrics until the member has started. It has nothing that is not public. Cheap to clone.
 #[derive(Clone)]
-pub struct EarlyEndpoints<M = Node> {
+pub struct EarlyEndpoints {
     waiting: Waiting,
     metrics: Arc<Metrics>,
-    started: Arc<OnceLock<HttpEndpoints<M>>>,
+    started: Arc<OnceLock<HttpEndpoints>>,
     /// If set, every request gets status 503 with this text.
     only: Option<&'static str>,
 }
 
-impl<M> EarlyEndpoints<M> {
+impl EarlyEndpoints {
     pub fn new(waiting: Waiting, metrics: Arc<Metrics>) -> Self {
         EarlyEndpoints {
             waiting,
@@ -39,11 +40,11 @@ impl<M> EarlyEndpoints<M> {
     }
 
     /// Passes all further requests to the member. Only the first call has an effect.
-    pub fn pass_to(&self, endpoints: HttpEndpoints<M>) {
+    pub fn pass_to(&self, endpoints: HttpEndpoints) {
         self.started.get_or_init(|| endpoints);
     }
 
-    pub fn started(&self) -> Option<HttpEndpoints<M>> {
+    pub fn started(&self) -> Option<HttpEndpoints> {
         self.started.get().cloned()
     }
 

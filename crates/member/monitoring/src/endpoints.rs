@@ -1,233 +1,43 @@
-//! The endpoints for plain HTTP: version, health, metrics and diagnostics.
-//!
-//! [`ROUTES`] lists all paths, and [`decide`] says which ports have them and who gets what. Handlers are given that
-//! decision and make none of their own. Requests of other members go to [`PeerEndpoints`] and crate `peer`, and those
-//! below `/v3/` to the JSON gateway, [`crate::json`], because they need a request body or streams.
+//! The endpoints of one port: checks a request, applies [`decide`] to it, and calls its handler.
 //!
 //! Response bodies, status codes and headers equal etcd's to the byte, including newlines, because load
 //! balancers and probes compare them. On the client port, `request_checks` rejects requests for unlisted host
 //! names and from unlisted origins.
 //!
-//! The endpoints in this module read only the head of a request, never its body. One of the console is an exception.
+//! The endpoints read only the head of a request, never its body. Setting a key in the console is an exception.
 
 mod debug;
-mod early;
-mod health;
-mod login;
-mod peer_endpoints;
-mod policy;
-mod request_checks;
-mod routes;
+pub mod health;
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Identity;
-use http::header::{ALLOW, HeaderMap, HeaderValue, ORIGIN};
+use caller::audit::Record;
+use connections::response::{HttpResponse, method_not_allowed, not_found, typed};
+use connections::{ClientAddress, Port, TlsClient};
+use futures_util::future::BoxFuture;
+use http::header::{HeaderMap, HeaderValue, ORIGIN};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
-use prefix_usage::PrefixUsage;
-use proto::etcdserverpb::AlarmMember;
+use metrics::Metrics;
 use serde::Serialize;
-use types::{ErrorKind, MemberId};
-
-use crate::access::passwords::LoginError;
-use crate::archiver::{self, Archiver};
-use crate::audit::{self, Record};
-use crate::listen::{ClientAddress, TlsClient};
-use crate::node::Node;
-use crate::{console, insight};
-use cluster::waiting::CATCHING_UP;
-use metrics::{self, Metrics, Text};
 use settings::{Config, VERSION};
 
-pub use cluster::response::HttpResponse;
-pub use debug::{RaftProgress, RaftStatus};
-pub use early::EarlyEndpoints;
-pub use peer_endpoints::PeerEndpoints;
-pub use policy::{
-    Caller, Decision, Denial, Distance, Login, decide, warn_about_open_peer_port,
-    warn_about_peer_port_beside_users,
-};
-use request_checks::RequestChecks;
-pub use routes::{ConsoleRoute, KeysRoute, ROUTES, Route};
-
-pub(crate) use cluster::response::{PLAIN, text, typed, with_cluster_id};
-pub(crate) use login::{as_call, refused, refused_with};
-pub(crate) use request_checks::{host, is_same_origin};
-
-/// The kind of listener that received a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Port {
-    /// `--listen-client-urls` or `--listen-client-http-urls`.
-    Client,
-    /// `--listen-metrics-urls`.
-    Metrics,
-    /// `--listen-peer-urls`.
-    Peer,
-}
-
-/// The state of a member that the endpoints report.
-pub trait MemberStatus: Clone + Send + Sync + 'static {
-    /// Active alarms of all members.
-    fn alarms(&self) -> Vec<AlarmMember>;
-    /// The current leader, if this member knows one.
-    fn leader(&self) -> Option<MemberId>;
-    fn is_learner(&self) -> bool;
-    /// Why this member does not serve clients yet, unless it only lacks a leader.
-    fn waits_for(&self) -> Option<String> {
-        None
-    }
-    /// Describes the problems that need an operator, but do not by themselves keep this member from serving.
-    fn notices(&self) -> Vec<String> {
-        Vec::new()
-    }
-    /// Checks whether this member can serve a read now.
-    fn probe(&self, linearizable: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send;
-    /// The version on which the cluster has agreed.
-    fn cluster_version(&self) -> Option<String>;
-    fn storage_version(&self) -> Option<String>;
-    /// Whether authentication is enabled.
-    fn has_users(&self) -> bool;
-    /// `None` while the member stops.
-    fn raft_status(&self) -> impl Future<Output = Option<RaftStatus>> + Send;
-    /// `None` if this member has no archive.
-    fn archive(&self) -> Option<doctor::Archive> {
-        None
-    }
-    /// The load by prefix.
-    fn prefix_usages(&self) -> Vec<PrefixUsage>;
-    /// Adds the metrics that only some members have.
-    fn write_metrics(&self, _out: &mut Text) {}
-    /// Prepares a request to the console before it is checked. Returns its record, if the audit log has one for it.
-    fn begin_console_request(&self, _route: ConsoleRoute, _request: &mut Parts) -> Option<Record> {
-        None
-    }
-    /// Checks the password, the token or the certificate of a request.
-    fn identify_caller(
-        &self,
-        port: Port,
-        route: Route,
-        request: &Parts,
-    ) -> impl Future<Output = Result<(Login, Identity), LoginError>> + Send;
-    /// Serves a route that etcd does not have: see [`crate::insight`].
-    fn respond_as_keelson(
-        &self,
-        route: Route,
-        request: &Parts,
-        grant: Grant,
-    ) -> impl Future<Output = HttpResponse> + Send;
-}
-
-/// The content that a route serves to an accepted caller.
-pub struct Grant {
-    /// Why the response must have no details. `None` if it may have them.
-    pub hidden: Option<Denial>,
-    /// Empty unless the route needed a login.
-    pub identity: Identity,
-}
-
-impl MemberStatus for Node {
-    fn alarms(&self) -> Vec<AlarmMember> {
-        self.replica.alarms()
-    }
-
-    fn leader(&self) -> Option<MemberId> {
-        self.replica.leader()
-    }
-
-    fn is_learner(&self) -> bool {
-        self.replica.is_learner()
-    }
-
-    fn waits_for(&self) -> Option<String> {
-        match (
-            self.waiting.reason()?,
-            self.received.progress(self.mvcc.current()),
-        ) {
-            (CATCHING_UP, _) if self.replica.leader().is_none() => None,
-            (_, Some(progress)) => Some(format!("receiving missing changes: {progress}")),
-            (reason, None) => Some(reason.to_owned()),
-        }
-    }
-
-    fn notices(&self) -> Vec<String> {
-        cluster::notices(self)
-    }
-
-    fn probe(&self, linearizable: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        self.replica.probe(linearizable)
-    }
-
-    fn cluster_version(&self) -> Option<String> {
-        self.replica.cluster_version()
-    }
-
-    fn storage_version(&self) -> Option<String> {
-        self.replica.storage_version()
-    }
-
-    fn has_users(&self) -> bool {
-        self.status.auth_enabled()
-    }
-
-    fn raft_status(&self) -> impl Future<Output = Option<RaftStatus>> + Send {
-        self.raft_status()
-    }
-
-    fn archive(&self) -> Option<doctor::Archive> {
-        self.archiver.as_ref().map(Archiver::facts)
-    }
-
-    fn prefix_usages(&self) -> Vec<PrefixUsage> {
-        self.prefix_counts.report(self.now_ms())
-    }
-
-    fn write_metrics(&self, out: &mut Text) {
-        if let Some(log) = &self.audit_log {
-            audit::write_metrics(log, out);
-        }
-    }
-
-    fn begin_console_request(&self, route: ConsoleRoute, request: &mut Parts) -> Option<Record> {
-        console::begin(self, route, request)
-    }
-
-    async fn identify_caller(
-        &self,
-        port: Port,
-        route: Route,
-        request: &Parts,
-    ) -> Result<(Login, Identity), LoginError> {
-        login::identify(self, port, route, request).await
-    }
-
-    async fn respond_as_keelson(&self, route: Route, request: &Parts, grant: Grant) -> HttpResponse {
-        let shows_details = grant.hidden.is_none();
-        match route {
-            Route::Console(route) => console::respond(self, route, request, grant).await,
-            _ if request.method != Method::GET => method_not_allowed(),
-            Route::Insight => insight::json(&insight::Report::of(self, shows_details)),
-            Route::Overview => console::state::respond(self, request, grant.hidden).await,
-            Route::Report => insight::json(&insight::MemberReport::of(self).with_details(shows_details)),
-            _ => not_found(),
-        }
-    }
-}
+use crate::member_status::MemberStatus;
+use crate::policy::{Caller, Decision, Denial, Distance, Grant, Login, decide};
+use crate::request_checks::RequestChecks;
+use crate::response::refused;
+use crate::routes::Route;
+use crate::{console, insight, known_hosts, login};
 
 /// The endpoints of one port. Cheap to clone.
-pub struct HttpEndpoints<M = Node>(Arc<Inner<M>>);
+#[derive(Clone)]
+pub struct HttpEndpoints(Arc<Inner>);
 
-impl<M> Clone for HttpEndpoints<M> {
-    fn clone(&self) -> Self {
-        HttpEndpoints(Arc::clone(&self.0))
-    }
-}
-
-struct Inner<M> {
+struct Inner {
     port: Port,
-    member: M,
+    member: Arc<dyn MemberStatus>,
     metrics: Arc<Metrics>,
     config: Config,
     request_checks: RequestChecks,
@@ -235,8 +45,8 @@ struct Inner<M> {
     read_timeout: Duration,
 }
 
-impl<M: MemberStatus> HttpEndpoints<M> {
-    pub fn new(port: Port, member: M, metrics: Arc<Metrics>, config: &Config) -> Self {
+impl HttpEndpoints {
+    pub fn new(port: Port, member: Arc<dyn MemberStatus>, metrics: Arc<Metrics>, config: &Config) -> Self {
         HttpEndpoints(Arc::new(Inner {
             port,
             member,
@@ -257,12 +67,16 @@ impl<M: MemberStatus> HttpEndpoints<M> {
         }
     }
 
-    /// Whether the endpoint of this request reads its body, as a [`ReceivedValue`](crate::listen::ReceivedValue).
+    /// Whether the endpoint of this request reads its body, as a [`ReceivedValue`](crate::console::ReceivedValue).
     pub fn takes_body(&self, request: &Parts) -> bool {
         self.0.port == Port::Metrics && self.0.config.console && console::takes_body(request)
     }
 
-    pub async fn respond(&self, request: &Parts) -> HttpResponse {
+    pub fn respond<'a>(&'a self, request: &'a Parts) -> BoxFuture<'a, HttpResponse> {
+        Box::pin(self.check_and_route(request))
+    }
+
+    async fn check_and_route(&self, request: &Parts) -> HttpResponse {
         let endpoints = &*self.0;
         if endpoints.port != Port::Client {
             return endpoints.route(request).await;
@@ -273,7 +87,7 @@ impl<M: MemberStatus> HttpEndpoints<M> {
             route,
             Some(Route::Health | Route::Checks | Route::Metrics | Route::Insight)
         );
-        if !(is_monitoring && insight::host::is_known(request, &endpoints.config))
+        if !(is_monitoring && known_hosts::is_known(request, &endpoints.config))
             && let Some(refusal) = endpoints.request_checks.refuse_host(request)
         {
             return refusal;
@@ -315,7 +129,7 @@ impl<M: MemberStatus> HttpEndpoints<M> {
     }
 }
 
-impl<M: MemberStatus> Inner<M> {
+impl Inner {
     async fn route(&self, request: &Parts) -> HttpResponse {
         let path = request.uri.path();
         let Some(route) = Route::of(path) else {
@@ -350,7 +164,7 @@ impl<M: MemberStatus> Inner<M> {
             port: self.port,
             distance: Distance::of(address.map(|address| address.0)),
             has_tls: request.extensions.get::<TlsClient>().is_some(),
-            is_host_known: insight::host::is_known(request, &self.config),
+            is_host_known: known_hosts::is_known(request, &self.config),
             login: match self.member.has_users() {
                 true => Login::Anonymous,
                 false => Login::NoUsers,
@@ -418,18 +232,5 @@ impl<M: MemberStatus> Inner<M> {
     }
 }
 
-/// 404 with the text of Go's HTTP server.
-pub fn not_found() -> HttpResponse {
-    text(StatusCode::NOT_FOUND, "404 page not found\n")
-}
-
-pub(crate) fn method_not_allowed() -> HttpResponse {
-    let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-    response
-        .headers_mut()
-        .insert(ALLOW, HeaderValue::from_static("GET"));
-    response
-}
-
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -5,51 +5,56 @@
 //! Requests only update counters. [`collect`] reads these every few seconds, and `Samples` turns them into rates,
 //! percentiles and charts.
 //!
-//! Names of prefixes, keys and users, addresses, paths and flags are *details*. [`crate::http::decide`] says who sees
+//! Names of prefixes, keys and users, addresses, paths and flags are *details*. [`crate::policy::decide`] says who sees
 //! them.
 
 mod addresses;
 mod callers;
+mod charts;
 mod disks;
 mod events;
 mod findings;
-mod history;
-pub mod host;
+
 mod members;
 pub mod metrics;
 mod report;
 mod samples;
-mod slow;
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use http::StatusCode;
+use archiver::Archiver;
+use caller::audit::Audit;
+use caller::slow_requests::SlowRequests;
+use cluster::waiting::Waiting;
+use connections::ClientLoads;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use replica::Replica;
 
-use crate::http::{HttpResponse, typed};
-use crate::listen::{ClientLoad, ClientLoads};
-use crate::node::Node;
 use addresses::Addresses;
 use callers::Callers;
+use charts::Charts;
 use events::Events;
-use history::History;
 use members::MemberReports;
 use samples::{SAMPLE_INTERVAL_MS, Sample, Samples};
-use slow::SlowRequests;
 
+pub use charts::Point;
 pub use events::{Event, current_events};
 pub use findings::{FindingReport, find};
-pub use history::Point;
-pub use members::{REPORT_PATH, member_reports};
+pub use members::member_reports;
 pub use report::{MemberReport, Report};
 
 /// The collected statistics.
-#[derive(Default)]
 pub struct Insight {
+    pub(crate) replica: Replica,
+    audit: Audit,
+    archiver: Option<Arc<Archiver>>,
+    waiting: Waiting,
     samples: Mutex<Samples>,
     callers: Mutex<Callers>,
-    slow: Mutex<SlowRequests>,
-    history: Mutex<History>,
+    pub slow_requests: Arc<Mutex<SlowRequests>>,
+    charts: Mutex<Charts>,
     events: Mutex<Events>,
     member_reports: MemberReports,
     addresses: Addresses,
@@ -58,14 +63,26 @@ pub struct Insight {
 }
 
 impl Insight {
-    /// Records a request that took long. `key` is its first one.
-    pub fn add_slow(&self, method: &'static str, key: &[u8], took: Duration, client: Option<&ClientLoad>) {
-        self.slow.lock().add(SystemTime::now(), method, key, took, client);
+    pub fn new(replica: Replica, audit: Audit, archiver: Option<Arc<Archiver>>, waiting: Waiting) -> Self {
+        Insight {
+            replica,
+            audit,
+            archiver,
+            waiting,
+            samples: Mutex::default(),
+            callers: Mutex::default(),
+            slow_requests: Arc::default(),
+            charts: Mutex::default(),
+            events: Mutex::default(),
+            member_reports: MemberReports::default(),
+            addresses: Addresses::default(),
+            client_loads: ClientLoads::default(),
+        }
     }
 
     /// The points of the charts after this time, in seconds since 1970.
-    pub fn history_since(&self, unix_secs: u64) -> Vec<Point> {
-        self.history.lock().since(unix_secs)
+    pub fn points_since(&self, unix_secs: u64) -> Vec<Point> {
+        self.charts.lock().since(unix_secs)
     }
 
     /// Adds up what the connections have counted. Returns the number of open ones.
@@ -78,44 +95,29 @@ impl Insight {
 }
 
 /// Reads all counters at regular intervals, and never returns.
-pub async fn collect(node: Node) {
+pub fn collect(insight: Arc<Insight>) -> BoxFuture<'static, ()> {
+    Box::pin(take_samples(insight))
+}
+
+async fn take_samples(insight: Arc<Insight>) {
     let mut interval = tokio::time::interval(Duration::from_millis(SAMPLE_INTERVAL_MS));
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        let now_ms = node.now_ms();
-        node.prefix_counts.collect(now_ms);
-        events::observe(&node);
+        let now_ms = insight.replica.now_ms();
+        insight.replica.prefix_counts.collect(now_ms);
+        events::observe(&insight);
         let sample = Sample {
             at_ms: now_ms,
-            connections: node.insight.collect_callers(now_ms),
-            methods: node.metrics.grpc.totals(),
-            log_syncs: node.metrics.log_syncs.counts(),
-            db_size: node.store.size(),
-            db_size_in_use: node.store.size_in_use(),
+            connections: insight.collect_callers(now_ms),
+            methods: insight.replica.metrics.grpc.totals(),
+            log_syncs: insight.replica.metrics.log_syncs.counts(),
+            db_size: insight.replica.store.size(),
+            db_size_in_use: insight.replica.store.size_in_use(),
         };
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let unix_secs = now.map_or(0, |now| now.as_secs());
-        node.insight.history.lock().push(unix_secs, &sample);
-        node.insight.samples.lock().push(sample);
+        insight.charts.lock().push(unix_secs, &sample);
+        insight.samples.lock().push(sample);
     }
-}
-
-pub(crate) fn json(value: &impl serde::Serialize) -> HttpResponse {
-    let body = serde_json::to_vec(value).expect("texts and numbers are JSON");
-    typed(StatusCode::OK, "application/json", body)
-}
-
-/// A name as text. Bytes that are not valid UTF-8 become `\xNN`. So does a backslash before an `x`, because different
-/// names must not have the same text.
-pub(crate) fn text(name: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in name.utf8_chunks() {
-        text.push_str(&chunk.valid().replace("\\x", "\\x5cx"));
-        chunk
-            .invalid()
-            .iter()
-            .for_each(|byte| text.push_str(&format!("\\x{byte:02x}")));
-    }
-    text
 }

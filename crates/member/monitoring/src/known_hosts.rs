@@ -6,11 +6,11 @@
 //! Known names are those that can't belong to another site: IP addresses, `localhost`, the hosts of this member's URLs, and
 //! the names in `--host-whitelist`. With TLS, the browser has compared the name with the certificate.
 
+use connections::TlsClient;
 use http::request::Parts;
 use settings::Config;
 
-use crate::http::host;
-use crate::listen::TlsClient;
+use crate::request_checks::host;
 
 pub const UNKNOWN_HOST: &str = "this server does not know the host name in the address of the page, so another web \
                                 site could have sent this request (DNS rebinding)\n\

@@ -10,25 +10,27 @@ use std::time::Duration;
 use auth::Identity;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use grpc::etcdserverpb::auth_server::Auth as _;
+use caller::access::Access;
+use caller::access::login_limit::LoginAttempt;
+use caller::access::passwords::LoginError;
+use caller::audit::{AUTHENTICATE, Audit, Record, Via};
+use caller::services::ConsoleCalls;
+use caller::status;
+use connections::response::{HttpResponse, text};
+use connections::{ClientAddress, ClientLoad, Port, TlsClient};
 use http::StatusCode;
-use http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderMap, HeaderValue, ORIGIN};
+use http::header::{AUTHORIZATION, HeaderMap, ORIGIN};
 use http::request::Parts;
-use json_gateway::Refusal;
 use proto::etcdserverpb::AuthenticateRequest;
 use tokio::time::timeout;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 use types::ErrorKind;
 
-use super::{ConsoleRoute, Denial, HttpResponse, Login, Port, Route, text, typed};
-use crate::access::login_limit::LoginAttempt;
-use crate::access::passwords::LoginError;
-use crate::audit::{AUTHENTICATE, Record, Via};
-use crate::insight::host::UNKNOWN_HOST;
-use crate::listen::{ClientAddress, ClientLoad, TlsClient};
-use crate::node::Node;
-use crate::rpc::{Auth, status};
+use crate::known_hosts::UNKNOWN_HOST;
+use crate::policy::{Denial, Login};
+use crate::response::refused_with;
+use crate::routes::{ConsoleRoute, Route};
 
 /// The time that a diagnosis waits for the log entry that created a token. Without a quorum it may never arrive.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,24 +43,25 @@ const PASSWORD_TIMEOUT: Duration = Duration::from_secs(4);
 /// Keys are read linearizably, and so are the users for them. All other routes diagnose, which must work without a
 /// quorum: they rely on the users as this member knows them, and a caller whose check takes too long is anonymous.
 pub async fn identify(
-    node: &Node,
+    access: &Access,
+    audit: &Audit,
     port: Port,
     route: Route,
     request: &Parts,
 ) -> Result<(Login, Identity), LoginError> {
     let Some(header) = request.headers.get(AUTHORIZATION) else {
         let is_for_tools = port == Port::Client && matches!(route, Route::Insight | Route::Overview);
-        let name = certificate_user(node, request).filter(|_| is_for_tools);
+        let name = certificate_user(access, request).filter(|_| is_for_tools);
         return with_login(
-            node,
-            name.map(|name| node.status.auth().identity(name))
+            access,
+            name.map(|name| access.replica.status.auth().identity(name))
                 .unwrap_or_default(),
         );
     };
     let header = header.to_str().unwrap_or_default();
-    let check = check_header(node, header, request);
+    let check = check_header(access, audit, header, request);
     let identity = if let Route::Console(ConsoleRoute::Keys(_)) = route {
-        node.read_barrier().await?;
+        access.replica.read_barrier().await?;
         check.await?
     } else {
         let limit = match header.starts_with(BASIC) {
@@ -74,19 +77,19 @@ pub async fn identify(
     if let Some(record) = request.extensions.get::<Record>() {
         record.set_user(&identity.user);
     }
-    with_login(node, identity)
+    with_login(access, identity)
 }
 
 /// The user in the client certificate. Browsers send certificates by themselves, so that of a request from a web
 /// page names no user.
-fn certificate_user<'a>(node: &Node, request: &'a Parts) -> Option<&'a str> {
+fn certificate_user<'a>(access: &Access, request: &'a Parts) -> Option<&'a str> {
     let name = request.extensions.get::<TlsClient>()?.common_name.as_deref()?;
     let is_from_page = request.headers.contains_key(ORIGIN);
-    (node.config.client_tls.client_cert_auth && !is_from_page && !name.is_empty()).then_some(name)
+    (access.replica.config.client_tls.client_cert_auth && !is_from_page && !name.is_empty()).then_some(name)
 }
 
-fn with_login(node: &Node, identity: Identity) -> Result<(Login, Identity), LoginError> {
-    let login = match node.status.auth().require_root(&identity) {
+fn with_login(access: &Access, identity: Identity) -> Result<(Login, Identity), LoginError> {
+    let login = match access.replica.status.auth().require_root(&identity) {
         Ok(()) => Login::Root,
         Err(ErrorKind::UserEmpty) => Login::Anonymous,
         Err(ErrorKind::PermissionDenied) => Login::User,
@@ -95,17 +98,22 @@ fn with_login(node: &Node, identity: Identity) -> Result<(Login, Identity), Logi
     Ok((login, identity))
 }
 
-async fn check_header(node: &Node, header: &str, request: &Parts) -> Result<Identity, LoginError> {
+async fn check_header(
+    access: &Access,
+    audit: &Audit,
+    header: &str,
+    request: &Parts,
+) -> Result<Identity, LoginError> {
     if !header.starts_with(BASIC) {
-        return Ok(node.identify_token(Some(header)).await?);
+        return Ok(access.identify_token(Some(header)).await?);
     }
     let (name, password) = name_and_password(header).ok_or(ErrorKind::AuthFailed)?;
     let login = AuthenticateRequest { name, password };
-    let record = Record::begin_http(node, AUTHENTICATE, Via::Http, request);
+    let record = Record::begin_http(audit, AUTHENTICATE, Via::Http, request);
     if let Some(record) = &record {
         record.describe(&login);
     }
-    let checked = check_password(node, login, request).await;
+    let checked = check_password(access, login, request).await;
     if let Some(record) = &record {
         if let Ok(identity) = &checked {
             record.set_user(&identity.user);
@@ -116,43 +124,39 @@ async fn check_header(node: &Node, header: &str, request: &Parts) -> Result<Iden
 }
 
 async fn check_password(
-    node: &Node,
+    access: &Access,
     login: AuthenticateRequest,
     request: &Parts,
 ) -> Result<Identity, LoginError> {
     let AuthenticateRequest { name, password } = login;
     let address = request.extensions.get::<ClientAddress>().map(|address| address.0);
     let attempt = LoginAttempt::new(&name, address);
-    node.passwords.admit(attempt, node.now_ms()).await?;
-    let revision = Auth(node.clone())
-        .check_password(attempt, &name, password)
-        .await?;
+    access.passwords.admit(attempt, access.replica.now_ms()).await?;
+    let revision = access.check_password(attempt, &name, password).await?;
     let identity = Identity {
         user: name.into(),
         revision,
     };
     // If this member can't create tokens, a password is of no use on the client port, and so it is of none here.
-    node.tokens.token(&identity, String::new())?;
+    access.tokens.token(&identity, String::new())?;
     Ok(identity)
 }
 
-impl Node {
-    /// Returns a token for the name and the password in the header, as `Authenticate` does.
-    pub async fn login_over_http(&self, request: &Parts) -> Result<String, Status> {
-        let login = request
-            .headers
-            .get(AUTHORIZATION)
-            .and_then(|login| login.to_str().ok());
-        let (name, password) = login
-            .and_then(name_and_password)
-            .ok_or_else(|| status(ErrorKind::AuthFailed))?;
-        let login = as_call(request, AuthenticateRequest { name, password });
-        let response = Auth(self.clone()).authenticate(login).await;
-        if let Some(record) = request.extensions.get::<Record>() {
-            record.end_with(&response);
-        }
-        Ok(response?.into_inner().token)
+/// Returns a token for the name and the password in the header, as `Authenticate` does.
+pub async fn login_with_password(calls: &dyn ConsoleCalls, request: &Parts) -> Result<String, Status> {
+    let login = request
+        .headers
+        .get(AUTHORIZATION)
+        .and_then(|login| login.to_str().ok());
+    let (name, password) = login
+        .and_then(name_and_password)
+        .ok_or_else(|| status(ErrorKind::AuthFailed))?;
+    let login = as_call(request, AuthenticateRequest { name, password });
+    let response = calls.authenticate(login).await;
+    if let Some(record) = request.extensions.get::<Record>() {
+        record.end_with(&response);
     }
+    Ok(response?.token)
 }
 
 /// A gRPC call on behalf of an HTTP request. It has the token, but not the certificate, which names no user here.
@@ -194,26 +198,4 @@ pub fn denied(denial: Denial) -> HttpResponse {
         Denial::NeedsLogin => refused_with(ErrorKind::UserEmpty),
         Denial::NeedsRoot => refused_with(ErrorKind::PermissionDenied),
     }
-}
-
-pub fn refused_with(error: ErrorKind) -> HttpResponse {
-    refused(&status(error))
-}
-
-/// An error response, in the form of the JSON gateway.
-pub fn refused(status: &Status) -> HttpResponse {
-    let refusal = Refusal::new(status.code() as i32, status.message());
-    let no_login = [ErrorKind::UserEmpty, ErrorKind::AuthFailed].map(|error| error.text());
-    let code = match no_login.contains(&status.message()) {
-        // The gateway responds with 400, but here the request is valid and only lacks a login.
-        true => StatusCode::UNAUTHORIZED,
-        false if status.message().starts_with(ErrorKind::TooManyRequests.text()) => {
-            StatusCode::TOO_MANY_REQUESTS
-        }
-        false => StatusCode::from_u16(refusal.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-    };
-    let mut response = typed(code, "application/json", refusal.body());
-    let headers = response.headers_mut();
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
 }

@@ -15,11 +15,12 @@
 
 use std::net::IpAddr;
 
+use auth::Identity;
+use connections::Port;
 use serde::Serialize;
 use settings::{Config, Url};
 
-use super::Port;
-use super::routes::{ConsoleRoute, Route};
+use crate::routes::{ConsoleRoute, Route};
 
 /// The known properties of a request's sender.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +29,7 @@ pub struct Caller {
     pub distance: Distance,
     /// Whether it has completed a TLS handshake, and so has a valid certificate if the port requires one.
     pub has_tls: bool,
-    /// Whether the host name in the request is this server's: see [`crate::insight::host`].
+    /// Whether the host name in the request is this server's: see [`crate::known_hosts`].
     pub is_host_known: bool,
     pub login: Login,
 }
@@ -194,12 +195,20 @@ impl Distance {
     }
 }
 
+/// The content that a route serves to an accepted caller.
+pub struct Grant {
+    /// Why the response must have no details. `None` if it may have them.
+    pub hidden: Option<Denial>,
+    /// Empty unless the route needed a login.
+    pub identity: Identity,
+}
+
 #[cfg(test)]
 mod tests {
     use super::Decision::{NotFound, Refuse, Serve, WithoutDetails};
     use super::Denial::{NeedsCertificate, NeedsLocalCaller, UnknownHost};
     use super::*;
-    use crate::http::ROUTES;
+    use crate::routes::ROUTES;
 
     const STRANGER: Caller = Caller {
         port: Port::Metrics,

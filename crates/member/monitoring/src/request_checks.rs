@@ -6,7 +6,7 @@
 //! * If the host name of the page resolves to this server (DNS rebinding, CVE-2018-5702), the page could even
 //!   read the responses. With TLS, the certificate does not match the name. On plain ports,
 //!   `--host-whitelist` lists the names that requests may be for. Health checks, metrics and `/keelson/insight` are also
-//!   served for hosts that [can't be another site's](crate::insight::host).
+//!   served for hosts that [can't be another site's](crate::known_hosts).
 //! * A page of another origin can't read responses, unless CORS headers allow it, but it could send requests
 //!   that change data (CVE-2018-1098). Browsers name the origin in all such requests, and the gateway rejects
 //!   origins that `--cors` does not allow. Other clients send no origin and are not restricted, whatever the
@@ -15,13 +15,12 @@
 //!   browser or a proxy (CVE-2018-16886). If certificates can identify users, the gateway rejects
 //!   certificates with a common name.
 
-use http::header::{HeaderMap, HeaderValue, ORIGIN};
+use connections::TlsClient;
+use connections::response::{HttpResponse, text};
+use http::StatusCode;
+use http::header::{self, HeaderMap, HeaderValue, ORIGIN};
 use http::request::Parts;
 use http::uri::Authority;
-use http::{StatusCode, header};
-
-use super::{HttpResponse, text};
-use crate::listen::TlsClient;
 use settings::{Config, NameSet};
 
 pub struct RequestChecks {

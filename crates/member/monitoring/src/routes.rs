@@ -1,16 +1,18 @@
 //! All paths that a member serves over HTTP.
 //!
-//! A path that is not in [`ROUTES`] is served on no port. [`decide`](super::decide) says on which ports a route exists,
+//! A path that is not in [`ROUTES`] is served on no port. [`decide`](crate::decide) says on which ports a route exists,
 //! and who gets what there. A test of crate `etcd` requests every path of the table, and fails for one that it does not
 //! know.
 
-use crate::insight::REPORT_PATH;
 use cluster::comparison::CONTENTS_PATH;
 use cluster::corruption::{HASH_KV_PATH, STATE_HASH_PATH};
 use cluster::donor::{RECORDS_PATH, STATE_PATH};
 use cluster::full_disk::STORE_SIZE_PATH;
 use cluster::reports::CONTACTS_PATH;
 use cluster::versions::{DOWNGRADE_ENABLED, OLDEST_PATH};
+
+/// The path on the peer port.
+pub const REPORT_PATH: &str = "/keelson/report";
 
 /// The handler of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +33,7 @@ pub enum Route {
     Console(ConsoleRoute),
     /// The state of this member, for the console of another.
     Report,
-    /// Raft, and the requests of [`PeerEndpoints`](super::PeerEndpoints).
+    /// Raft, and the requests of `PeerEndpoints` in crate `ports`.
     Members,
 }
 

@@ -2,10 +2,9 @@
 //! append one to a URL that ends with a slash.
 
 use bytes::Bytes;
+use connections::response::HttpResponse;
 use http::header::LOCATION;
 use http::{Response, StatusCode, Uri};
-
-use crate::http::HttpResponse;
 
 /// The redirection to the clean form of the path, unless it is clean. A client repeats its method and its body.
 pub fn redirect(uri: &Uri) -> Option<HttpResponse> {

@@ -1,120 +1,15 @@
-//! Listeners and their connections.
-//!
-//! Sockets are bound early ([`Listeners::bind`]), so that a port in use is noticed before any data is
-//! changed. Metrics and health are served from then on.
-//! Clients are served once the member can handle their requests.
-//!
-//! ```text
-//! accept loop ──socket──► one of the connection runtimes: single-threaded, one per core
-//!                           connection: HTTP/1 or HTTP/2, detected by its first bytes
-//!                             request: gRPC by its content type, or an endpoint of crate::http
-//! ```
-//!
-//! A connection stays on its runtime. For small calls, this takes half the CPU time of a runtime that moves
-//! tasks between cores.
-//!
-//! Everything that a client can occupy is limited: the number of connections, by the limit of open files and
-//! per address (`address_limit`); the time until a connection is used, and for the head of a request; the time without
-//! progress of a request (`request_body`) and of a response (crate `http2`); HTTP/2 frames without content
-//! ([`http2::Budget`]); the size of headers. `docs/operating/security.md` lists all limits.
-
-mod address_limit;
-mod clean_path;
-mod client_load;
-mod connection;
-mod detect;
-mod drain_on_drop;
-mod http2_connection;
-mod limits;
-mod network_body;
-mod request_body;
-mod router;
-mod runtimes;
-mod secure;
-mod serve;
+//! Binds the sockets for the URLs of the configuration.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr};
-use std::os::unix::fs::FileTypeExt;
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use dialer::NameError;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-use thiserror::Error;
-
-#[cfg(test)]
-pub(crate) use network_body::BodySender;
-pub(crate) use network_body::NetworkBody;
-
-use crate::http::Port;
+use connections::{BoundSocket, Security, TlsAcceptor};
 use logging::fields::json;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use settings::{Config, Tls, Url};
 
-pub use client_load::{ClientLoad, ClientLoads};
-pub use connection::{ClientAddress, ConnectionGuard, Ports, TlsClient};
-pub use drain_on_drop::DrainOnDrop;
-pub use http2_limits::{FrameLimits, HalfClose};
-pub use limits::Limits;
-pub use router::{
-    CallBody, GrpcRequestBody, GrpcService, PeerRoutes, ReceivedValue, ResponseBody, Router, is_gateway_path,
-};
-pub use runtimes::ConnectionRuntimes;
-pub use secure::make_auto_tls_certificates;
-
-use secure::{Security, TlsAcceptor, tls_acceptor, warn_about_unused_tls_flags};
-
-/// Connections that may wait in the kernel until they are accepted. The kernel has another limit of its own.
-const BACKLOG: i32 = 4096;
-
-/// Time without data on a TCP connection after which the kernel probes whether the other side still exists.
-const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
-
-/// Data that waits in the kernel until a slow link or a slow client takes it. With the system's own limit of several
-/// megabytes, the server would see no progress for minutes, and short responses would wait as long.
-#[cfg(target_os = "linux")]
-const UNSENT_BYTES_MAX: u32 = 512 << 10;
-
-/// Open files that are reserved for data, other ports and everything else except clients.
-const RESERVED_FILES: u64 = 150;
-
-/// Why the server can't listen on its ports.
-#[derive(Debug, Error)]
-#[allow(missing_docs)]
-pub enum ListenError {
-    /// The beginning of the message is Go's, because scripts search for it.
-    #[error("listen {address}: bind: {problem} ({flag}: {advice})")]
-    Bind {
-        address: String,
-        problem: String,
-        flag: &'static str,
-        advice: String,
-    },
-    #[error("listen tcp: {error} ({flag})")]
-    Lookup { error: NameError, flag: &'static str },
-    #[error("TLS key/cert (--cert-file, --key-file) must be provided for client url {0} with HTTPS scheme")]
-    ClientTls(Url),
-    /// The metrics port uses the TLS settings of clients.
-    #[error("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url {0}")]
-    MetricsTls(Url),
-    #[error(
-        "TLS key/cert (--peer-cert-file, --peer-key-file) must be provided for peer url {0} with HTTPS scheme"
-    )]
-    PeerTls(Url),
-    #[error(transparent)]
-    TlsFiles(#[from] tls::TlsError),
-    #[error(transparent)]
-    SelfSigned(#[from] tls::SelfSignedError),
-    #[error("cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {0}")]
-    SameUrl(Url),
-    #[error(
-        "file descriptor limit of etcd process is too low; please set higher (it is {0}, and must be above {RESERVED_FILES})"
-    )]
-    FileLimit(u64),
-}
+use crate::error::{ListenError, RESERVED_FILES};
+use crate::secure::{security, tls_acceptor, warn_about_unused_tls_flags};
 
 /// The bound sockets of all ports. Clones share them, and a socket is closed with its last clone.
 #[derive(Clone)]
@@ -178,9 +73,9 @@ impl Listeners {
     /// Has TCP connections to the client ports refused until they are served. The ports stay bound.
     pub fn refuse_clients(&self) {
         for listener in self.client.iter().chain(&self.client_http) {
-            // Only Linux can do that, and it would lose a port that the system has chosen. Otherwise clients wait.
-            if let (BoundSocket::Tcp(socket), Some(1..)) = (&*listener.socket, listener.url.port()) {
-                let _ = SockRef::from(socket).shutdown(Shutdown::Read);
+            // A port that the system has chosen would be lost.
+            if let Some(1..) = listener.url.port() {
+                listener.bound.socket.refuse();
             }
         }
     }
@@ -238,7 +133,7 @@ fn bind_peers(config: &Config) -> Result<Vec<Listener>, ListenError> {
 
 /// Binds each address once. If a URL with TLS and one without have the same address, the listener accepts
 /// both.
-fn bind_all(
+pub(crate) fn bind_all(
     urls: &[Url],
     flag: &'static str,
     reuse_port: bool,
@@ -246,9 +141,9 @@ fn bind_all(
 ) -> Result<Vec<Listener>, ListenError> {
     let mut listeners: Vec<Listener> = Vec::new();
     for url in urls {
-        let security = Security::of(url, acceptor);
+        let security = security(url, acceptor);
         match listeners.iter_mut().find(|bound| is_same_port(&bound.url, url)) {
-            Some(bound) => bound.security = bound.security.clone().and(security),
+            Some(Listener { bound, .. }) => bound.security = bound.security.clone().and(security),
             None => {
                 let bound = Listener::bind(url, flag, reuse_port, security);
                 listeners.push(bound.map_err(|error| explain_own_listener(error, &listeners, url))?);
@@ -319,26 +214,7 @@ fn raise_file_limit() -> u64 {
 #[derive(Clone)]
 pub struct Listener {
     url: Url,
-    socket: Arc<BoundSocket>,
-    security: Security,
-}
-
-enum BoundSocket {
-    Tcp(std::net::TcpListener),
-    Unix(UnixSocket),
-}
-
-/// A Unix socket. Its file is removed when this is dropped.
-struct UnixSocket {
-    listener: UnixListener,
-    path: PathBuf,
-}
-
-impl Drop for UnixSocket {
-    fn drop(&mut self) {
-        // If this fails, the next server removes the file.
-        let _ = std::fs::remove_file(&self.path);
-    }
+    pub(crate) bound: connections::Listener,
 }
 
 impl Listener {
@@ -350,12 +226,15 @@ impl Listener {
         security: Security,
     ) -> Result<Self, ListenError> {
         let (network, bound) = match url.port() {
-            None => ("unix", bind_unix(url.address())),
+            None => ("unix", BoundSocket::bind_unix(url.address())),
             Some(port) => {
                 let found = dialer::blocking::addresses(url.host(), port);
                 let found = found.map_err(|error| ListenError::Lookup { error, flag })?;
                 let address = dialer::listen_address(&found).ok_or(io::ErrorKind::AddrNotAvailable.into());
-                ("tcp", address.and_then(|address| bind_tcp(address, reuse_port)))
+                (
+                    "tcp",
+                    address.and_then(|address| BoundSocket::bind_tcp(address, reuse_port)),
+                )
             }
         };
         let socket = bound.map_err(|error| ListenError::Bind {
@@ -366,8 +245,10 @@ impl Listener {
         })?;
         Ok(Listener {
             url: url.clone(),
-            socket: Arc::new(socket),
-            security,
+            bound: connections::Listener {
+                socket: Arc::new(socket),
+                security,
+            },
         })
     }
 
@@ -377,69 +258,11 @@ impl Listener {
 
     /// The address of the socket. It differs from the URL if that has port 0 or a host name.
     pub fn address(&self) -> String {
-        match &*self.socket {
-            BoundSocket::Tcp(listener) => listener
-                .local_addr()
-                .map_or_else(|_| self.url.address().into(), |a| a.to_string()),
-            BoundSocket::Unix(socket) => socket.path.display().to_string(),
-        }
+        self.bound
+            .socket
+            .address()
+            .unwrap_or_else(|_| self.url.address().into())
     }
-}
-
-fn bind_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<BoundSocket> {
-    if !address.ip().is_unspecified() {
-        return listen(address, reuse_port);
-    }
-    // All addresses of the machine, IPv4 and IPv6. If this fails, the machine may have no IPv6.
-    let all = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), address.port());
-    match listen(all, reuse_port) {
-        Err(error) if address.is_ipv4() && error.kind() != io::ErrorKind::AddrInUse => {
-            listen(address, reuse_port)
-        }
-        bound => bound,
-    }
-}
-
-fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<BoundSocket> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    if address.is_ipv6() {
-        socket.set_only_v6(!address.ip().is_unspecified())?;
-    }
-    // Allows a restarted server to bind its port while old connections are still in TIME_WAIT. Go always sets
-    // this.
-    socket.set_reuse_address(true)?;
-    socket.set_reuse_port(reuse_port)?;
-    // Accepted sockets inherit these options.
-    socket.set_tcp_nodelay(true)?;
-    // Some sandboxes lack this option.
-    #[cfg(target_os = "linux")]
-    let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-    socket.set_tcp_keepalive(
-        &TcpKeepalive::new()
-            .with_time(TCP_KEEPALIVE)
-            .with_interval(TCP_KEEPALIVE),
-    )?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(BoundSocket::Tcp(socket.into()))
-}
-
-fn bind_unix(path: &str) -> io::Result<BoundSocket> {
-    let path = PathBuf::from(path);
-    match std::fs::metadata(&path) {
-        // A socket that refuses connections was left behind by a server that was killed.
-        Ok(found) if found.file_type().is_socket() => match UnixStream::connect(&path) {
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => std::fs::remove_file(&path)?,
-            Err(error) => return Err(error),
-            Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
-        },
-        // For other files, and if the metadata can't be read, `bind` returns the error.
-        _ => {}
-    }
-    let listener = UnixListener::bind(&path)?;
-    listener.set_nonblocking(true)?;
-    Ok(BoundSocket::Unix(UnixSocket { listener, path }))
 }
 
 const IN_USE: &str = "address already in use";
@@ -477,28 +300,3 @@ fn advice(error: &io::Error, url: &Url) -> String {
         _ => "choose another address".into(),
     }
 }
-
-/// Logs which address serves what.
-fn log_serving(port: Port, traffic: &str, listener: &Listener) {
-    let address = listener.address();
-    match port {
-        Port::Client => {
-            if listener.security.plain {
-                let address = address.as_str();
-                tracing::info!(
-                    traffic,
-                    address,
-                    "serving client traffic insecurely; this is strongly discouraged!"
-                );
-            }
-            if listener.security.tls.is_some() {
-                tracing::info!(traffic, address, "serving client traffic securely");
-            }
-        }
-        Port::Metrics => tracing::info!(address = listener.url.as_str(), "serving metrics"),
-        Port::Peer => tracing::info!(address, "serving peer traffic"),
-    }
-}
-
-#[cfg(test)]
-mod tests;

@@ -10,11 +10,27 @@
 //! | `/leases`, `/leases/internal` | POST | lease renewals and lease queries, forwarded to the leader |
 //! | `/raft`, `/raft/...` | | see crate `peer` |
 //!
-//! Only paths that are in [`ROUTES`](super::ROUTES) arrive here.
+//! Only paths that are in [`ROUTES`](monitoring::ROUTES) arrive here.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use caller::access::Access;
+use caller::audit::{Audit, MEMBER_PROMOTE, Record, Via};
+use caller::status;
+use cluster::comparison::{self, CONTENTS_PATH};
+use cluster::corruption::{self, HASH_KV_PATH, STATE_HASH_PATH};
+use cluster::donor::{self, RECORDS_PATH, STATE_PATH};
+use cluster::full_disk::STORE_SIZE_PATH;
+use cluster::learners::promote_learner;
+use cluster::member_client::is_from_other_lineage;
+use cluster::reports::{self, CONTACTS_PATH};
+use cluster::response::with_cluster_id;
+use cluster::versions::{self, DOWNGRADE_ENABLED, OLDEST_PATH};
+use cluster::{leader_requests, nospace};
+use connections::NetworkBody;
+use connections::response::{HttpResponse, not_found, text, typed};
 use http::header::{ALLOW, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, StatusCode};
@@ -22,68 +38,60 @@ use http_body_util::{BodyExt, Limited};
 use prost::Message;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, MemberPromoteRequest};
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use replica::Replica;
 use tokio::time::timeout;
 use types::{ErrorKind, LeaseId, MemberId};
-
-use super::{HttpResponse, not_found, text, typed, with_cluster_id};
-use crate::audit::{MEMBER_PROMOTE, Record, Via};
-use crate::listen::NetworkBody;
-use crate::node::Node;
-use crate::rpc::{promote_here, status};
-use cluster::comparison::{self, CONTENTS_PATH};
-use cluster::corruption::{self, HASH_KV_PATH, STATE_HASH_PATH};
-use cluster::donor::{self, RECORDS_PATH, STATE_PATH};
-use cluster::full_disk::STORE_SIZE_PATH;
-use cluster::leader_requests;
-use cluster::member_client::is_from_other_lineage;
-use cluster::nospace;
-use cluster::reports::{self, CONTACTS_PATH};
-use cluster::versions::{self, DOWNGRADE_ENABLED, OLDEST_PATH};
 
 /// Maximum size of a request body. Requests contain only a few numbers.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// Handles requests of other members.
 #[derive(Clone)]
-pub struct PeerEndpoints(pub Node);
+pub struct PeerEndpoints {
+    pub replica: Replica,
+    pub access: Arc<Access>,
+    pub audit: Audit,
+}
 
 impl PeerEndpoints {
     pub(crate) async fn respond(&self, request: Request<NetworkBody>) -> HttpResponse {
-        if is_from_other_lineage(&self.0, request.headers()) {
+        if is_from_other_lineage(&self.replica, request.headers()) {
             return text(StatusCode::PRECONDITION_FAILED, peer::LINEAGE_MISMATCH);
         }
         let (request, body) = request.into_parts();
-        let body = read_body(body, self.0.config.peer_read_timeout);
+        let body = read_body(body, self.replica.config.peer_read_timeout);
         let path = request.uri.path();
         match (path, &request.method) {
             ("/members", &Method::GET) => self.with_cluster(self.members()),
             ("/members", _) => self.with_cluster(method_not_allowed(Some("GET"))),
             (HASH_KV_PATH, &Method::GET) => match body.await {
-                Ok(body) => corruption::hash_kv(&self.0, &request.headers, &body).await,
+                Ok(body) => corruption::hash_kv(&self.replica, &request.headers, &body).await,
                 Err(refusal) => refusal,
             },
             (STATE_HASH_PATH, &Method::GET) => match body.await {
-                Ok(body) => corruption::state_hash(&self.0, &body),
+                Ok(body) => corruption::state_hash(&self.replica, &body),
                 Err(refusal) => refusal,
             },
             (CONTENTS_PATH, &Method::GET) => match body.await {
-                Ok(body) => comparison::contents(&self.0, &body),
+                Ok(body) => comparison::contents(&self.replica, &body),
                 Err(refusal) => refusal,
             },
             (RECORDS_PATH | STATE_PATH, &Method::GET) => match body.await {
-                Ok(body) if path == RECORDS_PATH => donor::records(&self.0, &request.headers, body).await,
-                Ok(body) => donor::state(&self.0, &request.headers, body).await,
+                Ok(body) if path == RECORDS_PATH => {
+                    donor::records(&self.replica, &request.headers, body).await
+                }
+                Ok(body) => donor::state(&self.replica, &request.headers, body).await,
                 Err(refusal) => refusal,
             },
-            (OLDEST_PATH, &Method::GET) => versions::oldest(&self.0),
-            (CONTACTS_PATH, &Method::GET) => reports::contacts(&self.0),
-            (STORE_SIZE_PATH, &Method::GET) => nospace::store_size(&self.0),
+            (OLDEST_PATH, &Method::GET) => versions::oldest(&self.replica),
+            (CONTACTS_PATH, &Method::GET) => reports::contacts(&self.replica),
+            (STORE_SIZE_PATH, &Method::GET) => nospace::store_size(&self.replica),
             (
                 OLDEST_PATH | CONTACTS_PATH | HASH_KV_PATH | STATE_HASH_PATH | CONTENTS_PATH
                 | STORE_SIZE_PATH | RECORDS_PATH | STATE_PATH,
                 _,
             ) => method_not_allowed(Some("GET")),
-            (DOWNGRADE_ENABLED, &Method::GET) => versions::downgrade_enabled(&self.0).await,
+            (DOWNGRADE_ENABLED, &Method::GET) => versions::downgrade_enabled(&self.replica).await,
             (DOWNGRADE_ENABLED, _) => self.with_cluster(method_not_allowed(Some("GET"))),
             ("/leases" | "/leases/internal", &Method::POST) => match body.await {
                 Ok(body) if path == "/leases" => self.renew(body).await,
@@ -100,11 +108,11 @@ impl PeerEndpoints {
     }
 
     fn with_cluster(&self, response: HttpResponse) -> HttpResponse {
-        with_cluster_id(response, self.0.cluster_id)
+        with_cluster_id(response, self.replica.cluster_id)
     }
 
     fn members(&self) -> HttpResponse {
-        let mut body = serde_json::to_vec(&self.0.members()).unwrap_or_default();
+        let mut body = serde_json::to_vec(&self.replica.members()).unwrap_or_default();
         body.push(b'\n');
         typed(StatusCode::OK, "application/json", body)
     }
@@ -116,14 +124,19 @@ impl PeerEndpoints {
                 format!("member {id} not found in cluster\n"),
             );
         };
-        let record = Record::begin_http(&self.0, MEMBER_PROMOTE, Via::Peer, request);
+        let record = Record::begin_http(&self.audit, MEMBER_PROMOTE, Via::Peer, request);
         if let Some(record) = &record {
             record.describe(&MemberPromoteRequest { id: parsed });
         }
-        let promoted = match self.0.identify_token(authorization(&request.headers)).await {
-            Ok(who) => promote_here(&self.0, &who, MemberId(parsed)).await,
-            Err(error) => Err(error),
+        let promoted = async {
+            let identity = self
+                .access
+                .identify_token(authorization(&request.headers))
+                .await?;
+            self.replica.status.auth().require_root(&identity)?;
+            promote_learner(&self.replica, MemberId(parsed)).await
         };
+        let promoted = promoted.await;
         if let Some(record) = record {
             record.end_with(&promoted.as_ref().map_err(|error| status(*error)));
         }
@@ -147,7 +160,7 @@ impl PeerEndpoints {
             return text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
         };
         failpoint::hit_async("beforeServeHTTPLeaseRenew").await;
-        match leader_requests::renew_here(&self.0, LeaseId(id)).await {
+        match leader_requests::renew_here(&self.replica, LeaseId(id)).await {
             Ok(ttl) => protobuf(&LeaseKeepAliveResponse {
                 header: Some(Default::default()),
                 id,
@@ -163,7 +176,7 @@ impl PeerEndpoints {
             return text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
         };
         failpoint::hit_async("beforeLookupWhenForwardLeaseTimeToLive").await;
-        match leader_requests::time_to_live_here(&self.0, request).await {
+        match leader_requests::time_to_live_here(&self.replica, request).await {
             Ok(response) => protobuf(&LeaseInternalResponse {
                 lease_time_to_live_response: Some(response),
             }),
@@ -229,7 +242,7 @@ mod tests {
     use proto::etcdserverpb::LeaseTimeToLiveRequest;
 
     use super::*;
-    use crate::listen::BodySender;
+    use connections::BodySender;
 
     #[tokio::test(start_paused = true)]
     async fn honest_member_sends_a_small_request_within_the_read_timeout() {

@@ -2,46 +2,17 @@
 
 use std::path::Path;
 
+use connections::{Security, TlsAcceptor};
 use settings::{Config, Tls, Trust, Url};
 
-use super::ListenError;
+use crate::error::ListenError;
 
-/// Whether a listener accepts connections with TLS, without, or both.
-#[derive(Clone, Default)]
-pub(super) struct Security {
-    pub plain: bool,
-    /// If connections without TLS are accepted too, the first byte of a connection decides.
-    pub tls: Option<TlsAcceptor>,
-}
-
-#[derive(Clone)]
-pub(super) struct TlsAcceptor {
-    pub server: tls::Server,
-    /// Whether the client's address must match its certificate.
-    pub checks_address: bool,
-}
-
-impl Security {
-    /// The settings for a URL. `acceptor` is used if the URL has TLS.
-    pub fn of(url: &Url, acceptor: Option<&TlsAcceptor>) -> Self {
-        match url.scheme().is_tls() {
-            true => Security {
-                plain: false,
-                tls: acceptor.cloned(),
-            },
-            false => Security {
-                plain: true,
-                tls: None,
-            },
-        }
-    }
-
-    /// Combines the settings of two URLs with the same address.
-    pub fn and(self, other: Security) -> Self {
-        Security {
-            plain: self.plain || other.plain,
-            tls: self.tls.or(other.tls),
-        }
+/// The settings for a URL. `acceptor` is used if the URL has TLS.
+pub(super) fn security(url: &Url, acceptor: Option<&TlsAcceptor>) -> Security {
+    let is_tls = url.scheme().is_tls();
+    Security {
+        plain: !is_tls,
+        tls: acceptor.filter(|_| is_tls).cloned(),
     }
 }
 

@@ -3,24 +3,32 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv6Addr, TcpStream};
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
+use std::time::Duration;
 
-use http::{Request, Response};
-use hyper::service::Service;
+use caller::metered::Metered;
+use caller::services::{DirectService, GrpcFuture, GrpcRequestBody, GrpcService};
+use connections::{ClientLoad, ClientLoads, ConnectionRuntimes, Limits, Port};
+use http::Request;
+use metrics::Metrics;
+use monitoring::HttpEndpoints;
+use settings::{Config, Url};
+
+use super::*;
+use crate::listeners::bind_all;
+use healthy_member::HealthyMember;
 
 mod half_closed;
+mod healthy_member;
 mod honest_clients;
 mod http2_calls;
 mod limits;
 mod revoked;
-pub(super) mod simulated;
+mod simulated;
+#[path = "../../../net/connections/src/slow_link.rs"]
+mod slow_link;
 mod stalled_clients;
-
-use super::*;
-use crate::http::HttpEndpoints;
-use crate::http::tests::{FakeMember, HEALTHY};
-use crate::rpc::direct::DirectService;
-use metrics::Metrics;
 
 /// Serves ports until the end of a test.
 struct Server {
@@ -51,10 +59,10 @@ impl Server {
         };
         change(&mut config);
         let listeners = Listeners::bind(&config)?;
-        let runtimes = Arc::new(ConnectionRuntimes::start(2, 1).unwrap());
-        let mut limits = Limits::new(&config);
+        let runtimes = Arc::new(ConnectionRuntimes::start(2, 1, || ()).unwrap());
+        let mut limits = crate::limits(&config);
         limit(&mut limits);
-        let ports = Some(Ports::new(runtimes, limits));
+        let ports = Some(Ports::new(runtimes, limits, ClientLoads::default()));
         let metrics = Arc::new(Metrics::new(&config));
         Ok(Server {
             ports,
@@ -64,8 +72,13 @@ impl Server {
         })
     }
 
-    fn endpoints(&self, port: Port) -> HttpEndpoints<FakeMember> {
-        HttpEndpoints::new(port, HEALTHY, Arc::clone(&self.metrics), &self.config)
+    fn endpoints(&self, port: Port) -> HttpEndpoints {
+        HttpEndpoints::new(
+            port,
+            Arc::new(HealthyMember),
+            Arc::clone(&self.metrics),
+            &self.config,
+        )
     }
 
     /// Serves clients. Returns the addresses of the first listener for gRPC and the first one for HTTP.
@@ -81,9 +94,8 @@ impl Server {
         let ports = self.ports.as_ref().unwrap();
         ports.serve_clients(
             &mut self.listeners,
-            services,
+            Metered::new(Arc::new(services), metrics.into()),
             endpoints,
-            metrics.into(),
             &self.config,
         );
         addresses
@@ -104,19 +116,12 @@ fn serve() -> (Server, String) {
     (server, address)
 }
 
-#[derive(Clone)]
 struct RefusingServices;
 
-impl DirectService for RefusingServices {}
-
-impl Service<Request<GrpcRequestBody>> for RefusingServices {
-    type Response = Response<tonic::body::Body>;
-    type Error = std::convert::Infallible;
-    type Future = std::future::Ready<Result<Self::Response, Self::Error>>;
-
-    fn call(&self, _: Request<GrpcRequestBody>) -> Self::Future {
+impl GrpcService for RefusingServices {
+    fn serve(&self, _: Request<GrpcRequestBody>) -> GrpcFuture {
         let refusal = tonic::Status::unavailable("refused");
-        std::future::ready(Ok(refusal.into_http()))
+        Box::pin(std::future::ready(Ok(refusal.into_http())))
     }
 }
 
@@ -239,18 +244,11 @@ fn gateway_is_on_http_ports_and_can_be_disabled() {
 }
 
 /// gRPC services that never respond.
-#[derive(Clone)]
 struct SilentServices;
 
-impl DirectService for SilentServices {}
-
-impl Service<Request<GrpcRequestBody>> for SilentServices {
-    type Response = Response<tonic::body::Body>;
-    type Error = std::convert::Infallible;
-    type Future = std::future::Pending<Result<Self::Response, Self::Error>>;
-
-    fn call(&self, _: Request<GrpcRequestBody>) -> Self::Future {
-        std::future::pending()
+impl GrpcService for SilentServices {
+    fn serve(&self, _: Request<GrpcRequestBody>) -> GrpcFuture {
+        Box::pin(std::future::pending())
     }
 }
 

@@ -22,7 +22,7 @@ use settings::Config;
 use state_machine::Member;
 use types::{ClusterId, ErrorKind, Index, LeaseId, MemberId};
 
-pub use propose::Witness;
+pub use propose::{Proposer, Witness};
 
 use crate::compactions::Compactions;
 use crate::comparisons::Comparisons;

@@ -32,16 +32,15 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path, PathBuf};
 use std::process::{Command, ExitCode};
 
+use data_dir::Storage;
 use landlock::{
     ABI, Access, AccessFs, BitFlags, PathBeneath, PathFd, PathFdError, Ruleset, RulesetAttr,
     RulesetCreatedAttr, RulesetError, RulesetStatus, make_bitflags,
 };
 use rustix::process::{Resource, Rlimit, setrlimit};
+use settings::{Config, Discovery, Url};
 use thiserror::Error;
 use tls::{Identity, Settings, Trust};
-
-use data_dir::Storage;
-use settings::{Config, Discovery, Url};
 
 /// The version of Landlock whose file access rights are restricted.
 const VERSION: ABI = ABI::V5;
@@ -267,7 +266,7 @@ impl AllowedPaths {
             paths
                 .system
                 .extend(files.flat_map(|file| directories_of_file(&file)));
-            paths.write.extend(crate::archiver::create_directory(archive));
+            paths.write.extend(archiver::create_directory(archive));
         }
         if config.pprof {
             // Profiles read the names of functions from the binary and its libraries.

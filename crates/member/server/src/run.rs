@@ -10,20 +10,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caller::access::TokenProvider;
+use caller::access::jwt::JwtError;
 use cluster::bootstrap::BootstrapError;
 use cluster::refetch::FetchStore;
 use data_dir::Storage;
 use logging::QueuedLog;
 use peer::Connector;
+use ports::{ListenError, Listeners, make_auto_tls_certificates};
 use replica::{StartError, data_dir_of};
 use settings::{Config, Discovery, Gate, Tls, Trust};
 use thiserror::Error;
 
-use crate::access::TokenProvider;
-use crate::access::jwt::JwtError;
-use crate::archiver;
 use crate::confine::confine_if_enabled;
-use crate::listen::{self, ListenError, Listeners, make_auto_tls_certificates};
 
 #[derive(Debug, Error)]
 pub enum RunError {
@@ -67,7 +66,7 @@ fn peer_client(tls: &Tls) -> Result<Option<tls::Client>, ListenError> {
 /// Checks the configuration without touching data or ports or connecting to other members: the files of
 /// certificates and keys, the initial cluster if there is no data yet, and the bucket of the archive.
 pub fn check(config: &Config) -> Result<(), RunError> {
-    listen::check(config)?;
+    ports::check(config)?;
     peer_client(&config.peer_tls)?;
     TokenProvider::new(config)?;
     if config.discovery.is_none() && !has_data(config)? {
@@ -148,7 +147,7 @@ impl<'a> Process<'a> {
         make_auto_tls_certificates(&mut config)?;
         let has_data = has_data(&config)?;
         config.log_start(has_data);
-        crate::http::warn_about_open_peer_port(&config);
+        monitoring::warn_about_open_peer_port(&config);
         let listeners = Listeners::bind(&config)?;
         let tokens = TokenProvider::new(&config)?;
         if config.pprof {

@@ -2,50 +2,45 @@
 
 use std::future::{Future, pending};
 use std::io;
-use std::mem::take;
-use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dialer::Dns;
 use rustix::net::RecvFlags;
-use tls::{ClientCertificate, RevocationWatch, TlsStream};
+use tls::{ClientCertificate, TlsStream};
 use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 
-use super::address_limit::{AddressLimit, AddressPermit};
-use super::client_load::{ClientLoad, ClientLoads};
-use super::limits::{self, Limits};
-use super::router::{GrpcService, Router};
-use super::runtimes::ConnectionRuntimes;
-use super::secure::{Security, TlsAcceptor};
-use super::serve::serve_connection;
-use super::{BACKLOG, BoundSocket, Listener, Listeners, log_serving};
-use crate::http::{HttpEndpoints, MemberStatus, Port};
-use crate::json::Gateway;
-use crate::rpc::Services;
-use crate::rpc_metrics::{Metered, Telemetry};
-use settings::Config;
-
-/// Connections to the metrics port: a sixteenth of the limit of open files, within these bounds. Few clients read
-/// metrics and health, but each browser with the console has several connections.
-const METRICS_CONNECTIONS: RangeInclusive<usize> = 64..=1024;
-const FILES_PER_METRICS_CONNECTION: usize = 16;
-
-/// Maximum number of connections to the peer port. Each member has two streams, a few POST requests and a
-/// probe. The limit allows twice that, for old connections that are not closed yet, in a cluster larger than
-/// any useful one.
-const PEER_CONNECTIONS_MAX: usize = 512;
+use crate::address_limit::AddressLimit;
+use crate::client::{Client, ClientAddress, TlsClient};
+use crate::client_load::ClientLoads;
+use crate::guard::{ConnectionGuard, ConnectionPermits};
+use crate::limits::{self, Limits};
+use crate::runtimes::ConnectionRuntimes;
+use crate::serve::serve_connection;
+use crate::service::Service;
+use crate::socket::{BACKLOG, BoundSocket, Listener, Security, TlsAcceptor};
 
 /// Pause after the system has failed to accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves the ports of this member.
-pub struct Ports {
+/// The kind of listener that received a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    /// `--listen-client-urls` or `--listen-client-http-urls`.
+    Client,
+    /// `--listen-metrics-urls`.
+    Metrics,
+    /// `--listen-peer-urls`.
+    Peer,
+}
+
+/// The accept loops of listeners that stop together.
+pub struct Acceptors {
     runtimes: Arc<ConnectionRuntimes>,
     limits: Arc<Limits>,
     /// Becomes true when the server stops. Each connection holds a receiver until it ends.
@@ -53,101 +48,37 @@ pub struct Ports {
     client_loads: ClientLoads,
 }
 
-impl Ports {
-    /// Connections will run on `runtimes`. No port is served yet.
-    pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits) -> Self {
-        Ports {
+impl Acceptors {
+    /// Connections will run on `runtimes`. Those of [`Port::Client`] count their load in `client_loads`.
+    pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: ClientLoads) -> Self {
+        Acceptors {
             runtimes,
             limits: Arc::new(limits),
             stopping: watch::channel(false).0,
-            client_loads: ClientLoads::default(),
+            client_loads,
         }
     }
 
-    /// Counts the load of each client connection there.
-    pub fn with_client_loads(self, client_loads: ClientLoads) -> Self {
-        Ports { client_loads, ..self }
-    }
-
-    /// Serves metrics and health. This needs no leader.
-    pub fn serve_metrics<M: MemberStatus>(&self, listeners: &mut Listeners, router: &Router<Services, M>) {
-        let connections_max = (listeners.client_connections_max / FILES_PER_METRICS_CONNECTION)
-            .clamp(*METRICS_CONNECTIONS.start(), *METRICS_CONNECTIONS.end());
-        self.serve_all(
-            Port::Metrics,
-            take(&mut listeners.metrics),
-            router,
-            connections_max,
-        );
-    }
-
-    pub fn serve_peers<M: MemberStatus>(&self, listeners: &mut Listeners, router: &Router<Services, M>) {
-        self.serve_all(
-            Port::Peer,
-            take(&mut listeners.peer),
-            router,
-            PEER_CONNECTIONS_MAX,
-        );
-    }
-
-    fn serve_all<M: MemberStatus>(
+    /// Starts the accept loop of a listener. `url` names it in the log.
+    pub fn accept(
         &self,
         port: Port,
-        listeners: Vec<Listener>,
-        router: &Router<Services, M>,
-        connections_max: usize,
-    ) {
-        let connection_limit = ConnectionLimit::new(connections_max);
-        for listener in listeners {
-            self.serve(port, listener, router.clone(), connection_limit.clone());
-        }
-    }
-
-    /// Serves clients: gRPC and HTTP on the same ports, or each on separate ports.
-    pub fn serve_clients<G: GrpcService, M: MemberStatus>(
-        &self,
-        listeners: &mut Listeners,
-        services: G,
-        endpoints: HttpEndpoints<M>,
-        telemetry: Telemetry,
-        config: &Config,
-    ) {
-        let connection_limit =
-            ConnectionLimit::new(listeners.client_connections_max.min(Semaphore::MAX_PERMITS));
-        let endpoints_beside_grpc = listeners.client_http.is_empty().then(|| endpoints.clone());
-        let gateway = config
-            .grpc_gateway
-            .then(|| Gateway::new(Metered::new(services.clone(), telemetry.clone()), config));
-        for listener in take(&mut listeners.client) {
-            let router = Router::grpc(services.clone(), endpoints_beside_grpc.clone(), telemetry.clone());
-            let router = router.with_gateway(gateway.clone());
-            self.serve(Port::Client, listener, router, connection_limit.clone());
-        }
-        for listener in take(&mut listeners.client_http) {
-            let router = Router::gateway(gateway.clone(), endpoints.clone());
-            self.serve(Port::Client, listener, router, connection_limit.clone());
-        }
-    }
-
-    fn serve<G: GrpcService, M: MemberStatus>(
-        &self,
-        port: Port,
+        url: String,
         listener: Listener,
-        router: Router<G, M>,
+        service: Box<dyn Service>,
         connection_limit: ConnectionLimit,
     ) {
-        log_serving(port, router.traffic(), &listener);
         let acceptor = Acceptor {
             runtimes: Arc::clone(&self.runtimes),
             limits: Arc::clone(&self.limits),
             stopping: self.stopping.subscribe(),
             port,
-            security: listener.security.clone(),
-            router,
+            security: listener.security,
+            service,
             connection_limit,
             client_loads: self.client_loads.clone(),
         };
-        self.runtimes.spawn(acceptor.run(listener));
+        self.runtimes.spawn(acceptor.run(url, listener.socket));
     }
 
     /// Stops accepting connections, waits until requests have finished, and closes the remaining connections
@@ -163,27 +94,28 @@ impl Ports {
     }
 }
 
-struct Acceptor<G, M> {
+struct Acceptor {
     runtimes: Arc<ConnectionRuntimes>,
     limits: Arc<Limits>,
     stopping: watch::Receiver<bool>,
     port: Port,
     security: Security,
-    router: Router<G, M>,
+    service: Box<dyn Service>,
     connection_limit: ConnectionLimit,
     client_loads: ClientLoads,
 }
 
 /// Limits the connections of a port.
 #[derive(Clone)]
-struct ConnectionLimit {
+pub struct ConnectionLimit {
     /// Each connection holds a permit. A new connection is accepted only when one is free.
     permits: Arc<Semaphore>,
     address_limit: AddressLimit,
 }
 
 impl ConnectionLimit {
-    fn new(max: usize) -> Self {
+    pub fn new(max: usize) -> Self {
+        let max = max.min(Semaphore::MAX_PERMITS);
         ConnectionLimit {
             permits: Arc::new(Semaphore::new(max)),
             address_limit: AddressLimit::new(max),
@@ -191,17 +123,8 @@ impl ConnectionLimit {
     }
 }
 
-/// The permits of a connection. The permit for the address is declared first, so it is released first: the
-/// next connection that gets the other permit may come from the same address.
-struct ConnectionPermits {
-    /// `None` for Unix sockets, which have no addresses.
-    _address_permit: Option<AddressPermit>,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
-    async fn run(mut self, listener: Listener) {
-        let url = listener.url().clone();
+impl Acceptor {
+    async fn run(mut self, url: String, socket: Arc<BoundSocket>) {
         let tls = self.security.tls.as_ref().map(|tls| tls.server.clone());
         let interval = self.limits.revocation_check_interval;
         let watching_revocations = async {
@@ -211,9 +134,9 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
             pending().await
         };
         let accepting = async {
-            match &*listener.socket {
+            match &*socket {
                 BoundSocket::Tcp(socket) => {
-                    // It may have refused connections while the member waited.
+                    // It may have refused connections while the server waited.
                     socket2::SockRef::from(socket).listen(BACKLOG)?;
                     self.accept_tcp(socket.try_clone()?).await
                 }
@@ -301,13 +224,13 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
         S: Peek,
     {
         let limits = Arc::clone(&self.limits);
-        let (router, stopping) = (self.router.clone(), self.stopping.clone());
+        let (mut service, stopping) = (self.service.for_connection(), self.stopping.clone());
         let (port, security) = (self.port, self.security.clone());
         let client_loads = (port == Port::Client).then(|| self.client_loads.clone());
         let connection = async move {
             let mut guard = ConnectionGuard {
-                _permits: Arc::new(permits),
-                stopping,
+                _permits: Some(Arc::new(permits)),
+                stopping: Some(stopping),
                 revocations: None,
             };
             let socket = match accepted.and_then(open) {
@@ -315,23 +238,22 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
                 Err(error) => return tracing::warn!(error = %error, "failed to register a connection"),
             };
             let address = from.map(|from| ClientAddress(from.ip()));
-            let local_address = socket.local_address();
+            service.set_local_address(socket.local_address());
             let client = |tls: Option<TlsClient>| Client {
                 address,
                 load: client_loads
                     .as_ref()
                     .map(|loads| loads.open(address, tls.as_ref())),
-                local_address,
                 tls,
                 ..Client::default()
             };
             let Some(tls) = security.tls else {
-                return serve_connection(Box::new(socket), client(None), router, &limits, guard).await;
+                return serve_connection(Box::new(socket), client(None), service, &limits, guard).await;
             };
             // The handshake and the lookup are boxed, so that an open connection does not keep their memory.
             match Box::pin(negotiate(&tls, security.plain, socket, &limits)).await {
                 Ok(Ok(HttpSocket::Plain(socket))) => {
-                    serve_connection(Box::new(socket), client(None), router, &limits, guard).await;
+                    serve_connection(Box::new(socket), client(None), service, &limits, guard).await;
                 }
                 Ok(Ok(HttpSocket::Tls(socket, certificate))) => {
                     // This has a timeout of its own, which names the DNS as the cause.
@@ -347,10 +269,10 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
                         selected_http2: socket.get_ref().1.alpn_protocol() == Some(b"h2"),
                     };
                     let client = Client {
-                        has_certificate: certificate.certificate.is_some(),
+                        may_stay_unused: certificate.certificate.is_some(),
                         ..client(Some(tls))
                     };
-                    serve_connection(socket, client, router, &limits, guard).await;
+                    serve_connection(socket, client, service, &limits, guard).await;
                 }
                 Ok(Err(error)) => log_rejection(port, from, &error),
                 Err(_) => limits::HANDSHAKE.reached(from.map(|from| from.ip())),
@@ -362,66 +284,6 @@ impl<G: GrpcService, M: MemberStatus> Acceptor<G, M> {
             _ => self.runtimes.spawn_connection(connection),
         }
     }
-}
-
-/// The client's address, as an extension of its requests. Connections by Unix sockets have none.
-#[derive(Clone, Copy, Debug)]
-pub struct ClientAddress(pub IpAddr);
-
-/// The client of a connection.
-#[derive(Default)]
-pub(super) struct Client {
-    pub address: Option<ClientAddress>,
-    /// `None` for connections of other ports.
-    pub load: Option<Arc<ClientLoad>>,
-    /// The address to which the client has connected. `None` for Unix sockets.
-    pub local_address: Option<SocketAddr>,
-    pub tls: Option<TlsClient>,
-    /// Whether it has presented a certificate, which has passed all checks.
-    pub has_certificate: bool,
-}
-
-/// Held by everything that uses a connection, including a websocket after the upgrade. It keeps the permits,
-/// lets the server wait for the connection when it stops, and knows when the client's certificate is revoked.
-#[derive(Clone)]
-pub struct ConnectionGuard {
-    _permits: Arc<ConnectionPermits>,
-    stopping: watch::Receiver<bool>,
-    revocations: Option<RevocationWatch>,
-}
-
-/// Why a connection must be closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CloseReason {
-    ServerStops,
-    /// The client's certificate has been revoked.
-    Revoked,
-}
-
-impl ConnectionGuard {
-    /// Waits until the connection must be closed.
-    pub async fn must_close(&mut self) -> CloseReason {
-        let revoked = async {
-            match &mut self.revocations {
-                Some(revocations) => revocations.revoked().await,
-                None => pending().await,
-            }
-        };
-        tokio::select! {
-            // This returns an error if the server no longer exists, which also means that it has stopped.
-            _ = self.stopping.changed() => CloseReason::ServerStops,
-            () = revoked => CloseReason::Revoked,
-        }
-    }
-}
-
-/// The client of a TLS connection, as an extension of its requests. Requests without TLS do not have it.
-#[derive(Clone, Debug)]
-pub struct TlsClient {
-    /// The common name of the client's certificate. `None` without a certificate or a name.
-    pub common_name: Option<Arc<str>>,
-    /// Whether the handshake has selected HTTP/2.
-    pub selected_http2: bool,
 }
 
 /// A connection that is ready for HTTP.
@@ -522,29 +384,14 @@ fn log_rejection(port: Port, from: Option<SocketAddr>, error: &io::Error) {
 }
 
 #[cfg(test)]
-impl ConnectionGuard {
-    /// For a connection that no port has accepted.
-    pub(super) fn new(stopping: watch::Receiver<bool>) -> Self {
-        let permits = ConnectionPermits {
-            _address_permit: None,
-            _permit: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
-        };
-        ConnectionGuard {
-            _permits: Arc::new(permits),
-            stopping,
-            revocations: None,
-        }
-    }
-}
-
-#[cfg(test)]
 mod tests {
     use testkit::certificates::{self, Authority, Template};
     use tls::{Identity, Settings, Trust};
     use tokio::io::DuplexStream;
 
     use super::*;
-    use crate::listen::tests::simulated::{MODEM, slow};
+    use crate::limits::Keepalive;
+    use crate::slow_link::{MODEM, slow};
 
     impl Peek for DuplexStream {
         async fn peek_byte(&self) -> io::Result<Option<u8>> {
@@ -589,7 +436,7 @@ mod tests {
             server: tls::Server::new(&settings, &identity, tls::HTTP).unwrap(),
             checks_address: false,
         };
-        let limits = Limits::new(&Config::default());
+        let limits = Limits::new(u32::MAX, Keepalive::default());
         for (delay, is_served) in [(RETRANSMISSIONS, true), (limits.handshake_timeout, false)] {
             let (near, far) = tokio::io::duplex(64 << 10);
             let connect = async {

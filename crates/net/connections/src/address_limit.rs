@@ -8,7 +8,7 @@ use std::sync::Arc;
 use logging::Limit;
 use parking_lot::Mutex;
 
-use crate::access::login_limit::network;
+use crate::client::network;
 
 /// One address leaves an eighth of the port's connections to others. It may be that of a load balancer with all clients
 /// behind it.

@@ -1,19 +1,20 @@
-//! Counts the requests and bytes of each connection of a client, for operators: see [`crate::insight`].
+//! Counts the requests and bytes of each connection of a client, for operators.
 //!
 //! A connection counts in a place of its own, so that connections don't wait for each other.
 
+use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
-use std::{io, io::IoSlice};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{ClientAddress, TlsClient};
+use crate::client::{ClientAddress, TlsClient};
 
 /// The load of one connection. It is also an extension of its requests.
 #[derive(Debug, Default)]
@@ -29,6 +30,7 @@ pub struct ClientLoad {
 }
 
 impl ClientLoad {
+    #[inline]
     pub fn count_request(&self) {
         self.requests.fetch_add(1, Relaxed);
     }
@@ -37,6 +39,7 @@ impl ClientLoad {
         self.bytes.fetch_add(bytes as u64, Relaxed);
     }
 
+    #[inline]
     pub fn set_user(&self, name: &Bytes) {
         let mut user = self.user.lock();
         if *user != name {
@@ -87,7 +90,7 @@ impl ClientLoads {
 /// A socket whose bytes are counted.
 pub struct CountedSocket<S> {
     pub socket: S,
-    /// `None` for connections of other ports.
+    /// `None` if the load of this connection is not counted.
     pub load: Option<Arc<ClientLoad>>,
 }
 

@@ -13,8 +13,8 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use tokio::runtime::Handle;
 
-use super::network_body::NetworkBody;
-use super::request_body::RequestBody;
+use crate::network_body::NetworkBody;
+use crate::request_body::RequestBody;
 
 /// Maximum size of the data that is discarded. With the default settings, this is enough for the largest
 /// request, also as JSON.

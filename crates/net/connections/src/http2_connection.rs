@@ -13,24 +13,22 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http2::{ConnectionError, STALL_CHECKS};
-use http2_limits::TimedSocket;
-use settings::Keepalive;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::connection::Client;
-use super::limits::Limits;
-use super::request_body::Uploads;
-use super::router::{GrpcService, Router};
-use super::runtimes::set_large_output;
-use crate::admission::large_reads::INLINE_BYTES_MAX;
-use crate::http::MemberStatus;
+use crate::client::Client;
+use crate::limits::{self, Keepalive, Limits};
+use crate::request_body::Uploads;
+use crate::runtimes::{INLINE_BYTES_MAX, set_large_output};
+use crate::service::Service;
+use crate::timed_socket::TimedSocket;
 use calls::Calls;
 
 /// Maximum size of a read. All connections of a thread share the buffer.
@@ -74,9 +72,9 @@ impl From<ConnectionError> for Closed {
     }
 }
 
-pub struct Http2Connection<S, G: GrpcService, M> {
+pub struct Http2Connection<S> {
     socket: TimedSocket<S>,
-    calls: Calls<G, M>,
+    calls: Calls,
     /// Bytes that were read but not handled, because the rest of a frame is missing.
     unread: Vec<u8>,
     started: Instant,
@@ -93,18 +91,13 @@ pub struct Http2Connection<S, G: GrpcService, M> {
     has_large_output: bool,
 }
 
-impl<S, G, M> Http2Connection<S, G, M>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-    G: GrpcService,
-    M: MemberStatus,
-{
+impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
     /// `read` is what was read to detect the protocol. `has_request` becomes true with the first request.
     pub fn new(
         socket: S,
         read: Vec<u8>,
         limits: &Limits,
-        router: Router<G, M>,
+        service: Box<dyn Service>,
         client: Client,
         uploads: Uploads,
         has_request: Arc<AtomicBool>,
@@ -112,7 +105,7 @@ where
         let (now, keepalive) = (Instant::now(), limits.keepalive);
         Http2Connection {
             socket: TimedSocket::new(socket, limits.stall_timeout),
-            calls: Calls::new(limits.http2_settings(), router, client, uploads),
+            calls: Calls::new(limits.http2_settings(), service, client, uploads),
             unread: read,
             started: now,
             last_read: now,
@@ -149,7 +142,14 @@ where
 
     /// Ends the connection, and sends the reason to the client.
     async fn close(&mut self, error: ConnectionError) {
-        http2_limits::log_end(error, self.calls.address());
+        tracing::debug!(reason = error.reason, "ended a connection");
+        match (error.code, error.reason) {
+            (_, "too_many_continuations" | "header_list_way_too_large") => {
+                limits::HEADERS.reached(self.calls.address())
+            }
+            (http2::ErrorCode::EnhanceYourCalm, _) => limits::FRAMES.reached(self.calls.address()),
+            _ => {}
+        }
         self.calls.http2.fail(error);
         self.finish().await;
     }

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use http2_limits::FrameLimits;
+use http2::FrameLimits;
 use hyper::server::conn::http1::Builder;
 use hyper_util::rt::TokioTimer;
 use logging::Limit;
-
-use settings::Config;
 
 /// Limits for connections.
 #[derive(Clone, Debug)]
@@ -29,12 +27,19 @@ pub struct Limits {
     /// Limits for HTTP/2 frames without content.
     pub frame_limits: FrameLimits,
     /// Settings for the pings that the server sends on HTTP/2 connections.
-    pub keepalive: settings::Keepalive,
+    pub keepalive: Keepalive,
 }
 
-/// Concurrent HTTP/2 streams per connection if `--max-concurrent-streams` has its default. An idle stream needs
-/// some kilobytes. Clients at the limit wait until a stream ends.
-const STREAMS_MAX: u32 = 16_384;
+/// HTTP/2 pings. `None` stands for no pings, no timeout and no minimum.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Keepalive {
+    /// Idle time after which the server sends a ping.
+    pub interval: Option<Duration>,
+    /// Timeout for the response to a ping, after which the server closes the connection.
+    pub timeout: Option<Duration>,
+    /// Minimum time between two pings of a client.
+    pub ping_interval_min: Option<Duration>,
+}
 
 /// Maximum size of a request's headers. The largest header is a token.
 const HEADERS_BYTES_MAX: u32 = 64 << 10;
@@ -56,6 +61,11 @@ pub(super) static STREAMS: Limit = Limit::new(
     "streams of a connection",
     "further calls of this client wait; close unused watchers, or raise --max-concurrent-streams (0 is no limit)",
 );
+pub(super) static FRAMES: Limit = Limit::new(
+    "HTTP/2 frames without content",
+    "have the client ping and cancel less often; --log-level=debug shows the kind of frames",
+);
+pub(super) static HEADERS: Limit = Limit::new("request headers", "send a shorter token, or less metadata");
 pub(super) static STALLED_REQUEST: Limit = Limit::new(
     "a request that makes no progress",
     "check the network, and whether the client hangs",
@@ -66,7 +76,7 @@ pub(super) static STALLED_RESPONSE: Limit = Limit::new(
 );
 
 impl Limits {
-    pub fn new(config: &Config) -> Self {
+    pub fn new(streams_max: u32, keepalive: Keepalive) -> Self {
         Limits {
             first_request_timeout: Duration::from_secs(10),
             handshake_timeout: Duration::from_secs(10),
@@ -74,13 +84,9 @@ impl Limits {
             shutdown_timeout: Duration::from_secs(1),
             revocation_check_interval: Duration::from_secs(20),
             stall_timeout: Duration::from_secs(30),
-            streams_max: match config.max_concurrent_streams {
-                u32::MAX => STREAMS_MAX,
-                0 => u32::MAX,
-                streams => streams,
-            },
-            frame_limits: FrameLimits::usual(config.keepalive.ping_interval_min),
-            keepalive: config.keepalive,
+            streams_max,
+            frame_limits: FrameLimits::usual(keepalive.ping_interval_min),
+            keepalive,
         }
     }
 

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 
-use super::network_body::NetworkBody;
+use crate::network_body::NetworkBody;
 
 /// The requests of a connection whose rest the server waits for.
 #[derive(Clone)]
@@ -60,7 +60,7 @@ impl Uploads {
 
 /// Logs a stalled request, and returns its error. It was not executed, so a client may repeat it.
 pub fn stalled(client: Option<IpAddr>) -> Status {
-    super::limits::STALLED_REQUEST.reached(client);
+    crate::limits::STALLED_REQUEST.reached(client);
     Status::deadline_exceeded("the rest of the request did not arrive in time")
 }
 

@@ -5,14 +5,17 @@ use std::future::{Future, ready};
 use std::io;
 use std::mem::replace;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::thread::JoinHandle;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use crate::admission::write_coalescing;
+/// Responses up to this size are read, encoded and sent on the connection's thread, if they are in memory. That takes a
+/// fraction of a millisecond, in which the other connections of the thread wait.
+pub const INLINE_BYTES_MAX: u64 = 512 << 10;
 
 /// Threads of a runtime for calls that may block, such as disk access. Further calls are queued.
 const BLOCKING_THREADS_MAX: usize = 16;
@@ -44,11 +47,12 @@ struct ConnectionRuntime {
 }
 
 impl ConnectionRuntimes {
-    /// Starts `ordinary` runtimes, but at least one, and further ones for large responses.
-    pub fn start(ordinary: usize, for_large_responses: usize) -> io::Result<Self> {
+    /// Starts `ordinary` runtimes, but at least one, and further ones for large responses. A thread calls `on_idle`
+    /// before it waits for its sockets.
+    pub fn start(ordinary: usize, for_large_responses: usize, on_idle: fn()) -> io::Result<Self> {
         let ordinary = ordinary.max(1);
         let runtimes = (0..ordinary + for_large_responses)
-            .map(ConnectionRuntime::start)
+            .map(|number| ConnectionRuntime::start(number, on_idle))
             .collect::<io::Result<_>>()?;
         Ok(ConnectionRuntimes {
             runtimes,
@@ -144,10 +148,10 @@ impl Future for Task {
 }
 
 impl ConnectionRuntime {
-    fn start(number: usize) -> io::Result<Self> {
+    fn start(number: usize, on_idle: fn()) -> io::Result<Self> {
         let runtime = Builder::new_current_thread()
             .enable_all()
-            .on_thread_park(write_coalescing::pause_if_due)
+            .on_thread_park(on_idle)
             .max_blocking_threads(BLOCKING_THREADS_MAX)
             .thread_name(format!("connections-{number}-blocking"))
             .build()?;
@@ -188,7 +192,7 @@ mod tests {
 
     #[test]
     fn connection_with_large_output_continues_on_another_thread() {
-        let runtimes = ConnectionRuntimes::start(1, 1).unwrap();
+        let runtimes = ConnectionRuntimes::start(1, 1, || ()).unwrap();
         let (threads, served_on) = channel();
         let mut outputs = [false, true, true, false].into_iter();
         runtimes.spawn_connection(poll_fn(move |context| {

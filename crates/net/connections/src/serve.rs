@@ -1,54 +1,68 @@
 //! Serves an accepted connection: HTTP/2 with crate `http2`, and HTTP/1 with hyper.
 
 use std::convert::Infallible;
-use std::future::{Future, pending};
-use std::pin::{Pin, pin};
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Map};
 use http::header::UPGRADE;
 use http::{Request, Response};
-use http2_limits::{AnySocket, HalfClose, LimitedSocket};
 use hyper::body::Incoming;
-use hyper::service::Service;
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::client_load::CountedSocket;
-use super::connection::{Client, ClientAddress, CloseReason, ConnectionGuard};
-use super::detect::{ReadAgain, detect_http2};
-use super::http2_connection::Http2Connection;
-use super::limits::Limits;
-use super::network_body::NetworkBody;
-use super::request_body::Uploads;
-use super::router::{GrpcService, ResponseBody, Router};
-use crate::http::MemberStatus;
+use crate::client::{Client, ClientAddress};
+use crate::client_load::CountedSocket;
+use crate::detect::{ReadAgain, detect_http2};
+use crate::guard::{CloseReason, ConnectionGuard};
+use crate::half_close::HalfClose;
+use crate::http1_socket::Http1Socket;
+use crate::http2_connection::Http2Connection;
+use crate::limits::Limits;
+use crate::network_body::NetworkBody;
+use crate::request_body::{RequestBody, Uploads};
+use crate::service::{ResponseBody, ResponseFuture, Service};
+use crate::socket::AnySocket;
 
 /// The last part of the timeout for the first request, here a tenth, is left for closing the connection
 /// gracefully.
 const CLOSE_TIMEOUT_DIVISOR: u32 = 10;
 
 /// Serves one connection until it ends.
-pub(super) async fn serve_connection<G: GrpcService, M: MemberStatus>(
+pub fn serve_connection<'a>(
     socket: AnySocket,
     client: Client,
-    router: Router<G, M>,
+    service: Box<dyn Service>,
+    limits: &'a Limits,
+    guard: ConnectionGuard,
+) -> BoxFuture<'a, ()> {
+    Box::pin(serve(socket, client, service, limits, guard))
+}
+
+async fn serve(
+    socket: AnySocket,
+    client: Client,
+    service: Box<dyn Service>,
     limits: &Limits,
     mut guard: ConnectionGuard,
 ) {
-    // A client with a certificate is known, so it may be as idle before its first request as after one.
-    let deadline = Instant::now()
-        + match client.has_certificate {
-            true => limits.request_head_timeout,
-            false => limits.first_request_timeout,
-        };
+    let timeout = if client.may_stay_unused {
+        limits.request_head_timeout
+    } else {
+        limits.first_request_timeout
+    };
+    let deadline = Instant::now() + timeout;
     let mut socket = CountedSocket {
         socket,
         load: client.load.clone(),
     };
     let uploads = Uploads::new(limits.stall_timeout);
-    let router = router.for_connection(client.local_address);
+
     let detected = tokio::select! {
         detected = timeout_at(deadline, detect_http2(&mut socket)) => detected,
         _ = guard.must_close() => return,
@@ -60,13 +74,13 @@ pub(super) async fn serve_connection<G: GrpcService, M: MemberStatus>(
     };
     if is_http2 {
         // gRPC clients connect before they have a call, and may keep spare connections.
-        let deadline = Some(deadline).filter(|_| !client.has_certificate);
+        let deadline = Some(deadline).filter(|_| !client.may_stay_unused);
         let (address, has_request) = (client.address, Arc::default());
         let mut connection = Http2Connection::new(
             socket,
             read,
             limits,
-            router,
+            service,
             client,
             uploads,
             Arc::clone(&has_request),
@@ -78,9 +92,9 @@ pub(super) async fn serve_connection<G: GrpcService, M: MemberStatus>(
         let _closed = socket.shutdown().await;
         return;
     }
-    let respond = move |request| -> AnyResponse { Box::pin(router.respond(request, &uploads)) };
     let service = ConnectionService {
-        respond: Box::new(respond),
+        service,
+        uploads,
         client,
         has_request: Arc::default(),
         guard,
@@ -92,8 +106,8 @@ pub(super) async fn serve_connection<G: GrpcService, M: MemberStatus>(
 }
 
 /// Serves one HTTP/2 connection until it ends. The first request has to arrive before the deadline.
-async fn serve_http2<G: GrpcService, M: MemberStatus>(
-    connection: &mut Http2Connection<CountedSocket<AnySocket>, G, M>,
+async fn serve_http2(
+    connection: &mut Http2Connection<CountedSocket<AnySocket>>,
     address: Option<ClientAddress>,
     has_request: &AtomicBool,
     limits: &Limits,
@@ -122,7 +136,7 @@ async fn serve_http1(
     let address = service.client.address;
     let (has_request, mut guard) = (Arc::clone(&service.has_request), service.guard.clone());
     let half_close = service.half_close.clone();
-    let socket = LimitedSocket::new(socket, limits.frame_limits, limits.stall_timeout, half_close);
+    let socket = Http1Socket::new(socket, limits.stall_timeout, half_close);
     let connection = limits
         .http1_builder()
         .serve_connection(TokioIo::new(socket), service);
@@ -132,7 +146,7 @@ async fn serve_http1(
         // Connections may end in any way. The client notices errors itself.
         ended = connection.as_mut() => {
             if ended.is_err_and(|error| error.is_parse_too_large()) {
-                http2_limits::HEADERS.reached(address.map(|address| address.0));
+                crate::limits::HEADERS.reached(address.map(|address| address.0));
             }
             return;
         }
@@ -166,8 +180,8 @@ async fn no_request(has_request: &AtomicBool, address: Option<ClientAddress>, de
     pending().await
 }
 
-/// Such a connection is closed at once, because responses in progress may contain data that the client may not read any
-/// more.
+/// A connection whose certificate is revoked is closed at once, because responses in progress may contain data
+/// that the client may not read any more.
 fn log_revoked(address: Option<ClientAddress>) {
     let from = address.map_or_else(|| "@".to_owned(), |address| address.0.to_string());
     tracing::info!(
@@ -176,23 +190,23 @@ fn log_revoked(address: Option<ClientAddress>) {
     );
 }
 
-type AnyResponse = Pin<Box<dyn Future<Output = Result<Response<ResponseBody>, Infallible>> + Send>>;
+type HyperResult = Result<Response<ResponseBody>, Infallible>;
 
 /// Handles the requests of one connection. Records that there was one, and adds what is known about the
 /// client to each.
 struct ConnectionService {
-    /// Behind a pointer, so that hyper is compiled for one service.
-    respond: Box<dyn Fn(Request<NetworkBody>) -> AnyResponse + Send>,
+    service: Box<dyn Service>,
+    uploads: Uploads,
     client: Client,
     has_request: Arc<AtomicBool>,
     guard: ConnectionGuard,
     half_close: HalfClose,
 }
 
-impl Service<Request<Incoming>> for ConnectionService {
+impl hyper::service::Service<Request<Incoming>> for ConnectionService {
     type Response = Response<ResponseBody>;
     type Error = Infallible;
-    type Future = AnyResponse;
+    type Future = Map<ResponseFuture, fn(Response<ResponseBody>) -> HyperResult>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         self.has_request.store(true, Relaxed);
@@ -211,6 +225,8 @@ impl Service<Request<Incoming>> for ConnectionService {
         if request.headers().contains_key(UPGRADE) {
             request.extensions_mut().insert(self.guard.clone());
         }
-        (self.respond)(request.map(NetworkBody::Hyper))
+        let may_pause = self.service.may_pause(request.uri().path());
+        let timed = |body| RequestBody::new(NetworkBody::Hyper(body), &self.uploads, may_pause);
+        self.service.respond(request.map(timed)).map(Ok)
     }
 }

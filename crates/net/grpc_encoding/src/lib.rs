@@ -14,6 +14,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod codec;
+mod counter;
 mod deadline;
 mod gzip;
 mod messages;
@@ -29,6 +30,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 pub use codec::EncodedCodec;
+pub use counter::MessageCounter;
 use deadline::Deadline;
 use messages::Messages;
 use response_body::ResponseBody;

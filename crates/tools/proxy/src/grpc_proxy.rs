@@ -4,7 +4,6 @@
 //! `members`). All other calls are forwarded unchanged, byte for byte. Whatever the proxy does for a caller,
 //! it does with the caller's token.
 
-mod authority;
 mod cache;
 mod call_metrics;
 mod calls;
@@ -15,7 +14,6 @@ mod order;
 mod pages;
 mod watch;
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,17 +21,13 @@ use std::time::{Duration, Instant};
 use client::Client;
 use client::leasing::Leasing;
 use client::srv::Target;
+use connections::{AnySocket, ConnectionGuard, Keepalive, Limits, RequestBody, ResponseBody, ResponseFuture};
 use grpc::etcdserverpb::cluster_server::ClusterServer;
 use grpc::etcdserverpb::kv_server::KvServer;
 use grpc::etcdserverpb::lease_server::LeaseServer;
 use grpc::etcdserverpb::watch_server::WatchServer;
 use grpc_encoding::Encoding;
-use http::{Request, Response, Version};
-use http2_limits::{AnySocket, FrameLimits, HalfClose, LimitedSocket, PROTOCOL_RESETS_MAX};
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
+use http::{Request, Response};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tokio::net::{TcpListener, TcpStream};
@@ -45,7 +39,6 @@ use tracing::{info, warn};
 
 use crate::endpoints::{self, Discovery, TlsOrigin, discover, refuse_loops};
 use crate::{ACCEPT_PAUSE, CONNECTIONS_MAX, ProxyError};
-use authority::AnyAuthority;
 use cache::Cache;
 use call_metrics::Calls;
 use kv::KvService;
@@ -61,11 +54,6 @@ pub use members::Register;
 /// request.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// If a client doesn't read its responses for this long, the connection is closed.
-const STALLED_TIMEOUT: Duration = Duration::from_secs(30);
-/// Stands for no timeout.
-const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
-
 /// The services that are handled here. Calls of all others are forwarded.
 const OWN_SERVICES: [&str; 4] = [KV, WATCH, LEASE, CLUSTER];
 const KV: &str = "etcdserverpb.KV";
@@ -76,17 +64,6 @@ const ARCHIVE: &str = "keelson.v1.Archive";
 
 /// The limit for a message, as in etcd's proxy.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
-
-/// The limit for streams of a connection that are reset before they were handled: a client may cancel all of
-/// its calls at once. `http2_limits` limits the cost of a flood of resets.
-const PENDING_RESETS_MAX: usize = 16 << 10;
-
-/// The flow-control window for the requests of a connection, as in a member. Hyper closes a connection with more small
-/// frames unread than one for each 500 bytes of it, and a client may renew thousands of leases at once.
-const CONNECTION_WINDOW: u32 = 16 << 20;
-
-/// Maximum size of a request's headers, as in a member. The largest header is a token.
-const HEADERS_BYTES_MAX: u32 = 64 << 10;
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -208,8 +185,7 @@ enum ListenerKind {
 
 struct Proxy {
     tls: Option<tls::Server>,
-    builder: Builder<TokioExecutor>,
-    frame_limits: FrameLimits,
+    limits: Limits,
     logs_calls: bool,
     has_namespace: bool,
     pages: Pages,
@@ -246,8 +222,7 @@ impl Proxy {
         let leasing = config.leasing_prefix.clone();
         Ok(Proxy {
             tls: config.tls.as_ref().map(server).transpose()?,
-            builder: builder(config),
-            frame_limits: FrameLimits::usual(config.ping_interval_min),
+            limits: limits(config),
             logs_calls: config.logs_calls,
             has_namespace: !config.cluster.namespace.is_empty(),
             kv: KvServer::new(KvService {
@@ -316,10 +291,7 @@ impl Proxy {
         // This fails only if the connection is broken, which then ends anyway.
         let _ = socket.set_nodelay(true);
         match tls {
-            None => match timeout(FIRST_BYTE_TIMEOUT, socket.peek(&mut [0])).await {
-                Ok(Ok(_)) => self.serve(Box::new(socket), listener_kind).await,
-                _ => drop(socket),
-            },
+            None => self.serve(Box::new(socket), listener_kind).await,
             Some(tls) => match timeout(FIRST_BYTE_TIMEOUT, tls.accept(socket)).await {
                 Ok(Ok((socket, _))) => self.serve(Box::new(socket), listener_kind).await,
                 Ok(Err(error)) => warn!(error = tls::describe(&error), "rejected connection"),
@@ -329,27 +301,28 @@ impl Proxy {
     }
 
     async fn serve(self: Arc<Self>, socket: AnySocket, listener_kind: ListenerKind) {
-        let proxy = self.clone();
-        let half_close = HalfClose::default();
-        let client = half_close.clone();
-        let service = service_fn(move |mut request: Request<Incoming>| {
-            let proxy = proxy.clone();
-            if request.version() != Version::HTTP_2 {
-                request.extensions_mut().insert(client.clone());
-            }
-            async move { Ok::<_, Infallible>(proxy.handle(request, listener_kind).await) }
+        let client = connections::Client {
+            may_stay_unused: true,
+            ..Default::default()
+        };
+        let service = Box::new(Requests {
+            proxy: self.clone(),
+            listener_kind,
         });
-        let socket = LimitedSocket::new(socket, self.frame_limits, STALLED_TIMEOUT, half_close);
-        let socket = AnyAuthority::new(socket);
-        // Connections may end in any way. The client notices errors itself.
-        let _ = self.builder.serve_connection(TokioIo::new(socket), service).await;
+        connections::serve_connection(socket, client, service, &self.limits, ConnectionGuard::default())
+            .await;
     }
 
-    async fn handle(&self, request: Request<Incoming>, listener_kind: ListenerKind) -> Response<Body> {
+    async fn handle(
+        &self,
+        request: Request<RequestBody>,
+        listener_kind: ListenerKind,
+    ) -> Response<ResponseBody> {
         let content = request.headers().get(http::header::CONTENT_TYPE);
         let is_call = content.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if !is_call || listener_kind == ListenerKind::Pages {
-            return self.pages.handle(request.into_parts().0, listener_kind).await;
+            let page = self.pages.handle(request.into_parts().0, listener_kind).await;
+            return page.map(ResponseBody::stream);
         }
         let path = request.uri().path().to_owned();
         let begin = Instant::now();
@@ -368,7 +341,7 @@ impl Proxy {
                 .and_then(|status| status.to_str().ok());
             info!(method = path, status, took = ?begin.elapsed(), "call");
         }
-        response
+        response.map(ResponseBody::grpc)
     }
 
     async fn call(&self, path: &str, request: Request<Body>) -> Response<Body> {
@@ -408,6 +381,29 @@ impl Proxy {
     }
 }
 
+/// Handles the requests of a connection.
+#[derive(Clone)]
+struct Requests {
+    proxy: Arc<Proxy>,
+    listener_kind: ListenerKind,
+}
+
+impl connections::Service for Requests {
+    fn for_connection(&self) -> Box<dyn connections::Service> {
+        Box::new(self.clone())
+    }
+
+    /// Any forwarded call may be a stream. The member that serves it ends it if it stalls.
+    fn may_pause(&self, _: &str) -> bool {
+        true
+    }
+
+    fn respond(&self, request: Request<RequestBody>) -> ResponseFuture {
+        let Requests { proxy, listener_kind } = self.clone();
+        Box::pin(async move { proxy.handle(request, listener_kind).await })
+    }
+}
+
 /// Whether a forwarded call may change keys or permissions, so that cached responses are not valid any more.
 fn invalidates_cache(path: &str) -> bool {
     match path.trim_start_matches('/').split_once('/') {
@@ -441,24 +437,14 @@ fn refuse_common_name(tls: Option<&tls::Settings>) -> Result<(), ProxyError> {
     }
 }
 
-fn builder(config: &Config) -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        // A client may close its side of the connection after its last request, and still read the response.
-        .half_close(true)
-        .title_case_headers(true)
-        .header_read_timeout(FIRST_BYTE_TIMEOUT);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(config.streams_max)
-        .max_header_list_size(HEADERS_BYTES_MAX)
-        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-        .max_local_error_reset_streams(PROTOCOL_RESETS_MAX)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .keep_alive_interval(config.keep_alive_interval)
-        .keep_alive_timeout(config.keep_alive_timeout.unwrap_or(NO_TIMEOUT));
-    builder
+fn limits(config: &Config) -> Limits {
+    let keepalive = Keepalive {
+        interval: config.keep_alive_interval,
+        timeout: config.keep_alive_timeout,
+        ping_interval_min: config.ping_interval_min,
+    };
+    Limits {
+        request_head_timeout: FIRST_BYTE_TIMEOUT,
+        ..Limits::new(config.streams_max.unwrap_or(u32::MAX), keepalive)
+    }
 }

@@ -98,7 +98,7 @@ const OPEN_RENEWALS: &[Label] = &[
     Label::Is("grpc_type", "bidi_stream"),
 ];
 
-/// Prefixes of metrics that we don't have. `crates/member/server/tests/metrics.rs` gives the reasons.
+/// Prefixes of metrics that we don't have. `crates/member/metrics/tests/metrics.rs` gives the reasons.
 const OMITTED: [&str; 5] = [
     "etcd_debugging_disk_backend_commit_rebalance_",
     "etcd_debugging_disk_backend_commit_spill_",
@@ -116,7 +116,7 @@ struct Listed {
 }
 
 fn list() -> Vec<Listed> {
-    let list = include_str!("../../../../crates/member/server/tests/data/metrics.txt");
+    let list = include_str!("../../../../crates/member/metrics/tests/data/metrics.txt");
     let lines = list
         .lines()
         .filter(|line| !line.starts_with('#') && !line.is_empty());

@@ -1,14 +1,15 @@
 //! The state of the archive for `etcdctl archive status`, `doctor`, the console and the metrics.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use archive::{Error, Keys, Status};
 use metrics::Text;
 use proto::keelson::v1::{ArchiveSpan, ArchiveStatusResponse, Mark};
+use replica::Replica;
 use tokio::runtime::Handle;
 
 use super::{Archiver, State};
-use crate::node::Node;
 
 /// The time for which a request waits for the comparison after a first start.
 const COMPARISON_WAIT: Duration = Duration::from_secs(2);
@@ -65,10 +66,10 @@ impl Archiver {
     }
 
     /// Lists the archive, which blocks.
-    pub fn status(&self, node: &Node, runtime: &Handle) -> ArchiveStatusResponse {
+    pub fn status(self: &Arc<Self>, replica: &Replica, runtime: &Handle) -> ArchiveStatusResponse {
         let history = self.history();
         let status = match &history {
-            Ok(_) => self.status_in_time(node, runtime),
+            Ok(_) => self.status_in_time(replica, runtime),
             Err(error) => self.state.lock().status_with(error.clone()),
         };
         let not_compared = (!self.is_compared()).then_some(Error::NotCompared);
@@ -83,7 +84,7 @@ impl Archiver {
             let [first, last] = secs.map(moment::format);
             format!("a clock was set back from {last} to {first}; --at refuses the seconds that it has shown twice")
         });
-        let in_data_dir = self.is_in_data_dir(node);
+        let in_data_dir = self.is_in_data_dir(replica);
         let mut notes: Vec<String> = summary
             .problems
             .iter()
@@ -131,18 +132,16 @@ impl Archiver {
     }
 
     /// If the storage can't be listed, the lag is that against the last known end.
-    fn status_in_time(&self, node: &Node, runtime: &Handle) -> Status {
+    fn status_in_time(self: &Arc<Self>, replica: &Replica, runtime: &Handle) -> Status {
         let is_failing = self.lag_secs() > 0;
         let is_pending = |_: &mut State| !is_failing && !self.is_compared();
         self.upload_ended
             .wait_while_for(&mut self.state.lock(), is_pending, COMPARISON_WAIT);
         let ((sender, receiver), member, runtime) =
-            (std::sync::mpsc::sync_channel(1), node.clone(), runtime.clone());
+            (std::sync::mpsc::sync_channel(1), replica.clone(), runtime.clone());
+        let archiver = self.clone();
         let compute = move || {
-            let status = member
-                .archiver
-                .as_ref()
-                .map(|it| it.compute_status(&member, &runtime));
+            let status = archiver.compute_status(&member, &runtime);
             let _ = sender.send(status);
         };
         // If the thread does not start or panics, the channel is closed.
@@ -150,7 +149,7 @@ impl Archiver {
             .name("archive-status".to_owned())
             .spawn(compute);
         let status = match receiver.recv_timeout(if is_failing { STORAGE_WAIT } else { Duration::MAX }) {
-            Ok(Some(status)) => status,
+            Ok(status) => status,
             Err(std::sync::mpsc::RecvTimeoutError::Timeout) => {
                 self.state.lock().status_with(Error::NoResponse)
             }
@@ -161,7 +160,7 @@ impl Archiver {
         }
         let facts = self.facts();
         Status {
-            lag_revisions: (node.mvcc.current() - self.revision().max(facts.last_revision)).max(0),
+            lag_revisions: (replica.mvcc.current() - self.revision().max(facts.last_revision)).max(0),
             lag_secs: facts.lag_secs,
             ..status
         }

@@ -15,12 +15,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use auth::Identity;
+use aws_lc_rs::error::Unspecified;
+use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{
     self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair, ParsedPublicKey, RsaEncoding,
     RsaKeyPair, VerificationAlgorithm,
 };
-use aws_lc_rs::{error::Unspecified, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rustls_pki_types::PrivateKeyDer;

@@ -20,7 +20,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
+
+use connections::network;
 
 /// Wrong passwords for one user from one address before the limit applies. This allows for typing errors.
 pub const USER_BURST: u64 = 5;
@@ -39,10 +41,6 @@ const BUCKETS_MAX: usize = 1 << 14;
 
 /// Wrong passwords that are remembered, at least. One that is forgotten counts again.
 const WRONG_PASSWORDS_MIN: usize = 1 << 14;
-
-/// Length of the IPv6 prefix that counts as one address. A client can usually choose the remaining bits
-/// freely.
-const IPV6_NETWORK_BITS: u32 = 64;
 
 /// The user and the address for which a password is tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -116,17 +114,6 @@ impl LoginAttempt {
     pub fn network(self) -> Option<IpAddr> {
         let (Bucket::User(_, network) | Bucket::Address(network)) = self.address;
         network
-    }
-}
-
-/// The address without the part that a client can choose. All limits per address count by this.
-pub fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => {
-            let mask = u128::MAX << (u128::BITS - IPV6_NETWORK_BITS);
-            IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & mask))
-        }
-        v4 => v4,
     }
 }
 

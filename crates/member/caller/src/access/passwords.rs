@@ -17,7 +17,7 @@ use types::ErrorKind;
 
 use crate::access::login_limit::{Fingerprint, LoginAttempt, LoginLimit, OverLimit};
 use crate::admission::fair_pool::{Caller, FairPool, Kind, Permit, Requester};
-use crate::rpc::status;
+use crate::status;
 
 /// Requests that may wait for a core, and for how long. All clients of a large cluster log in at once after an outage.
 /// Further requests get `TooManyRequests`.

@@ -1,6 +1,6 @@
 //! Resources that requests share in fair turns.
 //!
-//! Crate [`fair_queue`] decides which request is next, by caller and by kind. This module lets requests wait for it.
+//! `fair_queue` decides which request is next, by caller and by kind. This module lets requests wait for it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,15 +8,14 @@ use std::time::Duration;
 
 use auth::Identity;
 use bytes::Bytes;
-use fair_queue::{FairQueue, WaitId};
+use connections::{ClientLoad, TlsClient, network};
 use logging::Limit;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use types::ErrorKind;
 
-use crate::access::login_limit::network;
+use super::fair_queue::{FairQueue, WaitId};
 use crate::access::{self, Head};
-use crate::listen::{ClientLoad, TlsClient};
 
 /// The client that makes a request, by the best identification that the server has.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

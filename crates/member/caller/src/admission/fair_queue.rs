@@ -81,11 +81,13 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
     }
 
     /// The number of units that are available.
+    #[cfg(test)]
     pub fn free(&self) -> u64 {
         self.free
     }
 
     /// Number of waiting requests.
+    #[cfg(test)]
     pub fn waiting(&self) -> usize {
         self.waiting
     }

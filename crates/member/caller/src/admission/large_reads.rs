@@ -10,11 +10,7 @@ use tonic::Status;
 use types::ErrorKind;
 
 use crate::admission::fair_pool::{FairPool, Requester};
-use crate::rpc::status;
-
-/// Responses up to this size are read on the connection's thread if they are in memory, and encoded there. That takes a
-/// fraction of a millisecond, in which the other connections of the thread wait.
-pub const INLINE_BYTES_MAX: u64 = 512 << 10;
+use crate::status;
 
 /// Large responses are read on one thread for this many cores, and sent on as many.
 const CORES_DIVISOR: usize = 2;

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use connections::INLINE_BYTES_MAX;
 use http2::Parts;
 use tonic::Response;
 use types::ErrorKind;
 
 use crate::access::Head;
 use crate::admission::fair_pool::{FairPool, Permit, Requester};
-use crate::admission::large_reads::INLINE_BYTES_MAX;
 
 /// Responses up to this size don't reserve memory. They take at most 64 MiB per connection, if a client fills
 /// all its streams and reads none of them.
@@ -62,6 +62,7 @@ const UNIT_BYTES: u64 = 4 << 10;
 pub struct AsJson;
 
 /// The size of a response for [`ResponseMemory::reserve`]. `bytes` is its size as a protobuf message.
+#[inline]
 pub fn counted_bytes(head: &Head, bytes: u64) -> u64 {
     match head.extensions().get::<AsJson>() {
         Some(AsJson) => bytes.saturating_mul(JSON_FACTOR),

@@ -34,11 +34,13 @@ pub async fn enable(pending: Arc<PendingRequests>) {
     PENDING.with(|known| drop(known.set(pending)));
 }
 
+#[inline]
 pub fn count_write() {
     WRITES_IN_A_ROW.set(WRITES_IN_A_ROW.get().saturating_add(1));
 }
 
 /// Counts a request that does not wait for the log.
+#[inline]
 pub fn count_read() {
     WRITES_IN_A_ROW.set(0);
 }

@@ -87,6 +87,7 @@ pub enum Write<'a> {
 }
 
 impl Drop for Write<'_> {
+    #[inline]
     fn drop(&mut self) {
         if let Write::Uncounted(count) = self {
             count.fetch_sub(1, Relaxed);

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use bytes::Bytes;
 use serde::Serialize;
 
-use crate::insight::text;
+use crate::printable;
 
 /// Names and error texts are cut at this length. A byte takes up to six in JSON.
 const NAME_BYTES_MAX: usize = 512;
@@ -80,8 +80,8 @@ impl Line {
 
 fn shortened(bytes: &[u8], max: usize) -> String {
     match bytes.len() > max {
-        true => text(&bytes[..max]) + CUT,
-        false => text(bytes),
+        true => printable(&bytes[..max]) + CUT,
+        false => printable(bytes),
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
@@ -13,13 +14,13 @@ use proto::otlp::{
     ExportTraceServiceRequest, ExportTraceServiceResponse, InstrumentationScope, Resource, ResourceSpans,
     ScopeSpans, Span,
 };
+use settings::{Tracing, VERSION};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::{Item, Variables, attribute};
-use settings::{Tracing, VERSION};
 
 /// Maximum size of a batch, and how long its first span waits for others. The values are those of etcd's
 /// exporter.

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use auth::Identity;
+use caller::access::Access;
+use connections::response::HttpResponse;
 use console_page::{Changes, Listing, Query, VERSIONS_MAX, Value, Version};
 use http::request::Parts;
 use mvcc::{Cursor, KvRef, Mvcc, RangeError, View, Wait};
@@ -10,16 +12,20 @@ use prost::Message;
 use proto::mvccpb::KeyValue;
 use types::{ErrorKind, KeyRange, Revision};
 
-use crate::http::{HttpResponse, KeysRoute, refused_with};
-use crate::insight::json;
-use crate::node::Node;
+use crate::response::{json, refused_with};
+use crate::routes::KeysRoute;
 
 /// Keys that a search reads at a time.
 const SEARCH_BATCH_KEYS: usize = 1000;
 /// Bytes of the store's history that one request for changes reads.
 const HISTORY_BYTES_MAX: usize = 4 << 20;
 
-pub async fn respond(node: &Node, route: KeysRoute, request: &Parts, identity: Identity) -> HttpResponse {
+pub async fn respond(
+    access: &Arc<Access>,
+    route: KeysRoute,
+    request: &Parts,
+    identity: Identity,
+) -> HttpResponse {
     let respond = match route {
         KeysRoute::List => list,
         KeysRoute::Value => value,
@@ -27,21 +33,21 @@ pub async fn respond(node: &Node, route: KeysRoute, request: &Parts, identity: I
         KeysRoute::Changes => changes,
     };
     let query = Query::of(&request.uri);
-    let asked = node.clone();
+    let reader = access.clone();
     // Values and history may have to be read from the disk.
     let response = tasks::run_blocking(move || {
-        let response = respond(&asked, &identity, &query)?;
+        let response = respond(&reader, &identity, &query)?;
         // The roles may have changed while the keys were read.
-        asked.check_auth_revision(&identity)?;
+        reader.check_auth_revision(&identity)?;
         Ok(response)
     });
     let response = response.await.unwrap_or(Err(ErrorKind::Stopped));
     response.unwrap_or_else(refused_with)
 }
 
-fn list(node: &Node, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
-    let view = node.mvcc.view();
-    let mut listing = Listing::new(query, &node.status.auth().readable(identity))?;
+fn list(access: &Access, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
+    let view = access.replica.mvcc.view();
+    let mut listing = Listing::new(query, &access.replica.status.auth().readable(identity))?;
     let counts = listing.ranges().iter().map(|range| view.count(range, Wait::Yes));
     let count = counts.sum::<Result<i64, _>>().map_err(kind)?;
     let limit = if listing.is_search() { SEARCH_BATCH_KEYS } else { 1 };
@@ -68,15 +74,15 @@ fn view(mvcc: &Arc<Mvcc>, revision: i64) -> Result<View, ErrorKind> {
     }
 }
 
-fn permitted_key(node: &Node, identity: &Identity, query: &Query) -> Result<Vec<u8>, ErrorKind> {
+fn permitted_key(access: &Access, identity: &Identity, query: &Query) -> Result<Vec<u8>, ErrorKind> {
     let key = query.bytes("key")?;
-    node.may_read(identity, &KeyRange::One(key.clone().into()))?;
+    access.may_read(identity, &KeyRange::One(key.clone().into()))?;
     Ok(key)
 }
 
-fn value(node: &Node, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
-    let key = permitted_key(node, identity, query)?;
-    let view = view(&node.mvcc, query.number("revision"))?;
+fn value(access: &Access, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
+    let key = permitted_key(access, identity, query)?;
+    let view = view(&access.replica.mvcc, query.number("revision"))?;
     let kv = view
         .value(&key, Wait::Yes)
         .map_err(kind)?
@@ -85,11 +91,11 @@ fn value(node: &Node, identity: &Identity, query: &Query) -> Result<HttpResponse
     Ok(json(&Value::from(pair)))
 }
 
-fn history(node: &Node, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
-    let key = permitted_key(node, identity, query)?;
-    let (mut versions, mut at) = (Vec::new(), node.mvcc.current());
+fn history(access: &Access, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
+    let key = permitted_key(access, identity, query)?;
+    let (mut versions, mut at) = (Vec::new(), access.replica.mvcc.current());
     while versions.len() < VERSIONS_MAX
-        && let Ok(view) = node.mvcc.view_at(at)
+        && let Ok(view) = access.replica.mvcc.view_at(at)
         && let Ok(Some(meta)) = view.get(&key)
     {
         let revision = meta.mod_rev.main;
@@ -102,14 +108,18 @@ fn history(node: &Node, identity: &Identity, query: &Query) -> Result<HttpRespon
     Ok(json(&versions))
 }
 
-fn changes(node: &Node, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
+fn changes(access: &Access, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
     let (prefix, since) = (query.bytes("prefix")?, query.number("since"));
-    let mut response = Changes::up_to(node.mvcc.current());
+    let mut response = Changes::up_to(access.replica.mvcc.current());
     if since <= 0 || since >= response.revision {
         return Ok(json(&response));
     }
     let from = Revision::new(since + 1, 0);
-    let history = match node.mvcc.history(from, response.revision, HISTORY_BYTES_MAX) {
+    let history = match access
+        .replica
+        .mvcc
+        .history(from, response.revision, HISTORY_BYTES_MAX)
+    {
         Err(RangeError::Compacted) => {
             response.is_partial = true;
             return Ok(json(&response));
@@ -128,7 +138,7 @@ fn changes(node: &Node, identity: &Identity, query: &Query) -> Result<HttpRespon
         .filter(|change| change.rev.main <= last)
     {
         let kv = KvRef::parse(&change.kv).map_err(|_| ErrorKind::Corrupt)?;
-        let is_visible = || node.may_read(identity, &KeyRange::One(kv.key_bytes())).is_ok();
+        let is_visible = || access.may_read(identity, &KeyRange::One(kv.key_bytes())).is_ok();
         if kv.key().starts_with(&prefix) && is_visible() {
             response.add(kv.key(), change.rev.main, change.tombstone);
         }

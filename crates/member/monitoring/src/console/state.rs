@@ -2,15 +2,17 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use connections::response::HttpResponse;
 use console_page::Query;
 use http::request::Parts;
+use replica::Replica;
 use serde::Serialize;
 use types::MemberId;
 use types::print::without_user;
 
-use crate::http::{Denial, HttpResponse};
-use crate::insight::{self, Event, FindingReport, MemberReport, Point, Report, json};
-use crate::node::Node;
+use crate::insight::{self, Event, FindingReport, Insight, MemberReport, Point, Report};
+use crate::policy::Denial;
+use crate::response::json;
 
 /// A read that takes longer counts as failed.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -62,12 +64,12 @@ struct Member {
     peer_urls: Vec<String>,
 }
 
-pub async fn respond(node: &Node, request: &Parts, hidden: Option<Denial>) -> HttpResponse {
+pub async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>) -> HttpResponse {
     let since = Query::of(&request.uri).number("since");
-    let (can_read, members) = tokio::join!(can_read(node), insight::member_reports(node));
-    let replicated = node.status.replicated();
+    let (can_read, members) = tokio::join!(can_read(&insight.replica), insight::member_reports(insight));
+    let replicated = insight.replica.status.replicated();
     let shows_details = hidden.is_none();
-    let events = insight::current_events(node);
+    let events = insight::current_events(insight);
     let urls = |urls: &[String]| {
         let shown = urls.iter().filter(|_| shows_details);
         shown.map(|url| without_user(url)).collect()
@@ -93,21 +95,21 @@ pub async fn respond(node: &Node, request: &Parts, hidden: Option<Denial>) -> Ht
         time: SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |time| time.as_secs()),
-        cluster_id: node.cluster_id.to_string(),
-        cluster_version: node.cluster_version(),
+        cluster_id: insight.replica.cluster_id.to_string(),
+        cluster_version: insight.replica.cluster_version(),
         members: replicated.members.iter().map(member).collect(),
-        findings: insight::find(node, &members, shows_details),
+        findings: insight::find(insight, &members, shows_details),
         is_serving: can_read && replicated.alarms.is_empty(),
-        is_auth_enabled: node.status.auth_enabled(),
-        can_write: node.config.console_writes,
+        is_auth_enabled: insight.replica.status.auth_enabled(),
+        can_write: insight.replica.config.console_writes,
         details: hidden.map_or(Details::Shown, Details::Hidden),
-        report: Report::of(node, shows_details),
-        history: node.insight.history_since(since.try_into().unwrap_or(0)),
+        report: Report::of(insight, shows_details),
+        history: insight.points_since(since.try_into().unwrap_or(0)),
         events: events.list(),
     })
 }
 
 /// Whether a linearizable read succeeds. Without a leader, it would only wait for one.
-async fn can_read(node: &Node) -> bool {
-    node.leader().is_some() && tokio::time::timeout(PROBE_TIMEOUT, node.probe(true)).await == Ok(Ok(()))
+async fn can_read(replica: &Replica) -> bool {
+    replica.leader().is_some() && tokio::time::timeout(PROBE_TIMEOUT, replica.probe(true)).await == Ok(Ok(()))
 }

@@ -2,25 +2,23 @@
 //!
 //! The request becomes a transaction of the user, so roles, quota and alarms count as for any other client.
 
+use caller::audit::{Record, TXN, Via};
+use connections::response::{HttpResponse, text};
 use console_page::{Query, Written, guarded_write};
-use grpc::encoded::etcdserverpb::kv_server::Kv as _;
 use http::request::Parts;
 use http::{Method, StatusCode};
 use proto::etcdserverpb::TxnRequest;
 use types::ErrorKind;
 
-use super::refuse_other_pages;
-use crate::audit::{Record, TXN, Via};
-use crate::http::{HttpResponse, as_call, refused, refused_with, text};
-use crate::insight::json;
-use crate::listen::ReceivedValue;
-use crate::node::Node;
-use crate::rpc::Kv;
+use super::{Console, refuse_other_pages};
+use crate::console::ReceivedValue;
+use crate::login::as_call;
+use crate::response::{json, refused, refused_with};
 
 const DISABLED: &str = "keys can be changed here only if the member runs with --console-writes\n";
 
-pub async fn respond(node: &Node, request: &Parts) -> HttpResponse {
-    if !node.config.console_writes {
+pub async fn respond(console: &Console, request: &Parts) -> HttpResponse {
+    if !console.replica.config.console_writes {
         return text(StatusCode::FORBIDDEN, DISABLED);
     }
     if let Some(refusal) = refuse_other_pages(request) {
@@ -29,21 +27,21 @@ pub async fn respond(node: &Node, request: &Parts) -> HttpResponse {
     let Some(write) = requested_write(request) else {
         return refused_with(ErrorKind::EmptyKey);
     };
-    let written = Kv::new(node).txn(as_call(request, write)).await;
+    let written = console.calls.txn(as_call(request, write)).await;
     if let Some(record) = request.extensions.get::<Record>() {
         record.end_with(&written);
     }
     match written {
         Ok(response) => json(&Written {
-            is_written: response.get_ref().succeeded,
+            is_written: response.succeeded,
         }),
         Err(status) => refused(&status),
     }
 }
 
 /// Begins the record of a change for the audit log.
-pub fn audit(node: &Node, request: &Parts) -> Option<Record> {
-    let record = Record::begin_http(node, TXN, Via::Console, request)?;
+pub fn audit(console: &Console, request: &Parts) -> Option<Record> {
+    let record = Record::begin_http(&console.audit, TXN, Via::Console, request)?;
     if let Some(write) = requested_write(request) {
         record.describe(&write);
     }

@@ -8,53 +8,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use connections::response::{HttpResponse, method_not_allowed, not_found, typed};
+use connections::{HalfClose, half_closed};
 use http::request::Parts;
 use http::{Method, StatusCode};
-use http2_limits::{HalfClose, half_closed};
 use rustix::process::{Resource, getrlimit};
 use serde::Serialize;
 
-use super::{HttpResponse, Inner, MemberStatus, method_not_allowed, not_found, typed};
+use super::Inner;
+use crate::member_status::RaftStatus;
 
 /// Path of Go's profiler.
 const PPROF: &str = "/debug/pprof/";
 
 /// If raft does not respond in this time, the other variables are returned without its state.
 const RAFT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The state of raft, with etcd's names. IDs are hexadecimal, and `0` stands for no member.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct RaftStatus {
-    pub id: String,
-    pub term: u64,
-    /// The member that received this member's vote.
-    pub vote: String,
-    /// Index of the last committed entry.
-    pub commit: u64,
-    pub lead: String,
-    /// Role of this member.
-    #[serde(rename = "raftState")]
-    pub state: &'static str,
-    /// Index of the last applied entry.
-    pub applied: u64,
-    /// Replication to each member. Empty unless this member is the leader.
-    pub progress: BTreeMap<String, RaftProgress>,
-    /// The member to which the leadership is being transferred.
-    #[serde(rename = "leadtransferee")]
-    pub transferee: String,
-}
-
-/// The replication progress of a member.
-#[derive(Clone, Debug, Serialize)]
-pub struct RaftProgress {
-    /// Index of the last entry that the member is known to have.
-    #[serde(rename = "match")]
-    pub matched: u64,
-    /// Index of the next entry to send.
-    pub next: u64,
-    /// The state in which the leader sends entries to the member.
-    pub state: &'static str,
-}
 
 /// The response of `/debug/vars`, with its fields in alphabetical order.
 #[derive(Serialize)]
@@ -67,7 +35,7 @@ struct Vars {
     raft_status: Option<RaftStatus>,
 }
 
-impl<M: MemberStatus> Inner<M> {
+impl Inner {
     pub(super) async fn debug(&self, request: &Parts) -> HttpResponse {
         let path = request.uri.path();
         let page = path.strip_prefix(PPROF).filter(|_| self.config.pprof);

@@ -7,12 +7,13 @@
 //! A request runs all checks of a set. Each check also has its own path.
 
 use bytes::Bytes;
+use connections::response::{HttpResponse, PLAIN, method_not_allowed, text, typed};
 use http::request::Parts;
 use http::{Method, StatusCode};
 use proto::etcdserverpb::AlarmType;
 use types::ErrorKind;
 
-use super::{HttpResponse, Inner, MemberStatus, PLAIN, method_not_allowed, text, typed};
+use super::Inner;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
@@ -72,18 +73,18 @@ impl Query {
 }
 
 /// The response of `/health` if clients can't be served.
-pub(super) fn unhealthy(reason: &str) -> HttpResponse {
+pub fn unhealthy(reason: &str) -> HttpResponse {
     let reason = serde_json::Value::from(reason);
     let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
     text(StatusCode::SERVICE_UNAVAILABLE, body)
 }
 
 /// The reason of a member that waits for something before it serves clients.
-pub(super) fn starting(waits_for: &str) -> String {
+pub fn starting(waits_for: &str) -> String {
     format!("STARTING: {waits_for}")
 }
 
-impl<M: MemberStatus> Inner<M> {
+impl Inner {
     pub(super) async fn health(&self, request: &Parts) -> HttpResponse {
         if request.method != Method::GET {
             tracing::warn!("status-code" = 405, "/health error");

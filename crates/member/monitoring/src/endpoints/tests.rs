@@ -1,15 +1,17 @@
 //! Compares responses with those of a running etcd, for members in various states.
 
+use caller::access::passwords::LoginError;
 use http::Request;
+use proto::etcdserverpb::{AlarmMember, AlarmType};
+use settings::{Config, NameSet};
+use types::{ErrorKind, MemberId};
 
 use super::*;
-use proto::etcdserverpb::AlarmType;
-use settings::Config;
-use settings::NameSet;
+use crate::member_status::RaftStatus;
 
 /// A member in the state that a test needs.
 #[derive(Clone)]
-pub(crate) struct FakeMember {
+struct FakeMember {
     alarms: Vec<AlarmType>,
     leader: bool,
     learner: bool,
@@ -18,7 +20,7 @@ pub(crate) struct FakeMember {
     linearizable: Result<(), ErrorKind>,
 }
 
-pub(crate) const HEALTHY: FakeMember = FakeMember {
+const HEALTHY: FakeMember = FakeMember {
     alarms: vec![],
     leader: true,
     learner: false,
@@ -27,6 +29,7 @@ pub(crate) const HEALTHY: FakeMember = FakeMember {
     linearizable: Ok(()),
 };
 
+#[tonic::async_trait]
 impl MemberStatus for FakeMember {
     fn alarms(&self) -> Vec<AlarmMember> {
         let alarm = |alarm: &AlarmType| AlarmMember {
@@ -72,10 +75,6 @@ impl MemberStatus for FakeMember {
         })
     }
 
-    fn prefix_usages(&self) -> Vec<PrefixUsage> {
-        Vec::new()
-    }
-
     async fn identify_caller(&self, _: Port, _: Route, _: &Parts) -> Result<(Login, Identity), LoginError> {
         Ok((Login::Anonymous, Identity::default()))
     }
@@ -85,13 +84,13 @@ impl MemberStatus for FakeMember {
     }
 }
 
-fn endpoints(port: Port, member: FakeMember) -> HttpEndpoints<FakeMember> {
+fn endpoints(port: Port, member: FakeMember) -> HttpEndpoints {
     let config = Config::default();
-    HttpEndpoints::new(port, member, Arc::new(Metrics::new(&config)), &config)
+    HttpEndpoints::new(port, Arc::new(member), Arc::new(Metrics::new(&config)), &config)
 }
 
 async fn send(
-    endpoints: &HttpEndpoints<FakeMember>,
+    endpoints: &HttpEndpoints,
     method: &str,
     target: &str,
     headers: &[(&str, &str)],
@@ -383,7 +382,12 @@ async fn cors_and_host_whitelist_restrict_http_requests() {
         host_whitelist: NameSet::parse("a,127.0.0.1"),
         ..Config::default()
     };
-    let endpoints = HttpEndpoints::new(Port::Client, HEALTHY, Arc::new(Metrics::new(&config)), &config);
+    let endpoints = HttpEndpoints::new(
+        Port::Client,
+        Arc::new(HEALTHY),
+        Arc::new(Metrics::new(&config)),
+        &config,
+    );
     let known = send(
         &endpoints,
         "GET",
@@ -409,20 +413,25 @@ async fn cors_and_host_whitelist_restrict_http_requests() {
 }
 
 /// Endpoints that allow one origin and one host name, and where certificates can identify users.
-fn guarded(member: FakeMember) -> HttpEndpoints<FakeMember> {
+fn guarded(member: FakeMember) -> HttpEndpoints {
     let mut config = Config {
         cors: NameSet::parse("http://good.example:80"),
         host_whitelist: NameSet::parse("good.host,127.0.0.1"),
         ..Config::default()
     };
     config.client_tls.client_cert_auth = true;
-    HttpEndpoints::new(Port::Client, member, Arc::new(Metrics::new(&config)), &config)
+    HttpEndpoints::new(
+        Port::Client,
+        Arc::new(member),
+        Arc::new(Metrics::new(&config)),
+        &config,
+    )
 }
 
 /// The status code with which a request is rejected before it reaches the gateway, or 0 if it reaches the
 /// gateway.
 fn refusal(
-    endpoints: &HttpEndpoints<FakeMember>,
+    endpoints: &HttpEndpoints,
     method: &str,
     headers: &[(&str, &str)],
     client: Option<TlsClient>,
@@ -574,7 +583,12 @@ async fn pprof_is_served_only_if_enabled() {
         pprof: true,
         ..Config::default()
     };
-    let endpoints = HttpEndpoints::new(Port::Client, HEALTHY, Arc::new(Metrics::new(&config)), &config);
+    let endpoints = HttpEndpoints::new(
+        Port::Client,
+        Arc::new(HEALTHY),
+        Arc::new(Metrics::new(&config)),
+        &config,
+    );
     for (page, status, text) in [
         ("", 200, "href='profile?seconds=30'"),
         ("cmdline", 200, "server"),

@@ -11,11 +11,10 @@ use doctor::{Certificate, Member, Port, UrlFailure};
 use initial_cluster::{Scheme, Url};
 use parking_lot::Mutex;
 use proto::etcdserverpb;
+use replica::Replica;
 use settings::{Allowed, Config, Trust};
 use tasks::join_all;
 use types::print::without_user;
-
-use crate::node::Node;
 
 /// URLs are connected to again after this time, and only while the console is open.
 const AGE_MAX: Duration = Duration::from_secs(30);
@@ -39,13 +38,17 @@ struct Known {
 impl Addresses {
     /// Returns what is known at once, and connects in the background if that is old. `members` are those that respond:
     /// a member that is down has no unreachable URLs.
-    pub fn responses(&self, node: &Node, members: &[&etcdserverpb::Member]) -> HashMap<Address, Response> {
+    pub fn responses(
+        &self,
+        replica: &Replica,
+        members: &[&etcdserverpb::Member],
+    ) -> HashMap<Address, Response> {
         let addresses: Vec<_> = members.iter().copied().flat_map(announced).collect();
         let mut known = self.0.lock();
         known.responses.retain(|address, _| addresses.contains(address));
         if known.requested.is_none_or(|at| at.elapsed() > AGE_MAX) {
             known.requested = Some(Instant::now());
-            let (config, results) = (node.config.clone(), self.0.clone());
+            let (config, results) = (replica.config.clone(), self.0.clone());
             tasks::spawn(async move {
                 let responses = addresses.into_iter().map(async |address| {
                     let response = tokio::time::timeout(TIMEOUT, connect(&config, &address));

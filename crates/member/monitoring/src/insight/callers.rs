@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caller::printable;
 use doctor::insight::CallerRate;
 
 use super::samples::RATE_INTERVALS;
-use super::text;
 
 /// Number of callers that are reported.
 const REPORTED_MAX: usize = 50;
@@ -63,7 +63,7 @@ impl Callers {
         let rate = |(caller, loads): (&Caller, &[Load; RATE_INTERVALS])| {
             let sum = |part: fn(&Load) -> u64| loads.iter().map(part).sum::<u64>() as f64 / secs;
             CallerRate {
-                user: text(&caller.0),
+                user: printable(&caller.0),
                 certificate: caller.1.as_deref().unwrap_or_default().to_owned(),
                 address: caller
                     .2

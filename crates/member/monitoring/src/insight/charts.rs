@@ -32,12 +32,12 @@ pub struct Point {
 
 /// The points of the last hour, the oldest first.
 #[derive(Default)]
-pub struct History {
+pub struct Charts {
     last: Option<Sample>,
     points: VecDeque<Point>,
 }
 
-impl History {
+impl Charts {
     /// Adds a point if enough time has passed since the last one.
     pub fn push(&mut self, unix_secs: u64, sample: &Sample) {
         let Some(last) = &self.last else {
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn history_has_the_rates_of_the_last_hour() {
-        let mut history = History::default();
+        let mut history = Charts::default();
         for second in (0..7200).step_by(2) {
             let range = MethodTotals {
                 name: "Range",

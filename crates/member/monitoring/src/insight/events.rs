@@ -8,7 +8,7 @@ use cluster_policy::replacement::Stamp;
 use serde::Serialize;
 use types::{MemberId, Term};
 
-use crate::node::Node;
+use super::Insight;
 
 /// Events that are kept, besides compactions. Of more, the oldest ones are dropped.
 const EVENTS_MAX: usize = 200;
@@ -82,37 +82,37 @@ pub struct Events {
 }
 
 /// The events up to this moment.
-pub fn current_events(node: &Node) -> Events {
-    observe(node);
-    node.insight.events.lock().clone()
+pub fn current_events(insight: &Insight) -> Events {
+    observe(insight);
+    insight.events.lock().clone()
 }
 
-pub fn observe(node: &Node) {
+pub fn observe(insight: &Insight) {
     // The lock comes first, so that observations are added in the order in which they were made.
-    let mut events = node.insight.events.lock();
+    let mut events = insight.events.lock();
     // The entries that a member replays at its start are not new.
-    if events.last.is_none() && node.waiting.reason().is_some() {
+    if events.last.is_none() && insight.waiting.reason().is_some() {
         return;
     }
-    let (raft, replicated) = (node.status.raft(), node.status.replicated());
+    let (raft, replicated) = (insight.replica.status.raft(), insight.replica.status.replicated());
     let members = replicated.members.iter().map(|member| {
         let id = MemberId(member.id);
         let observed = ObservedMember {
             name: member.name.clone(),
             is_learner: member.is_learner,
             is_replacement: replicated.membership.get(id).and_then(Stamp::of).is_some(),
-            connected_since: node.peers.active_since(id),
+            connected_since: insight.replica.peers.active_since(id),
         };
         (id, observed)
     });
     let alarms = replicated.alarms.iter();
     let alarms = alarms.map(|alarm| (MemberId(alarm.member_id), alarm.alarm().as_str_name()));
     let observation = Observation {
-        own_id: node.id,
+        own_id: insight.replica.id,
         leader: raft.leader.map(|leader| (leader, raft.term)),
         members: members.collect(),
         alarms: alarms.collect(),
-        compact_revision: node.mvcc.compacted(),
+        compact_revision: insight.replica.mvcc.compacted(),
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     events.add(now.map_or(0, |now| now.as_secs()), observation);

@@ -8,10 +8,9 @@ use proto::etcdserverpb::{self, AlarmType};
 use serde::Serialize;
 use types::MemberId;
 
-use super::addresses;
 use super::members::MemberStatus;
 use super::report::MemberReport;
-use crate::node::Node;
+use super::{Insight, addresses};
 
 /// The percentile of fewer syncs may be that of a single slow one.
 const SYNCS_MIN: u64 = 100;
@@ -28,19 +27,19 @@ pub struct FindingReport {
 
 /// Examines the cluster. Without details, findings contain no URLs, paths, flags and names of certificates, because
 /// these facts are left out.
-pub fn find(node: &Node, statuses: &[(u64, MemberStatus)], shows_details: bool) -> Vec<FindingReport> {
-    let replicated = node.status.replicated();
+pub fn find(insight: &Insight, statuses: &[(u64, MemberStatus)], shows_details: bool) -> Vec<FindingReport> {
+    let replicated = insight.replica.status.replicated();
     let status = |member: &etcdserverpb::Member| {
         let status = statuses.iter().find(|(id, _)| *id == member.id);
         status.map(|(_, status)| status.clone()).unwrap_or_default()
     };
     let is_up = |member: &&etcdserverpb::Member| !member.name.is_empty() && status(member).failure.is_none();
     let up: Vec<_> = replicated.members.iter().filter(is_up).collect();
-    let responses = node.insight.addresses.responses(node, &up);
+    let responses = insight.addresses.responses(&insight.replica, &up);
     let directories = up.iter().filter_map(|member| status(member).report);
     let directories = directories.flat_map(|report| report.with_details(shows_details).directories);
     let member = |member: &etcdserverpb::Member| {
-        let is_own = member.id == node.id.0;
+        let is_own = member.id == insight.replica.id.0;
         let mut facts = facts(&status(member));
         addresses::add_to(&mut facts, member, &responses, is_own);
         if is_own {
@@ -77,7 +76,7 @@ pub fn find(node: &Node, statuses: &[(u64, MemberStatus)], shows_details: bool) 
         alarms: replicated.alarms.iter().filter_map(alarm).collect(),
         is_partial: false,
         is_on_member: true,
-        observer: Some(node.config.name.clone()),
+        observer: Some(insight.replica.config.name.clone()),
         directories: directories.collect(),
     };
     let report = |finding: doctor::Finding| FindingReport {

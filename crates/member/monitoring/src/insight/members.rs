@@ -3,15 +3,12 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use cluster::member_client::MemberClient;
 use http::StatusCode;
 use tasks::join_all;
 
-use super::MemberReport;
-use crate::node::Node;
-use cluster::member_client::MemberClient;
-
-/// The path on the peer port.
-pub const REPORT_PATH: &str = "/keelson/report";
+use super::{Insight, MemberReport};
+use crate::routes::REPORT_PATH;
 
 /// Reports are requested again after this time, however many pages are open.
 const AGE_MAX: Duration = Duration::from_secs(2);
@@ -37,20 +34,20 @@ pub struct MemberReports(tokio::sync::Mutex<Option<(Instant, Statuses)>>);
 type Statuses = Vec<(u64, MemberStatus)>;
 
 /// The status of each member.
-pub async fn member_reports(node: &Node) -> Statuses {
+pub async fn member_reports(insight: &Insight) -> Statuses {
     // Held while the members respond, so that there is one request at a time.
-    let mut known = node.insight.member_reports.0.lock().await;
+    let mut known = insight.member_reports.0.lock().await;
     if let Some((at, reports)) = &*known
         && at.elapsed() < AGE_MAX
     {
         return reports.clone();
     }
-    let client = MemberClient::of(node);
-    let members = node.status.replicated().members.clone();
+    let client = MemberClient::of(&insight.replica);
+    let members = insight.replica.status.replicated().members.clone();
     let requests = members.iter().map(async |member| {
-        let status = match member.id == node.id.0 {
+        let status = match member.id == insight.replica.id.0 {
             true => MemberStatus {
-                report: Some(MemberReport::of(node)),
+                report: Some(MemberReport::of(insight)),
                 ..MemberStatus::default()
             },
             false => request_report(&client, &member.peer_ur_ls).await,

@@ -1,9 +1,8 @@
 //! Metrics by prefix. Their only label is the prefix, of which there are at most [`prefix_usage::PREFIXES_MAX`].
 
+use caller::printable;
 use metrics::Text;
 use prefix_usage::PrefixUsage;
-
-use super::text;
 
 /// Name, kind, help text and value of a family.
 type Family = (&'static str, &'static str, &'static str, fn(&PrefixUsage) -> f64);
@@ -52,7 +51,9 @@ pub fn write(usages: &[PrefixUsage], out: &mut Text) {
     for (name, kind, help, value) in FAMILIES {
         out.family(name, kind, help);
         for usage in usages {
-            out.with_label("prefix", &text(&usage.prefix), |out| out.sample(value(usage)));
+            out.with_label("prefix", &printable(&usage.prefix), |out| {
+                out.sample(value(usage))
+            });
         }
     }
 }

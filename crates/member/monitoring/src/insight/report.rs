@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use caller::printable;
 use doctor::insight::{CallerRate, SlowRequest};
 use doctor::{Directory, SetAside};
 use prefix_usage::PrefixUsage;
 use serde::{Deserialize, Serialize};
 use settings::{KEELSON_VERSION, VERSION};
 
-use super::disks;
 use super::samples::RequestRate;
-use super::text;
-use crate::node::Node;
+use super::{Insight, disks};
 
 /// The state of this member.
 #[derive(Serialize)]
@@ -117,26 +116,26 @@ pub struct MemberReport {
 }
 
 impl Report {
-    pub fn of(node: &Node, shows_details: bool) -> Self {
+    pub fn of(insight: &Insight, shows_details: bool) -> Self {
         Report {
-            member: MemberReport::of(node).with_details(shows_details),
-            requests: node.insight.samples.lock().requests(),
-            details: shows_details.then(|| Details::of(node)),
+            member: MemberReport::of(insight).with_details(shows_details),
+            requests: insight.samples.lock().requests(),
+            details: shows_details.then(|| Details::of(insight)),
         }
     }
 }
 
 impl Details {
-    fn of(node: &Node) -> Self {
-        let usages = node.prefix_counts.report(node.now_ms());
+    fn of(insight: &Insight) -> Self {
+        let usages = insight.replica.prefix_counts.report(insight.replica.now_ms());
         Details {
             prefixes: usages
                 .into_iter()
                 .map(PrefixReport::from)
                 .filter(PrefixReport::is_used)
                 .collect(),
-            callers: node.insight.callers.lock().report(),
-            slow: node.insight.slow.lock().report(SystemTime::now()),
+            callers: insight.callers.lock().report(),
+            slow: insight.slow_requests.lock().report(SystemTime::now()),
         }
     }
 }
@@ -144,7 +143,7 @@ impl Details {
 impl From<PrefixUsage> for PrefixReport {
     fn from(usage: PrefixUsage) -> Self {
         PrefixReport {
-            prefix: text(&usage.prefix),
+            prefix: printable(&usage.prefix),
             keys: usage.size.keys,
             bytes: usage.size.bytes,
             writes_per_sec: usage.writes_per_sec,
@@ -176,49 +175,49 @@ impl MemberReport {
         self
     }
 
-    pub fn of(node: &Node) -> Self {
-        let two_histories = cluster::meetings::notice(node);
-        let samples = node.insight.samples.lock();
-        let raft = node.status.raft();
+    pub fn of(insight: &Insight) -> Self {
+        let two_histories = cluster::meetings::notice(&insight.replica);
+        let samples = insight.samples.lock();
+        let raft = insight.replica.status.raft();
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let (open_files, open_files_max) = diagnostics::process::open_files_and_limit();
         MemberReport {
             time: now.map_or(0, |now| now.as_secs() as i64),
-            id: node.id.to_string(),
-            name: node.config.name.clone(),
+            id: insight.replica.id.to_string(),
+            name: insight.replica.config.name.clone(),
             version: VERSION.to_owned(),
             keelson_version: KEELSON_VERSION.to_owned(),
             leader: raft.leader.map(|leader| leader.to_string()).unwrap_or_default(),
             is_learner: raft.learner,
             term: raft.term,
             raft_index: raft.committed,
-            applied_index: node.status.applied(),
-            revision: node.mvcc.current(),
-            compact_revision: node.mvcc.compacted(),
-            compacted_secs: node.metrics.debugging_mvcc_db_compaction_last.get(),
-            db_size: node.store.size(),
-            db_size_in_use: node.store.size_in_use(),
-            quota: node.config.quota_bytes.unwrap_or(0),
+            applied_index: insight.replica.status.applied(),
+            revision: insight.replica.mvcc.current(),
+            compact_revision: insight.replica.mvcc.compacted(),
+            compacted_secs: insight.replica.metrics.debugging_mvcc_db_compaction_last.get(),
+            db_size: insight.replica.store.size(),
+            db_size_in_use: insight.replica.store.size_in_use(),
+            quota: insight.replica.config.quota_bytes.unwrap_or(0),
             memory_bytes: diagnostics::process::resident_bytes(),
-            uptime_secs: node.now_ms() / 1000,
+            uptime_secs: insight.replica.now_ms() / 1000,
             sync_p99_secs: samples.sync_p99_secs(),
             recent_syncs: samples.recent_syncs(),
             open_files,
             open_files_max,
-            set_aside: disks::set_aside(&node.config),
-            directories: disks::directories(&node.config),
-            flags: Some(node.config.shared_flags()),
-            console_url: crate::console::address::for_other_members(&node.config),
+            set_aside: disks::set_aside(&insight.replica.config),
+            directories: disks::directories(&insight.replica.config),
+            flags: Some(insight.replica.config.shared_flags()),
+            console_url: crate::console_address::for_other_members(&insight.replica.config),
             connections: samples.connections(),
-            watchers: node.watches.counts().watchers as u64,
-            future_watch: node.watches.counts().future_start,
-            is_root_password_unused: crate::first_user::is_password_unused(node),
-            audit_dropped: node.audit_log.as_ref().map(|log| log.dropped()),
-            leases: node.lessor.lock().len() as u64,
+            watchers: insight.replica.watches.counts().watchers as u64,
+            future_watch: insight.replica.watches.counts().future_start,
+            is_root_password_unused: caller::first_user::is_password_unused(&insight.replica),
+            audit_dropped: insight.audit.dropped_lines(),
+            leases: insight.replica.lessor.lock().len() as u64,
             two_histories,
-            archive: node.archiver.as_ref().map(|archiver| archiver.facts()),
-            damage: cluster::damage::notice(node),
-            difference: node.comparisons.difference(),
+            archive: insight.archiver.as_ref().map(|archiver| archiver.facts()),
+            damage: cluster::damage::notice(&insight.replica),
+            difference: insight.replica.comparisons.difference(),
         }
     }
 }

@@ -6,6 +6,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use caller::access::Head;
+use connections::direct::{DirectCall, DirectMethod, Message, MessageStream};
 use http_body::Body;
 
 use super::limits::{
@@ -13,8 +15,6 @@ use super::limits::{
     WINDOW_UPDATE, frame, frames, request,
 };
 use super::*;
-use crate::access::Head;
-use crate::rpc::direct::{DirectCall, DirectMethod, Message, MessageBody, MessageStream};
 
 const NO_ERROR: [u8; 4] = [0; 4];
 
@@ -75,17 +75,10 @@ fn http2_late_frames_after_many_calls_are_ignored() {
 }
 
 /// gRPC services that keep each request without reading it.
-#[derive(Clone)]
 struct HoldingServices;
 
-impl DirectService for HoldingServices {}
-
-impl Service<Request<GrpcRequestBody>> for HoldingServices {
-    type Response = Response<tonic::body::Body>;
-    type Error = std::convert::Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
-
-    fn call(&self, request: Request<GrpcRequestBody>) -> Self::Future {
+impl GrpcService for HoldingServices {
+    fn serve(&self, request: Request<GrpcRequestBody>) -> GrpcFuture {
         Box::pin(async move {
             let _unread = request;
             pending().await
@@ -232,14 +225,9 @@ fn http2_connection_ends_when_the_client_leaves() {
 /// Services with direct calls. `Put` returns its message, `DeleteRange` a large one, and `LeaseGrant` the name of the
 /// thread. Other calls with one message never end. `Watch` returns a message for each part of the request that it reads,
 /// and `LeaseKeepAlive` sends large messages without end.
-#[derive(Clone)]
 struct DirectServices;
 
 impl DirectService for DirectServices {
-    fn is_direct(&self) -> bool {
-        true
-    }
-
     fn message_bytes_max(&self) -> usize {
         100
     }
@@ -251,10 +239,7 @@ impl DirectService for DirectServices {
             DirectMethod::LeaseGrant => std::thread::current().name().unwrap().into(),
             _ => return DirectCall::Unary(Box::pin(pending())),
         };
-        DirectCall::Unary(Box::pin(ready(Ok(Message {
-            body: MessageBody::Whole(framed(&message)),
-            reservation: None,
-        }))))
+        DirectCall::Unary(Box::pin(ready(Ok(Message::Whole(framed(&message))))))
     }
 
     fn call_stream(&self, method: DirectMethod, _: Head, body: GrpcRequestBody) -> DirectCall {
@@ -266,13 +251,13 @@ impl DirectService for DirectServices {
     }
 }
 
-impl Service<Request<GrpcRequestBody>> for DirectServices {
-    type Response = Response<tonic::body::Body>;
-    type Error = std::convert::Infallible;
-    type Future = std::future::Ready<Result<Self::Response, Self::Error>>;
+impl GrpcService for DirectServices {
+    fn direct(&self) -> Option<&dyn DirectService> {
+        Some(self)
+    }
 
-    fn call(&self, request: Request<GrpcRequestBody>) -> Self::Future {
-        Service::call(&RefusingServices, request)
+    fn serve(&self, request: Request<GrpcRequestBody>) -> GrpcFuture {
+        RefusingServices.serve(request)
     }
 }
 

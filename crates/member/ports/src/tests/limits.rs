@@ -1,13 +1,13 @@
 //! Clients that exceed limits. On every port, their connection is closed with the right reason, while another
 //! client is served.
 
-use std::future::Future;
-use std::pin::Pin;
+use std::net::SocketAddr;
 
 use http_body_util::BodyExt;
+use http2::FrameLimits;
+use socket2::{Domain, Protocol, Socket, Type};
 
 use super::*;
-use crate::rpc::direct::DirectService;
 
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
@@ -66,17 +66,10 @@ fn serve(server: &mut Server) -> [String; 4] {
 }
 
 /// gRPC services that read the whole request and then refuse it.
-#[derive(Clone)]
 pub struct ReadingServices;
 
-impl DirectService for ReadingServices {}
-
-impl Service<Request<GrpcRequestBody>> for ReadingServices {
-    type Response = Response<tonic::body::Body>;
-    type Error = std::convert::Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
-
-    fn call(&self, request: Request<GrpcRequestBody>) -> Self::Future {
+impl GrpcService for ReadingServices {
+    fn serve(&self, request: Request<GrpcRequestBody>) -> GrpcFuture {
         Box::pin(async move {
             let refusal = match request.into_body().collect().await {
                 Ok(_) => tonic::Status::unavailable("refused"),

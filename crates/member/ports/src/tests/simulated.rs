@@ -1,33 +1,30 @@
 //! Connections in memory and in virtual time, with the default limits.
 
 use std::convert::Infallible;
-use std::future::{Future, ready};
-use std::pin::Pin;
+use std::future::ready;
 
 use bytes::Bytes;
+use caller::access::Head;
+use connections::direct::{DirectCall, DirectMethod, Message, MessageStream};
+use connections::{Client, ConnectionGuard, serve_connection};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
-use http::HeaderMap;
+use http::{HeaderMap, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use json_api::{Gateway, is_gateway_path};
 use prost::Message as _;
 use proto::etcdserverpb::RangeResponse;
 use proto::mvccpb::KeyValue;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
-use tokio::time::sleep;
+use tokio::io::{AsyncReadExt, DuplexStream, duplex};
 
 use super::http2_calls::{Endless, Replies, framed};
 use super::*;
-use crate::access::Head;
-use crate::json::Gateway;
-use crate::listen::connection::Client;
-use crate::listen::serve::serve_connection;
-use crate::rpc::direct::{DirectCall, DirectMethod, Message, MessageBody, MessageStream};
-use crate::rpc_metrics::Metered;
+
+pub use super::slow_link::{MODEM, slow};
 
 pub const MIB: usize = 1 << 20;
-/// Bits per second.
-pub const MODEM: usize = 56_000;
+
 pub const HOUR: Duration = Duration::from_secs(3600);
 
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -55,7 +52,7 @@ pub fn connect(port: PortKind) -> DuplexStream {
 
 pub fn connect_with_certificate(port: PortKind) -> DuplexStream {
     let client = Client {
-        has_certificate: true,
+        may_stay_unused: true,
         ..Client::default()
     };
     connect_as(port, client)
@@ -64,39 +61,26 @@ pub fn connect_with_certificate(port: PortKind) -> DuplexStream {
 fn connect_as(port: PortKind, client: Client) -> DuplexStream {
     let config = Config::default();
     let metrics = Arc::new(Metrics::new(&config));
-    let endpoints = HttpEndpoints::new(Port::Client, HEALTHY, Arc::clone(&metrics), &config);
-    let gateway = Gateway::new(Metered::new(Services, Arc::clone(&metrics).into()), &config);
+    let endpoints = HttpEndpoints::new(
+        Port::Client,
+        Arc::new(HealthyMember),
+        Arc::clone(&metrics),
+        &config,
+    );
+    let services = Metered::new(Arc::new(Services), metrics.into());
+    let gateway = Gateway::new(services.clone(), &config);
     let router = match port {
-        PortKind::Grpc => Router::grpc(Services, Some(endpoints), metrics.into()).with_gateway(Some(gateway)),
-        PortKind::HttpOnly => Router::gateway(Some(gateway), endpoints),
+        PortKind::Grpc => Router::grpc(services, Some(endpoints)),
+        PortKind::HttpOnly => Router::http(endpoints),
     };
+    let router = Box::new(router.with_gateway(Some(gateway)));
     let (near, far) = duplex(64 << 10);
     tasks::spawn(async move {
-        let (_stop, stopping) = tokio::sync::watch::channel(false);
-        let (limits, guard) = (Limits::new(&config), ConnectionGuard::new(stopping));
+        let (limits, guard) = (crate::limits(&config), ConnectionGuard::default());
         serve_connection(Box::new(far), client, router, &limits, guard).await;
         // A websocket continues in another task.
         std::future::pending::<()>().await;
     });
-    near
-}
-
-/// The same connection over a link with this rate in both directions.
-pub fn slow(socket: DuplexStream, bits_per_sec: usize) -> DuplexStream {
-    async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, bits_per_sec: usize) {
-        let mut buffer = vec![0; bits_per_sec / 80];
-        while let Ok(count @ 1..) = from.read(&mut buffer).await {
-            sleep(Duration::from_secs_f64(8.0 * count as f64 / bits_per_sec as f64)).await;
-            if to.write_all(&buffer[..count]).await.is_err() {
-                break;
-            }
-        }
-        let _ = to.shutdown().await;
-    }
-    let (near, far) = duplex(64 << 10);
-    let ((from_server, to_server), (from_client, to_client)) = (split(socket), split(far));
-    tasks::spawn(copy(from_server, to_client, bits_per_sec));
-    tasks::spawn(copy(from_client, to_server, bits_per_sec));
     near
 }
 
@@ -191,7 +175,6 @@ pub async fn read_until_closed(mut socket: DuplexStream) -> String {
 
 /// `Range` returns a MiB, and `Snapshot` two in small messages. `Watch` replies to each part of its request, and
 /// `LeaseKeepAlive` sends messages without end. Other calls return an empty message after the whole request.
-#[derive(Clone)]
 struct Services;
 
 fn messages(path: &str) -> Vec<Bytes> {
@@ -211,19 +194,14 @@ fn messages(path: &str) -> Vec<Bytes> {
 }
 
 impl DirectService for Services {
-    fn is_direct(&self) -> bool {
-        true
-    }
-
     fn message_bytes_max(&self) -> usize {
         2 * MIB
     }
 
     fn call(&self, method: DirectMethod, _: Head, _: Bytes, _: Option<&Arc<ClientLoad>>) -> DirectCall {
-        DirectCall::Unary(Box::pin(ready(Ok(Message {
-            body: MessageBody::Whole(messages(method.path()).concat()),
-            reservation: None,
-        }))))
+        DirectCall::Unary(Box::pin(ready(Ok(Message::Whole(
+            messages(method.path()).concat(),
+        )))))
     }
 
     fn call_stream(&self, method: DirectMethod, _: Head, body: GrpcRequestBody) -> DirectCall {
@@ -235,12 +213,12 @@ impl DirectService for Services {
     }
 }
 
-impl Service<Request<GrpcRequestBody>> for Services {
-    type Response = Response<tonic::body::Body>;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
+impl GrpcService for Services {
+    fn direct(&self) -> Option<&dyn DirectService> {
+        Some(self)
+    }
 
-    fn call(&self, request: Request<GrpcRequestBody>) -> Self::Future {
+    fn serve(&self, request: Request<GrpcRequestBody>) -> GrpcFuture {
         let messages = messages(request.uri().path());
         Box::pin(async move {
             if let Err(error) = request.into_body().collect().await {

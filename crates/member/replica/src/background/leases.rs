@@ -6,6 +6,7 @@ use proto::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointR
 use settings::Gate;
 use types::{ErrorKind, LeaseId, Term};
 
+use crate::Proposer;
 use crate::pending::ProposalResult;
 use crate::replica::Replica;
 
@@ -41,7 +42,7 @@ async fn revoke(replica: &Replica, term: Term, lease: LeaseId, report: &impl Fn(
         lease_revoke: Some(LeaseRevokeRequest { id: lease.0 }),
         ..Default::default()
     };
-    let result = replica.propose_as_leader(term, request).await;
+    let result = replica.propose_as(Proposer::Leader(term), request).await;
     match &result {
         Ok(_) => replica.metrics.debugging_server_lease_expired_total.inc(),
         // The client has revoked the lease, another member leads, or this one stops. After any other error,
@@ -80,7 +81,9 @@ pub async fn checkpoint_all(replica: &Replica, interval: Duration) -> Result<(),
         };
         after = Some(last);
         if !left.is_empty() {
-            replica.propose_as_leader(term, lease_checkpoints(left)).await?;
+            replica
+                .propose_as(Proposer::Leader(term), lease_checkpoints(left))
+                .await?;
         }
     }
 }

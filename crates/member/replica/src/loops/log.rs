@@ -9,8 +9,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use consensus::Append;
+use metrics::Metrics;
 use proto::{raftpb, walpb};
+use types::go;
 use wal::{Preparer, SnapDir, SnapFile, Wal, WriteError};
 
 use super::Failure;
@@ -20,8 +21,6 @@ use super::raft::RaftLoop;
 use crate::peers::Peers;
 use crate::queue::Queue;
 use crate::shared_status::SharedStatus;
-use metrics::Metrics;
-use types::go;
 
 /// Number of queued writes at which the maintenance loop has to wait. Appends are added regardless of it,
 /// because their entries are in memory anyway.

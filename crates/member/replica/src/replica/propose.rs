@@ -38,6 +38,8 @@ thread_local! {
 /// Gets the first key of a request that was slow, and the time that it took.
 pub type OnSlow<'a> = &'a (dyn Fn(&[u8], Duration) + Sync);
 
+const IGNORE_SLOW: OnSlow<'static> = &|_, _| {};
+
 /// Receives the result of a proposal, even if the caller has stopped waiting for it.
 pub trait Witness: Sync {
     fn completed(&self, result: &ProposalResult);
@@ -46,58 +48,62 @@ pub trait Witness: Sync {
     fn abandoned(&self, result: oneshot::Receiver<ProposalResult>);
 }
 
+/// The origin of a proposal.
+pub enum Proposer<'a> {
+    /// This member itself.
+    Member,
+    /// This member as the leader of a term. The proposal is valid only while it is that.
+    Leader(Term),
+    User {
+        identity: Identity,
+        witness: Option<&'a dyn Witness>,
+        on_slow: OnSlow<'a>,
+    },
+}
+
+impl<'a> Proposer<'a> {
+    /// A user whose slow requests are only logged.
+    pub fn user(identity: Identity, witness: Option<&'a dyn Witness>) -> Self {
+        Proposer::User {
+            identity,
+            witness,
+            on_slow: IGNORE_SLOW,
+        }
+    }
+}
+
 impl Replica {
     /// Proposes a request of this member itself, and waits until it is applied.
     pub fn propose<R: Proposable>(
         &self,
         request: R,
     ) -> impl Future<Output = ProposalResult> + Send + use<'_, R> {
-        self.propose_encoded(
-            self.encode_own(Identity::default(), request),
-            None,
-            &|_, _| {},
-            None,
+        self.propose_as(Proposer::Member, request)
+    }
+
+    /// Proposes a request, and waits until this member has applied it.
+    #[inline]
+    pub fn propose_as<'a, R: Proposable>(
+        &'a self,
+        proposer: Proposer<'a>,
+        request: R,
+    ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
+        // `--max-request-bytes` is for clients. A member that cannot publish itself would never get ready.
+        let (identity, bytes_max, only_in, witness, on_slow) = match proposer {
+            Proposer::Member => (Identity::default(), usize::MAX, None, None, IGNORE_SLOW),
+            Proposer::Leader(term) => (self.root(), usize::MAX, Some(term), None, IGNORE_SLOW),
+            Proposer::User {
+                identity,
+                witness,
+                on_slow,
+            } => (identity, self.config.max_request_bytes, None, witness, on_slow),
+        };
+        self.submit_and_wait(
+            self.encode(identity, request, bytes_max),
+            only_in,
+            on_slow,
+            witness,
         )
-    }
-
-    /// Proposes a request of a user, and waits until this member has applied it.
-    pub fn propose_as<R: Proposable>(
-        &self,
-        identity: Identity,
-        request: R,
-    ) -> impl Future<Output = ProposalResult> + Send + use<'_, R> {
-        self.propose_witnessed(identity, request, None)
-    }
-
-    /// Like [`propose_as`](Self::propose_as), and passes the result to a witness too.
-    pub fn propose_witnessed<'a, R: Proposable>(
-        &'a self,
-        identity: Identity,
-        request: R,
-        witness: Option<&'a dyn Witness>,
-    ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
-        self.propose_reporting(identity, request, &|_, _| {}, witness)
-    }
-
-    /// Like [`propose_witnessed`](Self::propose_witnessed), and calls `on_slow` if the request takes long.
-    pub fn propose_reporting<'a, R: Proposable>(
-        &'a self,
-        identity: Identity,
-        request: R,
-        on_slow: OnSlow<'a>,
-        witness: Option<&'a dyn Witness>,
-    ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
-        self.propose_encoded(self.encode(identity, request), None, on_slow, witness)
-    }
-
-    /// Proposes a request that is valid only while this member is the leader of this term.
-    pub fn propose_as_leader(
-        &self,
-        term: Term,
-        request: InternalRaftRequest,
-    ) -> impl Future<Output = ProposalResult> + Send {
-        let proposal = self.encode_own(self.root(), request);
-        self.propose_encoded(proposal, Some(term), &|_, _| {}, None)
     }
 
     /// Proposes a membership change, and waits until this member has applied it.
@@ -163,7 +169,7 @@ impl Replica {
 
     /// Encodes a request for the log. Only the encoded form is held while waiting: `InternalRaftRequest` has
     /// a field for every kind of request, and each nested future would contain it twice.
-    fn encode(&self, identity: Identity, request: impl Proposable) -> Proposal {
+    fn encode(&self, identity: Identity, request: impl Proposable, bytes_max: usize) -> Proposal {
         let id = self.ids.next();
         let header = RequestHeader {
             id,
@@ -174,20 +180,12 @@ impl Replica {
             id,
             kind: request.kind(),
             urgent: !request.adds_data(),
-            bytes_max: self.config.max_request_bytes,
+            bytes_max,
             data: ARENA.with_borrow_mut(|arena| request.into_entry_data(header, arena)),
         }
     }
 
-    /// `--max-request-bytes` is for clients. A member that cannot publish itself would never get ready.
-    fn encode_own(&self, identity: Identity, request: impl Proposable) -> Proposal {
-        Proposal {
-            bytes_max: usize::MAX,
-            ..self.encode(identity, request)
-        }
-    }
-
-    async fn propose_encoded(
+    async fn submit_and_wait(
         &self,
         proposal: Proposal,
         only_in: Option<Term>,

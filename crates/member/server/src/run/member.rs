@@ -6,6 +6,12 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use archiver::times;
+use caller::admission::large_reads::{self, LargeReads};
+use caller::admission::write_coalescing;
+use caller::metered::{Metered, Telemetry};
+use caller::traces::Tracer;
+use caller::{audit, first_user};
 use cluster::id_check::{IdCheck, wait_for_stalled_founding};
 use cluster::member_client::MemberClient;
 use cluster::refetch::{self, FetchStore};
@@ -16,8 +22,11 @@ use cluster::{
     meetings, nospace, preflight, rejoin, repair, versions,
 };
 use cluster_policy::id_check::{LocalData, PeerReport, Refusal};
+use connections::{ClientLoads, ConnectionRuntimes, Port};
 use initial_cluster::Bootstrap;
 use metrics::Metrics;
+use monitoring::{EarlyEndpoints, HttpEndpoints, insight};
+use ports::{Listeners, PeerRoutes, Ports, Router};
 use replica::loops::FailureReason;
 use replica::prefix_counts::count_prefixes;
 use replica::request_ids::random_seed;
@@ -26,15 +35,7 @@ use settings::Gate;
 use tasks::spawn;
 
 use super::{FLUSH_TIMEOUT, Next, Process, RunError, has_data};
-use crate::admission::large_reads::{self, LargeReads};
-use crate::admission::write_coalescing;
-use crate::http::{EarlyEndpoints, HttpEndpoints, PeerEndpoints, Port};
-use crate::listen::{ConnectionRuntimes, Limits, Listeners, PeerRoutes, Ports, Router};
-use crate::node::Node;
-use crate::rpc::Services;
-use crate::rpc_metrics::Telemetry;
-use crate::traces::Tracer;
-use crate::{archiver, audit, first_user, insight, times};
+use crate::parts::Parts;
 
 /// Time after which a member that can't open its data yet says so on its ports. Until then, callers wait as in any start.
 const LONG_WAIT: Duration = Duration::from_secs(2);
@@ -71,8 +72,9 @@ struct Shell {
 impl Shell {
     fn new(process: &Process<'_>) -> Result<Self, RunError> {
         let (config, cores) = (&process.config, ConnectionRuntimes::per_core());
-        let start_runtimes =
-            |count, spare| ConnectionRuntimes::start(count, spare).map_err(RunError::Threads);
+        let start_runtimes = |count, spare| {
+            ConnectionRuntimes::start(count, spare, write_coalescing::pause_if_due).map_err(RunError::Threads)
+        };
         let runtimes = Arc::new(start_runtimes(cores, large_reads::threads(cores))?);
         let tracer = config.tracing.as_ref().map(|settings| {
             let (tracer, exporter) = Tracer::new(settings, random_seed());
@@ -101,7 +103,11 @@ impl Shell {
     }
 
     fn ports(&self, runtimes: &Arc<ConnectionRuntimes>) -> Ports {
-        Ports::new(runtimes.clone(), Limits::new(&self.context.config))
+        Ports::new(
+            runtimes.clone(),
+            ports::limits(&self.context.config),
+            ClientLoads::default(),
+        )
     }
 }
 
@@ -131,7 +137,7 @@ async fn run_phases(
         () = &mut process.stop => return Ok(Next::Exit),
     };
     waiting_ports.stop().await;
-    let (running, node) = match open(process, shell, bootstrap) {
+    let (running, parts) = match open(process, shell, bootstrap) {
         Err(RunError::Start(error))
             if error.needs_another_store() && fetch.is_none() && !process.config.force_new_cluster =>
         {
@@ -140,11 +146,11 @@ async fn run_phases(
         opened => opened?,
     };
     if fetch.is_some() {
-        node.comparisons.report_install();
+        parts.replica.comparisons.report_install();
     }
-    let end = serve(process, shell, &running, &node, had_data).await;
+    let end = serve(process, shell, &running, &parts, had_data).await;
     running.stop();
-    conclude(&node, end)
+    conclude(&parts.replica, end)
 }
 
 /// Does all that needs other members before the directory is opened. Returns the bootstrap of a member without data.
@@ -195,7 +201,7 @@ fn open(
     process: &Process<'_>,
     shell: &Shell,
     bootstrap: Option<Bootstrap>,
-) -> Result<(Running, Node), RunError> {
+) -> Result<(Running, Parts), RunError> {
     let (runtimes, waiting) = (&shell.runtimes, &shell.context.waiting);
     waiting.set(OPENING);
     let tokens = process.tokens.without_sessions(&process.config);
@@ -210,7 +216,7 @@ fn open(
         bootstrap,
     };
     let running = start(process.config.clone(), options)?;
-    let node = Node::new(
+    let parts = Parts::new(
         running.replica.clone(),
         tokens,
         large_reads,
@@ -219,12 +225,12 @@ fn open(
     );
     waiting.set(CATCHING_UP);
     for number in 0..runtimes.count() {
-        runtimes.spawn_on(number, node.pending.clone().deliver_results(number));
-        runtimes.spawn_on(number, write_coalescing::enable(node.pending.clone()));
-        runtimes.spawn_on(number, node.watches.clone().wake_streams(number));
+        runtimes.spawn_on(number, parts.replica.pending.clone().deliver_results(number));
+        runtimes.spawn_on(number, write_coalescing::enable(parts.replica.pending.clone()));
+        runtimes.spawn_on(number, parts.replica.watches.clone().wake_streams(number));
     }
     runtimes.spawn(running.replica.clone().expire_proposals());
-    Ok((running, node))
+    Ok((running, parts))
 }
 
 /// Serves the ports until there is a reason to end, and closes them.
@@ -232,58 +238,64 @@ async fn serve(
     process: &mut Process<'_>,
     shell: &Shell,
     running: &Running,
-    node: &Node,
+    parts: &Parts,
     had_data: bool,
 ) -> End {
-    if had_data && let Err(reason) = first_user::check(node) {
+    if had_data && let Err(reason) = first_user::check(&parts.first_user) {
         return End::Unfit(reason);
     }
     let unconfirmed = running.unconfirmed.clone();
-    let mut id_check = unconfirmed.map(|member| IdCheck::new(node, &shell.context.waiting, member));
-    if had_data && let Err(end) = check_data(node, id_check.as_mut()).await {
+    let mut id_check = unconfirmed.map(|member| IdCheck::new(&parts.replica, &shell.context.waiting, member));
+    if had_data && let Err(end) = check_data(&parts.replica, id_check.as_mut()).await {
         return end;
     }
     let mut listeners = process.listeners.clone();
-    let endpoints = |port| HttpEndpoints::new(port, node.clone(), shell.metrics.clone(), &node.config);
+    let endpoints = |port| {
+        HttpEndpoints::new(
+            port,
+            parts.member_status.clone(),
+            shell.metrics.clone(),
+            &parts.replica.config,
+        )
+    };
     let peer_routes = PeerRoutes {
-        transport: node.peers.transport().clone(),
-        endpoints: PeerEndpoints(node.clone()),
+        transport: parts.replica.peers.transport().clone(),
+        endpoints: parts.peer_endpoints.clone(),
     };
     let peer_ports = shell.ports(&shell.peer_runtimes);
     peer_ports.serve_peers(&mut listeners, &Router::peers(endpoints(Port::Peer), peer_routes));
     shell.early.pass_to(endpoints(Port::Metrics));
-    spawn_periodic_tasks(shell, node);
-    crate::console::address::log(&node.config);
+    spawn_periodic_tasks(shell, parts);
+    monitoring::console_address::log(&parts.replica.config);
 
-    let client_ports = shell
-        .ports(&shell.runtimes)
-        .with_client_loads(node.insight.client_loads.clone());
+    let client_ports = Ports::new(
+        shell.runtimes.clone(),
+        ports::limits(&parts.replica.config),
+        parts.insight.client_loads.clone(),
+    );
     let telemetry = Telemetry {
         metrics: shell.metrics.clone(),
         tracer: shell.tracer.clone(),
-        audited: node.audit_log.is_some().then(|| node.clone()),
+        audit: parts.audit.clone(),
     };
     let serve_clients = || {
-        node.waiting.end();
-        let (services, endpoints) = (Services::new(node), endpoints(Port::Client));
-        client_ports.serve_clients(
-            &mut listeners,
-            services,
-            endpoints,
-            telemetry.clone(),
-            &node.config,
+        shell.context.waiting.end();
+        let (services, endpoints) = (
+            Metered::new(parts.services.clone(), telemetry.clone()),
+            endpoints(Port::Client),
         );
+        client_ports.serve_clients(&mut listeners, services, endpoints, &parts.replica.config);
     };
     let end = tokio::select! {
-        never = get_ready(shell, node, serve_clients, &mut process.ready) => match never {},
+        never = get_ready(shell, parts, serve_clients, &mut process.ready) => match never {},
         () = &mut process.stop => End::Stopped,
-        end = wait_for_end(running, node, id_check) => end,
+        end = wait_for_end(running, parts, id_check) => end,
     };
-    if matches!(end, End::Stopped | End::Ordered(_)) && !node.status.is_removed() {
-        node.transfer_leader_on_shutdown().await;
+    if matches!(end, End::Stopped | End::Ordered(_)) && !parts.replica.status.is_removed() {
+        parts.replica.transfer_leader_on_shutdown().await;
     }
 
-    tracing::info!(name = %node.config.name, "data-dir" = %node.config.data_dir.display(), "closing etcd server");
+    tracing::info!(name = %parts.replica.config.name, "data-dir" = %parts.replica.config.data_dir.display(), "closing etcd server");
     drop(listeners);
     if matches!(end, End::Stopped) {
         process.listeners.close();
@@ -293,11 +305,11 @@ async fn serve(
         // Spans that are not sent by then are lost.
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, tracer.flush()).await;
     }
-    times::mark_stop(node);
-    if let Some(archiver) = &node.archiver {
+    times::mark_stop(&parts.timekeeper);
+    if let Some(archiver) = &parts.archiver {
         archiver.stop();
     }
-    node.peers.stop();
+    parts.replica.peers.stop();
     peer_ports.stop().await;
     end
 }
@@ -324,29 +336,29 @@ async fn check_data(replica: &Replica, id_check: Option<&mut IdCheck<'_>>) -> Re
 /// Catches up, and then serves clients. A member in conflict with others serves them earlier, so that operators can look at it.
 async fn get_ready(
     shell: &Shell,
-    node: &Node,
+    parts: &Parts,
     mut serve_clients: impl FnMut(),
     ready: &mut Option<Box<dyn FnOnce() + '_>>,
 ) -> Infallible {
     let catch_up = async {
-        meetings::listen_for_callers(node).await;
-        first_user::begin(node);
-        background::publish(node.replica.clone()).await;
-        rejoin::promote(node, &shell.context).await;
-        first_user::create(node).await;
-        times::mark_start(node);
-        shell.runtimes.spawn_on(0, times::keep(node.clone()));
-        if let Some(archiver) = &node.archiver {
-            archiver.start(node, &shell.runtimes.handle(0));
+        meetings::listen_for_callers(&parts.replica).await;
+        first_user::begin(&parts.first_user);
+        background::publish(parts.replica.clone()).await;
+        rejoin::promote(&parts.replica, &shell.context).await;
+        first_user::create(&parts.first_user).await;
+        times::mark_start(&parts.timekeeper);
+        shell.runtimes.spawn_on(0, times::keep(parts.timekeeper.clone()));
+        if let Some(archiver) = &parts.archiver {
+            archiver.start(&parts.replica, &shell.runtimes.handle(0));
         }
-        corruption::warn_about_alarm(node);
-        bootstrap::warn_if_list_is_ignored(node);
-        if node.status.auth_enabled() {
-            crate::http::warn_about_peer_port_beside_users(&node.config);
+        corruption::warn_about_alarm(&parts.replica);
+        bootstrap::warn_if_list_is_ignored(&parts.replica);
+        if parts.replica.status.auth_enabled() {
+            monitoring::warn_about_peer_port_beside_users(&parts.replica.config);
         }
     };
     let serve_operators = async {
-        background::wait_for_conflict(node).await;
+        background::wait_for_conflict(&parts.replica).await;
         serve_clients();
         pending().await
     };
@@ -357,11 +369,11 @@ async fn get_ready(
     tracing::info!("ready to serve client requests");
     serve_clients();
     ready.take().into_iter().for_each(|ready| ready());
-    lineage::learn_identity(node).await;
+    lineage::learn_identity(&parts.replica).await;
     pending().await
 }
 
-async fn wait_for_end(running: &Running, node: &Node, id_check: Option<IdCheck<'_>>) -> End {
+async fn wait_for_end(running: &Running, parts: &Parts, id_check: Option<IdCheck<'_>>) -> End {
     let refused = async {
         let Some(mut check) = id_check else {
             return pending().await;
@@ -369,12 +381,12 @@ async fn wait_for_end(running: &Running, node: &Node, id_check: Option<IdCheck<'
         End::Refused(check.wait_for_refusal().await, check.urls())
     };
     tokio::select! {
-        () = background::wait_for_removal(node.replica.clone()) => End::Stopped,
+        () = background::wait_for_removal(parts.replica.clone()) => End::Stopped,
         reason = running.failure.wait() => End::Failed(reason),
         end = refused => end,
-        report = meetings::wait_to_yield(node) => End::Yielded(report),
-        order = node.refetch_order.wait() => End::Ordered(order),
-        () = wait_for_stalled_founding(node) => End::FoundingStalled,
+        report = meetings::wait_to_yield(&parts.replica) => End::Yielded(report),
+        order = parts.refetch_order.wait() => End::Ordered(order),
+        () = wait_for_stalled_founding(&parts.replica) => End::FoundingStalled,
     }
 }
 
@@ -402,10 +414,10 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
 }
 
 /// All run on one runtime, so that its thread wakes once for timers that expire together.
-fn spawn_periodic_tasks(shell: &Shell, node: &Node) {
+fn spawn_periodic_tasks(shell: &Shell, parts: &Parts) {
     let runtime = shell.runtimes.handle(0);
     let _runtime = runtime.enter();
-    let (replica, client) = (|| node.replica.clone(), || MemberClient::of(node));
+    let (replica, client) = (|| parts.replica.clone(), || MemberClient::of(&parts.replica));
     spawn(versions::maintain_cluster_version(replica(), client()));
     spawn(versions::end_downgrade(replica(), client()));
     spawn(corruption::check_periodically(replica(), client()));
@@ -421,14 +433,14 @@ fn spawn_periodic_tasks(shell: &Shell, node: &Node) {
         shell.context.clone(),
     ));
     spawn(damage::monitor(replica()));
-    spawn(insight::collect(node.clone()));
-    if node.archiver.is_some() {
-        spawn(archiver::limit_hold(node.clone()));
+    spawn(insight::collect(parts.insight.clone()));
+    if let Some(archiver) = &parts.archiver {
+        spawn(archiver::limit_hold(replica(), archiver.clone()));
     }
     spawn(count_prefixes(replica()));
     spawn(background::expire_leases(
         replica(),
-        audit::expiries(node.clone()),
+        audit::expiries(parts.audit.clone()),
     ));
     spawn(background::checkpoint_leases(replica()));
     spawn(background::compact(replica()));

@@ -1,7 +1,6 @@
 //! The calls of an HTTP/2 connection, from the request to the end of the response.
 //!
-//! Direct calls skip tonic: see [`rpc::direct`](crate::rpc::direct). All other requests go to the [`Router`], as on
-//! HTTP/1 connections.
+//! [Direct calls](crate::direct) skip tonic. All other requests go to [`Service::respond`], as on HTTP/1 connections.
 //!
 //! A call has a slot, whose number is the tag of its stream. When the call ends, the stream loses the tag
 //! ([`Connection::discard_rest`]). So frames that arrive later can't reach the next call in the same slot.
@@ -25,26 +24,21 @@ use tokio::time::Instant;
 use tonic::Status;
 use types::Arena;
 
-use super::request::{DirectHead, PREFIX_BYTES, find_message, to_direct_head, to_request};
+use super::request::{DirectHead, find_message, to_direct_head, to_request};
 use super::wakers::{CallWaker, WokenCalls};
-use crate::access::Head;
-use crate::admission::response_memory::{release_when_parts_are_sent, release_when_sent};
-use crate::audit::{Record, Via};
-use crate::http::MemberStatus;
-use crate::listen::connection::Client;
-use crate::listen::drain_on_drop::DRAIN_BYTES_MAX;
-use crate::listen::limits;
-use crate::listen::network_body::{BodySender, NetworkBody};
-use crate::listen::request_body::{RequestBody, Uploads, stalled};
-use crate::listen::router::{CallBody, GrpcService, ResponseBody, ResponseFuture, Router, may_pause};
-use crate::rpc::direct::{DirectCall, DirectMethod, DirectService, Message, MessageBody, MessageStream};
-use crate::rpc_metrics::Call as CallMetrics;
+use crate::client::Client;
+use crate::direct::{CallProgress, DirectCall, DirectMethod, Head, Message, MessageStream, PREFIX_BYTES};
+use crate::drain_on_drop::DRAIN_BYTES_MAX;
+use crate::limits;
+use crate::network_body::{BodySender, NetworkBody};
+use crate::request_body::{RequestBody, Uploads, stalled};
+use crate::service::{ResponseBody, ResponseFuture, Service};
 
 /// Bytes that may wait for the socket. Beyond that, the connection reads no requests, and polls no streams of
 /// responses.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
-/// Messages of at least this size are not copied, and keep their reserved memory until they are sent.
+/// Messages of at least this size are not copied.
 const LARGE_MESSAGE_BYTES_MIN: usize = 4096;
 
 /// Slots that an idle connection keeps.
@@ -58,12 +52,12 @@ thread_local! {
 }
 
 /// The calls of a connection, and the state of its protocol.
-pub struct Calls<G: GrpcService, M> {
+pub struct Calls {
     pub http2: Connection,
-    router: Router<G, M>,
+    service: Box<dyn Service>,
     client: Client,
     uploads: Uploads,
-    slots: Vec<Slot<G>>,
+    slots: Vec<Slot>,
     /// Slots without a call.
     free: Vec<usize>,
     woken: Arc<WokenCalls>,
@@ -78,26 +72,26 @@ pub struct Calls<G: GrpcService, M> {
 }
 
 /// The place of a call. It is reused, together with its waker.
-struct Slot<G: GrpcService> {
+struct Slot {
     call_waker: Arc<CallWaker>,
     waker: Waker,
     stream: StreamId,
-    state: State<G>,
+    state: State,
     /// Whether it is in [`Calls::paused`].
     is_paused: bool,
     /// Whether the client has requested only the head of the response.
     is_head_request: bool,
     /// The connection's end of the request's body. `None` for direct calls with a single message.
     body: Option<BodySender>,
-    /// Only for direct calls. The router counts all others.
-    metrics: Option<CallMetrics>,
+    /// Only for direct calls.
+    progress: Option<Box<dyn CallProgress>>,
     /// The entry in [`Calls::deadlines`].
     deadline: Option<Instant>,
     /// The entry in [`Calls::uploading`].
     uploading_since: Option<Instant>,
 }
 
-enum State<G: GrpcService> {
+enum State {
     Free,
     /// The message of a direct call is not complete.
     Receiving(DirectMethod, Head, Vec<u8>),
@@ -105,13 +99,13 @@ enum State<G: GrpcService> {
     Direct(DirectCall),
     /// The responses of a direct call are sent.
     Messages(Box<dyn MessageStream>),
-    Handler(ResponseFuture<G::Future>),
+    Handler(ResponseFuture),
     Body(ResponseBody),
     /// The response is complete, but the client is still sending its request. Up to this many bytes are discarded.
     Discarding(usize),
 }
 
-impl<G: GrpcService> Slot<G> {
+impl Slot {
     fn new(call: usize, woken: &Arc<WokenCalls>) -> Self {
         let call_waker = CallWaker::new(call, woken);
         Slot {
@@ -122,7 +116,7 @@ impl<G: GrpcService> Slot<G> {
             is_paused: false,
             is_head_request: false,
             body: None,
-            metrics: None,
+            progress: None,
             deadline: None,
             uploading_since: None,
         }
@@ -130,11 +124,16 @@ impl<G: GrpcService> Slot<G> {
 }
 
 /// Requests.
-impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
-    pub fn new(settings: http2::Settings, router: Router<G, M>, client: Client, uploads: Uploads) -> Self {
+impl Calls {
+    pub fn new(
+        settings: http2::Settings,
+        service: Box<dyn Service>,
+        client: Client,
+        uploads: Uploads,
+    ) -> Self {
         Calls {
             http2: Connection::new(settings),
-            router,
+            service,
             client,
             uploads,
             slots: Vec::new(),
@@ -183,11 +182,10 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
             limits::STREAMS.reached(self.address());
         }
         if head.is_too_large {
-            http2_limits::HEADERS.reached(self.address());
+            limits::HEADERS.reached(self.address());
             return self.refuse(stream, StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
         }
-        let services = self.router.grpc_services();
-        let is_direct = !is_end && services.is_some_and(|services| services.is_direct());
+        let is_direct = !is_end && self.service.direct_calls().is_some();
         if let Some(direct) = is_direct.then(|| to_direct_head(&head)).flatten() {
             return self.begin_direct(stream, direct, &head);
         }
@@ -220,37 +218,34 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         let mut fields = request.fields.iter();
         let version = fields.find(|field| field.name == "client-api-version");
         let call = self.allocate(stream);
-        let services = self.router.grpc_services().expect("`begin` has checked this");
-        let mut metrics = services.begin_call(method.path(), version.map(|field| &field.value[..]));
-        if let Some(node) = services.audited() {
-            if let Some(address) = self.client.address {
-                head.extensions_mut().insert(address);
-            }
-            let headers = head.metadata().as_ref();
-            let record = Record::begin(node, method.path(), Via::Grpc, headers, head.extensions());
-            metrics.audit(record, head.extensions_mut());
-        }
+        let handlers = self.service.direct_calls().expect("`begin` has checked this");
+        let progress = handlers.begin(
+            method,
+            &mut head,
+            version.map(|field| &field.value[..]),
+            &self.client,
+        );
         let slot = &mut self.slots[call];
         if method.is_stream() {
             let (sender, body) = BodySender::new(slot.waker.clone());
             self.http2.allow_pauses(stream);
             let body = RequestBody::new(NetworkBody::Http2(body), &self.uploads, true);
-            let body = metrics.count_request(CallBody::Network(body));
+
             slot.body = Some(sender);
-            slot.state = State::Direct(services.service().call_stream(method, head, body));
+            slot.state = State::Direct(handlers.call_stream(method, head, body));
             slot.waker.wake_by_ref();
         } else {
             slot.state = State::Receiving(method, head, Vec::new());
             self.begun.push(call);
         }
-        slot.metrics = Some(metrics);
+        slot.progress = Some(progress);
         // A deadline later than the clock can represent is none.
         if let Some(deadline) = timeout.and_then(|timeout| Instant::now().checked_add(timeout)) {
             self.set_deadline(call, deadline);
         }
     }
 
-    /// Passes a request to the router.
+    /// Passes a request to the service.
     fn begin_request(&mut self, stream: StreamId, mut request: Request<()>, is_end: bool) {
         let extensions = request.extensions_mut();
         if let Some(address) = self.client.address {
@@ -262,7 +257,8 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         if let Some(load) = &self.client.load {
             extensions.insert(load.clone());
         }
-        if may_pause(request.uri().path()) {
+        let may_pause = self.service.may_pause(request.uri().path());
+        if may_pause {
             self.http2.allow_pauses(stream);
         }
         let expectation = request.headers().get(EXPECT).map(HeaderValue::as_bytes);
@@ -277,8 +273,8 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
             sender.send(&[], true);
         }
         slot.body = Some(sender);
-        let request = request.map(|()| NetworkBody::Http2(body));
-        slot.state = State::Handler(self.router.respond(request, &self.uploads));
+        let request = request.map(|()| RequestBody::new(NetworkBody::Http2(body), &self.uploads, may_pause));
+        slot.state = State::Handler(self.service.respond(request));
         slot.waker.wake_by_ref();
     }
 
@@ -306,12 +302,12 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
     fn receive_message(&mut self, stream: StreamId, call: usize, data: &[u8], is_end: bool) {
         self.http2.release(stream, data.len());
         let slot = &mut self.slots[call];
-        let (Some(services), State::Receiving(_, _, received)) =
-            (self.router.grpc_services(), &mut slot.state)
+        let (Some(handlers), State::Receiving(_, _, received)) =
+            (self.service.direct_calls(), &mut slot.state)
         else {
             return;
         };
-        let bytes_max = services.service().message_bytes_max();
+        let bytes_max = handlers.message_bytes_max();
         // Usually, the whole body arrives in one frame.
         let body = match is_end && received.is_empty() {
             true => data,
@@ -340,11 +336,11 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         };
         match message {
             Ok(message) => {
-                if let Some(metrics) = &slot.metrics {
-                    metrics.received(message.len());
+                if let Some(progress) = &slot.progress {
+                    progress.received(message.len());
                 }
                 let client = self.client.load.as_ref();
-                let handler = DirectService::call(services.service(), method, head, message, client);
+                let handler = handlers.call(method, head, message, client);
                 slot.state = State::Direct(handler);
                 self.poll_call(call);
             }
@@ -354,7 +350,7 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
 }
 
 /// Responses.
-impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
+impl Calls {
     /// Polls the calls that were woken. Returns whether there was one.
     pub fn poll_woken(&mut self) -> bool {
         let woken = self.woken.take();
@@ -466,28 +462,24 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
     fn end_with_message(&mut self, call: usize, message: Message) {
         let slot = &mut self.slots[call];
         let stream = slot.stream;
-        let length = match &message.body {
-            MessageBody::Whole(bytes) => bytes.len(),
-            MessageBody::Parts(_, length) => *length,
+        let length = match &message {
+            Message::Whole(bytes) => bytes.len(),
+            Message::Held(bytes) => bytes.len(),
+            Message::Parts(_, length) => *length,
         };
-        if let Some(metrics) = &mut slot.metrics {
-            metrics.sent(length - PREFIX_BYTES);
-            metrics.end(0);
+        if let Some(progress) = &mut slot.progress {
+            progress.sent(length - PREFIX_BYTES);
+            progress.succeeded();
         }
         self.http2.send_head(stream, false, write_grpc_head);
-        match message.body {
-            MessageBody::Whole(bytes) if length < LARGE_MESSAGE_BYTES_MIN => {
+        match message {
+            Message::Whole(bytes) if length < LARGE_MESSAGE_BYTES_MIN => {
                 self.http2
                     .send_message(stream, length, |out| out.extend_from_slice(&bytes));
             }
-            MessageBody::Whole(bytes) => {
-                self.http2
-                    .send_data(stream, release_when_sent(bytes.into(), message.reservation));
-            }
-            MessageBody::Parts(parts, _) => {
-                let parts = release_when_parts_are_sent(parts, length, message.reservation);
-                self.http2.send_parts(stream, parts, length);
-            }
+            Message::Whole(bytes) => self.http2.send_data(stream, bytes.into()),
+            Message::Held(bytes) => self.http2.send_data(stream, bytes),
+            Message::Parts(parts, _) => self.http2.send_parts(stream, parts, length),
         }
         self.http2.finish(stream, Some(OK));
         self.free(call);
@@ -496,8 +488,8 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
     /// Ends a direct call with an error.
     fn end_with_error(&mut self, call: usize, error: &Status) {
         let slot = &mut self.slots[call];
-        if let Some(metrics) = &mut slot.metrics {
-            metrics.end_with_error(error);
+        if let Some(progress) = &mut slot.progress {
+            progress.failed(error);
         }
         let trailers = to_trailers(error);
         match slot.state {
@@ -524,15 +516,15 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         match messages.poll_send(context, &mut self.http2, slot.stream) {
             Poll::Pending => return false,
             Poll::Ready(Some(Ok(length))) => {
-                if let Some(metrics) = &slot.metrics {
-                    metrics.sent(length);
+                if let Some(progress) = &slot.progress {
+                    progress.sent(length);
                 }
                 return true;
             }
             Poll::Ready(Some(Err(error))) => self.end_with_error(call, &error),
             Poll::Ready(None) => {
-                if let Some(metrics) = &mut slot.metrics {
-                    metrics.end(0);
+                if let Some(progress) = &mut slot.progress {
+                    progress.succeeded();
                 }
                 self.http2.finish(slot.stream, Some(OK));
                 self.free(call);
@@ -546,11 +538,11 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
         let State::Handler(handler) = &mut slot.state else {
             return false;
         };
-        let Poll::Ready(Ok(response)) = Pin::new(handler).poll(context) else {
+        let Poll::Ready(response) = handler.as_mut().poll(context) else {
             return false;
         };
         let (head, body) = response.into_parts();
-        let is_grpc = matches!(body, ResponseBody::Grpc(_));
+        let is_grpc = body.is_grpc;
         let is_end = slot.is_head_request || body.is_end_stream();
         let length = body.size_hint().exact().filter(|_| !is_grpc);
         self.http2.send_head(slot.stream, is_end, |block| {
@@ -603,7 +595,7 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
     /// discarded, as on HTTP/1 connections. gRPC clients receive the response at once, and stop.
     fn end(&mut self, call: usize) {
         let slot = &mut self.slots[call];
-        let is_grpc = matches!(slot.state, State::Body(ResponseBody::Grpc(_)));
+        let is_grpc = matches!(&slot.state, State::Body(body) if body.is_grpc);
         if is_grpc || !self.http2.is_receiving(slot.stream) {
             return self.free(call);
         }
@@ -669,7 +661,7 @@ impl<G: GrpcService, M: MemberStatus> Calls<G, M> {
     fn free(&mut self, call: usize) {
         let slot = &mut self.slots[call];
         slot.state = State::Free;
-        slot.metrics = None;
+        slot.progress = None;
         if let Some(since) = slot.uploading_since.take() {
             self.uploading.remove(&(since, call));
         }

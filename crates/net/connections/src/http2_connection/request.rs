@@ -8,15 +8,12 @@ use http2::{Field, RequestHead};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::rpc::direct::DirectMethod;
-
-/// Length of the flag and the size in front of a gRPC message.
-pub const PREFIX_BYTES: usize = 5;
+use crate::direct::{DirectMethod, PREFIX_BYTES};
 
 /// The metadata that handlers of direct calls read.
 const METADATA: [&str; 4] = ["token", "authorization", "hasleader", "grpcgateway-accept"];
 
-/// Converts a request for the router. Returns `None` if a part of it is invalid in HTTP.
+/// Converts a request for the service. Returns `None` if a part of it is invalid in HTTP.
 pub fn to_request(head: RequestHead) -> Option<Request<()>> {
     let mut uri = Parts::default();
     uri.path_and_query = Some(PathAndQuery::from_maybe_shared(head.path).ok()?);

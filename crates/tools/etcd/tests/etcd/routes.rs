@@ -4,7 +4,8 @@
 
 use std::path::Path;
 
-use server::http::{Port, ROUTES};
+use connections::Port;
+use monitoring::ROUTES;
 use tempfile::TempDir;
 use testkit::certificates::{self, Authority, Template};
 use testkit::http::{self, Response};

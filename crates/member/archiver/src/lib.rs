@@ -1,0 +1,10 @@
+//! What a member keeps about its past: the [`times`] of its revisions, and the [`Archiver`] that sends the revisions to
+//! object storage. Crate [`archive`] has the format and the steps; this crate runs them for a [`replica`].
+
+// This crate does I/O, so it needs threads, clocks and files.
+#![allow(clippy::disallowed_methods)]
+
+mod archiver;
+pub mod times;
+
+pub use archiver::{Archiver, check, contained, create_directory, limit_hold, write_metrics};

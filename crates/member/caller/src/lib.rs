@@ -1,0 +1,23 @@
+//! Everything about a call to a member that does not depend on its handler.
+//!
+//! | question | module |
+//! |---|---|
+//! | Who calls, and is the call permitted? | [`access`]; [`first_user`] creates `root` for a new cluster |
+//! | Does it run now, or wait for memory, a thread or its turn? | [`admission`] |
+//! | How is it recorded? | [`metered`] counts it, and begins its line in the [`audit`] log and its [`traces`]; [`slow_requests`] |
+//! | How do other crates reach the handlers? | [`services`] |
+
+// This crate does I/O, so it needs threads, clocks and sockets.
+#![allow(clippy::disallowed_methods)]
+
+pub mod access;
+pub mod admission;
+pub mod audit;
+pub mod first_user;
+pub mod metered;
+pub mod services;
+pub mod slow_requests;
+mod texts;
+pub mod traces;
+
+pub use texts::{printable, status};

@@ -1,0 +1,169 @@
+//! Counts the messages in the bodies of a call, and ends the call with the status of its response.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use connections::RequestBody;
+use grpc_encoding::MessageCounter;
+use http::Response;
+use http_body::{Body, Frame, SizeHint};
+use metrics::grpc::Method;
+use types::Code;
+
+use super::call::Call;
+use crate::admission::response_memory::{Reservation, UNCOUNTED_BYTES_MAX, release_when_sent};
+
+pub type GrpcFuture = Pin<Box<dyn Future<Output = Result<Response<tonic::body::Body>, Infallible>> + Send>>;
+
+/// The body of a gRPC request, with its messages counted.
+pub type GrpcRequestBody = MeteredBody<CallBody>;
+
+/// The body of a gRPC request, by origin.
+pub enum CallBody {
+    /// From a gRPC client.
+    Network(RequestBody),
+    /// From the JSON gateway in this process.
+    Local(tonic::body::Body),
+}
+
+impl Body for CallBody {
+    type Data = Bytes;
+    type Error = Box<dyn std::error::Error + Send + Sync>;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        match &mut *self {
+            CallBody::Network(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
+            CallBody::Local(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            CallBody::Network(body) => body.is_end_stream(),
+            CallBody::Local(body) => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            CallBody::Network(body) => body.size_hint(),
+            CallBody::Local(body) => body.size_hint(),
+        }
+    }
+}
+
+/// A call whose response has not begun.
+pub struct MeteredFuture {
+    response: GrpcFuture,
+    call: Option<Call>,
+}
+
+impl MeteredFuture {
+    pub(super) fn new(call: Call, response: GrpcFuture) -> Self {
+        MeteredFuture {
+            response,
+            call: Some(call),
+        }
+    }
+}
+
+impl Future for MeteredFuture {
+    type Output = Result<Response<MeteredBody<tonic::body::Body>>, Infallible>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let mut response = ready!(self.response.as_mut().poll(cx))?;
+        let mut call = self.call.take().expect("polled once after it was ready");
+        // A response without messages has its status in the headers.
+        if response.headers().contains_key(tonic::Status::GRPC_STATUS) {
+            call.end_with_status(response.headers());
+        }
+        let reservation = response.extensions_mut().remove();
+        Poll::Ready(Ok(response.map(|body| MeteredBody {
+            body,
+            messages: MessageCounter::default(),
+            direction: Direction::Response(call),
+            reservation,
+        })))
+    }
+}
+
+/// A body whose messages are counted while it is transferred.
+pub struct MeteredBody<B> {
+    body: B,
+    messages: MessageCounter,
+    direction: Direction,
+    /// Memory that is reserved for the response, until its large chunks are sent.
+    reservation: Option<Reservation>,
+}
+
+/// Whether a body belongs to a request or to a response.
+enum Direction {
+    Request(&'static Method),
+    Response(Call),
+}
+
+impl<B> MeteredBody<B> {
+    pub(super) fn request(method: &'static Method, body: B) -> Self {
+        MeteredBody {
+            body,
+            messages: MessageCounter::default(),
+            direction: Direction::Request(method),
+            reservation: None,
+        }
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for MeteredBody<B> {
+    type Data = Bytes;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        let this = &mut *self;
+        let reserve = |data: Bytes| match data.len() as u64 > UNCOUNTED_BYTES_MAX {
+            true => release_when_sent(data, this.reservation.clone()),
+            false => data,
+        };
+        let frame = Pin::new(&mut this.body).poll_frame(cx);
+        let frame = ready!(frame.map_ok(|frame| frame.map_data(reserve)));
+        match (&mut this.direction, &frame) {
+            (Direction::Request(method), Some(Ok(frame))) => {
+                if let Some(data) = frame.data_ref() {
+                    let (messages, bytes) = this.messages.feed(data);
+                    let counts = method.counts.local();
+                    counts.received.fetch_add(messages, Relaxed);
+                    counts.received_bytes.fetch_add(bytes, Relaxed);
+                }
+            }
+            (Direction::Request(_), _) => {}
+            (Direction::Response(call), Some(Ok(frame))) => {
+                if let Some(data) = frame.data_ref() {
+                    let (messages, bytes) = this.messages.feed(data);
+                    let counts = call.method.counts.local();
+                    counts.sent.fetch_add(messages, Relaxed);
+                    counts.sent_bytes.fetch_add(bytes, Relaxed);
+                } else if let Some(trailers) = frame.trailers_ref() {
+                    call.end_with_status(trailers);
+                }
+            }
+            (Direction::Response(call), _) => call.end(Code::Unknown as usize),
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,24 @@
+//! Errors and names as clients and operators see them.
+
+use tonic::{Code, Status};
+use types::ErrorKind;
+
+/// Converts an error to a gRPC status.
+pub fn status(error: ErrorKind) -> Status {
+    let (code, text) = error.parts();
+    Status::new(Code::from(code as i32), text)
+}
+
+/// A name as text. Bytes that are not valid UTF-8 become `\xNN`. So does a backslash before an `x`, because different
+/// names must not have the same text.
+pub fn printable(name: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in name.utf8_chunks() {
+        text.push_str(&chunk.valid().replace("\\x", "\\x5cx"));
+        chunk
+            .invalid()
+            .iter()
+            .for_each(|byte| text.push_str(&format!("\\x{byte:02x}")));
+    }
+    text
+}

@@ -1,0 +1,86 @@
+//! What all calls for keys share.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use auth::Identity;
+use caller::access::{Access, Head};
+use caller::admission::Admission;
+use caller::admission::fair_pool::{Kind, Requester};
+use caller::admission::response_memory::{Reservation, UNCOUNTED_BYTES_MAX, counted_bytes};
+use caller::slow_requests::SlowRequests;
+use caller::status;
+use connections::ClientLoad;
+use parking_lot::Mutex;
+use replica::Replica;
+use tonic::Status;
+
+pub struct Kv {
+    pub replica: Replica,
+    pub access: Arc<Access>,
+    pub admission: Arc<Admission>,
+    pub slow_requests: Arc<Mutex<SlowRequests>>,
+}
+
+/// One call. Direct calls and tonic's service use the same methods.
+#[derive(Clone, Copy)]
+pub struct KvCall<'a> {
+    pub(super) kv: &'a Kv,
+    pub(super) head: &'a Head,
+    /// The client of a direct call. For all others, it is an extension in the head.
+    client: Option<&'a ClientLoad>,
+}
+
+impl Kv {
+    pub fn call<'a>(&'a self, head: &'a Head, client: Option<&'a ClientLoad>) -> KvCall<'a> {
+        KvCall {
+            kv: self,
+            head,
+            client,
+        }
+    }
+}
+
+impl KvCall<'_> {
+    pub(super) async fn identify(&self) -> Result<Identity, Status> {
+        let identity = self.kv.access.identify(self.head).await.map_err(status)?;
+        if let Some(client) = self.client.filter(|_| !identity.user.is_empty()) {
+            client.set_user(&identity.user);
+        }
+        Ok(identity)
+    }
+
+    pub(super) fn requester(&self, identity: &Identity, kind: Kind) -> Requester {
+        Requester::new(kind, identity, self.head, self.client)
+    }
+
+    /// Reserves memory for a response of this size.
+    pub(super) async fn reserve(
+        &self,
+        requester: impl FnOnce() -> Requester,
+        bytes: u64,
+    ) -> Result<Option<Reservation>, Status> {
+        let bytes = counted_bytes(self.head, bytes);
+        if bytes <= UNCOUNTED_BYTES_MAX {
+            return Ok(None);
+        }
+        let (memory, requester) = (&self.kv.admission.response_memory, requester());
+        // In a box, because most calls don't need this future, but would have to contain it.
+        let reserved = Box::pin(async move { memory.reserve(&requester, bytes).await });
+        reserved.await.map_err(status)
+    }
+
+    /// Shows operators a request that took long. `key` is the first key of the request.
+    pub(super) fn record_if_slow(&self, method: &'static str, key: &[u8], took: Duration) {
+        if took >= self.kv.replica.config.slow_request {
+            let in_head = || {
+                self.head
+                    .extensions()
+                    .get::<Arc<ClientLoad>>()
+                    .map(|client| &**client)
+            };
+            let mut slow_requests = self.kv.slow_requests.lock();
+            slow_requests.add(SystemTime::now(), method, key, took, self.client.or_else(in_head));
+        }
+    }
+}

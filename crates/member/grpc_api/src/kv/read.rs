@@ -1,0 +1,243 @@
+//! Ranges, and transactions that only read.
+//!
+//! They use a view of the store and run on the connection's thread. If a read is large or has to wait for the disk, it
+//! moves to another thread.
+
+use std::time::Instant;
+
+use caller::access::{Access, Head};
+use caller::admission::fair_pool::Kind;
+use caller::admission::response_memory::{
+    LIST_BYTES_INITIAL, Reservation, Reserved, UNCOUNTED_BYTES_MAX, counted_bytes,
+};
+use caller::admission::{Admission, write_coalescing};
+use caller::{status, traces};
+use connections::INLINE_BYTES_MAX;
+use futures_util::FutureExt;
+use metrics::{RANGE, READ_TXN};
+use mvcc::{RangeError, RangeOptions, RangeResult, ReadError, Wait};
+use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::{RangeRequest, TxnRequest};
+use proto::otlp::any_value::Value;
+use proto::raw;
+use replica::Replica;
+use state_machine::{Operations, check, keys};
+use tonic::Status;
+use types::KeyRange;
+
+use super::call::{Kv, KvCall};
+use super::write::Write;
+use crate::responses::{blocking, complete_header, range_failed};
+
+impl KvCall<'_> {
+    pub async fn range(self, request: RangeRequest) -> Result<Reserved<raw::RangeResponse>, Status> {
+        let Kv { replica, access, .. } = self.kv;
+        admit_read(access, self.head, request.serializable)?;
+        check::range(&request).map_err(status)?;
+        let _span = traces::begin_span(self.head, "range", || range_attributes(&request));
+        write_coalescing::count_read();
+        replica.prefix_counts.count_read(&request.key, &request.range_end);
+        let (key, began) = (request.key.clone(), Instant::now());
+        let response = self.read_range(request, began).await;
+        let took = began.elapsed();
+        replica.metrics.measure_request(RANGE, took, response.is_ok());
+        self.record_if_slow("Range", &key, took);
+        response
+    }
+
+    async fn read_range(
+        &self,
+        request: RangeRequest,
+        received: Instant,
+    ) -> Result<Reserved<raw::RangeResponse>, Status> {
+        let Kv {
+            replica,
+            access,
+            admission,
+            ..
+        } = self.kv;
+        if !request.serializable {
+            replica.read_barrier().await.map_err(status)?;
+        }
+        let identity = self.identify().await?;
+        let began = Instant::now();
+        let mut options = state_machine::range_options(&request);
+        access.may_read(&identity, &options.range).map_err(status)?;
+        options.max_bytes = match options.range {
+            KeyRange::One(_) => UNCOUNTED_BYTES_MAX,
+            _ => LIST_BYTES_INITIAL,
+        };
+        let (found, reservation) = loop {
+            // If the range does not fit, reserve its actual size and read it again.
+            let requester = || self.requester(&identity, Kind::Range);
+            let mut reservation = self.reserve(requester, options.max_bytes).await?;
+            let reserve_more = |bytes| self.reserve(requester, bytes).now_or_never()?.ok();
+            match read_store(replica, admission, &mut options, &mut reservation, reserve_more).await? {
+                Err(RangeError::TooLarge(bytes)) => options.max_bytes = bytes,
+                found => break (found, reservation),
+            }
+        };
+        replica.measure_range(began - received, began.elapsed(), found.is_ok());
+        access.check_auth_revision(&identity).map_err(status)?;
+        let (found, bytes) = found.map_err(range_failed)?;
+        replica.metrics.mvcc_range_total.inc();
+        let reservation =
+            reservation.and_then(|reservation| reservation.shrink(counted_bytes(self.head, bytes)));
+        let response = raw::RangeResponse {
+            header: Some(replica.header(found.revision)),
+            kvs: found.kvs,
+            more: found.more,
+            count: found.count,
+        };
+        Ok(Reserved {
+            response,
+            reservation,
+        })
+    }
+
+    /// Runs a transaction that only reads, without the log.
+    pub(super) async fn read_only_txn(
+        self,
+        request: TxnRequest,
+    ) -> Result<Reserved<raw::TxnResponse>, Status> {
+        let replica = &self.kv.replica;
+        let _span = self.admit(&request).await?;
+        write_coalescing::count_read();
+        count_reads(replica, &request);
+        let (key, began) = (keys::first_of_txn(&request), Instant::now());
+        let response = self.read_txn(request).await;
+        let took = began.elapsed();
+        replica.metrics.measure_request(READ_TXN, took, response.is_ok());
+        self.record_if_slow("Txn", &key, took);
+        let (mut response, reservation) = response?;
+        complete_header(&mut response.header, replica);
+        Ok(Reserved {
+            response,
+            reservation,
+        })
+    }
+
+    async fn read_txn(self, request: TxnRequest) -> Result<(raw::TxnResponse, Option<Reservation>), Status> {
+        let Kv {
+            replica,
+            access,
+            admission,
+            ..
+        } = self.kv;
+        if !check::is_serializable(&request) {
+            replica.read_barrier().await.map_err(status)?;
+        }
+        let identity = self.identify().await?;
+        if replica.status.auth_enabled() {
+            let auth = replica.status.auth();
+            access
+                .caller(&auth, &identity)
+                .may_run(&request)
+                .map_err(status)?;
+        }
+        let requester = || self.requester(&identity, Kind::ReadTxn);
+        let reservation = self
+            .reserve(requester, request.response_bytes(access, &identity))
+            .await?;
+        let large = reservation.as_ref().filter(|reservation| reservation.is_large());
+        let response = match large {
+            Some(_) => Err(RangeError::Read(ReadError::WouldBlock)),
+            None => state_machine::read::txn(&replica.mvcc, &request, Wait::No),
+        };
+        let response = match response {
+            Err(RangeError::Read(ReadError::WouldBlock)) => {
+                let mvcc = replica.mvcc.clone();
+                read_elsewhere(admission, large, move || {
+                    state_machine::read::txn(&mvcc, &request, Wait::Yes)
+                })
+                .await?
+            }
+            response => response,
+        };
+        access.check_auth_revision(&identity).map_err(status)?;
+        let response = response.map_err(range_failed)?;
+        replica.metrics.count_reads(Operations::of(&response));
+        Ok((response, reservation))
+    }
+}
+
+/// Counts the ranges of a transaction that only reads.
+fn count_reads(replica: &Replica, request: &TxnRequest) {
+    for operation in &request.success {
+        if let Some(Operation::RequestRange(range)) = &operation.request {
+            replica.prefix_counts.count_read(&range.key, &range.range_end);
+        }
+    }
+}
+
+pub(super) fn range_attributes(request: &RangeRequest) -> [(&'static str, Value); 6] {
+    [
+        ("range_begin", traces::text(&request.key)),
+        ("range_end", traces::text(&request.range_end)),
+        ("rev", Value::IntValue(request.revision)),
+        ("limit", Value::IntValue(request.limit)),
+        ("count_only", Value::BoolValue(request.count_only)),
+        ("keys_only", Value::BoolValue(request.keys_only)),
+    ]
+}
+
+/// Reads a range, on another thread if it is large or not in memory. Also returns the size of its keys and values.
+///
+/// `reserve_more` reserves memory if that needs no waiting. Then the reservation and the limit are replaced.
+async fn read_store(
+    replica: &Replica,
+    admission: &Admission,
+    options: &mut RangeOptions,
+    reservation: &mut Option<Reservation>,
+    reserve_more: impl Fn(u64) -> Option<Option<Reservation>>,
+) -> Result<Result<(RangeResult, u64), RangeError>, Status> {
+    let with_size = |found: RangeResult| {
+        let bytes = found.kvs.iter().map(|kv| kv.len() as u64).sum();
+        (found, bytes)
+    };
+    let mut max_bytes = options.max_bytes;
+    let is_large = max_bytes > INLINE_BYTES_MAX;
+    let found = match is_large {
+        false => replica.mvcc.range_reserving(options, Wait::No, &mut |bytes| {
+            let more = (bytes <= INLINE_BYTES_MAX).then(|| reserve_more(bytes)).flatten();
+            more.map(|more| (*reservation, max_bytes) = (more, bytes))
+                .is_some()
+        }),
+        true => Err(RangeError::Read(ReadError::WouldBlock)),
+    };
+    options.max_bytes = max_bytes;
+    let large = reservation.as_ref().filter(|_| is_large);
+    match found {
+        Err(RangeError::Read(ReadError::WouldBlock)) => {
+            let (mvcc, options) = (replica.mvcc.clone(), options.clone());
+            read_elsewhere(admission, large, move || {
+                mvcc.range(&options, Wait::Yes).map(with_size)
+            })
+            .await
+        }
+        found => Ok(found.map(with_size)),
+    }
+}
+
+/// Runs a read on another thread. If it is large, it waits for its turn.
+async fn read_elsewhere<T: Send + 'static>(
+    admission: &Admission,
+    large: Option<&Reservation>,
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    match large {
+        Some(reservation) => {
+            let (requester, bytes) = (reservation.requester(), reservation.bytes());
+            Box::pin(admission.large_reads.run(requester, bytes, read)).await
+        }
+        None => blocking(read).await,
+    }
+}
+
+/// Learners serve only serializable reads.
+fn admit_read(access: &Access, head: &Head, serializable: bool) -> Result<(), Status> {
+    match serializable {
+        true => access.admit_on_learner(head),
+        false => access.admit(head),
+    }
+}

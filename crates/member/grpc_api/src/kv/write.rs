@@ -1,0 +1,284 @@
+//! The one path of puts, deletions and transactions. [`Write`] has the steps in which they differ.
+
+use auth::Identity;
+use caller::access::{Access, Head};
+use caller::admission::fair_pool::Kind;
+use caller::admission::response_memory::Reserved;
+use caller::audit::{self, Subject};
+use caller::status;
+use caller::traces::{self, HandlerSpan};
+use mvcc::RangeOptions;
+use proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest, ResponseHeader, TxnRequest};
+use proto::otlp::any_value::Value;
+use proto::raw;
+use replica::Proposer;
+use replica::pending::Done;
+use settings::Config;
+use state_machine::{Outcome, Proposable, check, read, wrapped};
+use tonic::Status;
+use types::{ErrorKind, KeyRange};
+
+use super::call::{Kv, KvCall};
+use crate::encode::UnaryResponse;
+use crate::responses::{complete_header, unexpected_outcome};
+
+impl KvCall<'_> {
+    pub async fn write<W: Write>(self, request: W) -> Result<Reserved<W::Response>, Status> {
+        let Kv {
+            replica,
+            access,
+            admission,
+            ..
+        } = self.kv;
+        let mut span = self.admit(&request).await?;
+        let identity = self.identify().await?;
+        if replica.status.auth_enabled() && request.is_disputed(access, &identity) {
+            return Err(status(ErrorKind::PermissionDenied));
+        }
+        let requester = || self.requester(&identity, W::KIND);
+        let reservation = self
+            .reserve(requester, request.response_bytes(access, &identity))
+            .await?;
+        let frees_space = request.cost() == 0;
+        let _in_progress = admission
+            .writes
+            .begin(frees_space, requester)
+            .await
+            .map_err(status)?;
+        let is_wrapped = request.needs_wrapping(&identity);
+        if is_wrapped {
+            audit::set_wrapped(self.head);
+        }
+        let proposer = Proposer::User {
+            identity,
+            witness: audit::witness(self.head),
+            on_slow: &|key, took| self.record_if_slow(W::METHOD, key, took),
+        };
+        let proposal = replica.propose_as(proposer, request.into_entry(is_wrapped));
+        let done = span.record_proposal(proposal).await.map_err(status)?;
+        let mut response = W::response(done, is_wrapped)?;
+        complete_header(W::header(&mut response), replica);
+        Ok(Reserved {
+            response,
+            reservation,
+        })
+    }
+
+    /// The checks that need no user, in etcd's order. Returns the span of the operation.
+    pub(super) async fn admit(&self, request: &impl Write) -> Result<HandlerSpan, Status> {
+        let Kv { replica, access, .. } = self.kv;
+        audit::describe(self.head, request);
+        access.admit(self.head)?;
+        replica.check_quota(request.cost()).await.map_err(status)?;
+        request.check(&replica.config).map_err(status)?;
+        Ok(request.begin_span(self.head))
+    }
+}
+
+/// A request that changes keys.
+pub trait Write: Subject + Send + Sync + Sized + 'static {
+    type Entry: Proposable + Send;
+    type Response: UnaryResponse + 'static;
+
+    const METHOD: &str;
+    const KIND: Kind;
+
+    /// The bytes that it counts against the quota. 0 if it adds no data.
+    fn cost(&self) -> u64;
+
+    fn check(&self, config: &Config) -> Result<(), ErrorKind>;
+
+    fn begin_span(&self, head: &Head) -> HandlerSpan;
+
+    /// Whether members in Go would permit it and we would not: see [`auth::Auth::is_disputed`].
+    fn is_disputed(&self, _access: &Access, _identity: &Identity) -> bool {
+        false
+    }
+
+    /// The expected size of the keys and values in the response.
+    fn response_bytes(&self, access: &Access, identity: &Identity) -> u64;
+
+    /// Whether it has to be proposed inside another transaction: see [`wrapped`].
+    fn needs_wrapping(&self, _identity: &Identity) -> bool {
+        false
+    }
+
+    fn into_entry(self, is_wrapped: bool) -> Self::Entry;
+
+    fn response(done: Done, is_wrapped: bool) -> Result<Self::Response, Status>;
+
+    fn header(response: &mut Self::Response) -> &mut Option<ResponseHeader>;
+}
+
+impl Write for PutRequest {
+    type Entry = Self;
+    type Response = raw::PutResponse;
+
+    const METHOD: &str = "Put";
+    const KIND: Kind = Kind::Put;
+
+    fn cost(&self) -> u64 {
+        check::put_cost(self)
+    }
+
+    fn check(&self, _: &Config) -> Result<(), ErrorKind> {
+        check::put(self)
+    }
+
+    fn begin_span(&self, head: &Head) -> HandlerSpan {
+        traces::begin_span(head, "put", || [("key", traces::text(&self.key))])
+    }
+
+    fn response_bytes(&self, access: &Access, _: &Identity) -> u64 {
+        if !self.prev_kv {
+            return 0;
+        }
+        let previous = RangeOptions::new(KeyRange::One(self.key.clone()));
+        access.replica.mvcc.memory_bytes(&previous)
+    }
+
+    fn into_entry(self, _: bool) -> Self {
+        self
+    }
+
+    fn response(done: Done, _: bool) -> Result<Self::Response, Status> {
+        match done.outcome {
+            Outcome::Put(response) => Ok(response),
+            _ => Err(unexpected_outcome(done)),
+        }
+    }
+
+    fn header(response: &mut Self::Response) -> &mut Option<ResponseHeader> {
+        &mut response.header
+    }
+}
+
+impl Write for DeleteRangeRequest {
+    type Entry = InternalRaftRequest;
+    type Response = raw::DeleteRangeResponse;
+
+    const METHOD: &str = "DeleteRange";
+    const KIND: Kind = Kind::DeleteRange;
+
+    fn cost(&self) -> u64 {
+        0
+    }
+
+    fn check(&self, _: &Config) -> Result<(), ErrorKind> {
+        check::delete_range(self)
+    }
+
+    fn begin_span(&self, head: &Head) -> HandlerSpan {
+        traces::begin_span(head, "delete_range", || {
+            [
+                ("range_begin", traces::text(&self.key)),
+                ("range_end", traces::text(&self.range_end)),
+            ]
+        })
+    }
+
+    fn is_disputed(&self, access: &Access, identity: &Identity) -> bool {
+        access
+            .replica
+            .status
+            .auth()
+            .is_disputed(identity, &deleted_range(self))
+    }
+
+    /// A user who may not read the keys gets none, and so reserves no memory.
+    fn response_bytes(&self, access: &Access, identity: &Identity) -> u64 {
+        match access.may_read(identity, &deleted_range(self)) {
+            Ok(()) => read::delete_bytes(&access.replica.mvcc, self),
+            Err(_) => 0,
+        }
+    }
+
+    fn into_entry(self, _: bool) -> InternalRaftRequest {
+        InternalRaftRequest {
+            delete_range: Some(self),
+            ..Default::default()
+        }
+    }
+
+    fn response(done: Done, _: bool) -> Result<Self::Response, Status> {
+        match done.outcome {
+            Outcome::DeleteRange(response) => Ok(response),
+            _ => Err(unexpected_outcome(done)),
+        }
+    }
+
+    fn header(response: &mut Self::Response) -> &mut Option<ResponseHeader> {
+        &mut response.header
+    }
+}
+
+fn deleted_range(request: &DeleteRangeRequest) -> KeyRange {
+    KeyRange::from_wire(request.key.clone(), request.range_end.clone())
+}
+
+impl Write for TxnRequest {
+    type Entry = Self;
+    type Response = raw::TxnResponse;
+
+    const METHOD: &str = "Txn";
+    const KIND: Kind = Kind::Txn;
+
+    fn cost(&self) -> u64 {
+        check::txn_cost(self)
+    }
+
+    fn check(&self, config: &Config) -> Result<(), ErrorKind> {
+        check::txn(self, config.max_txn_ops)
+    }
+
+    fn begin_span(&self, head: &Head) -> HandlerSpan {
+        traces::begin_span(head, "txn", || txn_attributes(self))
+    }
+
+    fn is_disputed(&self, access: &Access, identity: &Identity) -> bool {
+        access
+            .caller(&access.replica.status.auth(), identity)
+            .is_disputed(self)
+    }
+
+    /// A transaction that will be rejected reserves no memory.
+    fn response_bytes(&self, access: &Access, identity: &Identity) -> u64 {
+        let status = &access.replica.status;
+        if status.auth_enabled() && access.caller(&status.auth(), identity).may_run(self).is_err() {
+            return 0;
+        }
+        read::txn_bytes(&access.replica.mvcc, self)
+    }
+
+    fn needs_wrapping(&self, identity: &Identity) -> bool {
+        wrapped::is_needed(self, identity)
+    }
+
+    fn into_entry(self, is_wrapped: bool) -> Self {
+        if is_wrapped { wrapped::wrap(self) } else { self }
+    }
+
+    fn response(done: Done, is_wrapped: bool) -> Result<Self::Response, Status> {
+        match done.outcome {
+            Outcome::Txn(response) if is_wrapped => Ok(wrapped::unwrap(response)),
+            Outcome::Txn(response) => Ok(response),
+            _ => Err(unexpected_outcome(done)),
+        }
+    }
+
+    fn header(response: &mut Self::Response) -> &mut Option<ResponseHeader> {
+        &mut response.header
+    }
+}
+
+fn txn_attributes(request: &TxnRequest) -> [(&'static str, Value); 5] {
+    let compared = request.compare.first().map_or(&[][..], |compare| &compare.key);
+    let len = |len: usize| Value::IntValue(len as i64);
+    [
+        ("compare_first_key", traces::text(compared)),
+        ("compare_len", len(request.compare.len())),
+        ("success_len", len(request.success.len())),
+        ("failure_len", len(request.failure.len())),
+        ("read_only", Value::BoolValue(check::is_read_only(request))),
+    ]
+}

@@ -1,0 +1,52 @@
+//! The steps with which many handlers end.
+
+use std::error::Error;
+
+use caller::status;
+use mvcc::RangeError;
+use proto::etcdserverpb::ResponseHeader;
+use replica::Replica;
+use replica::pending::Done;
+use tonic::Status;
+use types::ErrorKind;
+
+/// Adds the cluster ID, member ID and term to a header that has only a revision.
+pub fn complete_header(header: &mut Option<ResponseHeader>, replica: &Replica) {
+    let revision = header.as_ref().map_or(0, |header| header.revision);
+    *header = Some(replica.header(revision));
+}
+
+/// Counts a stream that failed because of an invalid request. If the client has disconnected, the error has a
+/// transport error as its source and is not counted.
+pub fn count_failure(replica: &Replica, api: &str, error: &Status) {
+    if error.source().is_none() {
+        let failures = &replica.metrics.network_server_stream_failures_total;
+        failures.with(&["receive", api]).inc();
+        let what = api.replace('-', " ");
+        tracing::warn!(error = %error, "failed to receive {what} request from gRPC stream");
+    }
+}
+
+/// Runs work that may wait for the disk in the blocking thread pool.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    tasks::run_blocking(work)
+        .await
+        .map_err(|_| status(ErrorKind::Stopped))
+}
+
+/// The outcome has another type than the request. This is a bug, but must not stop the server.
+pub fn unexpected_outcome(done: Done) -> Status {
+    Status::internal(format!("keelson: unexpected result type: {:?}", done.outcome))
+}
+
+/// The status for a failed read. If a value can't be read, the member's data files are damaged. The read
+/// then fails instead of returning wrong data, and the log says so.
+pub fn range_failed(error: RangeError) -> Status {
+    match error.kind() {
+        Some(kind) => status(kind),
+        None => {
+            tracing::error!(error = %error, "cannot read a value; the data files of this member are damaged");
+            status(ErrorKind::Corrupt)
+        }
+    }
+}

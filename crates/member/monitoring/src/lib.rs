@@ -1,0 +1,40 @@
+//! What a member shows over plain HTTP: version, health, metrics, diagnostics, its load and the console.
+//!
+//! [`ROUTES`] lists all paths, and [`decide`] says which ports have them and who gets what. Handlers are given that
+//! decision and make none of their own.
+//!
+//! | to change | look in |
+//! |---|---|
+//! | health checks, `/metrics`, `/debug` | `endpoints`, and `early` for a member that is starting |
+//! | passwords and tokens over HTTP | `login` |
+//! | the protection from web pages | `request_checks`, `known_hosts` |
+//! | what operators see of the load | [`insight`] |
+//! | the console in the browser | `console` |
+
+// This crate does I/O, so it needs clocks, files and sockets.
+#![allow(clippy::disallowed_methods)]
+
+mod console;
+pub mod console_address;
+mod early;
+mod endpoints;
+pub mod insight;
+mod known_hosts;
+mod login;
+mod member_status;
+mod policy;
+mod request_checks;
+mod response;
+mod routes;
+mod running_member;
+
+pub use console::{Console, ReceivedValue};
+pub use early::EarlyEndpoints;
+pub use endpoints::HttpEndpoints;
+pub use member_status::{MemberStatus, RaftProgress, RaftStatus};
+pub use policy::{
+    Caller, Decision, Denial, Distance, Grant, Login, decide, warn_about_open_peer_port,
+    warn_about_peer_port_beside_users,
+};
+pub use routes::{ConsoleRoute, KeysRoute, ROUTES, Route};
+pub use running_member::RunningMember;

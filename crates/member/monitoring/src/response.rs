@@ -1,0 +1,36 @@
+//! Responses with JSON.
+
+use caller::status;
+use connections::response::{HttpResponse, typed};
+use http::StatusCode;
+use http::header::{CACHE_CONTROL, HeaderValue};
+use json_gateway::Refusal;
+use tonic::Status;
+use types::ErrorKind;
+
+pub fn json(value: &impl serde::Serialize) -> HttpResponse {
+    let body = serde_json::to_vec(value).expect("texts and numbers are JSON");
+    typed(StatusCode::OK, "application/json", body)
+}
+
+pub fn refused_with(error: ErrorKind) -> HttpResponse {
+    refused(&status(error))
+}
+
+/// An error response, in the form of the JSON gateway.
+pub fn refused(status: &Status) -> HttpResponse {
+    let refusal = Refusal::new(status.code() as i32, status.message());
+    let no_login = [ErrorKind::UserEmpty, ErrorKind::AuthFailed].map(|error| error.text());
+    let code = match no_login.contains(&status.message()) {
+        // The gateway responds with 400, but here the request is valid and only lacks a login.
+        true => StatusCode::UNAUTHORIZED,
+        false if status.message().starts_with(ErrorKind::TooManyRequests.text()) => {
+            StatusCode::TOO_MANY_REQUESTS
+        }
+        false => StatusCode::from_u16(refusal.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+    };
+    let mut response = typed(code, "application/json", refusal.body());
+    let headers = response.headers_mut();
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}

@@ -1,0 +1,156 @@
+//! The [`MemberStatus`] of a member that runs.
+
+use std::sync::Arc;
+
+use archiver::Archiver;
+use auth::Identity;
+use caller::access::passwords::LoginError;
+use caller::audit::{self, Record};
+use cluster::waiting::{CATCHING_UP, Waiting};
+use connections::Port;
+use connections::response::{HttpResponse, method_not_allowed, not_found};
+use consensus::{Progress, Role};
+use http::Method;
+use http::request::Parts;
+use metrics::Text;
+use prefix_usage::PrefixUsage;
+use proto::etcdserverpb::AlarmMember;
+use replica::Replica;
+use types::{ErrorKind, MemberId};
+
+use crate::console::{self, Console};
+use crate::member_status::{MemberStatus, RaftProgress, RaftStatus};
+use crate::policy::{Grant, Login};
+use crate::response::json;
+use crate::routes::{ConsoleRoute, Route};
+use crate::{insight, login};
+
+pub struct RunningMember {
+    pub replica: Replica,
+    pub waiting: Waiting,
+    pub archiver: Option<Arc<Archiver>>,
+    pub console: Console,
+}
+
+#[tonic::async_trait]
+impl MemberStatus for RunningMember {
+    fn alarms(&self) -> Vec<AlarmMember> {
+        self.replica.alarms()
+    }
+
+    fn leader(&self) -> Option<MemberId> {
+        self.replica.leader()
+    }
+
+    fn is_learner(&self) -> bool {
+        self.replica.is_learner()
+    }
+
+    fn waits_for(&self) -> Option<String> {
+        match (
+            self.waiting.reason()?,
+            self.replica.received.progress(self.replica.mvcc.current()),
+        ) {
+            (CATCHING_UP, _) if self.replica.leader().is_none() => None,
+            (_, Some(progress)) => Some(format!("receiving missing changes: {progress}")),
+            (reason, None) => Some(reason.to_owned()),
+        }
+    }
+
+    fn notices(&self) -> Vec<String> {
+        cluster::notices(&self.replica)
+    }
+
+    async fn probe(&self, linearizable: bool) -> Result<(), ErrorKind> {
+        self.replica.probe(linearizable).await
+    }
+
+    fn cluster_version(&self) -> Option<String> {
+        self.replica.cluster_version()
+    }
+
+    fn storage_version(&self) -> Option<String> {
+        self.replica.storage_version()
+    }
+
+    fn has_users(&self) -> bool {
+        self.replica.status.auth_enabled()
+    }
+
+    async fn raft_status(&self) -> Option<RaftStatus> {
+        raft_status(&self.replica).await
+    }
+
+    fn archive(&self) -> Option<doctor::Archive> {
+        self.archiver.as_deref().map(Archiver::facts)
+    }
+
+    fn prefix_usages(&self) -> Vec<PrefixUsage> {
+        self.replica.prefix_counts.report(self.replica.now_ms())
+    }
+
+    fn write_metrics(&self, out: &mut Text) {
+        audit::write_metrics(&self.console.audit, out);
+    }
+
+    fn begin_console_request(&self, route: ConsoleRoute, request: &mut Parts) -> Option<Record> {
+        console::begin(&self.console, route, request)
+    }
+
+    async fn identify_caller(
+        &self,
+        port: Port,
+        route: Route,
+        request: &Parts,
+    ) -> Result<(Login, Identity), LoginError> {
+        login::identify(&self.console.access, &self.console.audit, port, route, request).await
+    }
+
+    async fn respond_as_keelson(&self, route: Route, request: &Parts, grant: Grant) -> HttpResponse {
+        let shows_details = grant.hidden.is_none();
+        match route {
+            Route::Console(route) => console::respond(&self.console, route, request, grant).await,
+            _ if request.method != Method::GET => method_not_allowed(),
+            Route::Insight => json(&insight::Report::of(&self.console.insight, shows_details)),
+            Route::Overview => console::state::respond(&self.console.insight, request, grant.hidden).await,
+            Route::Report => {
+                json(&insight::MemberReport::of(&self.console.insight).with_details(shows_details))
+            }
+            _ => not_found(),
+        }
+    }
+}
+
+/// The state of raft, with etcd's names. `None` while the member stops.
+async fn raft_status(replica: &Replica) -> Option<RaftStatus> {
+    let (status, progress) = replica.raft_status().await?;
+    let id = |id: Option<MemberId>| id.unwrap_or_default().to_string();
+    let progress = progress.into_iter().map(|(id, progress)| {
+        let state = match progress {
+            Progress {
+                awaits_snapshot: true,
+                ..
+            } => "StateSnapshot",
+            Progress { is_probed: true, .. } => "StateProbe",
+            _ => "StateReplicate",
+        };
+        let (matched, next) = (progress.matched, progress.next);
+        (id.to_string(), RaftProgress { matched, next, state })
+    });
+    Some(RaftStatus {
+        id: replica.id.to_string(),
+        term: status.leadership.term,
+        vote: id(status.vote),
+        commit: status.committed,
+        lead: id(status.leadership.leader),
+        state: match status.leadership.role {
+            Role::Follower => "StateFollower",
+            Role::PreCandidate => "StatePreCandidate",
+            Role::Candidate => "StateCandidate",
+            Role::Leader => "StateLeader",
+        },
+        applied: status.applied,
+        progress: progress.collect(),
+        transferee: id(status.transferring_to),
+    })
+}

@@ -1,0 +1,43 @@
+//! The errors of a start that concern the ports.
+
+use dialer::NameError;
+use settings::Url;
+use thiserror::Error;
+
+/// Open files that are reserved for data, other ports and everything else except clients.
+pub const RESERVED_FILES: u64 = 150;
+
+/// Why the server can't listen on its ports.
+#[derive(Debug, Error)]
+#[allow(missing_docs)]
+pub enum ListenError {
+    /// The beginning of the message is Go's, because scripts search for it.
+    #[error("listen {address}: bind: {problem} ({flag}: {advice})")]
+    Bind {
+        address: String,
+        problem: String,
+        flag: &'static str,
+        advice: String,
+    },
+    #[error("listen tcp: {error} ({flag})")]
+    Lookup { error: NameError, flag: &'static str },
+    #[error("TLS key/cert (--cert-file, --key-file) must be provided for client url {0} with HTTPS scheme")]
+    ClientTls(Url),
+    /// The metrics port uses the TLS settings of clients.
+    #[error("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url {0}")]
+    MetricsTls(Url),
+    #[error(
+        "TLS key/cert (--peer-cert-file, --peer-key-file) must be provided for peer url {0} with HTTPS scheme"
+    )]
+    PeerTls(Url),
+    #[error(transparent)]
+    TlsFiles(#[from] tls::TlsError),
+    #[error(transparent)]
+    SelfSigned(#[from] tls::SelfSignedError),
+    #[error("cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {0}")]
+    SameUrl(Url),
+    #[error(
+        "file descriptor limit of etcd process is too low; please set higher (it is {0}, and must be above {RESERVED_FILES})"
+    )]
+    FileLimit(u64),
+}

@@ -1,0 +1,105 @@
+//! Builds the parts around a replica, and gives each the others that it uses.
+
+use std::sync::Arc;
+
+use archiver::Archiver;
+use archiver::times::{Timekeeper, Times};
+use caller::access::{Access, TokenProvider};
+use caller::admission::Admission;
+use caller::admission::large_reads::LargeReads;
+use caller::audit::Audit;
+use caller::first_user::FirstUser;
+use cluster::refetch::OrderSlot;
+use cluster::waiting::Waiting;
+use cluster_policy::lineage::{Identity, Origin};
+use grpc_api::Services;
+use logging::QueuedLog;
+use monitoring::insight::Insight;
+use monitoring::{Console, RunningMember};
+use ports::PeerEndpoints;
+use replica::Replica;
+
+pub struct Parts {
+    pub replica: Replica,
+    pub audit: Audit,
+    pub insight: Arc<Insight>,
+    pub archiver: Option<Arc<Archiver>>,
+    pub timekeeper: Timekeeper,
+    pub first_user: FirstUser,
+    pub refetch_order: Arc<OrderSlot>,
+    pub services: Arc<Services>,
+    pub member_status: Arc<RunningMember>,
+    pub peer_endpoints: PeerEndpoints,
+}
+
+impl Parts {
+    pub fn new(
+        replica: Replica,
+        tokens: TokenProvider,
+        large_reads: LargeReads,
+        waiting: Waiting,
+        audit_log: Option<Arc<QueuedLog>>,
+    ) -> Self {
+        let access = Arc::new(Access::new(replica.clone(), tokens));
+        let audit = Audit::new(audit_log, access.clone());
+        let times = Arc::new(Times::open(&replica.config));
+        let archiver = replica
+            .config
+            .archive
+            .clone()
+            .map(|config| Arc::new(Archiver::new(config, times.clone())));
+        let insight = Arc::new(Insight::new(
+            replica.clone(),
+            audit.clone(),
+            archiver.clone(),
+            waiting.clone(),
+        ));
+        let refetch_order = Arc::new(OrderSlot::default());
+        let services = Arc::new(Services::new(grpc_api::Parts {
+            replica: replica.clone(),
+            access: access.clone(),
+            admission: Arc::new(Admission::new(large_reads, replica.request_timeout())),
+            slow_requests: insight.slow_requests.clone(),
+            times: times.clone(),
+            archiver: archiver.clone(),
+            refetch_order: refetch_order.clone(),
+        }));
+        let console = Console {
+            replica: replica.clone(),
+            access: access.clone(),
+            audit: audit.clone(),
+            insight: insight.clone(),
+            calls: services.clone(),
+        };
+        Parts {
+            timekeeper: Timekeeper {
+                replica: replica.clone(),
+                times,
+                archiver: archiver.clone(),
+            },
+            first_user: FirstUser {
+                replica: replica.clone(),
+                access: access.clone(),
+                audit: audit.clone(),
+                is_founder: replica.lineages.identity() == Identity::Founding(Origin::Nothing),
+            },
+            member_status: Arc::new(RunningMember {
+                replica: replica.clone(),
+                waiting,
+                archiver: archiver.clone(),
+                console,
+            }),
+            peer_endpoints: PeerEndpoints {
+                replica: replica.clone(),
+                access,
+                audit: audit.clone(),
+            },
+            replica,
+            audit,
+            insight,
+            archiver,
+            refetch_order,
+            services,
+        }
+    }
+}

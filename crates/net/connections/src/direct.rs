@@ -1,0 +1,143 @@
+//! Direct calls: calls of the hot methods of etcd's API that skip tonic's server.
+//!
+//! An HTTP/2 connection passes the bytes of the request's message to the handler, and receives the bytes of the response.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http2::{Connection, Parts, StreamId};
+use tonic::{Request, Status};
+
+use crate::client::Client;
+use crate::client_load::ClientLoad;
+use crate::request_body::RequestBody;
+
+/// Length of the flag and the size before a gRPC message.
+pub const PREFIX_BYTES: usize = 5;
+
+/// A call's metadata and extensions, without the message.
+pub type Head = Request<()>;
+
+/// The handlers of direct calls.
+pub trait DirectCalls {
+    /// Maximum size of a request's message.
+    fn message_bytes_max(&self) -> usize;
+
+    /// Begins a call whose headers have arrived. `version` is the value of `client-api-version`.
+    fn begin(
+        &self,
+        method: DirectMethod,
+        head: &mut Head,
+        version: Option<&[u8]>,
+        client: &Client,
+    ) -> Box<dyn CallProgress>;
+
+    /// Starts the handler of a call with one message.
+    fn call(
+        &self,
+        method: DirectMethod,
+        head: Head,
+        message: Bytes,
+        client: Option<&Arc<ClientLoad>>,
+    ) -> DirectCall;
+
+    /// Starts the handler of a call with a stream of messages.
+    fn call_stream(&self, method: DirectMethod, head: Head, body: RequestBody) -> DirectCall;
+}
+
+/// Receives the events of a direct call. If it is dropped before the call has ended, the call was canceled.
+pub trait CallProgress: Send {
+    /// The only message of the client has arrived.
+    fn received(&self, bytes: usize);
+
+    /// A message is on its way to the client.
+    fn sent(&self, bytes: usize);
+
+    fn succeeded(&mut self);
+
+    fn failed(&mut self, error: &Status);
+}
+
+/// The hot methods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DirectMethod {
+    Range,
+    Put,
+    DeleteRange,
+    Txn,
+    LeaseGrant,
+    LeaseRevoke,
+    Watch,
+    LeaseKeepAlive,
+}
+
+impl DirectMethod {
+    const ALL: [(DirectMethod, &str); 8] = [
+        (DirectMethod::Range, "/etcdserverpb.KV/Range"),
+        (DirectMethod::Put, "/etcdserverpb.KV/Put"),
+        (DirectMethod::Txn, "/etcdserverpb.KV/Txn"),
+        (DirectMethod::DeleteRange, "/etcdserverpb.KV/DeleteRange"),
+        (DirectMethod::LeaseGrant, "/etcdserverpb.Lease/LeaseGrant"),
+        (DirectMethod::LeaseRevoke, "/etcdserverpb.Lease/LeaseRevoke"),
+        (DirectMethod::Watch, "/etcdserverpb.Watch/Watch"),
+        (DirectMethod::LeaseKeepAlive, "/etcdserverpb.Lease/LeaseKeepAlive"),
+    ];
+
+    #[inline]
+    pub fn find(path: &[u8]) -> Option<Self> {
+        let found = Self::ALL.iter().find(|(_, known)| known.as_bytes() == path);
+        found.map(|(method, _)| *method)
+    }
+
+    #[inline]
+    pub fn path(self) -> &'static str {
+        let found = Self::ALL.iter().find(|(method, _)| *method == self);
+        found.map_or("", |(_, path)| path)
+    }
+
+    /// Whether it is a method of service KV. Its handlers get the client's load as an argument, which costs less than an
+    /// extension.
+    #[inline]
+    pub fn is_for_keys(self) -> bool {
+        matches!(
+            self,
+            DirectMethod::Range | DirectMethod::Put | DirectMethod::Txn | DirectMethod::DeleteRange
+        )
+    }
+
+    /// Whether requests and responses are streams of messages.
+    #[inline]
+    pub fn is_stream(self) -> bool {
+        matches!(self, DirectMethod::Watch | DirectMethod::LeaseKeepAlive)
+    }
+}
+
+/// A response with its prefix.
+pub enum Message {
+    Whole(Vec<u8>),
+    /// Bytes whose owner has to live until they are sent.
+    Held(Bytes),
+    /// Parts that are encoded while they are sent, and their total length.
+    Parts(Parts, usize),
+}
+
+pub type BoxFuture<T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send>>;
+
+/// A running handler.
+pub enum DirectCall {
+    Unary(BoxFuture<Message>),
+    Stream(BoxFuture<Box<dyn MessageStream>>),
+}
+
+/// The responses of a streaming call.
+pub trait MessageStream: Send {
+    /// Waits for the next message, and sends it. Returns its length without the prefix.
+    fn poll_send(
+        &mut self,
+        context: &mut Context<'_>,
+        connection: &mut Connection,
+        stream: StreamId,
+    ) -> Poll<Option<Result<usize, Status>>>;
+}

@@ -1,0 +1,59 @@
+//! The lifetime of a connection.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use tls::RevocationWatch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+
+use crate::address_limit::AddressPermit;
+
+/// Held by everything that uses a connection, including a websocket after the upgrade. It keeps the permits,
+/// lets the server wait for the connection when it stops, and knows when the client's certificate is revoked.
+///
+/// The default is for a connection that [`Acceptors`](crate::Acceptors) has not accepted, and that nothing closes.
+#[derive(Clone, Default)]
+pub struct ConnectionGuard {
+    pub(crate) _permits: Option<Arc<ConnectionPermits>>,
+    pub(crate) stopping: Option<watch::Receiver<bool>>,
+    pub(crate) revocations: Option<RevocationWatch>,
+}
+
+/// The permits of a connection. The permit for the address is declared first, so it is released first: the
+/// next connection that gets the other permit may come from the same address.
+pub(crate) struct ConnectionPermits {
+    /// `None` for Unix sockets, which have no addresses.
+    pub _address_permit: Option<AddressPermit>,
+    pub _permit: OwnedSemaphorePermit,
+}
+
+/// Why a connection must be closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CloseReason {
+    ServerStops,
+    /// The client's certificate has been revoked.
+    Revoked,
+}
+
+impl ConnectionGuard {
+    /// Waits until the connection must be closed.
+    pub async fn must_close(&mut self) -> CloseReason {
+        let revoked = async {
+            match &mut self.revocations {
+                Some(revocations) => revocations.revoked().await,
+                None => pending().await,
+            }
+        };
+        let stopped = async {
+            match &mut self.stopping {
+                // An error means that the server no longer exists, so it has stopped too.
+                Some(stopping) => drop(stopping.changed().await),
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            () = stopped => CloseReason::ServerStops,
+            () = revoked => CloseReason::Revoked,
+        }
+    }
+}

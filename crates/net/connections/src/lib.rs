@@ -1,0 +1,56 @@
+//! The connections of a server: HTTP/1 and HTTP/2, with or without TLS, for any [`Service`].
+//!
+//! ```text
+//! accept loop ──socket──► one of the connection runtimes: single-threaded, one per core
+//!                           connection: HTTP/1 or HTTP/2, detected by its first bytes
+//!                             request: passed to the service
+//! ```
+//!
+//! [`Acceptors`] runs all of this. A server with an accept loop of its own calls [`serve_connection`].
+//!
+//! A connection stays on its runtime. For small calls, this takes half the CPU time of a runtime that moves
+//! tasks between cores.
+//!
+//! Everything that a client can occupy is limited: the number of connections, in all and per address; the time until
+//! a connection is used, and for the head of a request; the time without progress of a request and of a response;
+//! HTTP/2 frames without content ([`http2::Budget`]); the size of headers. `docs/operating/security.md` lists all limits.
+
+// This crate does I/O, so it needs threads, clocks and sockets.
+#![allow(clippy::disallowed_methods)]
+
+mod accept;
+mod address_limit;
+mod client;
+mod client_load;
+mod detect;
+pub mod direct;
+mod drain_on_drop;
+mod guard;
+mod half_close;
+mod http1_socket;
+mod http2_connection;
+mod limits;
+mod network_body;
+mod request_body;
+pub mod response;
+mod runtimes;
+mod serve;
+mod service;
+#[cfg(test)]
+mod slow_link;
+mod socket;
+mod timed_socket;
+
+pub use accept::{Acceptors, ConnectionLimit, Port};
+pub use client::{Client, ClientAddress, TlsClient, network};
+pub use client_load::{ClientLoad, ClientLoads};
+pub use drain_on_drop::DrainOnDrop;
+pub use guard::ConnectionGuard;
+pub use half_close::{HalfClose, half_closed};
+pub use limits::{Keepalive, Limits};
+pub use network_body::{BodySender, NetworkBody};
+pub use request_body::RequestBody;
+pub use runtimes::{ConnectionRuntimes, INLINE_BYTES_MAX};
+pub use serve::serve_connection;
+pub use service::{ResponseBody, ResponseFuture, Service};
+pub use socket::{AnySocket, BoundSocket, Listener, Security, TlsAcceptor};
