@@ -10,6 +10,7 @@
 //!
 //! | while it runs | |
 //! |---|---|
+//! | [`periodic`] | spawns the tasks of the following modules |
 //! | [`id_check`] | has other members confirm its ID before it takes part in raft |
 //! | [`lineage`], [`meetings`] | learns the identity of its lineage, and reacts to members of another one |
 //! | [`leader_requests`], [`learners`] | passes requests to the leader, and promotes learners |
@@ -18,7 +19,7 @@
 //! | [`damage`], [`repair`], [`donor`] | reports and repairs damaged records, and provides them to others |
 //! | [`full_disk`], [`nospace`] | raises and clears alarm NOSPACE |
 //!
-//! `docs/formats/peer.md` lists the requests. `PeerEndpoints` in crate `server` routes them to these modules.
+//! `docs/formats/peer.md` lists the requests. `PeerEndpoints` in crate `ports` routes them to these modules.
 
 // This crate uses clocks and sockets.
 #![allow(clippy::disallowed_methods)]
@@ -38,6 +39,7 @@ pub mod lineage;
 pub mod meetings;
 pub mod member_client;
 pub mod nospace;
+pub mod periodic;
 pub mod preflight;
 pub mod refetch;
 pub mod rejoin;

@@ -1,5 +1,6 @@
 //! Background tasks of a member. Most of them propose requests, as a client would.
 
+mod census;
 mod compaction;
 mod leases;
 mod quota;
@@ -10,15 +11,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use cluster_policy::lineage::{Identity, Lineage, Origin, Publication};
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
-use types::ErrorKind;
+use types::{ErrorKind, LeaseId};
 
 use crate::pending::ProposalResult;
 use crate::replica::Replica;
 use crate::request_ids::random_seed;
 
-pub use self::compaction::compact;
-pub use self::leases::{checkpoint_all, checkpoint_leases, expire_leases, lease_checkpoints};
-pub use self::quota::warn_before_full;
+pub use self::leases::{checkpoint_all, lease_checkpoints};
 
 /// Pause between two attempts to publish this member. An attempt may fail immediately.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
@@ -26,6 +25,19 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 /// Time without a leader after which the log names the way out. Elections take less.
 const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
+
+/// Spawns the tasks that run for as long as the member, on the current runtime. `on_expiry` gets each lease that this
+/// member has revoked as the leader, with the result.
+pub fn spawn_periodic_tasks(replica: &Replica, on_expiry: OnExpiry) {
+    tasks::spawn(census::count_prefixes(replica.clone()));
+    tasks::spawn(leases::expire_leases(replica.clone(), on_expiry));
+    tasks::spawn(leases::checkpoint_leases(replica.clone()));
+    tasks::spawn(compaction::compact(replica.clone()));
+    tasks::spawn(quota::warn_before_full(replica.clone()));
+    tasks::spawn(warn_without_leader(replica.clone()));
+}
+
+pub type OnExpiry = Box<dyn Fn(LeaseId, &ProposalResult) + Send + Sync>;
 
 /// Publishes the name and the client URLs of this member, unless the cluster knows them. Returns when this member
 /// has applied everything that was committed before.
@@ -122,7 +134,7 @@ pub async fn wait_for_conflict(replica: &Replica) {
 }
 
 /// Logs the way out of a lost quorum, once for each time without a leader.
-pub async fn warn_without_leader(replica: Replica) {
+async fn warn_without_leader(replica: Replica) {
     loop {
         replica.status.wait_leaderless(LEADERLESS_WARNING_DELAY).await;
         tracing::warn!(

@@ -16,6 +16,7 @@ pub mod maintenance;
 pub mod raft;
 pub mod sync;
 pub mod watch;
+pub mod work;
 
 use std::sync::Arc;
 

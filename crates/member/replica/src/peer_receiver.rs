@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -16,8 +16,11 @@ use store::Store;
 use types::MemberId;
 
 use crate::lineages::{Contact, Lineages};
-use crate::loops::raft::{Command, RaftLoop};
+use crate::loops::raft::Command;
 use crate::shared_status::SharedStatus;
+
+/// Passes a command to the raft loop. That loop sends through the same transport, so this must not own it.
+pub type SubmitToRaft = Box<dyn Fn(Command) -> Result<(), Refused> + Send + Sync>;
 
 /// Receives messages from other members.
 pub struct PeerReceiver {
@@ -32,7 +35,7 @@ pub struct PeerReceiver {
     /// When the first of these changes arrived.
     receiving_since: Mutex<Option<Instant>>,
     /// Set when this member takes part in raft. Before that, messages are refused.
-    raft: OnceLock<Weak<RaftLoop>>,
+    raft: OnceLock<SubmitToRaft>,
     promised_by: RwLock<BTreeSet<MemberId>>,
 }
 
@@ -59,8 +62,8 @@ impl PeerReceiver {
     }
 
     /// Passes messages to the raft loop from now on. Only the first call has an effect.
-    pub fn pass_to(&self, raft: &Arc<RaftLoop>) {
-        let _ = self.raft.set(Arc::downgrade(raft));
+    pub fn pass_to(&self, raft: SubmitToRaft) {
+        let _ = self.raft.set(raft);
     }
 
     /// The members that have voted for this one or acknowledged entries to it since it started.
@@ -69,8 +72,8 @@ impl PeerReceiver {
     }
 
     fn submit(&self, command: Command) -> Result<(), Refused> {
-        let raft = self.raft.get().and_then(Weak::upgrade).ok_or(Refused)?;
-        raft.submit(command).map_err(|_| Refused)
+        let submit = self.raft.get().ok_or(Refused)?;
+        submit(command)
     }
 
     fn submit_message(&self, message: Message) -> Result<(), Refused> {

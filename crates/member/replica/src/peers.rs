@@ -11,8 +11,7 @@ use state_machine::{Member, Membership};
 use tokio::runtime::Handle;
 use types::MemberId;
 
-use crate::loops::raft::RaftLoop;
-use crate::peer_receiver::PeerReceiver;
+use crate::peer_receiver::{PeerReceiver, SubmitToRaft};
 use crate::snapshot_sender::{OutgoingSnapshot, SendError, SnapshotSender};
 
 /// Connects to the other members, and sends to them.
@@ -147,7 +146,7 @@ impl Peers {
     }
 
     /// Connects to the other members, and passes their messages to the raft loop.
-    pub fn take_part(&self, raft: &Arc<RaftLoop>) {
+    pub fn take_part(&self, raft: SubmitToRaft) {
         self.receiver.pass_to(raft);
         let mut known = self.known.lock();
         known.takes_part = true;

@@ -215,6 +215,12 @@ impl PendingRequests {
     }
 }
 
+/// Logged when raft has more proposals than it can take.
+pub(crate) static BACKLOG: logging::Limit = logging::Limit::new(
+    "proposals not yet applied",
+    "check the disk with `etcdctl doctor`, and find the busiest clients with `etcdctl top`",
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use metrics::Sharded;
 use mvcc::{Cursor, Mvcc, ReadError};
@@ -13,19 +12,11 @@ use parking_lot::{Mutex, MutexGuard};
 use prefix_usage::{Activity, Census, PREFIXES_MAX, PrefixUsage, Prefixes, Size, Usage, directory};
 
 use crate::pacer::Pacer;
-use crate::replica::Replica;
-
-/// Shortest time between two censuses.
-const CENSUS_PAUSE_MIN: Duration = Duration::from_secs(5);
-/// A census takes at most this part of a core: one in 200.
-const CENSUS_PAUSE_FACTOR: u32 = 200;
-/// A store without changes is counted this often, because growth is that of the last hour.
-const CENSUS_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// The load and the size of each prefix.
 pub struct PrefixCounts {
     threads: Sharded<Mutex<ThreadCounts>>,
-    usage: Mutex<Usage>,
+    pub(crate) usage: Mutex<Usage>,
 }
 
 /// The counts of one thread since the last collection.
@@ -109,7 +100,7 @@ impl PrefixCounts {
     }
 
     /// Counts all keys.
-    fn take_census(&self, mvcc: &Mvcc, pacer: &Pacer, now_ms: u64) -> Result<(), ReadError> {
+    pub(crate) fn take_census(&self, mvcc: &Mvcc, pacer: &Pacer, now_ms: u64) -> Result<(), ReadError> {
         let (mut census, mut cursor) = (Census::default(), Cursor::default());
         while !cursor.is_done() {
             for group in mvcc.group_sizes(&mut cursor, directory)? {
@@ -128,39 +119,5 @@ pub fn prefix_of(prefixes: &Prefixes, key: &[u8], range_end: &[u8]) -> usize {
     match range_end {
         [] => prefixes.find(key),
         end => prefixes.find_range(key, end),
-    }
-}
-
-/// Counts the keys and watchers of each prefix from time to time. Never returns.
-pub async fn count_prefixes(replica: Replica) {
-    let (mut counted, mut counted_at) = (None, Instant::now());
-    loop {
-        let revision = replica.mvcc.current();
-        let mut pause = CENSUS_PAUSE_MIN;
-        if counted != Some(revision) || counted_at.elapsed() >= CENSUS_PAUSE_MAX {
-            counted_at = Instant::now();
-            let (running, pacer) = (replica.clone(), Pacer::new(&replica.status));
-            let census = move || {
-                running
-                    .prefix_counts
-                    .take_census(&running.mvcc, &pacer, running.now_ms())
-            };
-            match tasks::run_blocking(census).await {
-                Ok(Ok(())) => counted = Some(revision),
-                // It can be repeated, unless the files are damaged. Then the next reader of the value reports it.
-                Ok(Err(error)) => tracing::debug!(error = %error, "could not count the keys by prefix"),
-                Err(_) => return,
-            }
-            pause = pause.max(counted_at.elapsed() * CENSUS_PAUSE_FACTOR);
-        }
-        let prefixes = replica.prefix_counts.usage.lock().prefixes().clone();
-        if let Some(watchers) = replica.watches.count_by_prefix(prefixes.clone()).await {
-            replica
-                .prefix_counts
-                .usage
-                .lock()
-                .set_watchers(&prefixes, &watchers);
-        }
-        tokio::time::sleep(pause).await;
     }
 }

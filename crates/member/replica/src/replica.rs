@@ -22,8 +22,6 @@ use settings::Config;
 use state_machine::Member;
 use types::{ClusterId, ErrorKind, Index, LeaseId, MemberId};
 
-pub use propose::{Proposer, Witness};
-
 use crate::compactions::Compactions;
 use crate::comparisons::Comparisons;
 use crate::job_progress::JobProgress;
@@ -33,11 +31,13 @@ use crate::loops::watch::WatchHandle;
 use crate::outgoing_transfers::OutgoingTransfers;
 use crate::pacer::Pacer;
 use crate::peers::Peers;
-use crate::pending::PendingRequests;
+use crate::pending::{BACKLOG, PendingRequests};
 use crate::prefix_counts::PrefixCounts;
 use crate::queue::Refused;
 use crate::request_ids::RequestIds;
 use crate::shared_status::SharedStatus;
+
+pub use propose::{Proposer, Witness};
 
 /// This member, for request handlers and background tasks. Cheap to clone.
 #[derive(Clone)]
@@ -106,7 +106,11 @@ impl Replica {
 
     /// Makes this member take part in raft: it receives the messages of other members, and may campaign.
     pub fn take_part(&self) {
-        self.peers.take_part(&self.raft);
+        let raft = Arc::downgrade(&self.raft);
+        self.peers.take_part(Box::new(move |command| {
+            let raft = raft.upgrade().ok_or(peer::Refused)?;
+            raft.submit(command).map_err(|_| peer::Refused)
+        }));
         self.raft.send(Command::TakePart);
     }
 
@@ -231,11 +235,6 @@ impl Replica {
         }
     }
 }
-
-pub(crate) static BACKLOG: logging::Limit = logging::Limit::new(
-    "proposals not yet applied",
-    "check the disk with `etcdctl doctor`, and find the busiest clients with `etcdctl top`",
-);
 
 /// Logs that raft has more requests than it can take, and returns the error for the next one.
 fn backlog_is_full() -> ErrorKind {

@@ -18,12 +18,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::raftpb::{Entry, Snapshot};
 
+use self::applier::ApplyError;
+use crate::loops::work::Committed;
 use crate::queue::Queue;
 
 pub use self::applier::Applier;
-use self::applier::ApplyError;
 
 /// Maximum number of queued entries. It is larger than the backlog at which requests are refused. So clients
 /// get an error before the raft loop has to wait. After a snapshot there may be more, see `raft::apply_queue`.
@@ -37,12 +37,6 @@ const LOG_THREAD_BYTES_MAX: usize = 96 << 10;
 /// An entry that needs a damaged value tries again after each pause, for ten seconds in all. Then the loop fails.
 const REPAIR_PAUSE: Duration = Duration::from_millis(20);
 const REPAIR_PAUSES_MAX: u32 = 500;
-
-pub enum Committed {
-    Entry(Entry),
-    /// Replaces everything applied so far. The entries up to its index will not follow.
-    Snapshot(Snapshot),
-}
 
 /// The queue of committed entries, and the applier behind a lock, so that two threads can apply them.
 pub struct ApplyLoop {

@@ -16,8 +16,8 @@ use wal::{Preparer, SnapDir, SnapFile, Wal, WriteError};
 
 use super::Failure;
 use super::apply::ApplyLoop;
-use super::maintenance::MaintenanceTask;
 use super::raft::RaftLoop;
+use crate::loops::work::{LogWrite, MaintenanceTask};
 use crate::peers::Peers;
 use crate::queue::Queue;
 use crate::shared_status::SharedStatus;
@@ -31,13 +31,6 @@ const SLOW_FSYNC: Duration = Duration::from_secs(1);
 
 /// Old snapshot files are removed this long after a new one, as in etcd, whose tools read them meanwhile.
 const PURGE_DELAY: Duration = Duration::from_secs(30);
-
-pub enum LogWrite {
-    /// Write this, and report it to the raft loop.
-    Append(Append),
-    /// This member has saved a raft snapshot: record it, and then remove files that are no longer needed.
-    Snapshot(raftpb::SnapshotMetadata),
-}
 
 pub struct LogLoop {
     pub queue: Arc<Queue<LogWrite>>,

@@ -7,23 +7,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use disk::RemovedFiles;
+use metrics::Metrics;
 use mvcc::{Cursor, Mvcc, RangeError};
 use proto::raftpb;
 use snapshot_db::v2store;
 use state_transfer::Received;
 use store::{Findings, Intervals, Maintenance, Store, SyncError};
+use types::go;
 use wal::{Preparer, SnapDir};
 
 use super::Failure;
-use super::log::{LogWrite, save_snapshot};
+use super::log::save_snapshot;
 use super::raft::{Command, RaftLoop};
 use crate::compactions::Compactions;
 use crate::disk_pace::{DiskMonitor, DiskPace, DiskUsage};
+use crate::loops::work::{LogWrite, MaintenanceTask};
 use crate::pacer::Pacer;
 use crate::queue::Queue;
 use crate::shared_status::{Replicated, SharedStatus};
-use metrics::Metrics;
-use types::go;
 
 /// Capacity of the queue. It is not enforced, because there is at most one task for each compaction, raft
 /// snapshot and log segment.
@@ -38,23 +39,6 @@ const SLICE_BYTES: u64 = 2 << 20;
 const ALWAYS_HASHED_BYTES_MAX: u64 = 64 << 20;
 /// Pause between two writes to the next segment of the raft log, and between two parts of a file that are freed.
 const DISK_PAUSE: Duration = Duration::from_millis(2);
-
-pub enum MaintenanceTask {
-    /// Remove the history below this revision from the key index.
-    Compact(i64),
-    /// Save a raft snapshot of an applied entry.
-    RaftSnapshot {
-        metadata: raftpb::SnapshotMetadata,
-        /// The members as of that entry.
-        replicated: Arc<Replicated>,
-        /// Whether older entries must not be sent to any member after that.
-        drops_all_entries: bool,
-    },
-    /// Create the next segment of the raft log.
-    PrepareLog,
-    /// Segments were removed from the raft log. The loop frees their space after all tasks.
-    FreeLogFiles,
-}
 
 pub struct MaintenanceLoop {
     pub queue: Arc<Queue<MaintenanceTask>>,

@@ -33,7 +33,7 @@ use types::MemberId;
 use self::clock::{ClockSignal, next_wake_up};
 use self::driver::Driver;
 use self::group_commit::GroupCommit;
-use super::apply::Committed;
+use crate::loops::work::Committed;
 use crate::queue::{Queue, Refused};
 
 pub use self::command::Command;

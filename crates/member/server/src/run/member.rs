@@ -18,8 +18,7 @@ use cluster::refetch::{self, FetchStore};
 use cluster::reports::{NO_DATA, STARTING_TIMEOUT};
 use cluster::waiting::{CATCHING_UP, OPENING, Waiting};
 use cluster::{
-    Context, bootstrap, comparison, corruption, damage, empty_data_dir, full_disk, learners, lineage,
-    meetings, nospace, preflight, rejoin, repair, versions,
+    Context, bootstrap, corruption, empty_data_dir, lineage, meetings, preflight, rejoin, versions,
 };
 use cluster_policy::id_check::{LocalData, PeerReport, Refusal};
 use connections::{ClientLoads, ConnectionRuntimes, Port};
@@ -28,7 +27,6 @@ use metrics::Metrics;
 use monitoring::{EarlyEndpoints, HttpEndpoints, insight};
 use ports::{Listeners, PeerRoutes, Ports, Router};
 use replica::loops::FailureReason;
-use replica::prefix_counts::count_prefixes;
 use replica::request_ids::random_seed;
 use replica::{Replica, Running, StartOptions, background, start};
 use settings::Gate;
@@ -417,33 +415,10 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
 fn spawn_periodic_tasks(shell: &Shell, parts: &Parts) {
     let runtime = shell.runtimes.handle(0);
     let _runtime = runtime.enter();
-    let (replica, client) = (|| parts.replica.clone(), || MemberClient::of(&parts.replica));
-    spawn(versions::maintain_cluster_version(replica(), client()));
-    spawn(versions::end_downgrade(replica(), client()));
-    spawn(corruption::check_periodically(replica(), client()));
-    spawn(corruption::check_compactions(replica(), client()));
-    spawn(corruption::check_state_hashes(replica(), client()));
-    spawn(comparison::run(replica(), client()));
-    spawn(full_disk::raise_alarm_in_time(replica(), client()));
-    spawn(nospace::clear_when_all_have_room(replica(), client()));
-    spawn(repair::run(replica(), client()));
-    spawn(learners::promote_when_ready(
-        replica(),
-        client(),
-        shell.context.clone(),
-    ));
-    spawn(damage::monitor(replica()));
+    cluster::periodic::spawn_tasks(&parts.replica, &shell.context);
     spawn(insight::collect(parts.insight.clone()));
     if let Some(archiver) = &parts.archiver {
-        spawn(archiver::limit_hold(replica(), archiver.clone()));
+        spawn(archiver::limit_hold(parts.replica.clone(), archiver.clone()));
     }
-    spawn(count_prefixes(replica()));
-    spawn(background::expire_leases(
-        replica(),
-        audit::expiries(parts.audit.clone()),
-    ));
-    spawn(background::checkpoint_leases(replica()));
-    spawn(background::compact(replica()));
-    spawn(background::warn_before_full(replica()));
-    spawn(background::warn_without_leader(replica()));
+    background::spawn_periodic_tasks(&parts.replica, Box::new(audit::expiries(parts.audit.clone())));
 }

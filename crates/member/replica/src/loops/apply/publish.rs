@@ -7,9 +7,9 @@ use state_machine::Effect;
 use types::{Index, Term};
 
 use super::{Applier, member_log, version_log};
-use crate::loops::maintenance::MaintenanceTask;
 use crate::loops::raft::Command;
 use crate::loops::watch::Request;
+use crate::loops::work::MaintenanceTask;
 use crate::shared_status::Replicated;
 
 impl Applier {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use proto::raftpb::{Entry, Snapshot};
 
-use crate::loops::apply::Committed;
+use crate::loops::work::Committed;
 use crate::queue::Queue;
 
 /// Memory of the first entries after a snapshot, which are queued without waiting. A leader keeps as much for a

@@ -15,20 +15,17 @@ use raft_node::{
 };
 use settings::Config;
 use tokio::sync::oneshot;
-use types::go;
-use types::{ErrorKind, Index, MemberId, Term};
+use types::{ErrorKind, Index, MemberId, Term, go};
 
 use super::Command;
 use super::apply_queue::ApplyQueue;
 use super::contradictions::Contradictions;
 use super::group_commit::GroupCommit;
-use crate::loops::apply::Committed;
-use crate::loops::log::LogWrite;
 use crate::loops::watch::{Request, WatchHandle};
+use crate::loops::work::{Committed, LogWrite};
 use crate::peers::Peers;
-use crate::pending::PendingRequests;
+use crate::pending::{BACKLOG, PendingRequests};
 use crate::queue::Queue;
-use crate::replica::BACKLOG;
 use crate::shared_status::{RaftStatus, SharedStatus};
 
 /// If a tick is delayed by more than this many tick intervals, the missed ticks are skipped. The time during

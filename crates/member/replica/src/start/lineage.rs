@@ -1,14 +1,90 @@
-//! Derives from a member's data the identity with which it starts, and whether others have to confirm its ID.
+//! The second phase of a start: derives from a member's data the identity of its lineage, and whether others have to
+//! confirm its ID.
 
+use std::sync::Arc;
+
+use cluster_policy::id_check::{LocalData, Progress, UnconfirmedMember};
 use cluster_policy::lineage::{self, Founding, Identity, Lineage, Origin};
 use consensus::Restored;
-use data_dir::{founder_count, members_after};
+use data_dir::{LineageFiles, StorageError, founder_count, members_after};
 use initial_cluster::has_peer_urls;
 use settings::Config;
 use state_machine::Membership;
-use types::{MemberId, Revision};
+use types::{ClusterId, MemberId, Revision};
 
-use cluster_policy::id_check::{LocalData, Progress};
+use super::data::SharedData;
+use super::error::StartError;
+use super::options::StartOptions;
+use crate::lineages::{self, Lineages};
+
+/// Returns the lineages, and this member if another one has to confirm its ID.
+pub fn determine(
+    config: &Config,
+    options: &StartOptions,
+    data: &SharedData,
+    membership: &Membership,
+) -> Result<(Arc<Lineages>, Option<UnconfirmedMember>), StartError> {
+    let SharedData {
+        disk,
+        dir,
+        restored,
+        commit,
+        status,
+        mvcc,
+        lessor,
+        ..
+    } = data;
+    let files = LineageFiles::new(disk.clone(), dir);
+    let joined = options.bootstrap.as_ref().map(|it| it.lineage);
+    if let Some(lineage) = joined.and_then(Identity::lineage) {
+        files.save(&lineage).map_err(StorageError::Lineage)?;
+    }
+    let facts = Facts {
+        id: data.id,
+        restored,
+        membership,
+        revision: commit.revision,
+        keys: data.keys ^ data.restored_digest,
+        stored: files.of_store(),
+        recorded: files.founding(),
+        joined,
+    };
+    let (lineage, founding) = (facts.identity(), facts.founding());
+    if facts.stored.is_none() {
+        files.save_founding(founding).map_err(StorageError::Lineage)?;
+    }
+    let unconfirmed = facts.unconfirmed_data(config).map(|local| UnconfirmedMember {
+        progress: facts.progress(),
+        ..unconfirmed_member(config, data.id, data.cluster_id, local)
+    });
+    let sources = lineages::Sources {
+        files,
+        status: status.clone(),
+        mvcc: mvcc.clone(),
+        lessor: lessor.clone(),
+        metrics: options.metrics.clone(),
+        founds_alone: founding.is_some_and(|it| it.founders == 1),
+        began_empty: lineage.is_founding() || restored.entries.is_empty() && commit.applied_index == 0,
+    };
+    Ok((Arc::new(Lineages::new(lineage, sources)), unconfirmed))
+}
+
+/// The member in this configuration, before its log has taken part in raft.
+pub fn unconfirmed_member(
+    config: &Config,
+    id: MemberId,
+    cluster_id: ClusterId,
+    data: LocalData,
+) -> UnconfirmedMember {
+    UnconfirmedMember {
+        id,
+        cluster_id,
+        name: config.name.clone(),
+        peer_urls: config.advertise_peer.iter().map(ToString::to_string).collect(),
+        data,
+        progress: Progress::None,
+    }
+}
 
 pub struct Facts<'a> {
     pub id: MemberId,

@@ -1,0 +1,135 @@
+//! The first phase of a start: opens the data directory, and reads the state into memory.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use consensus::Restored;
+use data_dir::{
+    DataDir, Installer, LoadStateError, LoadedState, StateOptions, Storage, count_keys, load_state,
+};
+use disk::{Disk, RealDisk, Unsynced};
+use initial_cluster::Bootstrap;
+use lease::Lessor;
+use mvcc::Mvcc;
+use parking_lot::Mutex;
+use proto::raftpb::ConfState;
+use proto::storepb::Commit;
+use settings::Config;
+use state_machine::Machine;
+use state_transfer::Received;
+use store::Store;
+use types::{ClusterId, Index, MemberId};
+use wal::{SnapDir, Wal};
+
+use super::error::StartError;
+use crate::shared_status::SharedStatus;
+
+/// The state that the [`Replica`](crate::Replica) and its raft node get.
+pub struct SharedData {
+    pub id: MemberId,
+    pub cluster_id: ClusterId,
+    pub disk: Arc<dyn Disk>,
+    pub dir: DataDir,
+    pub store: Arc<Store>,
+    pub mvcc: Arc<Mvcc>,
+    pub received: Arc<Received>,
+    pub lessor: Arc<Mutex<Lessor>>,
+    pub status: Arc<SharedStatus>,
+    /// The position of the store.
+    pub commit: Commit,
+    /// The contents of the raft log.
+    pub restored: Restored,
+    pub keys: i64,
+    /// Distinguishes restored members that have as many keys but other contents. Such members must form no cluster.
+    pub restored_digest: i64,
+}
+
+/// The state that the loops own.
+pub struct LoopData {
+    pub wal: Wal,
+    pub snaps: SnapDir,
+    pub machine: Machine,
+    pub installer: Installer,
+    pub conf_state: ConfState,
+    /// The index of the last raft snapshot.
+    pub snapshot_index: Index,
+}
+
+pub fn open(config: &Config, bootstrap: Option<&Bootstrap>) -> Result<(SharedData, LoopData), StartError> {
+    let disk: Arc<dyn Disk> = if config.fsync {
+        Arc::new(RealDisk)
+    } else {
+        Arc::new(Unsynced(RealDisk))
+    };
+    let dir = data_dir_of(config);
+    let storage_options = data_dir::Options {
+        wal_files_max: config.max_wal_files,
+        force_new_cluster: config.force_new_cluster,
+        ..data_dir::Options::default()
+    };
+    let Storage {
+        disk,
+        id,
+        cluster_id,
+        wal,
+        snaps,
+        store,
+        received,
+        recovered,
+        restored,
+    } = Storage::open(disk, &dir, storage_options, bootstrap, SystemTime::now())?;
+    if config.archive.is_some() {
+        // The end of the archive is not known yet.
+        store.hold(0, 0);
+    }
+    let restored_digest = state_transfer::restored_digest(&recovered.tables);
+    let mvcc = recovered.mvcc;
+    let state_options = StateOptions {
+        election_timeout_ms: config.election_timeout.as_millis() as u64,
+        request_timeout_ms: config.request_timeout().as_millis() as u64,
+        learners_max: config.max_learners,
+    };
+    let LoadedState {
+        machine,
+        lessor,
+        commit,
+    } = load_state(state_options, &store, &mvcc, recovered.tables, recovered.commit)?;
+    let keys = count_keys(&mvcc).map_err(LoadStateError::from)?;
+    let status = Arc::new(SharedStatus::default());
+    status.set_applied(commit.applied_index);
+    let for_loops = LoopData {
+        wal,
+        snaps,
+        machine,
+        installer: Installer {
+            disk: disk.clone(),
+            snap_dir: dir.snapshots(),
+            received: received.clone(),
+            options: state_options,
+        },
+        conf_state: restored.conf_state.clone(),
+        snapshot_index: restored.snapshot.index,
+    };
+    let lessor = Arc::new(Mutex::new(lessor));
+    let shared = SharedData {
+        id,
+        cluster_id,
+        disk,
+        dir,
+        store,
+        mvcc,
+        received,
+        lessor,
+        status,
+        commit,
+        restored,
+        keys,
+        restored_digest,
+    };
+    Ok((shared, for_loops))
+}
+
+/// The data directory in this configuration.
+pub fn data_dir_of(config: &Config) -> DataDir {
+    DataDir::new(&config.data_dir, config.wal_dir.as_deref())
+}

@@ -1,0 +1,190 @@
+//! The third phase of a start: creates raft, the connections to other members and the watch hub, and puts them into
+//! the [`Replica`]. No thread runs yet.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use cluster_policy::state_hash::StateHashes;
+use parking_lot::Mutex;
+use peer::Transport;
+use settings::{Config, GRPC_OVERHEAD_BYTES, VERSION};
+
+use super::data::{LoopData, SharedData};
+use super::error::StartError;
+use super::options::StartOptions;
+use super::threads::Channels;
+use crate::compactions::Compactions;
+use crate::gauges::register_gauges;
+use crate::job_progress::JobProgress;
+use crate::lineages::Lineages;
+use crate::loops::raft::{Outputs, RaftLoop};
+use crate::loops::watch::{self as watch_loop, WatchLoop};
+use crate::network_metrics::NetworkMetrics;
+use crate::outgoing_transfers::OutgoingTransfers;
+use crate::peer_receiver::PeerReceiver;
+use crate::peers::Peers;
+use crate::pending::PendingRequests;
+use crate::replica::{Inner, Replica};
+use crate::request_ids::{RequestIds, random_seed};
+use crate::snapshot_sender::SnapshotSender;
+
+/// The timeout for connecting to another member is the election timeout plus this.
+const CONNECT_TIMEOUT_EXTRA: Duration = Duration::from_secs(1);
+
+pub fn create(
+    config: Arc<Config>,
+    options: &StartOptions,
+    data: SharedData,
+    for_loops: &LoopData,
+    lineages: Arc<Lineages>,
+    channels: &Channels,
+    started: Instant,
+) -> Result<(Replica, WatchLoop), StartError> {
+    let (id, metrics, ids) = (data.id, options.metrics.clone(), RequestIds::new(random_seed()));
+    let pending = PendingRequests::new(options.runtimes);
+    let header = watch::HeaderFields {
+        cluster_id: data.cluster_id.0,
+        member_id: id.0,
+        raft_term: data.restored.hard_state.term,
+    };
+    let (watch_loop, watches) = watch_loop::new(
+        header,
+        watch_options(&config, ids.next()),
+        data.mvcc.clone(),
+        options.runtimes,
+        metrics.clone(),
+        channels.failure.clone(),
+    );
+    register_gauges(&metrics, &data.mvcc, &data.store, &pending, &watches);
+    metrics.set_id(id);
+    metrics.debugging_mvcc_keys_total.set(data.keys);
+
+    let compactions = Arc::new(Compactions::new(data.commit.compact_revision));
+    let transfers = OutgoingTransfers::default();
+    let snapshots = SnapshotSender::new(
+        data.store.clone(),
+        compactions.clone(),
+        transfers.clone(),
+        lineages.clone(),
+    );
+    let peers = peers(&config, options, &data, &lineages, snapshots);
+
+    let restored = data.restored;
+    let commit_at_start = restored.hard_state.commit;
+    let last_logged = restored
+        .entries
+        .last()
+        .map_or(restored.snapshot.index, |it| it.index);
+    let outputs = Outputs {
+        log: channels.log.clone(),
+        committed: channels.committed.clone(),
+        status: data.status.clone(),
+        pending: pending.clone(),
+        lessor: data.lessor.clone(),
+        watches: watches.clone(),
+        peers: peers.clone(),
+        metrics: metrics.clone(),
+    };
+    let removed = for_loops.machine.membership().removed().collect();
+    let raft = RaftLoop::new(&config, id, restored, removed, unix_ms() ^ id.0, started, outputs)?;
+    data.status.set_auth(for_loops.machine.auth().clone());
+
+    let joined = options.bootstrap.as_ref().filter(|it| !it.is_new_cluster);
+    let replica = Replica::new(Inner {
+        config,
+        id,
+        cluster_id: data.cluster_id,
+        status: data.status,
+        mvcc: data.mvcc,
+        store: data.store,
+        log_preparer: for_loops.wal.preparer(),
+        received: data.received,
+        transfers,
+        lessor: data.lessor,
+        pending,
+        raft,
+        peers,
+        lineages,
+        joined_members: joined.map_or_else(Vec::new, |it| it.members.clone()),
+        watches,
+        metrics,
+        prefix_counts: Arc::default(),
+        compactions,
+        defragmentation: JobProgress::default(),
+        defragmentation_lock: Arc::default(),
+        state_hashes: Arc::new(Mutex::new(StateHashes::new(data.commit.applied_index))),
+        comparisons: Arc::default(),
+        ids,
+        process: random_seed(),
+        may_have_published: false.into(),
+        commit_at_start,
+        last_index_at_start: last_logged.max(data.commit.applied_index),
+        started,
+    });
+    Ok((replica, watch_loop))
+}
+
+fn peers(
+    config: &Config,
+    options: &StartOptions,
+    data: &SharedData,
+    lineages: &Arc<Lineages>,
+    snapshots: SnapshotSender,
+) -> Arc<Peers> {
+    let receiver = Arc::new(PeerReceiver::new(
+        data.status.clone(),
+        lineages.clone(),
+        data.disk.clone(),
+        data.dir.snapshots(),
+        data.received.clone(),
+        data.store.clone(),
+    ));
+    let transport_config = peer::Config {
+        id: data.id,
+        cluster_id: data.cluster_id,
+        peer_urls: config.advertise_peer.iter().map(ToString::to_string).collect(),
+        version: VERSION,
+        tls: options.tls.clone(),
+        connect_timeout: config.election_timeout + CONNECT_TIMEOUT_EXTRA,
+        source_ip: config.peer_source_ip(),
+        read_timeout: config.peer_read_timeout,
+        write_timeout: config.peer_write_timeout,
+        disk: data.disk.clone(),
+    };
+    let (runtime, metrics) = (
+        &options.peer_runtime,
+        Arc::new(NetworkMetrics::new(options.metrics.clone(), data.id)),
+    );
+    let transport = Transport::new(transport_config, runtime.clone(), receiver.clone(), metrics);
+    let peers = Peers::new(
+        data.id,
+        transport,
+        options.client.clone(),
+        snapshots,
+        receiver,
+        runtime.clone(),
+    );
+    if let Some(bootstrap) = &options.bootstrap {
+        peers.add_members(&bootstrap.members);
+    }
+    Arc::new(peers)
+}
+
+/// `chance` is a random number, which spreads the notifications of different members over time.
+fn watch_options(config: &Config, chance: u64) -> watch::Options {
+    let progress_ms = config.watch_progress_interval.as_millis() as u64;
+    watch::Options {
+        limits: watch::Limits {
+            fragment_bytes: config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES),
+            ..Default::default()
+        },
+        ..Default::default()
+    }
+    .with_progress_interval(progress_ms, chance)
+}
+
+fn unix_ms() -> u64 {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |elapsed| elapsed.as_millis() as u64)
+}

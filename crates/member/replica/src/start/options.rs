@@ -1,0 +1,26 @@
+//! The arguments of a start.
+
+use std::sync::Arc;
+
+use auth::Tokens;
+use initial_cluster::Bootstrap;
+use metrics::Metrics;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+/// What [`start`](crate::start) needs besides the configuration.
+pub struct StartOptions {
+    pub metrics: Arc<Metrics>,
+    /// The number of connection runtimes.
+    pub runtimes: usize,
+    /// The runtime for connections to other members.
+    pub peer_runtime: Handle,
+    /// For small requests to other members.
+    pub client: peer::Client,
+    /// For connections to other members.
+    pub tls: Option<tls::Client>,
+    /// The tokens of signed-in users. `None` with JWT, which members do not have to store.
+    pub tokens: Option<Arc<Mutex<Tokens>>>,
+    /// The initial cluster, if there is no data yet.
+    pub bootstrap: Option<Bootstrap>,
+}
