@@ -1,4 +1,4 @@
-//! Metrics of gRPC calls by method. Crate `server` updates them.
+//! Metrics of gRPC calls by method. Crates `caller` and `proxy` update them.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -11,8 +11,8 @@ use super::text::Text;
 
 /// Services and their methods. Methods are unary unless their type is given. The flag is set if a service is
 /// shown before its first call. As in etcd, this is not the case for locks and elections, nor for Keelson's
-/// own service.
-const SERVICES: [(&str, bool, &str); 12] = [
+/// own services.
+const SERVICES: [(&str, bool, &str); 13] = [
     (
         "etcdserverpb.KV",
         true,
@@ -51,6 +51,7 @@ const SERVICES: [(&str, bool, &str); 12] = [
     ("keelson.v1.Progress", false, "Watch:server_stream"),
     ("keelson.v1.Times", false, "Get"),
     ("keelson.v1.Archive", false, "Status Check Read:server_stream"),
+    ("keelson.v1.Repair", false, "Refetch Keep"),
 ];
 
 /// The type of a method with one message in each direction.
@@ -95,7 +96,40 @@ pub struct Counts {
 
 impl Method {
     fn is_shown(&self) -> bool {
-        self.always_shown || self.counts.sum(|counts| counts.started.load(Relaxed)) > 0
+        self.always_shown || self.is_called()
+    }
+
+    fn is_called(&self) -> bool {
+        self.counts.sum(|counts| counts.started.load(Relaxed)) > 0
+    }
+
+    fn write_for_proxy(&self, text: &mut Text) {
+        let mut write = |name, help, read: fn(&Counts) -> &AtomicU64| {
+            text.family(name, Counter::KIND, help);
+            text.sample(self.counts.sum(|counts| read(counts).load(Relaxed)) as f64);
+        };
+        write(
+            "grpc_server_started_total",
+            "Total number of RPCs started on the server.",
+            |counts| &counts.started,
+        );
+        write(
+            "grpc_server_msg_received_total",
+            "Total number of RPC stream messages received on the server.",
+            |counts| &counts.received,
+        );
+        write(
+            "grpc_server_msg_sent_total",
+            "Total number of gRPC stream messages sent by the server.",
+            |counts| &counts.sent,
+        );
+        let help = "Total number of RPCs completed on the server, regardless of success or failure.";
+        text.family("grpc_server_handled_total", Counter::KIND, help);
+        for (code, name) in CODE_NAMES.into_iter().enumerate() {
+            if let count @ 1.. = self.counts.sum(|counts| counts.handled[code].load(Relaxed)) {
+                text.with_label("grpc_code", name, |text| text.sample(count as f64));
+            }
+        }
     }
 
     /// Whether this method exists. All calls of unknown methods are counted together.
@@ -167,9 +201,11 @@ impl Grpc {
 
     /// The calls of each method that was called, in a fixed order.
     pub fn totals(&self) -> Vec<MethodTotals> {
-        let is_called = |method: &&Method| method.counts.sum(|counts| counts.started.load(Relaxed)) > 0;
         let known = self.methods.iter().filter(|method| method.is_known());
-        known.filter(is_called).map(Method::totals).collect()
+        known
+            .filter(|method| method.is_called())
+            .map(Method::totals)
+            .collect()
     }
 
     pub fn write(&self, text: &mut Text) {
@@ -226,6 +262,17 @@ impl Grpc {
                 seconds.write(text);
             }
         });
+    }
+
+    /// Writes the counts as etcd's proxy does: a series is shown after its first call.
+    pub fn write_for_proxy(&self, text: &mut Text) {
+        let known = self.methods.iter().filter(|method| method.is_known());
+        for method in known.filter(|method| method.is_called()) {
+            let values = [method.call_type, method.service, method.name];
+            text.with_labels(LABELS.into_iter().zip(values), |text| {
+                method.write_for_proxy(text)
+            });
+        }
     }
 
     fn write_family(

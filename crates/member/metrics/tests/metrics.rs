@@ -109,3 +109,11 @@ fn metrics_exclusions_match_existing_names() {
         );
     }
 }
+
+#[test]
+fn metrics_count_every_rpc_by_its_name() {
+    let calls = metrics::grpc::Grpc::new(false);
+    for rpc in proto::RPCS {
+        assert!(calls.find(&format!("/{rpc}")).is_known(), "{rpc}");
+    }
+}

@@ -28,6 +28,7 @@ use grpc::etcdserverpb::lease_server::LeaseServer;
 use grpc::etcdserverpb::watch_server::WatchServer;
 use grpc_encoding::Encoding;
 use http::{Request, Response};
+use metrics::grpc::Grpc;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tokio::net::{TcpListener, TcpStream};
@@ -40,7 +41,6 @@ use tracing::{info, warn};
 use crate::endpoints::{self, Discovery, TlsOrigin, discover, refuse_loops};
 use crate::{ACCEPT_PAUSE, CONNECTIONS_MAX, ProxyError};
 use cache::Cache;
-use call_metrics::Calls;
 use kv::KvService;
 use lease::LeaseService;
 use members::ClusterService;
@@ -250,7 +250,7 @@ impl Proxy {
                 own,
                 profiles: config.profiles,
                 health: HealthCounts::default(),
-                calls: Calls::default(),
+                calls: Grpc::new(false),
                 cache,
                 sources,
             },
@@ -322,18 +322,14 @@ impl Proxy {
         let is_call = content.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if !is_call || listener_kind == ListenerKind::Pages {
             let page = self.pages.handle(request.into_parts().0, listener_kind).await;
-            return page.map(ResponseBody::stream);
+            return page.map(ResponseBody::http);
         }
         let path = request.uri().path().to_owned();
         let begin = Instant::now();
         let request = request.map(Body::new);
-        let response = match self.pages.calls.find(&path) {
-            None => self.call(&path, request).await,
-            Some(call) => {
-                let request = request.map(|body| call_metrics::request(&call, body));
-                call_metrics::response(&call, self.call(&path, request).await)
-            }
-        };
+        let method = self.pages.calls.find(&path);
+        let request = request.map(|body| call_metrics::request(method, body));
+        let response = call_metrics::response(method, self.call(&path, request).await);
         if self.logs_calls {
             let status = response
                 .headers()

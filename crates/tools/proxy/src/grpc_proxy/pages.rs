@@ -1,7 +1,6 @@
 //! Responses to HTTP requests that are not gRPC calls: metrics of the cluster and of the proxy, health checks
 //! and profiles.
 
-use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,21 +8,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::srv::Target;
 use client::{Client, Error};
+use connections::response::{HttpResponse, PLAIN, method_not_allowed, not_found, typed};
 use connections::{HalfClose, half_closed};
-use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
-use http::{Method, Response, StatusCode};
-use http_body_util::Full;
+use http::{Method, StatusCode};
+use metrics::Text;
+use metrics::grpc::Grpc;
 use proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use serde::Serialize;
 use tokio::time::timeout;
 use tonic::Code;
-use tonic::body::Body;
 use tracing::warn;
 
 use super::ListenerKind;
 use super::cache::Cache;
-use super::call_metrics::Calls;
 use super::watch::Sources;
 
 /// The timeouts for the read and for the watch in health checks.
@@ -36,7 +34,6 @@ const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const HTTP1: tls::Alpn = &[b"http/1.1"];
 
 const METRICS_TYPE: &str = "text/plain; version=0.0.4";
-const PLAIN: &str = "text/plain; charset=utf-8";
 
 pub struct Pages {
     pub client: Client,
@@ -45,7 +42,7 @@ pub struct Pages {
     pub tls: Option<tls::Client>,
     pub profiles: bool,
     pub health: HealthCounts,
-    pub calls: Calls,
+    pub calls: Grpc,
     pub cache: Arc<Cache>,
     pub sources: Arc<Sources>,
 }
@@ -64,7 +61,7 @@ struct Health {
 }
 
 impl Pages {
-    pub async fn handle(&self, request: Parts, listener_kind: ListenerKind) -> Response<Body> {
+    pub async fn handle(&self, request: Parts, listener_kind: ListenerKind) -> HttpResponse {
         let path = request.uri.path();
         let profile = path
             .strip_prefix("/debug/pprof/")
@@ -72,7 +69,7 @@ impl Pages {
         if let Some(name) = profile {
             let query = request.uri.query().unwrap_or_default();
             return tokio::select! {
-                page = diagnostics::page(name, query) => page.map(|body| Body::new(Full::new(body))),
+                page = diagnostics::page(name, query) => page,
                 // A profile takes as long as the request says, and the next one has to wait for it. Therefore
                 // it ends when the client disconnects.
                 () = half_closed(request.extensions.get::<HalfClose>()) => not_found(),
@@ -80,7 +77,7 @@ impl Pages {
         }
         match path {
             "/metrics" => self.cluster_metrics().await,
-            "/proxy/metrics" => page(StatusCode::OK, METRICS_TYPE, self.metrics()),
+            "/proxy/metrics" => typed(StatusCode::OK, METRICS_TYPE, self.metrics()),
             "/health" | "/proxy/health" if request.method != Method::GET => method_not_allowed(),
             "/health" => self.show(read(&self.client).await),
             "/proxy/health" => self.show(self.own_health().await),
@@ -88,7 +85,7 @@ impl Pages {
         }
     }
 
-    fn show(&self, health: Result<(), String>) -> Response<Body> {
+    fn show(&self, health: Result<(), String>) -> HttpResponse {
         let counts = &self.health;
         let counter = match &health {
             Ok(()) => &counts.success,
@@ -114,58 +111,60 @@ impl Pages {
 
     /// The proxy's own metrics. etcd's proxy also shows the names of its servers' metrics, all of them zero.
     fn metrics(&self) -> String {
-        let mut text = String::new();
+        let mut text = Text::default();
         for (name, kind, help, value) in self.numbers() {
-            write_number(&mut text, &format!("etcd_{name}"), kind, help, value as f64);
+            text.family(name, kind, help);
+            text.sample(value as f64);
         }
-        self.calls.write(&mut text);
+        self.calls.write_for_proxy(&mut text);
         for (metric, value) in diagnostics::process::values() {
-            write_number(&mut text, metric.name, metric.kind, metric.help, value);
+            text.family(metric.name, metric.kind, metric.help);
+            text.sample(value);
         }
-        text
+        text.finish()
     }
 
     fn numbers(&self) -> [(&'static str, &'static str, &'static str, u64); 7] {
         let counts = self.cache.counts();
         [
             (
-                "grpc_proxy_cache_hits_total",
+                "etcd_grpc_proxy_cache_hits_total",
                 "gauge",
                 "Total number of cache hits",
                 counts.hits,
             ),
             (
-                "grpc_proxy_cache_keys_total",
+                "etcd_grpc_proxy_cache_keys_total",
                 "gauge",
                 "Total number of keys/ranges cached",
                 counts.keys as u64,
             ),
             (
-                "grpc_proxy_cache_misses_total",
+                "etcd_grpc_proxy_cache_misses_total",
                 "gauge",
                 "Total number of cache misses",
                 counts.misses,
             ),
             (
-                "grpc_proxy_events_coalescing_total",
+                "etcd_grpc_proxy_events_coalescing_total",
                 "counter",
                 "Total number of events coalescing",
                 self.sources.events.load(Ordering::Relaxed),
             ),
             (
-                "grpc_proxy_watchers_coalescing_total",
+                "etcd_grpc_proxy_watchers_coalescing_total",
                 "gauge",
                 "Total number of current watchers coalescing",
                 self.sources.coalescing() as u64,
             ),
             (
-                "server_health_failures",
+                "etcd_server_health_failures",
                 "counter",
                 "The total number of failed health checks",
                 self.health.failures.load(Ordering::Relaxed),
             ),
             (
-                "server_health_success",
+                "etcd_server_health_success",
                 "counter",
                 "The total number of successful health checks",
                 self.health.success.load(Ordering::Relaxed),
@@ -173,13 +172,13 @@ impl Pages {
         ]
     }
 
-    async fn cluster_metrics(&self) -> Response<Body> {
+    async fn cluster_metrics(&self) -> HttpResponse {
         match timeout(SCRAPE_TIMEOUT, self.scrape()).await.ok().flatten() {
-            Some(text) => page(StatusCode::OK, METRICS_TYPE, without_prefixes(&text)),
-            None => page(
+            Some(text) => typed(StatusCode::OK, METRICS_TYPE, without_prefixes(&text)),
+            None => typed(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 PLAIN,
-                "Internal server error\n".into(),
+                "Internal server error\n",
             ),
         }
     }
@@ -232,44 +231,17 @@ async fn read(client: &Client) -> Result<(), String> {
     }
 }
 
-fn health_page(health: Result<(), String>) -> Response<Body> {
+fn health_page(health: Result<(), String>) -> HttpResponse {
     let text = |health, reason| {
         // This type can be written as JSON.
         serde_json::to_string(&Health { health, reason }).unwrap_or_default()
     };
     match health {
-        Ok(()) => page(StatusCode::OK, PLAIN, text("true", String::new())),
+        Ok(()) => typed(StatusCode::OK, PLAIN, text("true", String::new())),
         Err(reason) => {
             warn!(reason, "serving /health false");
             let text = format!("{}\n", text("false", reason));
-            page(StatusCode::SERVICE_UNAVAILABLE, PLAIN, text)
+            typed(StatusCode::SERVICE_UNAVAILABLE, PLAIN, text)
         }
     }
-}
-
-fn not_found() -> Response<Body> {
-    page(StatusCode::NOT_FOUND, PLAIN, "404 page not found\n".into())
-}
-
-fn method_not_allowed() -> Response<Body> {
-    let mut page = page(
-        StatusCode::METHOD_NOT_ALLOWED,
-        PLAIN,
-        "Method Not Allowed\n".into(),
-    );
-    page.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
-    page
-}
-
-fn write_number(text: &mut String, name: &str, kind: &str, help: &str, value: f64) {
-    // Writing to a string can't fail.
-    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
-}
-
-fn page(code: StatusCode, kind: &'static str, text: String) -> Response<Body> {
-    let mut response = Response::new(Body::new(Full::new(Bytes::from(text))));
-    *response.status_mut() = code;
-    let kind = HeaderValue::from_static(kind);
-    response.headers_mut().insert(CONTENT_TYPE, kind);
-    response
 }

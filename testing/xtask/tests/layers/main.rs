@@ -1,6 +1,8 @@
 //! Checks the layers that ARCHITECTURE.md describes: crates depend only on lower layers, and the core can't
 //! do I/O, because none of its dependencies can.
 
+mod circles;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
@@ -21,7 +23,7 @@ const INDEPENDENT: &[(&str, &[&str])] = &[
     ),
 ];
 
-const ARCHITECTURE: &str = include_str!("../../../ARCHITECTURE.md");
+const ARCHITECTURE: &str = include_str!("../../../../ARCHITECTURE.md");
 
 /// Crates that would bring I/O or an async runtime into the core.
 const NOT_IN_CORE: &[&str] = &[
@@ -130,6 +132,44 @@ fn code_map_lists_every_crate_and_its_users() {
             assert_eq!(listed, users, "the users of {name} in ARCHITECTURE.md");
         }
     }
+}
+
+/// Checks the table "Where is it handled?", whose cells are lists such as `` `file`: `name`, `Type::name`; `file`: … ``.
+#[test]
+#[allow(clippy::disallowed_methods, reason = "it reads the sources")]
+fn map_names_only_items_that_exist() {
+    let (_, table) = ARCHITECTURE
+        .split_once("## Where is it handled?")
+        .expect("the map");
+    let (table, _) = table.split_once("\n## ").expect("a further section");
+    let (mut file, mut source, mut checked) = ("", String::new(), 0);
+    for quoted in table
+        .lines()
+        .filter_map(|row| row.split_once(" | "))
+        .flat_map(|(_, cell)| cell.split('`').skip(1).step_by(2))
+    {
+        if quoted.ends_with(".rs") {
+            let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("../../crates")
+                .join(quoted);
+            file = quoted;
+            source = std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{file}: {error}"));
+            continue;
+        }
+        let name = quoted.rsplit("::").next().expect("a name").trim_end_matches('!');
+        let words = Vec::from_iter(
+            source
+                .split(|c: char| !c.is_alphanumeric() && c != '_')
+                .filter(|word| !word.is_empty()),
+        );
+        let keywords = ["fn", "struct", "enum", "const", "macro_rules"];
+        let is_defined = words
+            .windows(2)
+            .any(|pair| keywords.contains(&pair[0]) && pair[1] == name);
+        assert!(is_defined, "{file} does not define {quoted}");
+        checked += 1;
+    }
+    assert!(checked > 50, "the form of the table has changed");
 }
 
 #[test]
