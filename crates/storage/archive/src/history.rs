@@ -1,23 +1,12 @@
 //! The directory of one history: its objects, and the moments that they can restore.
 
-use std::fmt;
-
 use prost::Message;
 use proto::keelson::v1::ArchiveCheck;
 use timeline::Mark;
 
 use crate::catalog::{Base, Catalog, Changes};
 use crate::format::{Object, Position, RepeatedTimes, Section};
-use crate::{Archive, Error, Fork, Keys, Member};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HistoryName {
-    /// 1 for the first history of an archive, and one more for each that is restored from it.
-    pub generation: u32,
-    pub cluster_id: u64,
-    /// The identity of the cluster's history. 0 if it had none, as beside members in Go.
-    pub id: u64,
-}
+use crate::{Archive, Error, Fork, HistoryName, Keys, Member};
 
 #[derive(Clone)]
 pub struct History {
@@ -58,31 +47,6 @@ pub struct Summary {
     /// The range of the seconds that a clock may have shown twice.
     pub repeated_secs: Option<[i64; 2]>,
     pub(crate) head: Option<Head>,
-}
-
-impl HistoryName {
-    pub fn parse(text: &str) -> Option<Self> {
-        let [generation, cluster_id, id] = text.split('-').collect::<Vec<_>>()[..] else {
-            return None;
-        };
-        let hex = |text| u64::from_str_radix(text, 16).ok();
-        let name = HistoryName {
-            generation: generation.parse().ok()?,
-            cluster_id: hex(cluster_id)?,
-            id: hex(id)?,
-        };
-        (name.to_string() == text).then_some(name)
-    }
-}
-
-impl fmt::Display for HistoryName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:03}-{:016x}-{:016x}",
-            self.generation, self.cluster_id, self.id
-        )
-    }
 }
 
 impl History {

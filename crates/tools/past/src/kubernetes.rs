@@ -10,6 +10,7 @@
 mod claim_owners;
 mod deletions;
 mod inventory;
+mod namespace;
 mod order;
 mod review;
 mod versions;
@@ -23,6 +24,7 @@ pub(crate) use review::Review;
 pub(crate) use versions::Versions;
 
 use crate::{Error, Note, State};
+pub use namespace::Namespace;
 
 /// The default of the API server's `--etcd-prefix`.
 pub const DEFAULT_PREFIX: &str = "/registry";
@@ -44,50 +46,6 @@ const KINDS: &str = "ConfigMap ControllerRevision CronJob DaemonSet Deployment E
                      HorizontalPodAutoscaler Job Lease LimitRange Namespace PersistentVolume PersistentVolumeClaim Pod \
                      PodDisruptionBudget ReplicaSet ResourceQuota Role RoleBinding ClusterRole ClusterRoleBinding Secret \
                      ServiceAccount StatefulSet";
-
-#[derive(Clone, Debug)]
-pub struct Namespace {
-    /// The API server's prefix, which begins and ends with `/`.
-    prefix: String,
-    name: String,
-}
-
-impl Namespace {
-    /// `prefix` is the API server's `--etcd-prefix`. Returns `None` if Kubernetes does not allow the name.
-    pub fn new(prefix: &str, name: &str) -> Option<Self> {
-        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        (!name.is_empty() && name.bytes().all(is_allowed)).then(|| Namespace {
-            prefix: with_slashes(prefix),
-            name: name.to_owned(),
-        })
-    }
-
-    /// The namespace whose Namespace object has this key.
-    pub fn of_key(prefix: &str, key: &[u8]) -> Option<Self> {
-        let path = Path::parse(&with_slashes(prefix), key).filter(|path| path.resource == "namespaces")?;
-        Namespace::new(prefix, path.name)
-    }
-
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    pub fn prefix(&self) -> &str {
-        &self.prefix
-    }
-
-    /// The key of the Namespace object.
-    fn key(&self) -> String {
-        format!("{}namespaces/{}", self.prefix, self.name)
-    }
-
-    pub fn contains(&self, key: &[u8]) -> bool {
-        Path::parse(&self.prefix, key).is_some_and(|path| match path.namespace {
-            Some(namespace) => namespace == self.name,
-            None => path.resource == "namespaces" && path.name == self.name,
-        })
-    }
-}
 
 pub(crate) fn with_slashes(prefix: &str) -> String {
     format!("/{}/", prefix.trim_matches('/')).replace("//", "/")

@@ -54,6 +54,7 @@ mod selection;
 mod spool;
 mod state;
 mod statement;
+mod step;
 mod unified;
 
 use std::path::PathBuf;
@@ -69,12 +70,13 @@ pub use harm::{Allow, Reason};
 pub use history::{Change, Coverage, Newest, Period, each_change, newest_changes};
 pub use kube_object::Secrets;
 pub use note::{Alternative, Note, harmless};
-pub use plan::{Action, Content, Options, Plan, Scope, Step, Summary};
+pub use plan::{Options, Plan, Summary};
 pub use plan_file::PlanFile;
 pub use proposal::propose;
-pub use selection::{Form, Selection};
+pub use selection::{Form, Scope, Selection};
 pub use state::{Origin, Pages, State};
 pub use statement::Statement;
+pub use step::{Action, Content, Step};
 pub use unified::unified_diff;
 
 /// A point in the history of a cluster.

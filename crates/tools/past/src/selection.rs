@@ -203,6 +203,14 @@ fn after_character(key: &[u8]) -> &[u8] {
     &key[character.map_or(1, char::len_utf8)..]
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Scope {
+    #[default]
+    All,
+    /// Keys that exist now stay as they are.
+    DeletedOnly,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

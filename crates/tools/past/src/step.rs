@@ -1,0 +1,85 @@
+//! One write of a plan.
+
+use bytes::Bytes;
+use prost::Message;
+use proto::mvccpb::KeyValue;
+
+use crate::{Reason, kubernetes};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Puts back a key that was deleted.
+    Create,
+    /// Puts back the earlier value and lease.
+    Update,
+    /// Deletes a key that did not exist.
+    Delete,
+    LeaveOut(Reason),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Content {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub value: Bytes,
+    #[prost(int64, tag = "2")]
+    pub lease: i64,
+}
+
+impl From<KeyValue> for Content {
+    fn from(KeyValue { value, lease, .. }: KeyValue) -> Self {
+        Content { value, lease }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// Identifies the step in its plan.
+    pub number: u64,
+    /// There is a pause between two rounds.
+    pub(crate) round: u32,
+    pub key: Bytes,
+    /// The content to write; `None` to delete the key.
+    pub wanted: Option<Content>,
+    /// The content of the key when the plan was made.
+    pub found: Option<Content>,
+    /// The key's `mod_revision` when the plan was made; 0 if the key did not exist.
+    pub guard: i64,
+    /// Why the step is left out.
+    pub reason: Option<Reason>,
+}
+
+impl Step {
+    pub(crate) fn new(key: Bytes, wanted: Option<Content>, now: Option<KeyValue>) -> Step {
+        Step {
+            number: 0,
+            round: 0,
+            key,
+            wanted,
+            guard: now.as_ref().map_or(0, |kv| kv.mod_revision),
+            found: now.map(Into::into),
+            reason: None,
+        }
+    }
+
+    pub fn action(&self) -> Action {
+        match (self.reason, &self.wanted, &self.found) {
+            (Some(reason), ..) => Action::LeaveOut(reason),
+            (None, None, _) => Action::Delete,
+            (None, _, None) => Action::Create,
+            _ => Action::Update,
+        }
+    }
+
+    /// The lease to put the key with, or that of the key to delete.
+    pub fn lease(&self) -> i64 {
+        self.wanted
+            .as_ref()
+            .or(self.found.as_ref())
+            .map_or(0, |it| it.lease)
+    }
+
+    /// Kind and name, if the key has an object of Kubernetes.
+    pub fn object(&self) -> Option<String> {
+        kubernetes::object_name(&self.key, &self.found.as_ref().or(self.wanted.as_ref())?.value)
+    }
+}
