@@ -24,6 +24,7 @@ use cluster_policy::rejoin::Affiliation;
 use cluster_policy::replacement::Stamp;
 use dialer::Dns;
 use discovery::srv::{self, SrvError};
+use futures_util::future::LocalBoxFuture;
 use initial_cluster::{Bootstrap, has_duplicate_url, same_addresses};
 use replica::{Replica, StartError, unconfirmed_member};
 use settings::{
@@ -135,39 +136,42 @@ enum Contact {
 ///
 /// # Errors
 /// If the flags contradict each other or the running cluster, or if no member of the running cluster responds.
-pub async fn begin(context: &Context) -> Result<Bootstrap, BootstrapError> {
-    context
-        .waiting
-        .set("this member has no data, and looks for the other members");
-    let mut context = context.clone();
-    if let Some(Discovery::Srv { domain, service_name }) = &context.config.discovery {
-        let members = look_up_members(&context.config, domain, service_name).await?;
-        context.config = Arc::new(with_members(&context.config, members));
-    }
-    let (context, config) = (&context, &*context.config);
-    config.check_initial_cluster()?;
-    let mut stored = affiliation::load(config).map_err(BootstrapError::of_affiliation(config))?;
-    let bootstrap = loop {
-        let contact = match (stored.take(), founder(config)) {
-            (Some(affiliation), _) => Contact::Rejoin(affiliation),
-            (None, Some(founder)) => found_cluster(context, founder).await?,
-            (None, None) => join_cluster(context).await?,
-        };
-        match contact {
-            Contact::Start(bootstrap) => break bootstrap,
-            Contact::Rejoin(affiliation) => {
-                affiliation::save(config, &affiliation).map_err(BootstrapError::of_affiliation(config))?;
-                if let Some(bootstrap) = rejoin(context, affiliation).await? {
-                    break bootstrap;
-                }
-                affiliation::remove(config).map_err(BootstrapError::of_affiliation(config))?;
-            }
+pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, BootstrapError>> {
+    Box::pin(async move {
+        context
+            .waiting
+            .set("this member has no data, and looks for the other members");
+        let mut context = context.clone();
+        if let Some(Discovery::Srv { domain, service_name }) = &context.config.discovery {
+            let members = look_up_members(&context.config, domain, service_name).await?;
+            context.config = Arc::new(with_members(&context.config, members));
         }
-    };
-    if !bootstrap.is_new_cluster {
-        check_versions(context, &bootstrap).await?;
-    }
-    Ok(bootstrap)
+        let (context, config) = (&context, &*context.config);
+        config.check_initial_cluster()?;
+        let mut stored = affiliation::load(config).map_err(BootstrapError::of_affiliation(config))?;
+        let bootstrap = loop {
+            let contact = match (stored.take(), founder(config)) {
+                (Some(affiliation), _) => Contact::Rejoin(affiliation),
+                (None, Some(founder)) => found_cluster(context, founder).await?,
+                (None, None) => join_cluster(context).await?,
+            };
+            match contact {
+                Contact::Start(bootstrap) => break bootstrap,
+                Contact::Rejoin(affiliation) => {
+                    affiliation::save(config, &affiliation)
+                        .map_err(BootstrapError::of_affiliation(config))?;
+                    if let Some(bootstrap) = rejoin(context, affiliation).await? {
+                        break bootstrap;
+                    }
+                    affiliation::remove(config).map_err(BootstrapError::of_affiliation(config))?;
+                }
+            }
+        };
+        if !bootstrap.is_new_cluster {
+            check_versions(context, &bootstrap).await?;
+        }
+        Ok(bootstrap)
+    })
 }
 
 fn affiliate(cluster_id: ClusterId, urls: Vec<String>, lost: Option<MemberId>) -> Affiliation {

@@ -19,19 +19,20 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cluster_policy::state_hash::{Mark, Verdict, Window, compare_members};
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::header::USER_AGENT;
 use http::{HeaderMap, Response, StatusCode};
 use mvcc::{HashKv, RangeError};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Member};
+use replica::Replica;
 use serde::{Deserialize, Serialize};
+use settings::Gate;
 use tasks::join_all;
 use types::{ErrorKind, Index, MemberId};
 
 use crate::member_client::MemberClient;
 use crate::response;
-use replica::Replica;
-use settings::Gate;
 
 /// Returns marks of the rolling hash. Members in Go respond with 404.
 pub const STATE_HASH_PATH: &str = "/keelson/statehash";
@@ -122,15 +123,17 @@ fn hash_error(error: &RangeError) -> String {
 }
 
 /// This member's hash of all keys at `revision`. 0 stands for the current one.
-pub async fn own_hash(replica: &Replica, revision: i64) -> Result<HashKv, RangeError> {
-    let began = Instant::now();
-    let mvcc = replica.mvcc.clone();
-    let hash = tasks::run_blocking(move || mvcc.hash_kv(revision)).await;
-    replica
-        .metrics
-        .mvcc_hash_rev_duration_seconds
-        .observe_duration(began.elapsed());
-    hash.unwrap_or_else(|error| Err(mvcc::ReadError::Damaged(error.to_string()).into()))
+pub fn own_hash(replica: &Replica, revision: i64) -> BoxFuture<'_, Result<HashKv, RangeError>> {
+    Box::pin(async move {
+        let began = Instant::now();
+        let mvcc = replica.mvcc.clone();
+        let hash = tasks::run_blocking(move || mvcc.hash_kv(revision)).await;
+        replica
+            .metrics
+            .mvcc_hash_rev_duration_seconds
+            .observe_duration(began.elapsed());
+        hash.unwrap_or_else(|error| Err(mvcc::ReadError::Damaged(error.to_string()).into()))
+    })
 }
 
 /// Requests the hashes of all other members.
@@ -183,24 +186,32 @@ fn comparable_hashes(
 
 /// Runs the initial check of a restarted member. Fails if its data differs from that of others, unless a
 /// quorum has the same data.
-pub async fn check_at_start(replica: &Replica, client: &MemberClient) -> Result<(), String> {
-    tracing::info!("local-member-id" = %replica.id, "starting initial corruption check");
-    let own = own_hash(replica, 0).await;
-    let own = own.map_err(|error| format!("{} failed to fetch hash ({error})", replica.id))?;
-    let peers = peer_hashes(replica, client, own.revision).await;
-    let inconsistent = match compare_members(&comparable_hashes((replica.id, own), &peers), peers.len() + 1) {
-        Verdict::Equal => false,
-        Verdict::Undecided => true,
-        Verdict::Wrong(wrong) => {
-            tracing::warn!(members = %list(&wrong), revision = own.revision, "found different hash values");
-            wrong.contains(&replica.id)
+pub fn check_at_start<'a>(
+    replica: &'a Replica,
+    client: &'a MemberClient,
+) -> LocalBoxFuture<'a, Result<(), String>> {
+    Box::pin(async move {
+        tracing::info!("local-member-id" = %replica.id, "starting initial corruption check");
+        let own = own_hash(replica, 0).await;
+        let own = own.map_err(|error| format!("{} failed to fetch hash ({error})", replica.id))?;
+        let peers = peer_hashes(replica, client, own.revision).await;
+        let inconsistent = match compare_members(
+            &comparable_hashes((replica.id, own), &peers),
+            peers.len() + 1,
+        ) {
+            Verdict::Equal => false,
+            Verdict::Undecided => true,
+            Verdict::Wrong(wrong) => {
+                tracing::warn!(members = %list(&wrong), revision = own.revision, "found different hash values");
+                wrong.contains(&replica.id)
+            }
+        };
+        if inconsistent {
+            return Err(format!("{} found data inconsistency with peers", replica.id));
         }
-    };
-    if inconsistent {
-        return Err(format!("{} found data inconsistency with peers", replica.id));
-    }
-    tracing::info!("local-member-id" = %replica.id, "initial corruption checking passed; no corruption");
-    Ok(())
+        tracing::info!("local-member-id" = %replica.id, "initial corruption checking passed; no corruption");
+        Ok(())
+    })
 }
 
 /// Runs the periodic check, if it is enabled.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::{LocalData, PeerReport, Progress, Refusal, UnconfirmedMember, confirm};
 use cluster_policy::lineage::Identity;
+use futures_util::future::LocalBoxFuture;
 use replica::Replica;
 
 use crate::bootstrap::other_peer_urls;
@@ -59,19 +60,21 @@ impl<'a> IdCheck<'a> {
     }
 
     /// Repeats the check until this member takes part in raft with all others. Returns only if it is refused.
-    pub async fn wait_for_refusal(&mut self) -> Refusal {
-        let (replica, mut reminder) = (self.replica, Reminder::new(Instant::now()));
-        while !replica.peers.takes_part() || replica.lineages.identity().is_founding() {
-            if let Err(refusal) = self.run_once(RUNNING_TIMEOUT).await {
-                return refusal;
+    pub fn wait_for_refusal(&mut self) -> LocalBoxFuture<'_, Refusal> {
+        Box::pin(async move {
+            let (replica, mut reminder) = (self.replica, Reminder::new(Instant::now()));
+            while !replica.peers.takes_part() || replica.lineages.identity().is_founding() {
+                if let Err(refusal) = self.run_once(RUNNING_TIMEOUT).await {
+                    return refusal;
+                }
+                if !replica.peers.takes_part() && reminder.is_due(Instant::now()) {
+                    let received = self.request_reports(RUNNING_TIMEOUT).await;
+                    log_delay(&self.member, replica.lineages.identity(), &received);
+                }
+                tokio::time::sleep(ROUND_PAUSE).await;
             }
-            if !replica.peers.takes_part() && reminder.is_due(Instant::now()) {
-                let received = self.request_reports(RUNNING_TIMEOUT).await;
-                log_delay(&self.member, replica.lineages.identity(), &received);
-            }
-            tokio::time::sleep(ROUND_PAUSE).await;
-        }
-        std::future::pending().await
+            std::future::pending().await
+        })
     }
 
     /// Requests reports once. This member takes part in raft as soon as one of them confirms it.
@@ -158,21 +161,23 @@ impl<'a> IdCheck<'a> {
 
 /// Returns if this member has proposed its publication as a founder, and then has no leader for long. The members that
 /// confirmed its ID may be gone, and the reports of others can be judged only against its log, which a restart does.
-pub async fn wait_for_stalled_founding(replica: &Replica) {
-    while replica.lineages.identity().is_founding() {
-        let leaderless = replica.status.wait_leaderless(replica.request_timeout());
-        let is_leaderless = tokio::time::timeout(2 * replica.request_timeout(), leaderless)
-            .await
-            .is_ok();
-        let has_published = replica.may_have_published.load(Ordering::SeqCst);
-        if is_leaderless && has_published && replica.lineages.identity().is_founding() {
-            tracing::info!(
-                "the founding of the cluster has stalled; restarting to check this member's ID again"
-            );
-            return;
+pub fn wait_for_stalled_founding(replica: &Replica) -> LocalBoxFuture<'_, ()> {
+    Box::pin(async move {
+        while replica.lineages.identity().is_founding() {
+            let leaderless = replica.status.wait_leaderless(replica.request_timeout());
+            let is_leaderless = tokio::time::timeout(2 * replica.request_timeout(), leaderless)
+                .await
+                .is_ok();
+            let has_published = replica.may_have_published.load(Ordering::SeqCst);
+            if is_leaderless && has_published && replica.lineages.identity().is_founding() {
+                tracing::info!(
+                    "the founding of the cluster has stalled; restarting to check this member's ID again"
+                );
+                return;
+            }
         }
-    }
-    std::future::pending().await
+        std::future::pending().await
+    })
 }
 
 fn cure(member: &UnconfirmedMember) -> &'static str {

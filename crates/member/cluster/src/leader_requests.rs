@@ -10,6 +10,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{Method, Request, StatusCode};
 use lease::RenewError;
 use prost::Message;
@@ -98,18 +99,20 @@ pub async fn renew_here(node: &Replica, id: LeaseId) -> Result<i64, ErrorKind> {
 ///
 /// # Errors
 /// `TimeoutWaitAppliedIndex` if the leader lags, `NoLeader`, or `Timeout` if it has not responded.
-pub async fn time_to_live(
+pub fn time_to_live(
     node: &Replica,
     request: LeaseTimeToLiveRequest,
-) -> Result<LeaseTimeToLiveResponse, ErrorKind> {
-    match retry(node, || try_time_to_live(node, request)).await {
-        Err(ErrorKind::LeaseNotFound) => Ok(LeaseTimeToLiveResponse {
-            id: request.id,
-            ttl: -1,
-            ..Default::default()
-        }),
-        response => response,
-    }
+) -> BoxFuture<'_, Result<LeaseTimeToLiveResponse, ErrorKind>> {
+    Box::pin(async move {
+        match retry(node, || try_time_to_live(node, request)).await {
+            Err(ErrorKind::LeaseNotFound) => Ok(LeaseTimeToLiveResponse {
+                id: request.id,
+                ttl: -1,
+                ..Default::default()
+            }),
+            response => response,
+        }
+    })
 }
 
 async fn try_time_to_live(
@@ -166,8 +169,12 @@ pub async fn time_to_live_here(
 ///
 /// # Errors
 /// The leader's error, `NoLeader`, or `Timeout` if the leader has not responded.
-pub async fn promote(node: &Replica, token: Option<&str>, id: MemberId) -> Result<Vec<Member>, ErrorKind> {
-    retry(node, || try_promote(node, token, id)).await
+pub fn promote<'a>(
+    node: &'a Replica,
+    token: Option<&'a str>,
+    id: MemberId,
+) -> BoxFuture<'a, Result<Vec<Member>, ErrorKind>> {
+    Box::pin(async move { retry(node, || try_promote(node, token, id)).await })
 }
 
 async fn try_promote(node: &Replica, token: Option<&str>, id: MemberId) -> Result<Vec<Member>, AttemptError> {

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_policy::promotion::{is_ready, learner_to_promote};
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use proto::etcdserverpb;
+use replica::Replica;
 use state_machine::{MemberChange, Outcome};
 use types::{ErrorKind, MemberId};
 
-use crate::Context;
 use crate::full_disk::STORE_SIZE_PATH;
-use crate::leader_requests;
 use crate::member_client::MemberClient;
-use replica::Replica;
+use crate::{Context, leader_requests};
 
 /// Pause between two looks at the learners.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -87,21 +87,23 @@ async fn is_led_by_go(replica: &Replica, client: &MemberClient) -> bool {
 ///
 /// # Errors
 /// `NotLeader` on other members, `MemberNotFound`, `MemberNotLearner`, `LearnerNotReady`, `NotEnoughStarted`.
-pub async fn promote_learner(
+pub fn promote_learner(
     replica: &Replica,
     id: MemberId,
-) -> Result<Vec<etcdserverpb::Member>, ErrorKind> {
-    let promoted = promote(replica, id).await;
-    match promoted {
-        Ok(_) => replica.metrics.server_learner_promote_successes.inc(),
-        Err(ErrorKind::NotLeader) => {}
-        Err(error) => replica
-            .metrics
-            .server_learner_promote_failures
-            .with(&[leader_requests::promotion_text(error)])
-            .inc(),
-    }
-    promoted
+) -> BoxFuture<'_, Result<Vec<etcdserverpb::Member>, ErrorKind>> {
+    Box::pin(async move {
+        let promoted = promote(replica, id).await;
+        match promoted {
+            Ok(_) => replica.metrics.server_learner_promote_successes.inc(),
+            Err(ErrorKind::NotLeader) => {}
+            Err(error) => replica
+                .metrics
+                .server_learner_promote_failures
+                .with(&[leader_requests::promotion_text(error)])
+                .inc(),
+        }
+        promoted
+    })
 }
 
 async fn promote(replica: &Replica, id: MemberId) -> Result<Vec<etcdserverpb::Member>, ErrorKind> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cluster_policy::id_check::PeerReport;
 use cluster_policy::lineage::{self, Identity, Origin};
+use futures_util::future::LocalBoxFuture;
 use replica::{Replica, background};
 
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery};
@@ -13,15 +14,17 @@ const LEARN_PAUSE_MIN: Duration = Duration::from_millis(500);
 const LEARN_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Runs until this member knows the identity of its lineage. It must have caught up.
-pub async fn learn_identity(replica: &Replica) {
-    let mut pause = LEARN_PAUSE_MIN;
-    while replica.lineages.identity() == Identity::Unknown {
-        ask_members(replica).await;
-        pause = match tokio::time::timeout(pause, replica.lineages.wait_for_entry()).await {
-            Ok(()) => LEARN_PAUSE_MIN,
-            Err(_) => (2 * pause).min(LEARN_PAUSE_MAX),
-        };
-    }
+pub fn learn_identity(replica: &Replica) -> LocalBoxFuture<'_, ()> {
+    Box::pin(async move {
+        let mut pause = LEARN_PAUSE_MIN;
+        while replica.lineages.identity() == Identity::Unknown {
+            ask_members(replica).await;
+            pause = match tokio::time::timeout(pause, replica.lineages.wait_for_entry()).await {
+                Ok(()) => LEARN_PAUSE_MIN,
+                Err(_) => (2 * pause).min(LEARN_PAUSE_MAX),
+            };
+        }
+    })
 }
 
 /// Adopts the identity that the other members have, or proposes one if none of them has any.

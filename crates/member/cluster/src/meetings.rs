@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use cluster_policy::id_check::PeerReport;
 use cluster_policy::lineage::{Identity, Lineage, Origin, Summary};
 use cluster_policy::meeting::{Called, Claim, Reaction};
+use futures_util::future::LocalBoxFuture;
 use replica::Replica;
 use replica::lineages::{Contact, Meeting};
 use tasks::join_all;
@@ -40,26 +41,28 @@ pub async fn listen_for_callers(replica: &Replica) {
 
 /// Halts this member and lets it continue, as its callers require. Returns only if it has to yield, with the report of the
 /// cluster that it joins.
-pub async fn wait_to_yield(replica: &Replica) -> PeerReport {
-    let mut log_at = Instant::now();
-    loop {
-        if replica.lineages.callers().is_empty() && replica.lineages.meetings().is_empty() {
-            replica.lineages.wait_for_caller().await;
+pub fn wait_to_yield(replica: &Replica) -> LocalBoxFuture<'_, PeerReport> {
+    Box::pin(async move {
+        let mut log_at = Instant::now();
+        loop {
+            if replica.lineages.callers().is_empty() && replica.lineages.meetings().is_empty() {
+                replica.lineages.wait_for_caller().await;
+            }
+            if let Some(report) = judge_callers(replica).await {
+                tracing::warn!(
+                    "remote-peer-url" = report.url,
+                    "the cluster exists already; this member gives up the empty one that it has founded"
+                );
+                return report;
+            }
+            let meetings = replica.lineages.meetings();
+            if !meetings.is_empty() && log_at <= Instant::now() {
+                log_at = Instant::now() + LOG_INTERVAL;
+                meetings.iter().for_each(|meeting| log_meeting(replica, meeting));
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
-        if let Some(report) = judge_callers(replica).await {
-            tracing::warn!(
-                "remote-peer-url" = report.url,
-                "the cluster exists already; this member gives up the empty one that it has founded"
-            );
-            return report;
-        }
-        let meetings = replica.lineages.meetings();
-        if !meetings.is_empty() && log_at <= Instant::now() {
-            log_at = Instant::now() + LOG_INTERVAL;
-            meetings.iter().for_each(|meeting| log_meeting(replica, meeting));
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
+    })
 }
 
 /// Asks each caller for its members, and halts or resumes. Returns the report of a cluster to yield to.

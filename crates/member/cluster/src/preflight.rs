@@ -5,6 +5,7 @@ use std::sync::Arc;
 use cluster_policy::id_check::{LocalData, PeerReport, confirm};
 use data_dir::LoggedCluster;
 use disk::{Disk, RealDisk};
+use futures_util::future::LocalBoxFuture;
 use initial_cluster::has_peer_urls;
 use replica::{data_dir_of, unconfirmed_member};
 
@@ -13,18 +14,20 @@ use crate::reports::{ReportQuery, STARTING_TIMEOUT};
 use crate::{Context, versions};
 
 /// Checks a start with `--force-new-cluster`, or from a directory of etcd. The error is a message for the operator.
-pub async fn check(context: &Context) -> Result<(), String> {
-    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir_of(&context.config));
-    let is_forced = context.config.force_new_cluster;
-    if !is_forced && !dir.database().exists() {
-        return Ok(());
-    }
-    match LoggedCluster::read(&disk, &dir) {
-        Ok(logged) if is_forced => check_force(context, &logged).await,
-        Ok(logged) => check_conversion(context, &logged).await,
-        // The start itself reports that.
-        Err(_) => Ok(()),
-    }
+pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), String>> {
+    Box::pin(async move {
+        let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir_of(&context.config));
+        let is_forced = context.config.force_new_cluster;
+        if !is_forced && !dir.database().exists() {
+            return Ok(());
+        }
+        match LoggedCluster::read(&disk, &dir) {
+            Ok(logged) if is_forced => check_force(context, &logged).await,
+            Ok(logged) => check_conversion(context, &logged).await,
+            // The start itself reports that.
+            Err(_) => Ok(()),
+        }
+    })
 }
 
 /// A flag that was left in place would remove the healthy members, with the writes that this one lacks.

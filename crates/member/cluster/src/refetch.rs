@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use cluster_policy::id_check::PeerReport;
 use data_dir::{Fetched, Fetching, Refetch, StorageError, removal};
 use disk::RealDisk;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::StatusCode;
 use parking_lot::Mutex;
 use replica::{Replica, data_dir_of};
@@ -65,33 +66,35 @@ impl OrderSlot {
 }
 
 /// Checks that this member can fetch the state of `donor` while the cluster goes on. The error says why not.
-pub async fn order(replica: &Replica, donor: MemberId) -> Result<FetchStore, String> {
-    let replicated = replica.status.replicated();
-    let listed = replicated.membership.get(donor).filter(|_| donor != replica.id);
-    let urls = listed
-        .ok_or(format!("{donor} is not another member of this cluster"))?
-        .peer_urls
-        .clone();
-    let reports = ReportQuery::of(replica, RUNNING_TIMEOUT, true)
-        .send(&urls)
-        .await
-        .reports;
-    let own = replica.lineages.identity();
-    let can_provide =
-        |report: &PeerReport| report.is_current && own.lineage().is_some() && report.lineage == Some(own);
-    let others = replica.connected_since(Instant::now()) - usize::from(!replica.is_learner());
-    let problem = if !reports.iter().any(can_provide) {
-        "it does not respond, has no quorum, or runs etcd or a release before 0.3.0"
-    } else if others <= replicated.membership.voters().count() / 2 {
-        "the other members would have no quorum meanwhile"
-    } else if is_store_mounted(&replica.config) {
-        "the store of this member is a mount point"
-    } else {
-        removal::check_room_aside(&RealDisk, &data_dir_of(&replica.config))
-            .map_err(|error| error.to_string())?;
-        return Ok(FetchStore::Ordered(urls));
-    };
-    Err(format!("cannot fetch the state of {donor}: {problem}"))
+pub fn order(replica: &Replica, donor: MemberId) -> BoxFuture<'_, Result<FetchStore, String>> {
+    Box::pin(async move {
+        let replicated = replica.status.replicated();
+        let listed = replicated.membership.get(donor).filter(|_| donor != replica.id);
+        let urls = listed
+            .ok_or(format!("{donor} is not another member of this cluster"))?
+            .peer_urls
+            .clone();
+        let reports = ReportQuery::of(replica, RUNNING_TIMEOUT, true)
+            .send(&urls)
+            .await
+            .reports;
+        let own = replica.lineages.identity();
+        let can_provide =
+            |report: &PeerReport| report.is_current && own.lineage().is_some() && report.lineage == Some(own);
+        let others = replica.connected_since(Instant::now()) - usize::from(!replica.is_learner());
+        let problem = if !reports.iter().any(can_provide) {
+            "it does not respond, has no quorum, or runs etcd or a release before 0.3.0"
+        } else if others <= replicated.membership.voters().count() / 2 {
+            "the other members would have no quorum meanwhile"
+        } else if is_store_mounted(&replica.config) {
+            "the store of this member is a mount point"
+        } else {
+            removal::check_room_aside(&RealDisk, &data_dir_of(&replica.config))
+                .map_err(|error| error.to_string())?;
+            return Ok(FetchStore::Ordered(urls));
+        };
+        Err(format!("cannot fetch the state of {donor}: {problem}"))
+    })
 }
 
 /// Whether the store is a mount point. Then the new one can't take its place.
@@ -105,61 +108,63 @@ fn is_store_mounted(config: &Config) -> bool {
 }
 
 /// Replaces the store. The error is a message for the operator.
-pub async fn fetch_store(context: &Context, why: &FetchStore) -> Result<(), String> {
-    let (config, dir) = (&context.config, data_dir_of(&context.config));
-    let reason = match why {
-        FetchStore::Unusable(fault) => fault.as_str(),
-        FetchStore::Ordered(_) => "an operator has requested the state of another member",
-    };
-    let failed = |error: StorageError| format!("{reason}. The store cannot be replaced: {error}");
-    let refetch = Refetch::of(Arc::new(RealDisk), &dir).map_err(failed)?;
-    let refetch = refetch.filter(|_| !is_store_mounted(config)).ok_or(reason)?;
-    let (mut donors, patience) = match why {
-        FetchStore::Unusable(_) => (refetch.peer_urls(), GIVE_UP_AFTER),
-        FetchStore::Ordered(urls) => (urls.clone(), ORDER_ENDS_AFTER),
-    };
-    if donors.is_empty() {
-        return Err(reason.to_owned());
-    }
-    removal::check_room_aside(&RealDisk, &dir).map_err(failed)?;
-    tracing::warn!(
-        error = reason,
-        "cannot use the store; fetching the state of another member"
-    );
-    context.waiting.set(FETCHING);
-    let client = MemberClient::of_stopped(
-        refetch.cluster_id,
-        refetch.id,
-        refetch.lineage,
-        context.client.clone(),
-    );
-    let fetching = refetch.begin().map_err(failed)?;
-    match receive_state(&fetching, &client, &mut donors, patience).await {
-        Ok(snapshot) => {
-            let finished = fetching.finish(
-                &snapshot,
-                "the state of another member has replaced it",
-                SystemTime::now(),
-            );
-            finished.map_err(failed)?;
-            let index = snapshot.metadata.map_or(0, |state| state.index);
-            tracing::info!(
-                "applied-index" = index,
-                "replaced the store by the state of another member"
-            );
-            Ok(())
+pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFuture<'a, Result<(), String>> {
+    Box::pin(async move {
+        let (config, dir) = (&context.config, data_dir_of(&context.config));
+        let reason = match why {
+            FetchStore::Unusable(fault) => fault.as_str(),
+            FetchStore::Ordered(_) => "an operator has requested the state of another member",
+        };
+        let failed = |error: StorageError| format!("{reason}. The store cannot be replaced: {error}");
+        let refetch = Refetch::of(Arc::new(RealDisk), &dir).map_err(failed)?;
+        let refetch = refetch.filter(|_| !is_store_mounted(config)).ok_or(reason)?;
+        let (mut donors, patience) = match why {
+            FetchStore::Unusable(_) => (refetch.peer_urls(), GIVE_UP_AFTER),
+            FetchStore::Ordered(urls) => (urls.clone(), ORDER_ENDS_AFTER),
+        };
+        if donors.is_empty() {
+            return Err(reason.to_owned());
         }
-        Err(error) => {
-            tracing::warn!(error, "no other member has provided its state");
-            fetching.abandon().map_err(failed)?;
-            let advice = if donors.is_empty() {
-                "the other members run etcd or an older release, and can't provide their state"
-            } else {
-                "no member with a quorum has provided its state, so keep this data directory until the other members serve"
-            };
-            Err(format!("{advice}: {reason}"))
+        removal::check_room_aside(&RealDisk, &dir).map_err(failed)?;
+        tracing::warn!(
+            error = reason,
+            "cannot use the store; fetching the state of another member"
+        );
+        context.waiting.set(FETCHING);
+        let client = MemberClient::of_stopped(
+            refetch.cluster_id,
+            refetch.id,
+            refetch.lineage,
+            context.client.clone(),
+        );
+        let fetching = refetch.begin().map_err(failed)?;
+        match receive_state(&fetching, &client, &mut donors, patience).await {
+            Ok(snapshot) => {
+                let finished = fetching.finish(
+                    &snapshot,
+                    "the state of another member has replaced it",
+                    SystemTime::now(),
+                );
+                finished.map_err(failed)?;
+                let index = snapshot.metadata.map_or(0, |state| state.index);
+                tracing::info!(
+                    "applied-index" = index,
+                    "replaced the store by the state of another member"
+                );
+                Ok(())
+            }
+            Err(error) => {
+                tracing::warn!(error, "no other member has provided its state");
+                fetching.abandon().map_err(failed)?;
+                let advice = if donors.is_empty() {
+                    "the other members run etcd or an older release, and can't provide their state"
+                } else {
+                    "no member with a quorum has provided its state, so keep this data directory until the other members serve"
+                };
+                Err(format!("{advice}: {reason}"))
+            }
         }
-    }
+    })
 }
 
 /// Asks one member until it fails, and then the next. Removes the donors that lack the route. Returns the last error if none

@@ -13,6 +13,7 @@ use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal};
 use cluster_policy::lineage;
 use cluster_policy::rejoin::{Affiliation, Standing, may_replace};
 use cluster_policy::replacement::{Limits, Observation, Obstacle, Replacement, Stamp, Step};
+use futures_util::future::LocalBoxFuture;
 use initial_cluster::Bootstrap;
 use peer::Proposer;
 use replica::{Replica, unconfirmed_member};
@@ -392,14 +393,16 @@ fn limits(config: &Config) -> Limits {
 
 /// Makes this member a voter once it has caught up, if it replaces one that has lost its data. Clients should
 /// not be served before, because a learner refuses most of their requests.
-pub async fn promote(replica: &Replica, context: &Context) {
-    if let Some(replacement) = unfinished(replica) {
-        become_voter(replica, context, &replacement).await;
-    }
-    // From now on, the log shows which cluster this member belongs to.
-    if let Err(error) = affiliation::remove(&replica.config) {
-        tracing::warn!(%error, "cannot remove replacement.json");
-    }
+pub fn promote<'a>(replica: &'a Replica, context: &'a Context) -> LocalBoxFuture<'a, ()> {
+    Box::pin(async move {
+        if let Some(replacement) = unfinished(replica) {
+            become_voter(replica, context, &replacement).await;
+        }
+        // From now on, the log shows which cluster this member belongs to.
+        if let Err(error) = affiliation::remove(&replica.config) {
+            tracing::warn!(%error, "cannot remove replacement.json");
+        }
+    })
 }
 
 async fn become_voter(replica: &Replica, context: &Context, replacement: &Replacement) {

@@ -16,6 +16,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::{Response, StatusCode};
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{InternalRaftRequest, Member};
@@ -189,22 +190,27 @@ async fn fetch_versions(client: &MemberClient, member: &Member) -> Option<Member
 
 /// Fails if another member is too old to understand the entries that this one writes to the log, because it
 /// would stop when it reads them. Sends no requests if the cluster version already excludes that.
-pub async fn check_other_members(replica: &Replica, client: &MemberClient) -> Result<(), String> {
-    let replicated = replica.status.replicated();
-    if replicated.versions.version().map(Version::minor_version) > Some(state_machine::NEWEST) {
-        tracing::warn!(
-            cure = "run `etcdctl downgrade enable 3.7`; until then, no member of this release can join",
-            "the cluster version is newer than this release"
-        );
-    }
-    if replicated.versions.version() >= Some(state_machine::OLDEST) {
-        return Ok(());
-    }
-    let others = replicated
-        .members
-        .iter()
-        .filter(|member| member.id != replica.id.0);
-    check_none_is_too_old(client, others.cloned()).await
+pub fn check_other_members<'a>(
+    replica: &'a Replica,
+    client: &'a MemberClient,
+) -> LocalBoxFuture<'a, Result<(), String>> {
+    Box::pin(async move {
+        let replicated = replica.status.replicated();
+        if replicated.versions.version().map(Version::minor_version) > Some(state_machine::NEWEST) {
+            tracing::warn!(
+                cure = "run `etcdctl downgrade enable 3.7`; until then, no member of this release can join",
+                "the cluster version is newer than this release"
+            );
+        }
+        if replicated.versions.version() >= Some(state_machine::OLDEST) {
+            return Ok(());
+        }
+        let others = replicated
+            .members
+            .iter()
+            .filter(|member| member.id != replica.id.0);
+        check_none_is_too_old(client, others.cloned()).await
+    })
 }
 
 pub(crate) async fn check_none_is_too_old(
@@ -328,26 +334,34 @@ async fn oldest_supported(client: &MemberClient, member: &Member) -> Option<Vers
 
 /// Carries out a `Downgrade` request. Returns the cluster version from before the request, because the leader
 /// may change it before the response is sent.
-pub async fn downgrade(replica: &Replica, action: i32, version: &str) -> Result<String, ErrorKind> {
-    let action = DowngradeAction::try_from(action).map_err(|_| ErrorKind::UnknownMethod)?;
-    let target = match action {
-        DowngradeAction::Validate | DowngradeAction::Enable => Some(check_downgrade(replica, version).await?),
-        DowngradeAction::Cancel => {
-            replica.read_barrier().await?;
-            None
+pub fn downgrade<'a>(
+    replica: &'a Replica,
+    action: i32,
+    version: &'a str,
+) -> BoxFuture<'a, Result<String, ErrorKind>> {
+    Box::pin(async move {
+        let action = DowngradeAction::try_from(action).map_err(|_| ErrorKind::UnknownMethod)?;
+        let target = match action {
+            DowngradeAction::Validate | DowngradeAction::Enable => {
+                Some(check_downgrade(replica, version).await?)
+            }
+            DowngradeAction::Cancel => {
+                replica.read_barrier().await?;
+                None
+            }
+        };
+        let versions = replica.status.replicated().versions.clone();
+        let found = versions.version().ok_or(ErrorKind::ClusterVersionUnavailable)?;
+        match action {
+            DowngradeAction::Enable => replica.propose(set_downgrade(target)).await.map(drop)?,
+            // Canceling succeeds without a downgrade, too.
+            DowngradeAction::Cancel if versions.downgrade().enabled => {
+                replica.propose(set_downgrade(None)).await.map(drop)?
+            }
+            DowngradeAction::Cancel | DowngradeAction::Validate => {}
         }
-    };
-    let versions = replica.status.replicated().versions.clone();
-    let found = versions.version().ok_or(ErrorKind::ClusterVersionUnavailable)?;
-    match action {
-        DowngradeAction::Enable => replica.propose(set_downgrade(target)).await.map(drop)?,
-        // Canceling succeeds without a downgrade, too.
-        DowngradeAction::Cancel if versions.downgrade().enabled => {
-            replica.propose(set_downgrade(None)).await.map(drop)?
-        }
-        DowngradeAction::Cancel | DowngradeAction::Validate => {}
-    }
-    Ok(found.major_minor())
+        Ok(found.major_minor())
+    })
 }
 
 async fn check_downgrade(replica: &Replica, version: &str) -> Result<Version, ErrorKind> {
