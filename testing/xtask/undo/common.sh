@@ -11,12 +11,11 @@ export HOME=$directory XDG_STATE_HOME=$directory/state ETCDCTL_DIAL_TIMEOUT=20s 
 pids=()
 
 clean_up() {
-    exec 2>/dev/null
-    kill -KILL "${pids[@]}" || true
+    kill -KILL "${pids[@]}" 2>/dev/null || true
     for file in postgres/*/postmaster.pid; do
         if [ -f "$file" ]; then kill -QUIT "$(head -1 "$file")" || true; fi
     done
-    wait
+    wait 2>/dev/null
     rm -rf "$directory"
 }
 trap clean_up EXIT

@@ -165,7 +165,7 @@ impl Record {
         Record::begin(audit, path, via, &request.headers, &request.extensions)
     }
 
-    /// Begins the record of what this member does by itself. `None` without an audit log.
+    /// Begins the record of an action that no client has requested. `None` without an audit log.
     pub fn of_member(audit: &Audit, method: &'static str) -> Option<Self> {
         let log = audit.0.as_ref()?;
         Some(Record(Arc::new(Shared {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use auth::{Auth, Identity, ROOT};
 use disk::{Disk, RealDisk};
+use futures_util::future::LocalBoxFuture;
 use proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, InternalRaftRequest,
 };
@@ -74,34 +75,36 @@ pub fn begin(first: &FirstUser) {
 }
 
 /// Returns when clients may be served. The member must have caught up.
-pub async fn create(first: &FirstUser) {
-    let Some(password) = &first.replica.config.root_password else {
-        return;
-    };
-    let is_pending = is_pending(first);
-    if (first.is_founder || is_pending) && !first.replica.config.leaves_root_to_script {
-        while let Err(error) = attempt(first, password).await {
-            match error {
-                ErrorKind::Stopped => return,
-                // Another founder has enabled authentication between two steps.
-                ErrorKind::UserEmpty => {}
-                error => {
-                    tracing::warn!(%error, "failed to create user root; retrying");
-                    tokio::time::sleep(RETRY_PAUSE).await;
+pub fn create(first: &FirstUser) -> LocalBoxFuture<'_, ()> {
+    Box::pin(async move {
+        let Some(password) = &first.replica.config.root_password else {
+            return;
+        };
+        let is_pending = is_pending(first);
+        if (first.is_founder || is_pending) && !first.replica.config.leaves_root_to_script {
+            while let Err(error) = attempt(first, password).await {
+                match error {
+                    ErrorKind::Stopped => return,
+                    // Another founder has enabled authentication between two steps.
+                    ErrorKind::UserEmpty => {}
+                    error => {
+                        tracing::warn!(%error, "failed to create user root; retrying");
+                        tokio::time::sleep(RETRY_PAUSE).await;
+                    }
                 }
             }
         }
-    }
-    if is_pending && let Err(error) = RealDisk.remove(&marker(first)) {
-        tracing::warn!(%error, "cannot remove first-user.pending");
-    }
-    if is_password_unused(&first.replica) {
-        tracing::warn!(
-            cure = "it counts only when a cluster is founded. Unset it, or run `etcdctl user add root` and `etcdctl \
+        if is_pending && let Err(error) = RealDisk.remove(&marker(first)) {
+            tracing::warn!(%error, "cannot remove first-user.pending");
+        }
+        if is_password_unused(&first.replica) {
+            tracing::warn!(
+                cure = "it counts only when a cluster is founded. Unset it, or run `etcdctl user add root` and `etcdctl \
                     auth enable`",
-            "ETCD_ROOT_PASSWORD is set, but authentication is disabled"
-        );
-    }
+                "ETCD_ROOT_PASSWORD is set, but authentication is disabled"
+            );
+        }
+    })
 }
 
 /// Whether an operator may believe that the cluster needs a password, although it is open to every client.

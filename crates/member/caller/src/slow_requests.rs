@@ -9,7 +9,7 @@ use crate::printable;
 
 /// Number of requests that are kept.
 const KEPT_MAX: usize = 50;
-/// Older ones are dropped.
+/// Requests that are older than this are dropped.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
 fn rfc3339(time: SystemTime) -> String {

@@ -448,9 +448,9 @@ mod tests {
         ];
         // These remove no data: a Unix socket, and notes about steps that are complete.
         let exceptions = [
-            ("server/src/listen", "remove_file("),
+            ("connections/src/socket", "remove_file("),
             ("cluster/src/affiliation", "Disk.remove("),
-            ("server/src/first_user", "Disk.remove("),
+            ("caller/src/first_user", "Disk.remove("),
             ("data_dir/src/removal.rs", ""),
         ];
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -459,6 +459,13 @@ mod tests {
             "member/replica",
             "member/cluster",
             "member/server",
+            "member/caller",
+            "member/archiver",
+            "member/grpc_api",
+            "member/json_api",
+            "member/monitoring",
+            "member/ports",
+            "net/connections",
             "tools/etcdutl",
         ] {
             let sources = sources(&crates.join(name).join("src"));

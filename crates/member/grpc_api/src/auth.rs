@@ -135,10 +135,14 @@ impl Auth {
             };
             // Its result is not that of the call, so the audit log does not get it.
             let identity = self.access.identify(head).await.map_err(status)?;
-            match self.propose_as(identity, revocation, None).await {
-                // Another client has just revoked it.
-                Err(error) if error.message() == ErrorKind::PermissionNotGranted.text() => {}
-                revoked => drop(revoked?),
+            match self
+                .replica
+                .propose_as(Proposer::user(identity, None), revocation)
+                .await
+            {
+                // Another client may just have revoked it.
+                Ok(_) | Err(ErrorKind::PermissionNotGranted) => {}
+                Err(error) => return Err(status(error)),
             }
         }
         let grant = InternalRaftRequest {

@@ -100,7 +100,7 @@ impl Iterator for RangeParts {
         let mut part = Vec::with_capacity(self.head.len() + length + KV_HEAD_BYTES_MAX);
         part.append(&mut self.head);
         encode_kvs(&self.kvs.as_slice()[..count], &mut part);
-        // Dropping one is an atomic operation, which would make the processor wait for each copy.
+        // Dropping a key-value is an atomic operation, which would make the processor wait for each copy.
         self.kvs.by_ref().take(count).for_each(drop);
         match self.kvs.as_slice().first() {
             Some(kv) if kv.len() >= SHARED_BYTES_MIN => {
@@ -134,7 +134,7 @@ fn next_part(kvs: &[Bytes], room: usize) -> (usize, usize) {
     (kvs.len(), length)
 }
 
-/// Prost would clone each one, and write its length through `BufMut`. Each of these takes as long as copying it.
+/// Prost would clone each key-value, and write its length through `BufMut`. Both take as long as copying it.
 fn encode_kvs(kvs: &[Bytes], out: &mut Vec<u8>) {
     for kv in kvs {
         encode_kv_head(kv, out);

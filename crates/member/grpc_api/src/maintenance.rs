@@ -57,7 +57,7 @@ impl maintenance_server::Maintenance for Maintenance {
         }
         check::alarm(&alarm).map_err(status)?;
         if alarm.action == AlarmAction::Get as i32 {
-            // Listing ignores the ID, and one ID would make all members compare their contents.
+            // Listing ignores the ID, and a reserved ID would make all members compare their contents.
             alarm.member_id = 0;
         }
         match self
@@ -298,8 +298,8 @@ fn send_backup(
         sent = send_piece(&replica.store, pieces, Ok(piece));
         sent.is_ok()
     };
-    let history = replica.lineages.identity().lineage().map(|history| history.id);
-    snapshot_db::backup(snapshot, finished, history, send)
+    let lineage = replica.lineages.identity().lineage().map(|lineage| lineage.id);
+    snapshot_db::backup(snapshot, finished, lineage, send)
         .map_err(|error| Status::unknown(error.to_string()))?;
     match sent {
         Ok(()) | Err(Aborted::ReceiverGone) => Ok(()),

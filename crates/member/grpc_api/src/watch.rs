@@ -159,7 +159,7 @@ pub struct ResponseStream {
 struct Sending {
     since: Instant,
     events: u32,
-    /// Whether it is the response to a request, as opposed to events.
+    /// Whether the response confirms a request, and has no events.
     is_control: bool,
 }
 

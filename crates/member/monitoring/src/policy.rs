@@ -27,7 +27,7 @@ use crate::routes::{ConsoleRoute, Route};
 pub struct Caller {
     pub port: Port,
     pub distance: Distance,
-    /// Whether it has completed a TLS handshake, and so has a valid certificate if the port requires one.
+    /// Whether the caller has completed a TLS handshake, and so has a valid certificate if the port requires one.
     pub has_tls: bool,
     /// Whether the host name in the request is this server's: see [`crate::known_hosts`].
     pub is_host_known: bool,

@@ -31,7 +31,7 @@ pub enum Route {
     /// The client API as JSON. Like gRPC calls, its requests are authorized by their handlers.
     Gateway,
     Console(ConsoleRoute),
-    /// The state of this member, for the console of another.
+    /// The state of this member, for the console of another member.
     Report,
     /// Raft, and the requests of `PeerEndpoints` in crate `ports`.
     Members,

@@ -15,6 +15,7 @@ pub enum ListenError {
     #[error("listen {address}: bind: {problem} ({flag}: {advice})")]
     Bind {
         address: String,
+        kind: std::io::ErrorKind,
         problem: String,
         flag: &'static str,
         advice: String,

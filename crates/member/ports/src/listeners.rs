@@ -161,13 +161,15 @@ fn explain_own_listener(error: ListenError, listeners: &[Listener], url: &Url) -
         (
             ListenError::Bind {
                 address,
+                kind: kind @ io::ErrorKind::AddrInUse,
                 problem,
                 flag,
                 ..
             },
             Some(own),
-        ) if problem == IN_USE => ListenError::Bind {
+        ) => ListenError::Bind {
             address,
+            kind,
             problem,
             flag,
             advice: format!(
@@ -239,6 +241,7 @@ impl Listener {
         };
         let socket = bound.map_err(|error| ListenError::Bind {
             address: format!("{network} {}", url.address()),
+            kind: error.kind(),
             problem: go_text(&error),
             flag,
             advice: advice(&error, url),
@@ -265,12 +268,10 @@ impl Listener {
     }
 }
 
-const IN_USE: &str = "address already in use";
-
 /// The system's error message as Go prints it: in lower case and without the error number.
 fn go_text(error: &io::Error) -> String {
     let text = match error.kind() {
-        io::ErrorKind::AddrInUse => IN_USE.to_owned(),
+        io::ErrorKind::AddrInUse => "address already in use".to_owned(),
         _ => error.to_string(),
     };
     let text = text.split(" (os error").next().unwrap_or_default();

@@ -170,7 +170,7 @@ impl PendingRequests {
             .min()
     }
 
-    /// Fails the proposals for which `error` returns one. It gets the time when each began. Returns their number.
+    /// Calls `error(id, began_ms)` for each proposal, and fails those for which it returns `Some`. Returns how many.
     ///
     /// Raft may have taken them, so the error must be one of [`ErrorKind::UNKNOWN_OUTCOME`].
     pub fn fail(&self, error: impl Fn(RequestId, u64) -> Option<ErrorKind>) -> u64 {

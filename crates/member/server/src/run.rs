@@ -40,7 +40,7 @@ pub enum RunError {
     AuditLog(String),
     #[error("cannot start the connection threads: {0}")]
     Threads(std::io::Error),
-    /// Only a check of the configuration fails for this. A member starts without its archive.
+    /// Only a check of the configuration returns this error. A member starts without its archive.
     #[error("--archive-url: {0}")]
     Archive(#[from] archive::Error),
     /// The server can't continue.
@@ -127,7 +127,7 @@ enum Next {
 /// The resources that outlive a restart of the member. A confined process could not open them again.
 struct Process<'a> {
     config: Arc<Config>,
-    /// The member serves clones of them. They are closed as soon as the process is going to exit.
+    /// The member serves clones of these listeners. They are closed as soon as the process is going to exit.
     listeners: Listeners,
     tokens: TokenProvider,
     audit_log: Option<Arc<QueuedLog>>,

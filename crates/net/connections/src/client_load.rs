@@ -1,6 +1,6 @@
 //! Counts the requests and bytes of each connection of a client, for operators.
 //!
-//! A connection counts in a place of its own, so that connections don't wait for each other.
+//! Each connection has its own counters, so that connections don't wait for each other.
 
 use std::io::{self, IoSlice};
 use std::net::IpAddr;

@@ -97,7 +97,7 @@ impl DirectMethod {
         found.map_or("", |(_, path)| path)
     }
 
-    /// Whether it is a method of service KV. Its handlers get the client's load as an argument, which costs less than an
+    /// Whether the method belongs to service KV. Its handlers get the client's load as an argument, which costs less than an
     /// extension.
     #[inline]
     pub fn is_for_keys(self) -> bool {

@@ -86,7 +86,7 @@ pub struct Http2Connection<S> {
     stall_check_interval: Duration,
     /// Exists while responses wait for the client.
     next_stall_check: Option<Instant>,
-    /// For the earliest of these times and of the deadlines of calls.
+    /// Expires at the next ping, check for stalls, release of memory or deadline of a call.
     timer: Pin<Box<Sleep>>,
     has_large_output: bool,
 }

@@ -103,7 +103,7 @@ struct Task {
     /// Behind a pointer, so that tokio's code for tasks is compiled for one type.
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
     runtime: Handle,
-    /// The runtime to change to when the output becomes large, or is no longer.
+    /// The runtime to which the task moves when `has_large_output` changes.
     other_runtime: Handle,
     has_large_output: bool,
 }
@@ -135,7 +135,7 @@ impl Future for Task {
         if has_large_output == self.has_large_output {
             return Poll::Pending;
         }
-        // The first poll there registers the new task for all that this one waits for.
+        // The first poll on the other runtime registers the new task with all wakers.
         let moved = Task {
             future: replace(&mut self.future, Box::pin(ready(()))),
             runtime: self.other_runtime.clone(),

@@ -1,7 +1,7 @@
 //! The log: one JSON object per line, in the layout of etcd's logger (zap), because tools parse it.
 //!
 //! ```text
-//! {"level":"info","ts":"2026-11-22T09:36:14.893646Z","caller":"server/listen.rs:139","msg":"serving metrics","address":"http://…"}
+//! {"level":"info","ts":"2026-11-22T09:36:14.893646Z","caller":"ports/serve.rs:139","msg":"serving metrics","address":"http://…"}
 //! ```
 //!
 //! Times are in UTC. Levels: `error` and above need an operator to act, `warn` deserves attention, `info`

@@ -8,7 +8,7 @@ use tracing::field::{Field, Visit};
 
 use crate::fields::JSON_MARK;
 
-/// The last two parts of a path without `src`, and the line number: `server/listen.rs:139`.
+/// The last two parts of a path without `src`, and the line number: `ports/serve.rs:139`.
 pub fn source_location(file: &str, line: u32) -> String {
     let mut parts: Vec<_> = file.split('/').filter(|part| *part != "src").collect();
     let last = parts.split_off(parts.len().saturating_sub(2));

@@ -39,7 +39,7 @@ pub const ADDRESS_INTERVAL_MS: u64 = 500;
 /// is dropped. An attacker with enough addresses to fill the table could guess passwords without doing so.
 const BUCKETS_MAX: usize = 1 << 14;
 
-/// Wrong passwords that are remembered, at least. One that is forgotten counts again.
+/// Minimum capacity of the cache of wrong passwords. An evicted password counts as a new failure.
 const WRONG_PASSWORDS_MIN: usize = 1 << 14;
 
 /// The user and the address for which a password is tried.

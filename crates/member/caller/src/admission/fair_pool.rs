@@ -75,7 +75,7 @@ pub struct Requester {
 }
 
 impl Requester {
-    /// `client` is that of a direct call for keys, which has no extension with it.
+    /// `client` is only needed for a direct call for keys. Other calls have it as an extension in `head`.
     pub fn new(kind: Kind, identity: &Identity, head: &Head, client: Option<&ClientLoad>) -> Self {
         let caller = Caller::new(identity, head, client);
         Requester { caller, kind }

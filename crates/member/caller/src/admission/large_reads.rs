@@ -15,7 +15,7 @@ use crate::status;
 /// Large responses are read on one thread for this many cores, and sent on as many.
 const CORES_DIVISOR: usize = 2;
 
-/// Reads that may wait. Each has reserved its memory, so there are fewer.
+/// Maximum number of waiting reads. It is not reached, because each read has reserved its memory first.
 const PLACES: usize = 1 << 16;
 
 /// Reads that have reserved their memory always get their turn soon.

@@ -30,7 +30,7 @@ pub const LIST_BYTES_INITIAL: u64 = 64 << 10;
 /// Size of the pool for responses up to [`MEDIUM_BYTES_MAX`].
 const MEDIUM_POOL_BYTES: u64 = 128 << 20;
 
-/// Larger responses use the other pool. Any value that fits into a request with the default limit is smaller.
+/// Responses above this size use the pool for large ones. Any value that fits into a request with the default limit is smaller.
 const MEDIUM_BYTES_MAX: u64 = 2 << 20;
 
 /// Size of the pool for larger responses. A response that is larger than its pool takes all of it.
@@ -182,7 +182,7 @@ impl AsRef<[u8]> for ReservedBytes {
     }
 }
 
-/// The same bytes. The reservation ends when the last part of them is dropped.
+/// Attaches a reservation to bytes. It ends when the last slice of the bytes is dropped.
 pub fn release_when_sent(bytes: Bytes, reservation: Option<Reservation>) -> Bytes {
     match reservation {
         None => bytes,
@@ -193,7 +193,7 @@ pub fn release_when_sent(bytes: Bytes, reservation: Option<Reservation>) -> Byte
     }
 }
 
-/// The same parts, which have `length` bytes together. The reservation ends with the last one.
+/// Attaches a reservation to the last of some parts, which have `length` bytes together.
 pub fn release_when_parts_are_sent(
     parts: Parts,
     mut length: usize,

@@ -14,7 +14,7 @@ use replica::pending::PendingRequests;
 
 /// With fewer pending writes, a thread does not pause.
 const PENDING_MIN: usize = 8;
-/// If this many writes were pending before the last results, those that got one still count, because their callers are
+/// If this many writes were pending before the last results, the finished ones still count as pending, because their callers are
 /// about to send the next ones. With fewer callers, that would cost throughput.
 const RECENTLY_PENDING_MIN: usize = 20;
 /// The pause grows with the number of pending writes, as the time that each of them takes does.

@@ -16,7 +16,7 @@ use crate::admission::write_coalescing;
 /// Writes in progress that may add data. Raft refuses proposals when as many committed ones are not applied.
 const WRITES_MAX: u64 = 5000;
 
-/// Writes in progress that only free space. Raft has more room for them, which members of the cluster share.
+/// Writes in progress that only free space. Raft accepts a longer backlog for these writes, which all members share.
 const URGENT_WRITES_MAX: u64 = 1000;
 
 /// Writes that may wait. Each is in memory, as it would be while it is proposed.

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Uri};
 use peer::Connector;
@@ -90,38 +91,40 @@ impl Exporter {
     }
 
     /// Sends spans until the tracer is dropped.
-    pub async fn run(mut self) {
-        let (mut spans, mut items) = (Vec::new(), Vec::new());
-        // When the collected spans are sent, even if they are few.
-        let mut due = None;
-        loop {
-            let next = self.items.recv_many(&mut items, BATCH_MAX);
-            let received = match due {
-                None => next.await,
-                Some(due) => timeout_at(due, next).await.unwrap_or(usize::MAX),
-            };
-            let mut flushes = Vec::new();
-            for item in items.drain(..) {
-                match item {
-                    Item::Span(span) => spans.push(*span),
-                    Item::Flush(done) => flushes.push(done),
+    pub fn run(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (mut spans, mut items) = (Vec::new(), Vec::new());
+            // When the collected spans are sent, even if they are few.
+            let mut due = None;
+            loop {
+                let next = self.items.recv_many(&mut items, BATCH_MAX);
+                let received = match due {
+                    None => next.await,
+                    Some(due) => timeout_at(due, next).await.unwrap_or(usize::MAX),
+                };
+                let mut flushes = Vec::new();
+                for item in items.drain(..) {
+                    match item {
+                        Item::Span(span) => spans.push(*span),
+                        Item::Flush(done) => flushes.push(done),
+                    }
+                }
+                let is_due = due.is_some_and(|due| due <= Instant::now());
+                if is_due || spans.len() >= BATCH_MAX || !flushes.is_empty() || received == 0 {
+                    self.export(std::mem::take(&mut spans)).await;
+                    due = None;
+                } else if due.is_none() {
+                    due = Some(Instant::now() + BATCH_DELAY);
+                }
+                // The waiting task may have ended.
+                for done in flushes {
+                    let _ = done.send(());
+                }
+                if received == 0 {
+                    return;
                 }
             }
-            let is_due = due.is_some_and(|due| due <= Instant::now());
-            if is_due || spans.len() >= BATCH_MAX || !flushes.is_empty() || received == 0 {
-                self.export(std::mem::take(&mut spans)).await;
-                due = None;
-            } else if due.is_none() {
-                due = Some(Instant::now() + BATCH_DELAY);
-            }
-            // The waiting task may have ended.
-            for done in flushes {
-                let _ = done.send(());
-            }
-            if received == 0 {
-                return;
-            }
-        }
+        })
     }
 
     async fn export(&self, spans: Vec<Span>) {

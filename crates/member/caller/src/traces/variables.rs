@@ -15,7 +15,7 @@ const RESOURCE_ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
 pub struct Variables {
     /// For each request to the collector.
     pub headers: HeaderMap,
-    /// They describe this process.
+    /// Attributes that describe this process.
     pub resource_attributes: BTreeMap<String, String>,
 }
 

@@ -83,14 +83,14 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
     const METHOD: &str;
     const KIND: Kind;
 
-    /// The bytes that it counts against the quota. 0 if it adds no data.
+    /// The bytes that the request counts against the quota. 0 if it adds no data.
     fn cost(&self) -> u64;
 
     fn check(&self, config: &Config) -> Result<(), ErrorKind>;
 
     fn begin_span(&self, head: &Head) -> HandlerSpan;
 
-    /// Whether members in Go would permit it and we would not: see [`auth::Auth::is_disputed`].
+    /// Whether members would disagree on the permission for the request: see [`auth::Auth::is_disputed`].
     fn is_disputed(&self, _access: &Access, _identity: &Identity) -> bool {
         false
     }
@@ -98,7 +98,7 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
     /// The expected size of the keys and values in the response.
     fn response_bytes(&self, access: &Access, identity: &Identity) -> u64;
 
-    /// Whether it has to be proposed inside another transaction: see [`wrapped`].
+    /// Whether the request has to be proposed inside another transaction: see [`wrapped`].
     fn needs_wrapping(&self, _identity: &Identity) -> bool {
         false
     }

@@ -37,7 +37,7 @@ struct State {
     events: Vec<Event>,
 }
 
-/// That the details are there, or why they are missing.
+/// Whether the state has the details, or why they are missing.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Details {

@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn history_has_the_rates_of_the_last_hour() {
-        let mut history = Charts::default();
+        let mut charts = Charts::default();
         for second in (0..7200).step_by(2) {
             let range = MethodTotals {
                 name: "Range",
@@ -107,9 +107,9 @@ mod tests {
                 db_size: second,
                 ..Sample::default()
             };
-            history.push(1_000_000 + second, &sample);
+            charts.push(1_000_000 + second, &sample);
         }
-        let points = history.since(0);
+        let points = charts.since(0);
         assert_eq!(points.len(), POINTS_MAX);
         assert!(points.windows(2).all(|pair| pair[0].time + 6 == pair[1].time));
         let last = points.last().unwrap();
@@ -118,6 +118,6 @@ mod tests {
             (last.time, last.db_size, last.read_p99_secs),
             (1_007_194, 7194, None)
         );
-        assert_eq!(history.since(last.time - 6), std::slice::from_ref(last));
+        assert_eq!(charts.since(last.time - 6), std::slice::from_ref(last));
     }
 }

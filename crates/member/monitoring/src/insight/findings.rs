@@ -12,7 +12,7 @@ use super::members::MemberStatus;
 use super::report::MemberReport;
 use super::{Insight, addresses};
 
-/// The percentile of fewer syncs may be that of a single slow one.
+/// Minimum number of syncs for a percentile. With fewer, one slow sync would decide it.
 const SYNCS_MIN: u64 = 100;
 
 /// A finding in both languages of the console.

@@ -44,11 +44,11 @@ enum End {
     Stopped,
     /// One of its loops can't continue.
     Failed(FailureReason),
-    /// It must not serve, for this reason.
+    /// The member must not serve, for this reason.
     Unfit(String),
-    /// It must not take part in raft under its ID. The URLs are those of the other members.
+    /// The member must not take part in raft under its ID. The URLs are those of the other members.
     Refused(Refusal, Vec<String>),
-    /// It gives up an empty cluster for the one of this report.
+    /// The member gives up an empty cluster for the one of this report.
     Yielded(PeerReport),
     /// An operator has ordered it to fetch the state of another member.
     Ordered(FetchStore),
@@ -411,7 +411,7 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
     Ok(Next::Restart)
 }
 
-/// All run on one runtime, so that its thread wakes once for timers that expire together.
+/// The tasks share one runtime, so that its thread wakes once for timers that expire together.
 fn spawn_periodic_tasks(shell: &Shell, parts: &Parts) {
     let runtime = shell.runtimes.handle(0);
     let _runtime = runtime.enter();

@@ -77,7 +77,7 @@ struct Slot {
     waker: Waker,
     stream: StreamId,
     state: State,
-    /// Whether it is in [`Calls::paused`].
+    /// Whether the call is in [`Calls::paused`].
     is_paused: bool,
     /// Whether the client has requested only the head of the response.
     is_head_request: bool,
@@ -369,7 +369,7 @@ impl Calls {
         self.woken.wake_later(task);
     }
 
-    /// Whether so much waits for the socket that there should be no more.
+    /// Whether the output that waits for the socket has reached its limit.
     pub fn is_full(&mut self) -> bool {
         self.http2.output().len() >= OUTPUT_BYTES_MAX
     }

@@ -26,7 +26,7 @@ const REPLICATED_WAIT_PER_PROPOSAL: Duration = Duration::from_micros(50);
 pub struct GroupCommit {
     /// Number of proposals that arrived for the appends that are being synced.
     last_group: usize,
-    /// Number of those that arrived since.
+    /// Number of proposals that have arrived since the appends that are being synced began.
     arrived: usize,
     /// Whether other members get the appends too.
     is_replicated: bool,
