@@ -21,7 +21,9 @@ use std::time::{Duration, Instant};
 use client::Client;
 use client::leasing::Leasing;
 use client::srv::Target;
-use connections::{AnySocket, ConnectionGuard, Keepalive, Limits, RequestBody, ResponseBody, ResponseFuture};
+use connections::{
+    AnySocket, ConnectionGuard, Keepalive, Limits, RequestBody, ResponseBody, ResponseFuture, TlsClient,
+};
 use grpc::etcdserverpb::cluster_server::ClusterServer;
 use grpc::etcdserverpb::kv_server::KvServer;
 use grpc::etcdserverpb::lease_server::LeaseServer;
@@ -291,17 +293,24 @@ impl Proxy {
         // This fails only if the connection is broken, which then ends anyway.
         let _ = socket.set_nodelay(true);
         match tls {
-            None => self.serve(Box::new(socket), listener_kind).await,
+            None => self.serve(Box::new(socket), None, listener_kind).await,
             Some(tls) => match timeout(FIRST_BYTE_TIMEOUT, tls.accept(socket)).await {
-                Ok(Ok((socket, _))) => self.serve(Box::new(socket), listener_kind).await,
+                Ok(Ok((socket, _))) => {
+                    let client = TlsClient {
+                        common_name: None,
+                        selected_http2: socket.get_ref().1.alpn_protocol() == Some(b"h2"),
+                    };
+                    self.serve(Box::new(socket), Some(client), listener_kind).await;
+                }
                 Ok(Err(error)) => warn!(error = tls::describe(&error), "rejected connection"),
                 Err(_) => {}
             },
         }
     }
 
-    async fn serve(self: Arc<Self>, socket: AnySocket, listener_kind: ListenerKind) {
+    async fn serve(self: Arc<Self>, socket: AnySocket, tls: Option<TlsClient>, listener_kind: ListenerKind) {
         let client = connections::Client {
+            tls,
             may_stay_unused: true,
             ..Default::default()
         };
