@@ -591,7 +591,7 @@ async fn pprof_is_served_only_if_enabled() {
     );
     for (page, status, text) in [
         ("", 200, "href='profile?seconds=30'"),
-        ("cmdline", 200, "server"),
+        ("cmdline", 200, env!("CARGO_CRATE_NAME")),
         ("symbol", 200, "num_symbols: 0\n"),
         ("heap", 404, "it describes Go's runtime"),
         ("nope", 404, "Unknown profile\n"),
