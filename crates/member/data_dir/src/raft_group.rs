@@ -37,13 +37,14 @@ pub fn changes(entries: &[Entry]) -> impl Iterator<Item = MemberChange> {
 }
 
 /// The group after these changes. The log also has additions that were refused, and `tables` has no row for those.
+/// A refused addition can have the ID of an accepted one, so the row also gives the role with which a member is added.
 pub fn replay(before: &ConfState, changes: impl Iterator<Item = MemberChange>, tables: &Tables) -> ConfState {
-    let listed: BTreeSet<MemberId> = listed(tables).map(|(id, _)| id).collect();
+    let listed: BTreeMap<MemberId, bool> = listed(tables).collect();
     let mut group: BTreeMap<MemberId, bool> = roles(before).collect();
     for change in changes {
         match change {
-            MemberChange::Add(member) if listed.contains(&member.id) => {
-                group.entry(member.id).or_insert(member.is_learner);
+            MemberChange::Add(member) if listed.contains_key(&member.id) => {
+                group.entry(member.id).or_insert(listed[&member.id]);
             }
             MemberChange::Promote(id) => {
                 group.entry(id).and_modify(|is_learner| *is_learner = false);
@@ -157,6 +158,15 @@ mod tests {
             &tables(&expected, &[2]),
         );
         assert_eq!(replayed, expected);
+    }
+
+    #[test]
+    fn raft_group_ignores_a_refused_addition_with_the_id_of_a_later_one() {
+        for (is_learner, expected) in [(false, group(&[1, 2], &[])), (true, group(&[1], &[2]))] {
+            let changes = [!is_learner, is_learner].map(|it| MemberChange::Add(member(2, it)));
+            let replayed = replay(&group(&[1], &[]), changes.into_iter(), &tables(&expected, &[]));
+            assert_eq!(replayed, expected);
+        }
     }
 
     #[test]
