@@ -231,8 +231,10 @@ impl PeerReport {
         let own = self
             .find(member.id)
             .filter(|_| self.cluster_id == member.cluster_id)?;
+        // The recorded URL may belong to another member by now.
+        let is_own_process = self.is_at_recorded_url && self.reporter().is_none_or(|id| id == own.id);
         match self.owner_of_urls {
-            _ if !self.is_at_recorded_url => None,
+            _ if !is_own_process => None,
             Some(owner) if owner != own.id => Some(Reason::DataOfOtherMember(own.peer_urls.clone(), owner)),
             _ => Some(Reason::RunsAlready(own.peer_urls.clone())),
         }
@@ -504,6 +506,22 @@ mod tests {
             verdict(LocalData::UrlsChanged, &[current, at_recorded_url]),
             Err(Reason::RunsAlready(old)),
             "even if it is not connected to the others"
+        );
+    }
+
+    #[test]
+    fn id_check_takes_no_other_member_at_the_recorded_url_for_a_duplicate() {
+        let at_old_url = |members| PeerReport {
+            url: "http://old".into(),
+            is_at_recorded_url: true,
+            ..report(members)
+        };
+        let other = at_old_url(vec![member(1, "http://old", true), member(3, "http://c", true)]);
+        assert_eq!(verdict(LocalData::UrlsChanged, &[other]), Ok(true));
+        let own = at_old_url(vec![member(1, "http://a", true), member(3, "http://old", true)]);
+        assert_eq!(
+            verdict(LocalData::UrlsChanged, &[own]),
+            Err(Reason::RunsAlready(vec!["http://old".into()]))
         );
     }
 

@@ -57,11 +57,14 @@ impl Affiliation {
         if !reports.iter().any(has_served) && !self.urls.is_empty() && self.urls.iter().all(is_blank) {
             return Standing::ClusterIsGone;
         }
+        // The address of a former member may belong to an unrelated cluster by now.
+        let matters = |it: &&PeerReport| it.cluster_id.0 == self.cluster_id || it.owner_of_urls.is_some();
+        let reports: Vec<PeerReport> = reports.iter().filter(matters).cloned().collect();
         let lineages = || reports.iter().filter_map(|report| report.lineage);
         if lineages().any(|one| lineages().any(|other| one.differs_from(other))) {
             return Standing::TwoLineages;
         }
-        let mut usable = most_current(reports);
+        let mut usable = most_current(&reports);
         // A member that lags may not have applied an addition yet.
         usable.sort_by_key(|report| report.owner_of_urls.is_some());
         let Some(report) = usable.pop() else {
@@ -186,6 +189,23 @@ mod tests {
             of("b", Origin::Backup { revision: 2, keys: 1 }),
         ];
         assert_eq!(standing(&reports, &[]), "TwoLineages");
+    }
+
+    #[test]
+    fn rejoin_ignores_another_cluster_that_does_not_list_this_member() {
+        let own = |is_current| PeerReport {
+            lineage: Some(Identity::Founding(Origin::Nothing)),
+            ..report("a", Some(member(LOST, true)), is_current)
+        };
+        let unrelated = PeerReport {
+            cluster_id: ClusterId(9),
+            lineage: Some(Identity::Founding(Origin::Backup { revision: 2, keys: 1 })),
+            ..report("b", None, true)
+        };
+        for is_current in [false, true] {
+            assert_eq!(standing(&[own(is_current), unrelated.clone()], &[]), "lost 3");
+        }
+        assert_eq!(standing(&[unrelated], &[]), "Unknown");
     }
 
     #[test]

@@ -37,9 +37,12 @@ pub struct IdCheck<'a> {
 
 impl<'a> IdCheck<'a> {
     pub fn new(replica: &'a Replica, waiting: &'a Waiting, member: UnconfirmedMember) -> Self {
-        // A member that had joined founders may not have received the entries that add them.
+        // A member that had joined founders may not have received the entries that add them. One that has moved may
+        // have missed the replacement of all others.
         let urls = match (member.data, member.progress) {
-            (LocalData::Empty, Progress::MayHaveVoted) => other_peer_urls(&replica.config),
+            (LocalData::Empty, Progress::MayHaveVoted) | (LocalData::UrlsChanged, _) => {
+                other_peer_urls(&replica.config)
+            }
             _ => Vec::new(),
         };
         IdCheck {
