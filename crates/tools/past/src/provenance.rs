@@ -9,7 +9,7 @@ use client::Client;
 use proto::etcdserverpb::MemberListRequest;
 use types::print::quoted;
 
-use crate::{Diff, Error, Moment, Origin, Selection, Source, State, cluster};
+use crate::{Diff, Error, Moment, Selection, Source, State, cluster};
 
 /// Pages of the cluster that are compared with the source: up to some 2,000 keys.
 const CLUSTER_PAGES_MAX: usize = 6;
@@ -39,8 +39,6 @@ impl Provenance {
         let own = Source::Cluster(client.clone());
         let open = async |revision| State::open(&own, selection, Moment::Revision(revision)).await;
         let then = match cluster::probe(client, selection, revision).await {
-            // An archive would be compared with itself.
-            Err(Error::Compacted) if source.origin == Origin::Archive => None,
             Err(Error::Compacted) => open(revision).await.ok(),
             probed => Some(open(probed.map(|_| revision)?).await?),
         };
