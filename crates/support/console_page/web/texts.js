@@ -94,7 +94,7 @@ const TEXTS = {
       lease_ended: "its lease has ended", lock: "it belongs to a lock or an election", held: "a live lease holds it",
       kubernetes_lease: "it says who leads or is alive", volume: "its disk could be destroyed", finalizer: "its finalizers would not run",
       being_deleted: "it was being deleted then", encrypted_pod: "it is encrypted, so its controller is not known",
-      changed: "it has changed since the plan", changed_since_undo: "it has changed since the undo", in_doubt: "it may have been written and deleted since", too_large: "it is too large for a request",
+      changed: "it has changed since the plan", changed_since_undo: "it has changed since the undo", in_doubt: "it is not known whether the undo has written it", too_large: "it is too large for a request",
     },
     allowances: {
       "without-lease": "Write keys whose lease has ended. They never expire then.",
@@ -228,7 +228,7 @@ const TEXTS = {
       lease_ended: "租約已結束", lock: "屬於鎖或選舉", held: "由仍有效的租約持有",
       kubernetes_lease: "記錄誰是領導者或仍在執行", volume: "其磁碟可能被銷毀", finalizer: "其 finalizer 不會執行",
       being_deleted: "當時正在刪除中", encrypted_pod: "已加密，無法得知其控制器",
-      changed: "在規劃之後又有變更", changed_since_undo: "在復原之後又有變更", in_doubt: "可能已寫入，之後又被刪除", too_large: "超過單一請求的大小上限",
+      changed: "在規劃之後又有變更", changed_since_undo: "在復原之後又有變更", in_doubt: "無法確定復原是否已寫入", too_large: "超過單一請求的大小上限",
     },
     allowances: {
       "without-lease": "寫入租約已結束的鍵。它們將永不過期。",

@@ -19,7 +19,7 @@ pub enum Reason {
     EncryptedPod,
     ChangedSincePlan,
     ChangedSinceUndo,
-    /// The step's transaction has no known outcome, and the history is compacted.
+    /// The step's transaction has no known outcome.
     InDoubt,
     TooLarge,
 }
@@ -102,7 +102,7 @@ impl Reason {
             ),
             Reason::InDoubt => (
                 "in_doubt",
-                "it may have been written and deleted since",
+                "it is not known whether the undo has written it",
                 Some(Allow::Changed),
             ),
             Reason::TooLarge => (

@@ -1,7 +1,8 @@
 //! The file of a plan: the old and the new values, and a journal of the transactions. With it, an undo can be continued or
 //! taken back although the cluster has compacted those values. `docs/formats/undo-plan.md` describes it.
 //!
-//! A transaction is in the journal before it is sent. If its outcome is missing, the keys show whether it has written.
+//! A transaction is in the journal before it is sent. If its outcome is missing, it is taken back only on request: a key with
+//! the wanted value does not show who has written it.
 
 use std::collections::HashMap;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -129,7 +130,8 @@ impl PlanFile {
             let mut rest = Step::new(step.key, step.wanted, now);
             rest.reason = if (rest.guard, &rest.found) == (step.guard, &step.found) {
                 // The other reasons are found again if they still hold.
-                step.reason.filter(|it| *it == Reason::ChangedSinceUndo)
+                step.reason
+                    .filter(|it| matches!(it, Reason::ChangedSinceUndo | Reason::InDoubt))
             } else {
                 // A change is no conflict if the step is skipped anyway.
                 let skipped = step.reason.filter(|reason| !header.overrides(*reason));
@@ -177,20 +179,22 @@ impl PlanFile {
         let mut deletions = None;
         while let Some((step, outcome, now)) = steps.next(client).await? {
             let mut back = Step::new(step.key, step.found, now);
-            let is_as_written = match (&step.wanted, &back.found) {
+            // After a restore, another write may have the revision of the undo.
+            let has_wanted_value =
+                step.wanted.as_ref().map(|it| &it.value) == back.found.as_ref().map(|it| &it.value);
+            back.reason = if !has_wanted_value {
+                Some(Reason::ChangedSinceUndo)
+            } else if outcome.revision == 0 {
+                Some(Reason::InDoubt)
+            } else if back.found.is_some() {
+                (back.guard != outcome.revision).then_some(Reason::ChangedSinceUndo)
+            } else {
                 // The key may have been created and deleted since. After a compaction, nothing shows that.
-                (None, None) if outcome.revision > 0 => {
-                    let deletions = saved.deletions(client, &mut deletions).await?;
-                    deletions
-                        .last
-                        .get(&back.key)
-                        .is_none_or(|last| *last <= outcome.revision)
-                }
-                (Some(_), Some(_)) if outcome.revision > 0 => back.guard == outcome.revision,
-                (Some(wanted), Some(found)) => wanted.value == found.value,
-                (wanted, found) => wanted == found,
+                let deletions = saved.deletions(client, &mut deletions).await?;
+                let last = deletions.last.get(&back.key);
+                last.is_some_and(|last| *last > outcome.revision)
+                    .then_some(Reason::ChangedSinceUndo)
             };
-            back.reason = (!is_as_written).then_some(Reason::ChangedSinceUndo);
             builder.add(back, None).await?;
         }
         Ok(builder.finish().await?.0)

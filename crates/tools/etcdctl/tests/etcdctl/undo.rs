@@ -351,6 +351,7 @@ fn undo_checks_the_file_of_a_plan() {
     std::fs::write(&path, &journaled[..journaled.len() - 1]).unwrap();
     assert!(cluster.stdout(&continued).contains("Nothing to write"));
     cluster.put("a/1", "later");
+    let contents = cluster.contents();
     let output = etcdctl(&cluster.endpoint, &taken_back).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(5));
@@ -358,12 +359,40 @@ fn undo_checks_the_file_of_a_plan() {
         text.contains("skip    a/1 (it has changed since the undo)"),
         "{text}"
     );
+    assert_eq!(cluster.contents(), contents);
+    cluster.stdout(&[&taken_back[..], &["--allow=changed"]].concat());
     assert_eq!(
         cluster.stdout(&["get", "a/", "--prefix"]),
-        "a/1\nlater\na/3\nsame\na/4\nnew\n"
+        "a/1\none\n2\na/3\nsame\na/4\nnew\n"
     );
-    cluster.stdout(&[&taken_back[..], &["--allow=changed"]].concat());
-    assert_eq!(cluster.values()["a/1"], "one\n2");
+}
+
+#[test]
+fn undo_takes_back_no_write_of_another_client() {
+    let (cluster, restored) = (Cluster::start(&[]), Cluster::start(&[]));
+    let revision = format!("--rev={}", cluster.put("size", "3"));
+    cluster.put("size", "0");
+    cluster.put("job", "pay");
+    let path = cluster.server.directory().join("plan");
+    let flag = |name| format!("--{name}={}", path.display());
+    cluster.stdout(&["undo", "--match=*", &revision, "--yes", &flag("plan-file")]);
+    let taken_back = ["undo", "--yes", &flag("take-back")];
+
+    // Another write has the revision of the undo.
+    for (key, value) in [("size", "3"), ("size", "0"), ("job", "pay"), ("size", "7")] {
+        restored.put(key, value);
+    }
+    restored.failure(5, &[&taken_back[..], &["--allow=other-cluster"]].concat());
+    assert_eq!(restored.values()["size"], "7");
+
+    // Without the last record, which is the outcome, a client may have made these writes.
+    let whole = std::fs::read(&path).unwrap();
+    std::fs::write(&path, &whole[..whole.len() - 1]).unwrap();
+    let contents = cluster.contents();
+    let back = |name| format!("--{name}={}.back", path.display());
+    cluster.failure(5, &[&taken_back[..], &[&back("plan-file")]].concat());
+    cluster.failure(5, &["undo", "--yes", &back("continue")]);
+    assert_eq!(cluster.contents(), contents);
 }
 
 #[test]
@@ -491,6 +520,20 @@ fn undo_refuses_the_backup_of_a_copy_after_a_compaction() {
         let error = cluster.failure(1, &["undo", "db", "--yes", "--from", &path]);
         assert!(error.contains(why), "{error}");
     }
+}
+
+#[test]
+fn undo_compares_another_archive_with_that_of_the_cluster() {
+    let (cluster, copy) = (Cluster::with_archive(), Cluster::with_archive());
+    copy.put("db", "staging");
+    let revision = format!("--rev={}", cluster.put("db", "production"));
+    cluster.delete("db");
+    copy.compact_into_archive();
+    cluster.compact_into_archive();
+    let error = cluster.failure(1, &["undo", "db", "--yes", &revision, &copy.archive_flag()]);
+    assert!(error.contains(r#""db" was not the same"#), "{error}");
+    let plan = cluster.stdout(&["undo", "db", "--dry-run", &revision, &cluster.archive_flag()]);
+    assert!(plan.contains("which is of this cluster"), "{plan}");
 }
 
 #[test]
