@@ -557,6 +557,8 @@ fn undo_takes_no_list_and_no_stray_word_for_a_range() {
             ("--allow held changed users", " users\n"),
             ("/app/ \u{2014}prefix", " --prefix /app/\n"),
             ("/app /queue", " --prefix /queue/\n"),
+            ("/app/mo prefix", " --prefix /app/mo\n"),
+            ("/app/mdoe --allow held changed", " --prefix /app/mdoe\n"),
         ] {
             let error = cluster.failure(1, &undo(line));
             assert!(
