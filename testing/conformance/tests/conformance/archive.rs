@@ -347,11 +347,14 @@ async fn damage_an_object(tools: &Tools) -> Result<(), String> {
     let (place, mut server) = (Place::directory(tools)?, new_server(&tools.ours)?);
     place.add_to(&mut server);
     server.launch().await?;
-    let ctl = async |words: &[&str]| etcdctl(tools, server.address(), words).await;
+    let address = server.address();
+    let ctl = async |words: &[&str]| etcdctl(tools, address, words).await;
     place.wait_for(1).await?;
     ctl(&["archive", "check"]).await?;
     ctl(&["put", "key", "value"]).await?;
     place.wait_for(2).await?;
+    // A running member would repair the damage.
+    server.stop().await?;
     let list = |dir: &Path| {
         Ok::<_, String>(
             fs::read_dir(dir)
@@ -379,12 +382,15 @@ async fn damage_an_object(tools: &Tools) -> Result<(), String> {
             "a failed restore has left files",
         )?;
     }
-    expect(ctl(&["archive", "check"]).await.is_err(), "the check passes")?;
-    expect(server.has_logged("/000000 is damaged"), "the object is not named")?;
+    server.launch().await?;
+    eventually("the member names the object, and adds a base", async || {
+        expect(server.has_logged("/000000 is damaged"), &server.log_end())?;
+        ctl(&["archive", "check"]).await
+    })
+    .await?;
     place
         .etcdutl("restore", &["--output", &place.path("restored")])
         .await?;
-    ctl(&["archive", "check"]).await?;
     let metrics = http::request(server.ports.at(server.ports.metrics), "GET", "/metrics", "")
         .await
         .map_err(text)?;
