@@ -98,7 +98,13 @@ impl History {
         };
         let is_after = |span: &Span| match first_mark {
             Some(place) => span.end.sequence >= place.sequence,
-            None => target.cmp(span.last).is_le(),
+            // A base is named after the end of its second. Only a later mark shows that nothing else changed in it.
+            None => target
+                .cmp(Mark {
+                    secs: span.end.secs,
+                    ..span.last
+                })
+                .is_le(),
         };
         let has_target = |span: &&Span| span.bases.first().is_some_and(is_before) && is_after(span);
         let span = spans
@@ -299,7 +305,7 @@ impl Target {
                 .iter()
                 .rev()
                 .map(|span| span.last)
-                .find(|last| self.cmp(*last).is_gt()),
+                .find(|last| self.cmp(*last).is_ge()),
             spans
                 .iter()
                 .map(|span| span.first)

@@ -62,6 +62,19 @@ fn damage_in_the_middle_fails_the_status_until_a_new_base_is_checked() {
 }
 
 #[test]
+fn base_does_not_stand_for_the_rest_of_its_second_if_the_next_section_is_lost() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    write(&mut node, 1);
+    assert_eq!(
+        restore_default(&archive, Target::Time(node.secs)),
+        Ok(node.state())
+    );
+    remove_all(&bucket, "changes/0/000000000002");
+    assert!(restore_default(&archive, Target::Time(node.secs)).is_err());
+}
+
+#[test]
 fn number_of_a_lost_section_is_not_used_again_after_a_restart() {
     let (bucket, archive) = new_archive();
     let mut node = Node::start(&archive);
