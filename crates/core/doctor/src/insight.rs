@@ -1,8 +1,112 @@
-//! Rows of a member's report at `/keelson/insight`. The server writes them, and `etcdctl top` reads and prints them.
+//! A member's report at `/keelson/insight`. The server writes it, and `etcdctl` and the other members read it.
 //!
 //! Every field may be missing, because the member may run another release.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
+
+use crate::{Archive, Directory, Finding, Gravity, Language, Member, SetAside, Text};
+
+/// The state of a member. Members also request it from each other.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberReport {
+    /// Seconds since 1970.
+    pub time: i64,
+    pub id: String,
+    pub name: String,
+    /// The version of etcd that it replaces.
+    pub version: String,
+    /// Empty before release 0.3.0.
+    pub keelson_version: String,
+    /// Empty if there is no leader.
+    pub leader: String,
+    pub is_learner: bool,
+    pub term: u64,
+    pub raft_index: u64,
+    pub applied_index: u64,
+    pub revision: i64,
+    /// -1 if the history was never compacted.
+    pub compact_revision: i64,
+    /// When this process last compacted, in seconds since 1970, or 0.
+    pub compacted_secs: i64,
+    pub db_size: u64,
+    pub db_size_in_use: u64,
+    /// 0 if there is no quota.
+    pub quota: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_bytes: Option<u64>,
+    pub uptime_secs: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sync_p99_secs: Option<f64>,
+    /// Syncs in the last minute.
+    pub recent_syncs: u64,
+    pub open_files: Option<u64>,
+    pub open_files_max: Option<u64>,
+    pub directories: Vec<Directory>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub set_aside: Vec<SetAside>,
+    /// The flags that should be the same for all members: see `shared_flags` in crate `settings`.
+    pub flags: Option<BTreeMap<String, String>>,
+    /// The URL of the member's console, which is a detail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub console_url: Option<String>,
+    /// Open connections of clients.
+    pub connections: usize,
+    pub watchers: u64,
+    /// The latest start of a watcher, if it is beyond the next revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub future_watch: Option<i64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_root_password_unused: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audit_dropped: Option<u64>,
+    pub leases: u64,
+    /// The notice about another history that the member has met.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub two_histories: Option<String>,
+    /// The notice about damage in the member's store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
+    /// The notice about contents that differ from those of other members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub difference: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<Archive>,
+}
+
+impl Member {
+    /// Adds the facts that only a member of Keelson reports.
+    pub fn add_report(&mut self, report: &MemberReport) {
+        self.flags = report.flags.clone().or(self.flags.take());
+        self.archive = report.archive.clone().or(self.archive.take());
+        self.set_aside.clone_from(&report.set_aside);
+        self.future_watch = report.future_watch;
+        self.is_root_password_unused = report.is_root_password_unused;
+    }
+}
+
+/// A finding as the console receives it, in both languages.
+#[derive(Serialize)]
+pub struct FindingReport {
+    id: &'static str,
+    gravity: Gravity,
+    en: Text,
+    #[serde(rename = "zh-Hant")]
+    chinese: Text,
+}
+
+impl From<&Finding> for FindingReport {
+    fn from(finding: &Finding) -> Self {
+        FindingReport {
+            id: finding.id,
+            gravity: finding.gravity,
+            en: finding.text(Language::English),
+            chinese: finding.text(Language::TraditionalChinese),
+        }
+    }
+}
 
 /// The load from one user at one address.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]

@@ -32,4 +32,5 @@ pub use facts::{
 };
 pub use finding::{Finding, Gravity, Problem};
 pub use flags::{comparable_flags, setting};
+pub use insight::FindingReport;
 pub use texts::{Language, Text};

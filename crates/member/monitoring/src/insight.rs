@@ -41,9 +41,9 @@ use samples::{SAMPLE_INTERVAL_MS, Sample, Samples};
 
 pub use charts::Point;
 pub use events::{Event, current_events};
-pub use findings::{FindingReport, find};
+pub use findings::find;
 pub use members::member_reports;
-pub use report::{MemberReport, Report};
+pub use report::{Report, member_report, with_details};
 
 /// The collected statistics.
 pub struct Insight {

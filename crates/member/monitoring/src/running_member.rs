@@ -113,9 +113,10 @@ impl MemberStatus for RunningMember {
             _ if request.method != Method::GET => method_not_allowed(),
             Route::Insight => json(&insight::Report::of(&self.console.insight, shows_details)),
             Route::Overview => console::state::respond(&self.console.insight, request, grant.hidden).await,
-            Route::Report => {
-                json(&insight::MemberReport::of(&self.console.insight).with_details(shows_details))
-            }
+            Route::Report => json(&insight::with_details(
+                insight::member_report(&self.console.insight),
+                shows_details,
+            )),
             _ => not_found(),
         }
     }

@@ -4,13 +4,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use connections::response::HttpResponse;
 use console_page::Query;
+use doctor::FindingReport;
+use doctor::insight::MemberReport;
 use http::request::Parts;
 use replica::Replica;
 use serde::Serialize;
 use types::MemberId;
 use types::print::without_user;
 
-use crate::insight::{self, Event, FindingReport, Insight, MemberReport, Point, Report};
+use crate::insight::{self, Event, Insight, Point, Report};
 use crate::policy::Denial;
 use crate::response::json;
 
@@ -83,7 +85,7 @@ pub async fn respond(insight: &Insight, request: &Parts, hidden: Option<Denial>)
             is_learner: member.is_learner,
             report: status
                 .and_then(|status| status.report.clone())
-                .map(|report| report.with_details(shows_details)),
+                .map(|report| insight::with_details(report, shows_details)),
             is_reachable: status.is_some_and(|status| status.failure.is_none()),
             down_since: events.down_since(MemberId(member.id)),
             etcd_version: status.and_then(|status| status.etcd_version.clone()),

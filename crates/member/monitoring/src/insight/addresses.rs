@@ -84,15 +84,6 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
     let Some(number) = url.port() else {
         return Ok(Vec::new());
     };
-    let socket = dialer::connect(url.host(), number).await;
-    let socket = socket.map_err(|error| match error.kind() {
-        // Without the number that the operating system has for it.
-        std::io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
-        _ => error.to_string(),
-    })?;
-    if url.scheme() != Scheme::Https {
-        return Ok(Vec::new());
-    }
     let tls = match port {
         Port::Client => &config.client_tls,
         Port::Peer => &config.peer_tls,
@@ -103,15 +94,22 @@ async fn connect(config: &Config, (port, url): &Address) -> Response {
         allowed: Allowed::Any,
         ..tls.settings.clone()
     };
-    // Connections between members fail for the same reasons as this one, and the log says why.
-    let Ok(client) = tls::Client::new(&settings, tls::HTTP) else {
-        return Ok(Vec::new());
+    // Without usable settings for TLS, connections between members fail too, and the log says why.
+    let client = (url.scheme() == Scheme::Https).then(|| tls::Client::new(&settings, tls::HTTP).ok());
+    let server = probe::Server {
+        host: url.host().to_owned(),
+        port: number,
+        tls: client.flatten().map(|client| probe::Tls {
+            client,
+            server_name: url.host().to_owned(),
+        }),
+        connect_timeout: TIMEOUT,
     };
-    let Ok(socket) = client.connect(url.host(), socket).await else {
-        return Ok(Vec::new());
-    };
-    let chain = socket.get_ref().1.peer_certificates().unwrap_or_default();
-    let certificates = chain.iter().filter_map(|der| tls::Certificate::read(der).ok());
+    let certificates = server
+        .certificates()
+        .await
+        .map_err(|error| error.to_string())?
+        .into_iter();
     let certificates = certificates.map(|certificate| Certificate {
         port: *port,
         subject: certificate.name(),

@@ -3,27 +3,17 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cluster_policy::replacement::Stamp;
-use doctor::{Alarm, Clock, Facts, Gravity, Language, Measurements, Member, Port, Status, Text};
+use doctor::insight::MemberReport;
+use doctor::{Alarm, Clock, Facts, FindingReport, Measurements, Member, Port, Status};
 use proto::etcdserverpb::{self, AlarmType};
-use serde::Serialize;
 use types::MemberId;
 
 use super::members::MemberStatus;
-use super::report::MemberReport;
+use super::report::with_details;
 use super::{Insight, addresses};
 
 /// Minimum number of syncs for a percentile. With fewer, one slow sync would decide it.
 const SYNCS_MIN: u64 = 100;
-
-/// A finding in both languages of the console.
-#[derive(Serialize)]
-pub struct FindingReport {
-    id: &'static str,
-    gravity: Gravity,
-    en: Text,
-    #[serde(rename = "zh-Hant")]
-    chinese: Text,
-}
 
 /// Examines the cluster. Without details, findings contain no URLs, paths, flags and names of certificates, because
 /// these facts are left out.
@@ -37,7 +27,7 @@ pub fn find(insight: &Insight, statuses: &[(u64, MemberStatus)], shows_details: 
     let up: Vec<_> = replicated.members.iter().filter(is_up).collect();
     let responses = insight.addresses.responses(&insight.replica, &up);
     let directories = up.iter().filter_map(|member| status(member).report);
-    let directories = directories.flat_map(|report| report.with_details(shows_details).directories);
+    let directories = directories.flat_map(|report| with_details(report, shows_details).directories);
     let member = |member: &etcdserverpb::Member| {
         let is_own = member.id == insight.replica.id.0;
         let mut facts = facts(&status(member));
@@ -79,13 +69,7 @@ pub fn find(insight: &Insight, statuses: &[(u64, MemberStatus)], shows_details: 
         observer: Some(insight.replica.config.name.clone()),
         directories: directories.collect(),
     };
-    let report = |finding: doctor::Finding| FindingReport {
-        id: finding.id,
-        gravity: finding.gravity,
-        en: finding.text(Language::English),
-        chinese: finding.text(Language::TraditionalChinese),
-    };
-    doctor::examine(&facts).into_iter().map(report).collect()
+    doctor::examine(&facts).iter().map(FindingReport::from).collect()
 }
 
 fn alarm(alarm: &etcdserverpb::AlarmMember) -> Option<Alarm> {
@@ -99,7 +83,7 @@ fn alarm(alarm: &etcdserverpb::AlarmMember) -> Option<Alarm> {
 
 fn facts(status: &MemberStatus) -> Member {
     let report = status.report.as_ref();
-    Member {
+    let mut member = Member {
         failure: status.failure.clone(),
         status: report.map(|report| Status {
             version: report.version.clone(),
@@ -119,10 +103,6 @@ fn facts(status: &MemberStatus) -> Member {
                 .cloned()
                 .collect(),
         }),
-        set_aside: report.map(|report| report.set_aside.clone()).unwrap_or_default(),
-        archive: report.and_then(|report| report.archive.clone()),
-        future_watch: report.and_then(|report| report.future_watch),
-        is_root_password_unused: report.is_some_and(|report| report.is_root_password_unused),
         measurements: report.map(measurements).unwrap_or_default(),
         clock: status
             .exchange
@@ -130,9 +110,12 @@ fn facts(status: &MemberStatus) -> Member {
             .map(|((sent_secs, received_secs), report)| {
                 Clock::from_response(report.time, sent_secs, received_secs)
             }),
-        flags: report.and_then(|report| report.flags.clone()),
         ..Member::default()
+    };
+    if let Some(report) = report {
+        member.add_report(report);
     }
+    member
 }
 
 fn measurements(report: &MemberReport) -> Measurements {

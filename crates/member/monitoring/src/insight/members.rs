@@ -4,10 +4,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use cluster::member_client::MemberClient;
+use doctor::insight::MemberReport;
 use http::StatusCode;
 use tasks::join_all;
 
-use super::{Insight, MemberReport};
+use super::{Insight, member_report};
 use crate::routes::REPORT_PATH;
 
 /// Reports are requested again after this time, however many pages are open.
@@ -47,7 +48,7 @@ pub async fn member_reports(insight: &Insight) -> Statuses {
     let requests = members.iter().map(async |member| {
         let status = match member.id == insight.replica.id.0 {
             true => MemberStatus {
-                report: Some(MemberReport::of(insight)),
+                report: Some(member_report(insight)),
                 ..MemberStatus::default()
             },
             false => request_report(&client, &member.peer_ur_ls).await,

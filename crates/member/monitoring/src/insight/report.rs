@@ -1,13 +1,11 @@
 //! The response of `/keelson/insight`.
 
-use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use caller::printable;
-use doctor::insight::{CallerRate, SlowRequest};
-use doctor::{Directory, SetAside};
+use doctor::insight::{CallerRate, MemberReport, SlowRequest};
 use prefix_usage::PrefixUsage;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use settings::{KEELSON_VERSION, VERSION};
 
 use super::samples::RequestRate;
@@ -47,78 +45,10 @@ pub struct PrefixReport {
     pub growth_bytes_per_hour: Option<i64>,
 }
 
-/// The state of a member. Members also request it from each other, so every field may be missing.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct MemberReport {
-    /// Seconds since 1970.
-    pub time: i64,
-    pub id: String,
-    pub name: String,
-    /// The version of etcd that it replaces.
-    pub version: String,
-    /// Empty before release 0.3.0.
-    pub keelson_version: String,
-    /// Empty if there is no leader.
-    pub leader: String,
-    pub is_learner: bool,
-    pub term: u64,
-    pub raft_index: u64,
-    pub applied_index: u64,
-    pub revision: i64,
-    /// -1 if the history was never compacted.
-    pub compact_revision: i64,
-    /// When this process last compacted, in seconds since 1970, or 0.
-    pub compacted_secs: i64,
-    pub db_size: u64,
-    pub db_size_in_use: u64,
-    /// 0 if there is no quota.
-    pub quota: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub memory_bytes: Option<u64>,
-    pub uptime_secs: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub sync_p99_secs: Option<f64>,
-    /// Syncs in the last minute.
-    pub recent_syncs: u64,
-    pub open_files: Option<u64>,
-    pub open_files_max: Option<u64>,
-    pub directories: Vec<Directory>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub set_aside: Vec<SetAside>,
-    /// The flags that should be the same for all members: see [`settings::Config::shared_flags`].
-    pub flags: Option<BTreeMap<String, String>>,
-    /// The URL of the member's console, which is a detail.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub console_url: Option<String>,
-    /// Open connections of clients.
-    pub connections: usize,
-    pub watchers: u64,
-    /// The latest start of a watcher, if it is beyond the next revision.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub future_watch: Option<i64>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_root_password_unused: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub audit_dropped: Option<u64>,
-    pub leases: u64,
-    /// The notice about another history that the member has met.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub two_histories: Option<String>,
-    /// The notice about damage in the member's store.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub damage: Option<String>,
-    /// The notice about contents that differ from those of other members.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub difference: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub archive: Option<doctor::Archive>,
-}
-
 impl Report {
     pub fn of(insight: &Insight, shows_details: bool) -> Self {
         Report {
-            member: MemberReport::of(insight).with_details(shows_details),
+            member: with_details(member_report(insight), shows_details),
             requests: insight.samples.lock().requests(),
             details: shows_details.then(|| Details::of(insight)),
         }
@@ -162,63 +92,61 @@ impl PrefixReport {
     }
 }
 
-impl MemberReport {
-    /// Leaves flags and paths out if the client may not see details.
-    pub fn with_details(mut self, shows_details: bool) -> Self {
-        if !shows_details {
-            self.flags = None;
-            self.archive = self.archive.map(doctor::Archive::without_details);
-            self.console_url = None;
-            disks::without_paths(&mut self.directories);
-            disks::with_names_only(&mut self.set_aside);
-        }
-        self
+/// Leaves flags and paths out if the client may not see details.
+pub fn with_details(mut report: MemberReport, shows_details: bool) -> MemberReport {
+    if !shows_details {
+        report.flags = None;
+        report.archive = report.archive.map(doctor::Archive::without_details);
+        report.console_url = None;
+        disks::without_paths(&mut report.directories);
+        disks::with_names_only(&mut report.set_aside);
     }
+    report
+}
 
-    pub fn of(insight: &Insight) -> Self {
-        let two_histories = cluster::meetings::notice(&insight.replica);
-        let samples = insight.samples.lock();
-        let raft = insight.replica.status.raft();
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let (open_files, open_files_max) = diagnostics::process::open_files_and_limit();
-        MemberReport {
-            time: now.map_or(0, |now| now.as_secs() as i64),
-            id: insight.replica.id.to_string(),
-            name: insight.replica.config.name.clone(),
-            version: VERSION.to_owned(),
-            keelson_version: KEELSON_VERSION.to_owned(),
-            leader: raft.leader.map(|leader| leader.to_string()).unwrap_or_default(),
-            is_learner: raft.learner,
-            term: raft.term,
-            raft_index: raft.committed,
-            applied_index: insight.replica.status.applied(),
-            revision: insight.replica.mvcc.current(),
-            compact_revision: insight.replica.mvcc.compacted(),
-            compacted_secs: insight.replica.metrics.debugging_mvcc_db_compaction_last.get(),
-            db_size: insight.replica.store.size(),
-            db_size_in_use: insight.replica.store.size_in_use(),
-            quota: insight.replica.config.quota_bytes.unwrap_or(0),
-            memory_bytes: diagnostics::process::resident_bytes(),
-            uptime_secs: insight.replica.now_ms() / 1000,
-            sync_p99_secs: samples.sync_p99_secs(),
-            recent_syncs: samples.recent_syncs(),
-            open_files,
-            open_files_max,
-            set_aside: disks::set_aside(&insight.replica.config),
-            directories: disks::directories(&insight.replica.config),
-            flags: Some(insight.replica.config.shared_flags()),
-            console_url: crate::console_address::for_other_members(&insight.replica.config),
-            connections: samples.connections(),
-            watchers: insight.replica.watches.counts().watchers as u64,
-            future_watch: insight.replica.watches.counts().future_start,
-            is_root_password_unused: caller::first_user::is_password_unused(&insight.replica),
-            audit_dropped: insight.audit.dropped_lines(),
-            leases: insight.replica.lessor.lock().len() as u64,
-            two_histories,
-            archive: insight.archiver.as_ref().map(|archiver| archiver.facts()),
-            damage: cluster::damage::notice(&insight.replica),
-            difference: insight.replica.comparisons.difference(),
-        }
+pub fn member_report(insight: &Insight) -> MemberReport {
+    let two_histories = cluster::meetings::notice(&insight.replica);
+    let samples = insight.samples.lock();
+    let raft = insight.replica.status.raft();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let (open_files, open_files_max) = diagnostics::process::open_files_and_limit();
+    MemberReport {
+        time: now.map_or(0, |now| now.as_secs() as i64),
+        id: insight.replica.id.to_string(),
+        name: insight.replica.config.name.clone(),
+        version: VERSION.to_owned(),
+        keelson_version: KEELSON_VERSION.to_owned(),
+        leader: raft.leader.map(|leader| leader.to_string()).unwrap_or_default(),
+        is_learner: raft.learner,
+        term: raft.term,
+        raft_index: raft.committed,
+        applied_index: insight.replica.status.applied(),
+        revision: insight.replica.mvcc.current(),
+        compact_revision: insight.replica.mvcc.compacted(),
+        compacted_secs: insight.replica.metrics.debugging_mvcc_db_compaction_last.get(),
+        db_size: insight.replica.store.size(),
+        db_size_in_use: insight.replica.store.size_in_use(),
+        quota: insight.replica.config.quota_bytes.unwrap_or(0),
+        memory_bytes: diagnostics::process::resident_bytes(),
+        uptime_secs: insight.replica.now_ms() / 1000,
+        sync_p99_secs: samples.sync_p99_secs(),
+        recent_syncs: samples.recent_syncs(),
+        open_files,
+        open_files_max,
+        set_aside: disks::set_aside(&insight.replica.config),
+        directories: disks::directories(&insight.replica.config),
+        flags: Some(insight.replica.config.shared_flags()),
+        console_url: crate::console_address::for_other_members(&insight.replica.config),
+        connections: samples.connections(),
+        watchers: insight.replica.watches.counts().watchers as u64,
+        future_watch: insight.replica.watches.counts().future_start,
+        is_root_password_unused: caller::first_user::is_password_unused(&insight.replica),
+        audit_dropped: insight.audit.dropped_lines(),
+        leases: insight.replica.lessor.lock().len() as u64,
+        two_histories,
+        archive: insight.archiver.as_ref().map(|archiver| archiver.facts()),
+        damage: cluster::damage::notice(&insight.replica),
+        difference: insight.replica.comparisons.difference(),
     }
 }
 

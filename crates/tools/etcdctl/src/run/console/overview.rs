@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use console_page::Query;
-use doctor::{Facts, Language, Member};
+use doctor::{Facts, FindingReport, Member};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -130,20 +130,13 @@ fn state_from(facts: &Facts, reason: &str) -> Value {
         .filter(|status| status.leader != 0)
         .max_by_key(|status| status.term);
     let cluster_id = statuses().find_map(|status| status.cluster_id);
-    let findings = doctor::examine(facts).into_iter().map(|finding| {
-        json!({
-            "id": finding.id,
-            "gravity": finding.gravity,
-            "en": finding.text(Language::English),
-            "zh-Hant": finding.text(Language::TraditionalChinese),
-        })
-    });
+    let findings = doctor::examine(facts);
     json!({
         "time": facts.now_secs,
         "cluster_id": cluster_id.map(|id| format!("{id:x}")),
         "member": {"leader": leader.map(|status| format!("{:x}", status.leader))},
         "members": Vec::from_iter(facts.members.iter().map(|known| member(known, facts.now_secs))),
-        "findings": Vec::from_iter(findings),
+        "findings": Vec::from_iter(findings.iter().map(FindingReport::from)),
         "is_serving": leader.is_some() && facts.alarms.is_empty(),
         "details": reason,
     })

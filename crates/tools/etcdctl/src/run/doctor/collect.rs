@@ -6,10 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use client::srv::Target;
 use client::{Cause, Unreachable};
+use doctor::insight::MemberReport;
 use doctor::metrics::Metrics;
-use doctor::{
-    Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, SetAside, Status, UrlFailure,
-};
+use doctor::{Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, Status, UrlFailure};
 use futures_util::future::join_all;
 use proto::etcdserverpb::StatusResponse;
 use serde::Deserialize;
@@ -38,28 +37,15 @@ struct HttpFacts {
     metrics: String,
     clock: Option<Clock>,
     command_line: Vec<String>,
-    insight: MemberInsight,
+    insight: MemberReport,
 }
 
 /// The part of a response from [`http::INSIGHT`] that is used here.
 #[derive(Deserialize)]
 struct Insight {
-    member: MemberInsight,
+    member: MemberReport,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct MemberInsight {
-    future_watch: Option<i64>,
-    is_root_password_unused: bool,
-    /// The values in effect.
-    flags: Option<BTreeMap<String, String>>,
-    set_aside: Vec<SetAside>,
-    archive: Option<doctor::Archive>,
-}
-
-/// Collects the facts twice if a member counts as running only because another one is connected to it. The connection to
-/// a member that has just died lasts until it times out.
 pub async fn collect(context: &Context) -> Result<Collected, Failure> {
     let mut survey = Survey::new(context);
     let collected = collect_with(context, &mut survey).await?;
@@ -91,12 +77,8 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
     };
     for (mut member, http, local) in join_all(found.found.into_iter().map(examine)).await {
         let variables = local.as_ref().and_then(|local| local.variables.as_deref());
-        let shown = || shown_flags(&http.command_line, variables, &member.measurements);
-        member.flags = http.insight.flags.or_else(shown);
-        member.set_aside = http.insight.set_aside;
-        member.archive = http.insight.archive.or(member.archive);
-        member.future_watch = http.insight.future_watch;
-        member.is_root_password_unused = http.insight.is_root_password_unused;
+        member.flags = shown_flags(&http.command_line, variables, &member.measurements);
+        member.add_report(&http.insight);
         collected.facts.is_on_member |= local.is_some();
         let directories = local.into_iter().flat_map(|local| local.directories);
         collected
