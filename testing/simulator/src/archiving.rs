@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use archive::{Archive, Error, Fault, Member, Now, Restore, Settings, Target, Upkeep, Uploader};
+use moment::timeline::{Mark, Timeline};
 use mvcc::Table;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::mvccpb::KeyValue;
 use sim_disk::SimDisk;
-use timeline::{Mark, Timeline};
 
 use crate::cluster::Cluster;
 use crate::process::Process;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use disk::{Disk, File, RealDisk};
+use moment::timeline::file::{FILE_NAME, RECORD_BYTES, decode, encode};
+use moment::timeline::{Mark, Timeline};
 use parking_lot::Mutex;
 use replica::Replica;
 use settings::Config;
-use timeline::file::{FILE_NAME, RECORD_BYTES, decode, encode};
-use timeline::{Mark, Timeline};
 use types::ErrorKind;
 
 use crate::archiver::Archiver;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use timeline::{Mark, Nearest};
+use moment::timeline::{Mark, Nearest};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {

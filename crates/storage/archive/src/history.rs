@@ -1,8 +1,8 @@
 //! The directory of one history: its objects, and the moments that they can restore.
 
+use moment::timeline::Mark;
 use prost::Message;
 use proto::keelson::v1::ArchiveCheck;
-use timeline::Mark;
 
 use crate::catalog::{Base, Catalog, Changes};
 use crate::format::{Object, Position, RepeatedTimes, Section};

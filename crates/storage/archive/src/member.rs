@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use moment::timeline::Timeline;
 use parking_lot::Mutex;
 use store::{Snapshot, Store};
-use timeline::Timeline;
 use types::Index;
 
 use crate::{Error, HistoryName};

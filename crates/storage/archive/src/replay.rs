@@ -1,8 +1,8 @@
 //! Reads a base and the sections after it, up to a moment. Every event is checked before it is passed on.
 
+use moment::timeline::{Mark, Nearest};
 use mvcc::KvFields;
 use proto::keelson::v1::{ArchiveReadRequest, ArchiveReadResponse};
-use timeline::{Mark, Nearest};
 use types::{KeyRange, Revision};
 
 use crate::catalog::{Base, Catalog, Changes};

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use disk::Disk;
+use moment::timeline::Mark;
 use mvcc::{Batch, Head, KvFields, Table};
 use prost::Message;
 use proto::leasepb::Lease;
 use proto::storepb::Commit;
 use state_transfer::RESTORED_DIGEST_ROW;
 use store::{Snapshot, Store, Tables};
-use timeline::Mark;
 use types::Revision;
 
 use crate::catalog::Base;

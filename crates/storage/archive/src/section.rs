@@ -186,11 +186,11 @@ fn marked_until(member: &Member<'_>, head: &Position) -> i64 {
     if is_ahead { 0 } else { head.secs }
 }
 
-fn is_new(mark: &timeline::Mark, head: &Position, member: &Member<'_>) -> bool {
+fn is_new(mark: &moment::timeline::Mark, head: &Position, member: &Member<'_>) -> bool {
     mark.secs > marked_until(member, head) && follows(mark, head)
 }
 
-fn follows(mark: &timeline::Mark, head: &Position) -> bool {
+fn follows(mark: &moment::timeline::Mark, head: &Position) -> bool {
     Revision::new(mark.revision + 1, 0) >= head.next() && mark.index >= head.index
 }
 
@@ -198,7 +198,7 @@ fn marks(member: &Member<'_>, head: &Position) -> Vec<Placed> {
     let after = marked_until(member, head);
     let timeline = member.timeline.lock();
     let later = timeline.marks_after(after).filter(|it| follows(it, head));
-    let place = |timeline::Mark {
+    let place = |moment::timeline::Mark {
                      secs,
                      revision,
                      index,

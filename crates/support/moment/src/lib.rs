@@ -1,10 +1,12 @@
-//! Times as people type and read them, and as `date`, Go, kubectl and logs print them.
+//! Times as people type and read them, and as `date`, Go, kubectl and logs print them. A [`timeline`] has the
+//! times of revisions.
 //!
 //! A time without an offset is in the zone of this machine, or in that of `TZ`. A text with two possible meanings is refused,
 //! and so is a time in a zone whose rules this machine does not have.
 
 mod absolute;
 mod relative;
+pub mod timeline;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

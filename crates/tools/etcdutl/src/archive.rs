@@ -136,7 +136,7 @@ fn list(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
         problems
             .iter()
             .for_each(|problem| notes += &format!("  {problem}\n"));
-        let mark = |it: timeline::Mark| json!({ "secs": it.secs, "revision": it.revision });
+        let mark = |it: moment::timeline::Mark| json!({ "secs": it.secs, "revision": it.revision });
         all.push(json!({
             "history": name,
             "parent": summary.fork.map(|it| json!({ "history": it.parent.to_string(), "revision": it.revision })),

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use client::{Answers, Client};
+use moment::timeline::{Mark, Timeline};
 use proto::etcdserverpb::{MemberListRequest, RangeRequest, ResponseHeader};
 use proto::keelson::v1::{self, ArchiveReadRequest, ArchiveReadResponse, TimesRequest};
 use proto::mvccpb::KeyValue;
-use timeline::{Mark, Timeline};
 use tonic::Code;
 use types::ErrorKind;
 

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use moment::timeline::{Mark, Nearest};
 use thiserror::Error;
-use timeline::{Mark, Nearest};
 use types::print::quoted;
 use types::{ErrorKind, go};
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, Watcher};
+use moment::timeline::Timeline;
 use prost::Message;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest};
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
-use timeline::Timeline;
 use types::Revision;
 
 use crate::archived::{self, Archived};

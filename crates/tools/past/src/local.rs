@@ -12,6 +12,7 @@ use std::time::SystemTime;
 
 use data_dir::source::{Source, SourceError};
 use disk::RealDisk;
+use moment::timeline::{Mark, Timeline};
 use mvcc::{Batch, KvFields, Mvcc, RangeOptions, SortOrder, SortTarget, Wait};
 use prost::Message;
 use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, range_request};
@@ -21,7 +22,6 @@ use proto::storepb::Commit;
 use snapshot_db::ImportError;
 use store::Store;
 use tempfile::TempDir;
-use timeline::{Mark, Timeline};
 use tokio::sync::mpsc;
 use types::{KeyRange, Revision};
 
@@ -80,8 +80,8 @@ pub fn times(path: &Path) -> Option<Timeline> {
         Source::Store(store) => store,
         Source::File(_) => return None,
     };
-    let bytes = std::fs::read(store.join(timeline::file::FILE_NAME)).ok()?;
-    Some(timeline::file::decode(&bytes).into_iter().collect())
+    let bytes = std::fs::read(store.join(moment::timeline::file::FILE_NAME)).ok()?;
+    Some(moment::timeline::file::decode(&bytes).into_iter().collect())
 }
 
 fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::Client;
+use moment::timeline::Mark;
 use mvcc::Mvcc;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
-use timeline::Mark;
 
 use crate::archived::{self, Archived};
 use crate::{Error, Moment, Selection, Source, cluster, local};

@@ -3,8 +3,8 @@
 use std::time::SystemTime;
 
 use moment::Zone;
+use moment::timeline::{Mark, Timeline};
 use prost::Message;
-use timeline::{Mark, Timeline};
 use types::print::without_user;
 
 use crate::{Moment, Origin, Source, State, cluster, harmless, local};

@@ -95,7 +95,7 @@ impl Archiver {
             in_data_dir.then(|| "the archive is in the data directory, and would be lost with it".into()),
         );
         notes.retain(|note| !problems.contains(note));
-        let mark = |it: timeline::Mark| {
+        let mark = |it: moment::timeline::Mark| {
             Some(Mark {
                 secs: it.secs,
                 revision: it.revision,

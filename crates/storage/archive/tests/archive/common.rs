@@ -12,13 +12,13 @@ use archive::{
     Settings, Status, Target, Upkeep, Uploader,
 };
 use bytes::Bytes;
+use moment::timeline::{Mark, Timeline};
 use mvcc::{Batch, Cursor, Head, KvFields, Table};
 use parking_lot::Mutex;
 use proto::keelson::v1::ArchiveCheck;
 use proto::storepb::Commit;
 use sim_disk::SimDisk;
 use store::{Options, Rewriting, Snapshot, Store};
-use timeline::{Mark, Timeline};
 use types::{KeyRange, LeaseId};
 
 pub const START_SECS: i64 = 1000;

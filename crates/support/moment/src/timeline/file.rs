@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut};
 
-use crate::Mark;
+use super::Mark;
 
 /// The name of the file in the directory of the store.
 pub const FILE_NAME: &str = "TIMES";
