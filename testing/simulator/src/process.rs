@@ -228,7 +228,7 @@ impl Start<'_> {
             cluster_id: ClusterId(1),
             members: self.first.to_vec(),
             is_new_cluster: !self.first.is_empty(),
-            lineage: lineage::Identity::Unknown,
+            lineage: lineage::LineageIdentity::Unknown,
         }
     }
 }

@@ -25,7 +25,7 @@
 
 use std::fmt;
 
-use crate::lineage::Identity;
+use crate::lineage::LineageIdentity;
 use state_machine::Member;
 use types::{ClusterId, MemberId};
 
@@ -85,7 +85,7 @@ pub struct PeerReport {
     /// Members that are connected to the reporting member. Go members do not report this.
     pub connected: Vec<MemberId>,
     /// The identity of the reporting member's lineage. Go members and older releases do not report this.
-    pub lineage: Option<Identity>,
+    pub lineage: Option<LineageIdentity>,
     /// Whether the reporting member has applied the committed entries that its log had at its start. Go members and
     /// older releases do not report this.
     pub has_replayed: Option<bool>,
@@ -205,7 +205,7 @@ impl PeerReport {
 
     /// Whether the part that `own` has taken according to this report can be that of a log with this `progress`.
     fn may_be_about(&self, progress: Progress, own: &Member) -> bool {
-        match (progress, self.lineage.and_then(Identity::lineage)) {
+        match (progress, self.lineage.and_then(LineageIdentity::lineage)) {
             (Progress::None, _) | (Progress::MayHaveVoted, Some(_)) => false,
             (Progress::MayHaveVoted, None) => !has_published(own),
             (Progress::Proposed(proposed), reported) => reported.is_none_or(|it| it.id == proposed),
@@ -398,8 +398,8 @@ mod tests {
             founded_secs: 0,
             origin: Origin::Nothing,
         };
-        let known = |id| Some(Identity::Known(lineage(id)));
-        let founding = Some(Identity::Founding(Origin::Nothing));
+        let known = |id| Some(LineageIdentity::Known(lineage(id)));
+        let founding = Some(LineageIdentity::Founding(Origin::Nothing));
         for (progress, reported, has_published, is_confirmed) in [
             (Progress::None, founding, false, false),
             (Progress::MayHaveVoted, founding, false, true),

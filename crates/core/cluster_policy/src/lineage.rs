@@ -36,7 +36,7 @@ pub enum Origin {
     Earlier,
 }
 
-/// The record of a member that is [`Identity::Founding`]. After its first election, the log no longer shows that.
+/// The record of a member that is [`LineageIdentity::Founding`]. After its first election, the log no longer shows that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founding {
     pub origin: Origin,
@@ -47,7 +47,7 @@ pub struct Founding {
 /// The identity of a member's lineage, as far as the member knows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Identity {
+pub enum LineageIdentity {
     /// The member may have missed the entry with the identity, or there is none.
     #[default]
     Unknown,
@@ -56,29 +56,31 @@ pub enum Identity {
     Known(Lineage),
 }
 
-impl Identity {
+impl LineageIdentity {
     /// The identity after a log entry with this lineage is applied. `has_asked`: this member has found that no other
     /// has an identity, and has applied no such entry since it began to ask.
     ///
     /// A log can have several of these entries. Any other member can't tell which one counts, and has to ask.
-    pub fn after_entry(self, lineage: Lineage, has_asked: bool) -> Identity {
+    pub fn after_entry(self, lineage: Lineage, has_asked: bool) -> LineageIdentity {
         match self {
-            Identity::Founding(_) => Identity::Known(lineage),
-            Identity::Unknown if has_asked && lineage.origin == Origin::Earlier => Identity::Known(lineage),
-            Identity::Unknown | Identity::Known(_) => self,
+            LineageIdentity::Founding(_) => LineageIdentity::Known(lineage),
+            LineageIdentity::Unknown if has_asked && lineage.origin == Origin::Earlier => {
+                LineageIdentity::Known(lineage)
+            }
+            LineageIdentity::Unknown | LineageIdentity::Known(_) => self,
         }
     }
 
     /// The identity after a snapshot has replaced entries that this member never saw.
-    pub fn after_snapshot(self) -> Identity {
+    pub fn after_snapshot(self) -> LineageIdentity {
         match self {
-            Identity::Founding(_) => Identity::Unknown,
-            Identity::Unknown | Identity::Known(_) => self,
+            LineageIdentity::Founding(_) => LineageIdentity::Unknown,
+            LineageIdentity::Unknown | LineageIdentity::Known(_) => self,
         }
     }
 
     /// Whether members with these identities certainly have different lineages.
-    pub fn differs_from(self, other: Identity) -> bool {
+    pub fn differs_from(self, other: LineageIdentity) -> bool {
         match (self.lineage(), other.lineage()) {
             (Some(own), Some(other)) => own.id != other.id,
             _ => self
@@ -89,20 +91,22 @@ impl Identity {
     }
 
     pub fn is_founding(self) -> bool {
-        matches!(self, Identity::Founding(_))
+        matches!(self, LineageIdentity::Founding(_))
     }
 
     pub fn lineage(self) -> Option<Lineage> {
         match self {
-            Identity::Known(lineage) => Some(lineage),
-            Identity::Unknown | Identity::Founding(_) => None,
+            LineageIdentity::Known(lineage) => Some(lineage),
+            LineageIdentity::Unknown | LineageIdentity::Founding(_) => None,
         }
     }
 
     pub fn origin(self) -> Option<Origin> {
         match self {
-            Identity::Unknown => None,
-            Identity::Founding(origin) | Identity::Known(Lineage { origin, .. }) => Some(origin),
+            LineageIdentity::Unknown => None,
+            LineageIdentity::Founding(origin) | LineageIdentity::Known(Lineage { origin, .. }) => {
+                Some(origin)
+            }
         }
     }
 }
@@ -110,7 +114,7 @@ impl Identity {
 /// The description of a lineage that a member sends to others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    pub identity: Identity,
+    pub identity: LineageIdentity,
     pub revision: i64,
     pub keys: i64,
     /// Whether it has had a key or a change of users, or has a lease.
@@ -118,20 +122,20 @@ pub struct Summary {
 }
 
 /// The identity on which these members agree, for one that does not know it. `None` if none knows it, or they differ.
-pub fn agreed(identities: impl IntoIterator<Item = Identity>) -> Option<Lineage> {
-    let mut known = identities.into_iter().filter_map(Identity::lineage);
+pub fn agreed(identities: impl IntoIterator<Item = LineageIdentity>) -> Option<Lineage> {
+    let mut known = identities.into_iter().filter_map(LineageIdentity::lineage);
     let first = known.next()?;
     known.all(|other| other == first).then_some(first)
 }
 
 /// The identity of a member without data that joins members with these identities. If they are all still founding their
 /// lineage, it is one of the founders.
-pub fn inherited(identities: impl IntoIterator<Item = Identity>) -> Identity {
-    let identities: Vec<Identity> = identities.into_iter().collect();
+pub fn inherited(identities: impl IntoIterator<Item = LineageIdentity>) -> LineageIdentity {
+    let identities: Vec<LineageIdentity> = identities.into_iter().collect();
     match (agreed(identities.iter().copied()), identities.first()) {
-        (Some(lineage), _) => Identity::Known(lineage),
+        (Some(lineage), _) => LineageIdentity::Known(lineage),
         (None, Some(first)) if identities.iter().all(|other| other == first) => *first,
-        (None, _) => Identity::Unknown,
+        (None, _) => LineageIdentity::Unknown,
     }
 }
 
@@ -177,7 +181,7 @@ pub fn of_entry(data: Bytes) -> Option<Lineage> {
 mod tests {
     use proto::membershippb::ClusterMemberAttrSetRequest;
 
-    use super::Identity::{Founding, Known, Unknown};
+    use super::LineageIdentity::{Founding, Known, Unknown};
     use super::Origin::{Earlier, Nothing};
     use super::*;
 

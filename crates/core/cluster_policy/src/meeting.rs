@@ -6,7 +6,7 @@
 use types::{ClusterId, MemberId};
 
 use crate::id_check::{PeerReport, has_published};
-use crate::lineage::Identity;
+use crate::lineage::LineageIdentity;
 use crate::replacement::Stamp;
 
 /// The member that was called.
@@ -15,7 +15,7 @@ pub struct Called<'a> {
     pub id: MemberId,
     pub cluster_id: ClusterId,
     pub name: &'a str,
-    pub identity: Identity,
+    pub identity: LineageIdentity,
     pub members: &'a [MemberId],
     /// See [`Summary::is_written`](crate::lineage::Summary::is_written).
     pub is_written: bool,
@@ -111,7 +111,7 @@ mod tests {
         id: MemberId(1),
         cluster_id: ClusterId(10),
         name: "a",
-        identity: Identity::Founding(Origin::Nothing),
+        identity: LineageIdentity::Founding(Origin::Nothing),
         members: &[MemberId(1), MemberId(3)],
         is_written: false,
         is_sole_voter: false,
@@ -155,7 +155,7 @@ mod tests {
             assert_eq!(claims("b"), [None; 2]);
         }
         let has_served = Called {
-            identity: Identity::Unknown,
+            identity: LineageIdentity::Unknown,
             ..CALLED
         };
         assert_eq!(has_served.claim(&report(11, 2, "", false, true), true), None);
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn meeting_has_no_claim_if_an_own_member_responds_in_place_of_the_caller() {
-        let restored = Identity::Founding(Origin::Backup { revision: 2, keys: 1 });
+        let restored = LineageIdentity::Founding(Origin::Backup { revision: 2, keys: 1 });
         for (cluster_id, reporter, lineage, expected) in [
             (10, 3, Some(CALLED.identity), Claim::None),
             (10, 3, None, Claim::None),

@@ -102,7 +102,7 @@ pub fn may_replace(name: &str, founded: Option<ClusterId>, lost: &Member, cluste
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lineage::{Identity, Origin};
+    use crate::lineage::{LineageIdentity, Origin};
 
     const LOST: u64 = 3;
 
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn rejoin_waits_while_the_members_have_two_lineages() {
         let of = |url, origin| PeerReport {
-            lineage: Some(Identity::Founding(origin)),
+            lineage: Some(LineageIdentity::Founding(origin)),
             ..report(url, Some(member(LOST, true)), true)
         };
         let reports = [

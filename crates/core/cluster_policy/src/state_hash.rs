@@ -5,7 +5,7 @@
 //! difference between two sums is a hash of the entries between them. All members that applied these entries
 //! have the same difference, regardless of batches, restarts, and the snapshots they began with.
 //!
-//! Members send each other [`Mark`]s, the sums at some indexes: at multiples of 1024, which all members keep
+//! Members send each other [`PartialSum`]s, the sums at some indexes: at multiples of 1024, which all members keep
 //! for long, and at the newest ones. If two members have two marks in common, they can compare the entries
 //! between these.
 //!
@@ -29,7 +29,7 @@ pub const MARKS_MAX: usize = ALIGNED_MAX + 3;
 
 /// The sum of the digests from the beginning of the sums up to an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark {
+pub struct PartialSum {
     pub index: Index,
     pub sum: u64,
 }
@@ -45,7 +45,7 @@ pub struct Window {
 /// The running sums of one member.
 #[derive(Clone, Debug)]
 pub struct StateHashes {
-    aligned: VecDeque<Mark>,
+    aligned: VecDeque<PartialSum>,
     /// The sums at the newest indexes, without gaps. Never empty.
     recent: VecDeque<u64>,
     last: Index,
@@ -73,47 +73,47 @@ impl StateHashes {
             self.recent.pop_front();
         }
         if index.is_multiple_of(SPACING) {
-            self.aligned.push_back(Mark { index, sum });
+            self.aligned.push_back(PartialSum { index, sum });
             if self.aligned.len() > ALIGNED_MAX {
                 self.aligned.pop_front();
             }
         }
     }
 
-    fn newest(&self) -> Mark {
-        Mark {
+    fn newest(&self) -> PartialSum {
+        PartialSum {
             index: self.last,
             sum: self.recent.back().copied().unwrap_or_default(),
         }
     }
 
-    fn oldest_recent(&self) -> Mark {
-        Mark {
+    fn oldest_recent(&self) -> PartialSum {
+        PartialSum {
             index: self.last + 1 - self.recent.len() as u64,
             sum: self.recent.front().copied().unwrap_or_default(),
         }
     }
 
     /// The mark at an index, if it is still kept.
-    pub fn mark(&self, index: Index) -> Option<Mark> {
+    pub fn mark(&self, index: Index) -> Option<PartialSum> {
         let nth = index.checked_sub(self.oldest_recent().index);
         let recent = nth.and_then(|nth| self.recent.get(usize::try_from(nth).ok()?));
         let aligned = || self.aligned.binary_search_by_key(&index, |mark| mark.index).ok();
         match recent {
-            Some(sum) => Some(Mark { index, sum: *sum }),
+            Some(sum) => Some(PartialSum { index, sum: *sum }),
             None => aligned().map(|at| self.aligned[at]),
         }
     }
 
     /// The marks to send to a member that requests them from the index `from` on: the one at `from`, if it is
     /// still kept, those that are kept for long, and the oldest and newest of the recent ones.
-    pub fn marks(&self, from: Index) -> Vec<Mark> {
+    pub fn marks(&self, from: Index) -> Vec<PartialSum> {
         let later = self
             .aligned
             .iter()
             .copied()
             .chain([self.oldest_recent(), self.newest()]);
-        let mut marks: Vec<Mark> = self.mark(from).into_iter().chain(later).collect();
+        let mut marks: Vec<PartialSum> = self.mark(from).into_iter().chain(later).collect();
         marks.retain(|mark| mark.index >= from);
         marks.sort_by_key(|mark| mark.index);
         marks.dedup();
@@ -122,7 +122,7 @@ impl StateHashes {
 
     /// Compares these sums with another member's marks, which are ordered by index. Returns the last index
     /// that both have, and the first window in which they differ. `None` if they have no index in common.
-    pub fn compare(&self, theirs: &[Mark]) -> Option<(Index, Option<Window>)> {
+    pub fn compare(&self, theirs: &[PartialSum]) -> Option<(Index, Option<Window>)> {
         let mut common = theirs.iter().take(MARKS_MAX).filter_map(|mark| {
             let own = self.mark(mark.index)?;
             Some((mark.index, own.sum.wrapping_sub(mark.sum)))
@@ -229,7 +229,10 @@ mod tests {
         hashes.push(5000, 7);
         assert_eq!(
             hashes.marks(0),
-            [Mark { index: 4999, sum: 0 }, Mark { index: 5000, sum: 7 }]
+            [
+                PartialSum { index: 4999, sum: 0 },
+                PartialSum { index: 5000, sum: 7 }
+            ]
         );
         assert_eq!(hashes.mark(10), None);
     }

@@ -14,7 +14,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use archive::{
-    Archive, Archived, Bucket, Error, History, Member, Now, Repair, Settings, Status, Upkeep, Uploader,
+    Archive, Archived, Bucket, Error, HistoryDirectory, Member, Now, Repair, Settings, Status, Upkeep,
+    Uploader,
 };
 use bucket::Location;
 use parking_lot::{Condvar, Mutex};
@@ -225,7 +226,7 @@ impl Archiver {
     }
 
     /// This member's history, or why it has none. Blocks if the first upload has not found that out yet.
-    pub fn history(&self) -> Result<History, Error> {
+    pub fn history(&self) -> Result<HistoryDirectory, Error> {
         self.archived().map(|it| it.history)
     }
 

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal, confirm, most_current};
-use cluster_policy::lineage::{self, Identity};
+use cluster_policy::lineage::{self, LineageIdentity};
 use cluster_policy::rejoin::Affiliation;
 use cluster_policy::replacement::Stamp;
 use dialer::Dns;
@@ -378,7 +378,7 @@ fn find_by_own_urls(reports: &[PeerReport]) -> Option<Bootstrap> {
             cluster_id: report.cluster_id,
             members: report.members,
             is_new_cluster: false,
-            lineage: Identity::Unknown,
+            lineage: LineageIdentity::Unknown,
         })
     })
 }
@@ -443,7 +443,7 @@ fn match_members(
         cluster_id,
         members,
         is_new_cluster: false,
-        lineage: Identity::Unknown,
+        lineage: LineageIdentity::Unknown,
     })
 }
 

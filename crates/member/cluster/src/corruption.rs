@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cluster_policy::state_hash::{Mark, Verdict, Window, compare_members};
+use cluster_policy::state_hash::{PartialSum, Verdict, Window, compare_members};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::header::USER_AGENT;
 use http::{HeaderMap, Response, StatusCode};
@@ -450,7 +450,7 @@ pub async fn check_state_hashes(replica: Replica, client: MemberClient) {
     }
 }
 
-type Marks = Vec<(MemberId, Vec<Mark>)>;
+type Marks = Vec<(MemberId, Vec<PartialSum>)>;
 
 async fn peer_marks(replica: &Replica, client: &MemberClient, peers: &mut HashMap<MemberId, Peer>) -> Marks {
     let members = other_members(replica);
@@ -480,7 +480,7 @@ async fn peer_marks(replica: &Replica, client: &MemberClient, peers: &mut HashMa
 
 /// The response to a request for [`STATE_HASH_PATH`].
 enum MarksResponse {
-    Marks(Vec<Mark>),
+    Marks(Vec<PartialSum>),
     NoSuchPath,
     Failed,
 }
@@ -525,7 +525,7 @@ async fn window_sums(replica: &Replica, client: &MemberClient, window: Window) -
     own.into_iter().chain(theirs.into_iter().flatten()).collect()
 }
 
-fn sum_between(after: Option<Mark>, upto: Option<Mark>) -> Option<u64> {
+fn sum_between(after: Option<PartialSum>, upto: Option<PartialSum>) -> Option<u64> {
     Some(upto?.sum.wrapping_sub(after?.sum))
 }
 

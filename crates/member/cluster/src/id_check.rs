@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::{LocalData, PeerReport, Progress, Refusal, UnconfirmedMember, confirm};
-use cluster_policy::lineage::Identity;
+use cluster_policy::lineage::LineageIdentity;
 use futures_util::future::LocalBoxFuture;
 use replica::Replica;
 
@@ -191,7 +191,7 @@ fn cure(member: &UnconfirmedMember) -> &'static str {
 }
 
 /// Logs why this member is not confirmed yet.
-fn log_delay(member: &UnconfirmedMember, own: Identity, received: &Reports) {
+fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Reports) {
     let mut lineages = received.reports.iter().filter_map(|report| report.lineage);
     let has_other_origin = lineages.any(|other| other.is_founding() && other.differs_from(own));
     let is_other = |report: &&PeerReport| report.cluster_id != member.cluster_id;

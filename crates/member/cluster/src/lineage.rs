@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_policy::id_check::PeerReport;
-use cluster_policy::lineage::{self, Identity, Origin};
+use cluster_policy::lineage::{self, LineageIdentity, Origin};
 use futures_util::future::LocalBoxFuture;
 use replica::{Replica, background};
 
@@ -17,7 +17,7 @@ const LEARN_PAUSE_MAX: Duration = Duration::from_secs(60);
 pub fn learn_identity(replica: &Replica) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
         let mut pause = LEARN_PAUSE_MIN;
-        while replica.lineages.identity() == Identity::Unknown {
+        while replica.lineages.identity() == LineageIdentity::Unknown {
             ask_members(replica).await;
             pause = match tokio::time::timeout(pause, replica.lineages.wait_for_entry()).await {
                 Ok(()) => LEARN_PAUSE_MIN,
@@ -48,7 +48,7 @@ async fn ask_members(replica: &Replica) {
         .retain(|report| report.is_current && report.cluster_id == replica.cluster_id && lists_this(report));
     let has_none = |urls: &[String]| {
         let mut reports = reports.iter().filter(|report| urls.contains(&report.url));
-        reports.any(|report| report.lineage == Some(Identity::Unknown))
+        reports.any(|report| report.lineage == Some(LineageIdentity::Unknown))
     };
     if let Some(lineage) = lineage::agreed(reports.iter().filter_map(|report| report.lineage)) {
         let replica = replica.clone();

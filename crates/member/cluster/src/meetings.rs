@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::PeerReport;
-use cluster_policy::lineage::{Identity, Lineage, Origin, Summary};
+use cluster_policy::lineage::{Lineage, LineageIdentity, Origin, Summary};
 use cluster_policy::meeting::{Called, Claim, Reaction};
 use futures_util::future::LocalBoxFuture;
 use replica::Replica;
@@ -187,10 +187,12 @@ fn describe(summary: Option<&Summary>) -> String {
         time.unwrap_or_default()
     };
     let founded = match identity {
-        Identity::Unknown => "a history without an identity".to_owned(),
-        Identity::Founding(Origin::Backup { .. }) => "a restored backup that has not served yet".to_owned(),
-        Identity::Founding(_) => "a new history that has not served yet".to_owned(),
-        Identity::Known(lineage) => match lineage.origin {
+        LineageIdentity::Unknown => "a history without an identity".to_owned(),
+        LineageIdentity::Founding(Origin::Backup { .. }) => {
+            "a restored backup that has not served yet".to_owned()
+        }
+        LineageIdentity::Founding(_) => "a new history that has not served yet".to_owned(),
+        LineageIdentity::Known(lineage) => match lineage.origin {
             Origin::Nothing => format!("a history founded at {}", time(lineage)),
             Origin::Backup { .. } => format!("a history restored from a backup at {}", time(lineage)),
             Origin::Earlier => format!("a history founded before {}", time(lineage)),

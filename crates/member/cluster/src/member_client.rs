@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_policy::lineage::{Identity, Lineage, Summary};
+use cluster_policy::lineage::{Lineage, LineageIdentity, Summary};
 use http::{HeaderMap, Request, Response, StatusCode};
 use peer::{Client, LINEAGE_HEADER, LINEAGE_MISMATCH, SERVER_FROM};
 use replica::Replica;
@@ -135,7 +135,7 @@ pub fn identify(sender: &Replica, headers: &mut HeaderMap) {
 /// Like [`identify`]. Only the identity is known without a store.
 fn identify_stopped(id: MemberId, lineage: Lineage, headers: &mut HeaderMap) {
     let summary = Summary {
-        identity: Identity::Known(lineage),
+        identity: LineageIdentity::Known(lineage),
         revision: 0,
         keys: 0,
         is_written: true,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_policy::id_check::PeerReport;
-use cluster_policy::lineage::Identity;
+use cluster_policy::lineage::LineageIdentity;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::{Method, Request, Response, StatusCode};
@@ -57,7 +57,7 @@ struct Contacts {
     connected: Vec<u64>,
     /// `None` in older releases.
     #[serde(rename = "history")]
-    lineage: Option<Identity>,
+    lineage: Option<LineageIdentity>,
     /// See [`PeerReport::has_replayed`].
     has_replayed: Option<bool>,
 }

@@ -40,7 +40,7 @@ pub struct Copy {
     /// The revision after that entry.
     pub committed_revision: i64,
     /// The entries from the last snapshot on. A backup knows only its last one.
-    pub entries: BTreeMap<Index, Mark>,
+    pub entries: BTreeMap<Index, KnownEntry>,
     pub revision: i64,
     /// The number of keys at that revision.
     pub keys: i64,
@@ -50,7 +50,7 @@ pub struct Copy {
 
 /// The known properties of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct KnownEntry {
     /// 0 if it is unknown.
     term: Term,
     /// The hash of its data.
@@ -68,11 +68,11 @@ struct RequestIds {
     header: Option<RequestHeader>,
 }
 
-impl Mark {
-    pub(crate) fn of(entry: &Entry) -> Mark {
+impl KnownEntry {
+    pub(crate) fn of(entry: &Entry) -> KnownEntry {
         let data = entry.data.as_deref().unwrap_or_default();
         let has_id = |ids: RequestIds| ids.id != 0 || ids.header.is_some_and(|header| header.id != 0);
-        Mark {
+        KnownEntry {
             term: entry.term,
             // Each founder writes the first entries itself, and their bytes may differ.
             digest: (entry.term > BOOTSTRAP_TERM).then(|| Sha256::digest(data).into()),
@@ -80,8 +80,8 @@ impl Mark {
         }
     }
 
-    pub(crate) fn of_term(term: Term) -> Mark {
-        Mark {
+    pub(crate) fn of_term(term: Term) -> KnownEntry {
+        KnownEntry {
             term,
             digest: None,
             is_unique: false,
@@ -91,7 +91,7 @@ impl Mark {
 
 /// Copies that are shown to be of one history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct History {
+pub struct RelatedCopies {
     /// Their positions in the list of all copies. The first is the most complete one.
     pub copies: Vec<usize>,
     pub completeness: Completeness,
@@ -118,7 +118,7 @@ enum Relation {
 }
 
 /// Sorts backups into histories. Only if there is one history can its most complete copy be chosen without the operator.
-pub fn histories(backups: &[&Backup]) -> Result<Vec<History>, SourceError> {
+pub fn histories(backups: &[&Backup]) -> Result<Vec<RelatedCopies>, SourceError> {
     let copies: Vec<&Copy> = backups.iter().map(|backup| &backup.copy).collect();
     assess(&copies, |left, right| compare_keys(backups[left], backups[right]))
 }
@@ -142,7 +142,7 @@ fn compare_keys(left: &Backup, right: &Backup) -> Result<Overlap, SourceError> {
 fn assess<E>(
     copies: &[&Copy],
     mut compare_keys: impl FnMut(usize, usize) -> Result<Overlap, E>,
-) -> Result<Vec<History>, E> {
+) -> Result<Vec<RelatedCopies>, E> {
     // Of equal copies, the first one that is a member's is used: a backup has no log.
     let rank = |copy: &Copy| Reverse((copy.last, copy.revision, copy.owner.is_some()));
     let mut ranked: Vec<usize> = (0..copies.len()).collect();
@@ -165,7 +165,7 @@ fn assess<E>(
         }
         groups.push(vec![(position, Relation::SameLog)]);
     }
-    let history = |group: &Vec<(usize, Relation)>| History {
+    let history = |group: &Vec<(usize, Relation)>| RelatedCopies {
         copies: group.iter().map(|(position, _)| *position).collect(),
         completeness: completeness(copies, group),
     };
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     /// A put whose request ID depends on the life of the cluster and on the position.
-    fn put(life: u64, index: Index, term: Term) -> Mark {
+    fn put(life: u64, index: Index, term: Term) -> KnownEntry {
         let header = RequestHeader {
             id: (life << 32) | (term << 16) | index,
             ..RequestHeader::default()
@@ -256,7 +256,7 @@ mod tests {
             id: 0,
             header: Some(header),
         };
-        Mark::of(&Entry {
+        KnownEntry::of(&Entry {
             index,
             term,
             data: Some(ids.encode_to_vec().into()),
@@ -289,7 +289,7 @@ mod tests {
     fn backup(term: Term, index: Index) -> Copy {
         Copy {
             owner: None,
-            entries: [(index, Mark::of_term(term))].into(),
+            entries: [(index, KnownEntry::of_term(term))].into(),
             ..member_in(1, 0, index, &[term])
         }
     }

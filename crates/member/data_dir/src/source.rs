@@ -24,7 +24,7 @@ use store::Store;
 use thiserror::Error;
 use tracing::subscriber::NoSubscriber;
 
-use crate::recover::{Copy, Mark};
+use crate::recover::{Copy, KnownEntry};
 use crate::removal::{NewDir, is_kept_copy};
 use crate::restore::{RestoreError, check_hash};
 use crate::{
@@ -174,7 +174,7 @@ fn read_file(file: &Path) -> Result<Backup, SourceError> {
             last: (commit.term, commit.applied_index),
             committed: commit.applied_index,
             committed_revision: commit.revision,
-            entries: [(commit.applied_index, Mark::of_term(commit.term))].into(),
+            entries: [(commit.applied_index, KnownEntry::of_term(commit.term))].into(),
             revision: commit.revision,
             keys: status.keys as i64,
             voters: commit.conf_state.unwrap_or_default().voters.into_iter().collect(),
@@ -337,12 +337,15 @@ fn apply_log(storage: Storage, history: Option<u64>, backup: &Path) -> Result<Co
         store.sync_step()?;
     }
     write_backup(store.snapshot()?, backup)?;
-    let mut marks = BTreeMap::from([(restored.snapshot.index, Mark::of_term(restored.snapshot.term))]);
+    let mut marks = BTreeMap::from([(
+        restored.snapshot.index,
+        KnownEntry::of_term(restored.snapshot.term),
+    )]);
     marks.extend(
         restored
             .entries
             .iter()
-            .map(|entry| (entry.index, Mark::of(entry))),
+            .map(|entry| (entry.index, KnownEntry::of(entry))),
     );
     Ok(Copy {
         owner: Some((cluster_id.0, id.0)),

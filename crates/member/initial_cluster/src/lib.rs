@@ -8,7 +8,7 @@ mod url;
 
 use std::collections::BTreeMap;
 
-use cluster_policy::lineage::Identity;
+use cluster_policy::lineage::LineageIdentity;
 use state_machine::Member;
 use state_machine::membership::{cluster_id, member_id};
 use thiserror::Error;
@@ -40,7 +40,7 @@ pub struct Bootstrap {
     /// Whether these members found a new cluster. Otherwise, this member joins a running one.
     pub is_new_cluster: bool,
     /// The identity that the members of a running cluster have reported.
-    pub lineage: Identity,
+    pub lineage: LineageIdentity,
 }
 
 impl Bootstrap {
@@ -66,7 +66,7 @@ impl Bootstrap {
             cluster_id: cluster_id(members.iter().map(|member| member.id)),
             members,
             is_new_cluster: true,
-            lineage: Identity::Unknown,
+            lineage: LineageIdentity::Unknown,
         }
     }
 }

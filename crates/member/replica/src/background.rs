@@ -8,7 +8,7 @@ mod quota;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use cluster_policy::lineage::{Identity, Lineage, Origin, Publication};
+use cluster_policy::lineage::{Lineage, LineageIdentity, Origin, Publication};
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use types::{ErrorKind, LeaseId};
@@ -54,7 +54,7 @@ pub async fn publish(replica: Replica) {
     };
     loop {
         let published = match replica.lineages.identity() {
-            Identity::Founding(origin) => {
+            LineageIdentity::Founding(origin) => {
                 // A leader that is founding too drops the proposals of members that have not confirmed it yet.
                 let proposed = propose_publication(&replica, Some(origin));
                 let timed = tokio::time::timeout(replica.config.election_timeout, proposed).await;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_policy::lineage::{Identity, Lineage, Summary};
+use cluster_policy::lineage::{Lineage, LineageIdentity, Summary};
 use cluster_policy::meeting::Reaction;
 use data_dir::LineageFiles;
 use http::HeaderValue;
@@ -46,10 +46,10 @@ pub struct Sources {
 }
 
 struct State {
-    identity: Identity,
+    identity: LineageIdentity,
     /// The number of applied entries with a lineage, and of snapshots, which may stand for such entries.
     entries: u64,
-    /// See [`Identity::after_entry`].
+    /// See [`LineageIdentity::after_entry`].
     has_asked: bool,
     /// Those with this cluster ID, and those with another. A member ID can be in both.
     contacts: Contacts,
@@ -103,7 +103,7 @@ pub struct Meeting {
 }
 
 impl Lineages {
-    pub fn new(identity: Identity, sources: Sources) -> Self {
+    pub fn new(identity: LineageIdentity, sources: Sources) -> Self {
         let state = State {
             identity,
             entries: 0,
@@ -123,7 +123,7 @@ impl Lineages {
         }
     }
 
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> LineageIdentity {
         self.state.lock().identity
     }
 
@@ -200,11 +200,11 @@ impl Lineages {
 
     /// Replaces an unknown identity by the leader's, if this member began without data. Otherwise it would have the
     /// leader's data without an identity until it can ask the others, and could pass them to another lineage.
-    fn complete_from_leader(&self, identity: Identity, state: &State) -> Identity {
+    fn complete_from_leader(&self, identity: LineageIdentity, state: &State) -> LineageIdentity {
         let leader = self.sources.status.raft().leader;
         match leader.and_then(|id| state.contacts.get(&id)?.summary?.identity.lineage()) {
-            Some(lineage) if identity == Identity::Unknown && self.sources.began_empty => {
-                Identity::Known(lineage)
+            Some(lineage) if identity == LineageIdentity::Unknown && self.sources.began_empty => {
+                LineageIdentity::Known(lineage)
             }
             _ => identity,
         }
@@ -213,7 +213,7 @@ impl Lineages {
     /// Takes the identity that the other members have, and waits until it is stored. Returns the members whose lineage
     /// turns out to be another one. Their connections have to be closed.
     pub fn adopt(&self, lineage: Lineage) -> Vec<MemberId> {
-        self.update(|state| Identity::Known(state.identity.lineage().unwrap_or(lineage)))
+        self.update(|state| LineageIdentity::Known(state.identity.lineage().unwrap_or(lineage)))
     }
 
     /// Begins to ask the other members for their identities. The result is for [`found_none`](Self::found_none).
@@ -235,7 +235,7 @@ impl Lineages {
         self.entry_applied.notified().await;
     }
 
-    fn update(&self, change: impl FnOnce(&mut State) -> Identity) -> Vec<MemberId> {
+    fn update(&self, change: impl FnOnce(&mut State) -> LineageIdentity) -> Vec<MemberId> {
         let mut state = self.state.lock();
         let identity = change(&mut state);
         if std::mem::replace(&mut state.identity, identity) == identity {

@@ -11,7 +11,7 @@ use caller::audit::Audit;
 use caller::first_user::FirstUser;
 use cluster::refetch::OrderSlot;
 use cluster::waiting::Waiting;
-use cluster_policy::lineage::{Identity, Origin};
+use cluster_policy::lineage::{LineageIdentity, Origin};
 use grpc_api::Services;
 use logging::QueuedLog;
 use monitoring::insight::Insight;
@@ -81,7 +81,7 @@ impl Parts {
                 replica: replica.clone(),
                 access: access.clone(),
                 audit: audit.clone(),
-                is_founder: replica.lineages.identity() == Identity::Founding(Origin::Nothing),
+                is_founder: replica.lineages.identity() == LineageIdentity::Founding(Origin::Nothing),
             },
             member_status: Arc::new(RunningMember {
                 replica: replica.clone(),

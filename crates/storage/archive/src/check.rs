@@ -8,12 +8,12 @@ use store::{Snapshot, Tables};
 
 use crate::catalog::{Base, Catalog};
 use crate::format::Kind;
-use crate::history::note_unreadable;
+use crate::history_directory::note_unreadable;
 use crate::repeated::Place;
 use crate::replay::Plan;
-use crate::{Error, History, Member, Report, Target};
+use crate::{Error, HistoryDirectory, Member, Report, Target};
 
-impl History {
+impl HistoryDirectory {
     /// Reads every object as a restore would. Returns those that are missing or can't be read.
     pub fn verify(&self, report: Report<'_>) -> Result<Vec<Error>, Error> {
         let catalog = self.catalog()?;

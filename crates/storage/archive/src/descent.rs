@@ -11,7 +11,7 @@ use store::Tables;
 
 use crate::catalog::Catalog;
 use crate::replay::Plan;
-use crate::{Archive, Error, History, HistoryName, Target};
+use crate::{Archive, Error, HistoryDirectory, HistoryName, Target};
 
 /// The row of table `meta` with the newest history that the archive had at the restore. It permits a cluster to add one.
 pub(crate) const ORIGIN_ROW: &[u8] = b"keelsonArchiveOrigin";
@@ -46,11 +46,11 @@ pub(crate) struct ReplacedName {
 }
 
 /// The histories of an archive that have objects, by generation.
-pub(crate) struct Descent(Vec<(History, Catalog)>);
+pub(crate) struct Descent(Vec<(HistoryDirectory, Catalog)>);
 
 /// The history that a restore reads, with facts about the others.
 pub struct Selection {
-    pub history: History,
+    pub history: HistoryDirectory,
     /// The highest revision in the names of any history.
     pub highest_revision: i64,
     /// The revisions with which restored histories have begun.
@@ -61,7 +61,7 @@ pub struct Selection {
 
 impl Archive {
     /// The history with this name or generation. Without one, it is the only history that can be meant.
-    pub fn history(&self, name: Option<&str>) -> Result<History, Error> {
+    pub fn history(&self, name: Option<&str>) -> Result<HistoryDirectory, Error> {
         Ok(self.select(name, Target::Latest)?.history)
     }
 
@@ -78,7 +78,7 @@ impl Archive {
             }
             (None, history) => history?,
         };
-        let is_skipped = |(_, it): &&(History, Catalog)| name.is_none() && !it.has_begun();
+        let is_skipped = |(_, it): &&(HistoryDirectory, Catalog)| name.is_none() && !it.has_begun();
         Ok(Selection {
             history,
             highest_revision: descent
@@ -124,7 +124,7 @@ impl Archive {
 }
 
 impl Descent {
-    pub fn histories(&self) -> impl Iterator<Item = &(History, Catalog)> {
+    pub fn histories(&self) -> impl Iterator<Item = &(HistoryDirectory, Catalog)> {
         self.0.iter()
     }
 
@@ -133,7 +133,7 @@ impl Descent {
     }
 
     /// The history of a restore without flags.
-    pub fn default(&self) -> Result<History, Error> {
+    pub fn default(&self) -> Result<HistoryDirectory, Error> {
         match &self.candidates()[..] {
             [] => Err(Error::NoBase),
             [(only, _)] => Ok(only.clone()),
@@ -149,9 +149,9 @@ impl Descent {
         }
     }
 
-    fn candidates(&self) -> Vec<&(History, Catalog)> {
+    fn candidates(&self) -> Vec<&(HistoryDirectory, Catalog)> {
         let is_meant =
-            |(it, catalog): &&(History, Catalog)| catalog.has_begun() && !self.is_replaced(it.name);
+            |(it, catalog): &&(HistoryDirectory, Catalog)| catalog.has_begun() && !self.is_replaced(it.name);
         self.0.iter().filter(is_meant).collect()
     }
 
@@ -165,9 +165,10 @@ impl Descent {
             .any(|it| it.history == name && it.sequence == own.last_number() && it.round > own.round())
     }
 
-    fn named(&self, name: &str) -> Result<History, Error> {
+    fn named(&self, name: &str) -> Result<HistoryDirectory, Error> {
         let histories = || self.0.iter().map(|(it, _)| it);
-        let fits = |it: &&History| it.name.to_string() == name || name.parse() == Ok(it.name.generation);
+        let fits =
+            |it: &&HistoryDirectory| it.name.to_string() == name || name.parse() == Ok(it.name.generation);
         match histories().filter(fits).collect::<Vec<_>>()[..] {
             [only] => Ok(only.clone()),
             _ => Err(Error::NoSuchHistory {
@@ -178,8 +179,8 @@ impl Descent {
     }
 
     /// The history that has this moment, if it is the same one for all candidates.
-    fn common_ancestor(&self, target: Target) -> Result<Option<History>, Error> {
-        let mut found: Option<History> = None;
+    fn common_ancestor(&self, target: Target) -> Result<Option<HistoryDirectory>, Error> {
+        let mut found: Option<HistoryDirectory> = None;
         for (candidate, _) in self.candidates() {
             match candidate.follow_parents(target) {
                 Ok((history, _)) if found.as_ref().is_none_or(|it| it.name == history.name) => {
@@ -201,7 +202,12 @@ impl Descent {
         names.map(|it| it.generation).max().unwrap_or(0).saturating_add(1)
     }
 
-    pub fn record_replaced(&self, by: &History, history: HistoryName, sequence: u64) -> Result<(), Error> {
+    pub fn record_replaced(
+        &self,
+        by: &HistoryDirectory,
+        history: HistoryName,
+        sequence: u64,
+    ) -> Result<(), Error> {
         let round = self.0.iter().map(|(_, it)| it.round()).max().unwrap_or(0);
         let name = ReplacedName {
             history,
@@ -212,9 +218,9 @@ impl Descent {
     }
 }
 
-impl History {
+impl HistoryDirectory {
     /// Finds the objects for a moment, in this history or in the part of an ancestor that it shares.
-    pub(crate) fn locate(&self, target: Target) -> Result<(History, Plan), Error> {
+    pub(crate) fn locate(&self, target: Target) -> Result<(HistoryDirectory, Plan), Error> {
         let error = match self.follow_parents(target) {
             Err(error) if error.precedes_history() => error,
             result => return result,
@@ -230,7 +236,7 @@ impl History {
         })
     }
 
-    fn follow_parents(&self, target: Target) -> Result<(History, Plan), Error> {
+    fn follow_parents(&self, target: Target) -> Result<(HistoryDirectory, Plan), Error> {
         let (mut history, mut own_error) = (self.clone(), None);
         loop {
             let catalog = history.catalog()?;
@@ -242,7 +248,7 @@ impl History {
             };
             let is_shared = |it: &Fork| it.includes(target) && it.parent.generation < history.name.generation;
             match fork.filter(is_shared) {
-                Some(fork) => history = History::new(self.archive.clone(), fork.parent),
+                Some(fork) => history = HistoryDirectory::new(self.archive.clone(), fork.parent),
                 None => return Err(own_error.unwrap_or(error)),
             }
             own_error.get_or_insert(error);
@@ -322,7 +328,7 @@ fn name_and_numbers<const N: usize>(mut text: &str) -> Option<(HistoryName, [i64
     Some((HistoryName::parse(text)?, numbers))
 }
 
-fn describe(history: &History, catalog: &Catalog) -> String {
+fn describe(history: &HistoryDirectory, catalog: &Catalog) -> String {
     let parent = catalog
         .parent
         .map(|it| format!("{}, ", it.fork))

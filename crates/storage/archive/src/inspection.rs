@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 
 use crate::replay::{PARALLEL_READS, Plan, in_parallel};
-use crate::{Error, History};
+use crate::{Error, HistoryDirectory};
 
 /// One inspection reads at most this many objects, and starts no read beyond this many bytes.
 const READS_MAX: usize = 32;
@@ -35,7 +35,7 @@ struct Needed {
 
 impl Inspection {
     /// Reads the objects of `plan` whose tags have changed. If it `reads_new`, those that were only listed follow.
-    pub fn run(&self, history: &History, plan: &Plan, reads_new: bool) -> Result<(), Error> {
+    pub fn run(&self, history: &HistoryDirectory, plan: &Plan, reads_new: bool) -> Result<(), Error> {
         let (mut reads, mut bytes) = (self.suspects(history, plan, reads_new), 0);
         reads.truncate(READS_MAX);
         reads.retain(|it| {
@@ -61,7 +61,7 @@ impl Inspection {
     }
 
     /// The objects to read, the changed ones first. Objects that the plan does not need are forgotten.
-    fn suspects(&self, history: &History, plan: &Plan, reads_new: bool) -> Vec<Needed> {
+    fn suspects(&self, history: &HistoryDirectory, plan: &Plan, reads_new: bool) -> Vec<Needed> {
         let mut known = self.known.lock();
         let mut before = std::mem::take(&mut *known);
         let written = history.archive.bucket.take_written().into_iter();
@@ -86,7 +86,7 @@ impl Inspection {
 }
 
 /// The parts of the plan's newest base, and the changes after it.
-fn needed(history: &History, plan: &Plan) -> Vec<Needed> {
+fn needed(history: &HistoryDirectory, plan: &Plan) -> Vec<Needed> {
     let Some(base) = plan.bases.last() else {
         return Vec::new();
     };

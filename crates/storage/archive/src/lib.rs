@@ -5,7 +5,7 @@
 //!     └───── Upkeep ────► bases/…               History::restore, History::send_changes ◄── base + changes
 //! ```
 //!
-//! A [`History`] is a sequence of numbered *sections* with changes, table rows and marks of time. Each begins at the
+//! A [`HistoryDirectory`] is a sequence of numbered *sections* with changes, table rows and marks of time. Each begins at the
 //! position at which the one before it ends. A *base* is the whole state at the end of a section. All members compute the
 //! same changes, so any of them can write the next section. `docs/formats/archive.md` describes the objects.
 //!
@@ -25,7 +25,7 @@ mod descent;
 mod envelope;
 mod error;
 mod format;
-mod history;
+mod history_directory;
 mod history_name;
 mod inspection;
 mod member;
@@ -47,7 +47,7 @@ pub use bucket::{Bucket, Fault, Listed, MemoryBucket};
 pub use descent::{Fork, Selection};
 pub use envelope::{Keys, generate_key, is_secret_key};
 pub use error::Error;
-pub use history::{History, Span, Summary};
+pub use history_directory::{HistoryDirectory, Span, Summary};
 pub use history_name::HistoryName;
 pub use member::{EarlierRun, Member, Now, Settings};
 pub use replay::{Report, Target};
@@ -73,7 +73,7 @@ impl Archive {
     }
 
     /// All histories, the oldest first.
-    pub fn histories(&self) -> Result<Vec<History>, Error> {
+    pub fn histories(&self) -> Result<Vec<HistoryDirectory>, Error> {
         let mut names: Vec<_> = self
             .bucket
             .top_level()?
@@ -83,7 +83,7 @@ impl Archive {
         names.sort();
         Ok(names
             .into_iter()
-            .map(|name| History::new(self.clone(), name))
+            .map(|name| HistoryDirectory::new(self.clone(), name))
             .collect())
     }
 

@@ -3,7 +3,7 @@
 use crate::catalog::Catalog;
 use crate::format::{Kind, RepeatedTimes};
 use crate::section::QUIET_MARK_SECS;
-use crate::{Error, History};
+use crate::{Error, HistoryDirectory};
 
 /// An event in a history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -12,7 +12,7 @@ pub(crate) struct Place {
     pub event: usize,
 }
 
-impl History {
+impl HistoryDirectory {
     /// The mark with which the clock has reached or passed that second, if it has done so at one revision only. A clock
     /// that has jumped over it has not shown it. This reads all sections up to there.
     pub(crate) fn find_mark(

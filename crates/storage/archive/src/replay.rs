@@ -8,11 +8,11 @@ use types::{KeyRange, Revision};
 use crate::catalog::{Base, Catalog, Changes};
 use crate::format::{Kind, Position, Section};
 use crate::repeated::Place;
-use crate::{Error, History, Span};
+use crate::{Error, HistoryDirectory, Span};
 
 /// Objects that are fetched and decrypted at the same time.
 pub(crate) const PARALLEL_READS: usize = 4;
-/// Size at which a message of [`History::send_changes`] ends. gRPC's usual limit is 4 MiB.
+/// Size at which a message of [`HistoryDirectory::send_changes`] ends. gRPC's usual limit is 4 MiB.
 const MESSAGE_BYTES: usize = 256 << 10;
 
 /// A moment to restore.
@@ -52,7 +52,7 @@ pub(crate) struct Reached {
     pub is_end: bool,
 }
 
-impl History {
+impl HistoryDirectory {
     /// Finds the objects for a moment, or the nearest moments that have some.
     pub(crate) fn plan(&self, target: Target) -> Result<Plan, Error> {
         self.plan_of(self.catalog()?, target)

@@ -18,7 +18,7 @@ use crate::catalog::Base;
 use crate::descent::{FORK_ROW, ORIGIN_ROW};
 use crate::format::Kind;
 use crate::replay::{Plan, Reached};
-use crate::{Error, Fork, History, HistoryName, Report, Target};
+use crate::{Error, Fork, HistoryDirectory, HistoryName, Report, Target};
 
 /// The TTL of a lease that was granted and ended while no member could archive table changes one by one.
 const UNKNOWN_TTL_SECS: i64 = 60;
@@ -46,7 +46,7 @@ pub struct Restored {
     pub is_whole: bool,
 }
 
-impl History {
+impl HistoryDirectory {
     pub fn restore(&self, restore: &Restore<'_>, report: Report<'_>) -> Result<Restored, Error> {
         let (history, plan) = self.locate(restore.target)?;
         let mut damage: Vec<Error> = Vec::new();

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use crate::catalog::Catalog;
-use crate::{Error, History, Member};
+use crate::{Error, HistoryDirectory, Member};
 
 /// The announcements of each member that the retention keeps.
 const KEPT_STARTS: u64 = 8;
@@ -69,7 +69,7 @@ impl Catalog {
     }
 }
 
-impl History {
+impl HistoryDirectory {
     /// Makes the member's run its last one in this history.
     pub(crate) fn announce(&self, member: &Member<'_>, catalog: &Catalog) -> Result<(), Error> {
         let last = catalog.last_start(member.id);

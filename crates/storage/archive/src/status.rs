@@ -2,7 +2,7 @@
 
 use crate::catalog::Catalog;
 use crate::format::Position;
-use crate::history::Head;
+use crate::history_directory::Head;
 use crate::uploader::continues;
 use crate::{Archived, Error, Member, Repair, Settings, Summary, Target};
 

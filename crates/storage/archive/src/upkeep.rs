@@ -12,7 +12,7 @@ use proto::keelson::v1::ArchiveCheck;
 use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
 use crate::format::Section;
 use crate::uploader::{Aligned, End};
-use crate::{Error, History, Member, Settings, Uploader};
+use crate::{Error, HistoryDirectory, Member, Settings, Uploader};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const CHECK_PERIOD_SECS: u64 = 24 * 3600;
@@ -267,7 +267,12 @@ impl Upkeep {
     }
 
     /// Removes covered and outdated objects. Returns whether there were any.
-    fn remove(&mut self, member: &Member<'_>, history: &History, catalog: &Catalog) -> Result<bool, Error> {
+    fn remove(
+        &mut self,
+        member: &Member<'_>,
+        history: &HistoryDirectory,
+        catalog: &Catalog,
+    ) -> Result<bool, Error> {
         if self
             .removal_failed_at
             .is_some_and(|at| member.since(at) < HOUR.min(self.settings.retention))
@@ -303,7 +308,7 @@ pub fn warn_cannot_remove(error: &Error) {
 /// Reads the sections before `base` that no check has read. After a failed one, their damage is known already.
 fn verify_skipped(
     member: &Member<'_>,
-    history: &History,
+    history: &HistoryDirectory,
     catalog: &Catalog,
     base: &Base,
 ) -> Result<(), Error> {

@@ -18,10 +18,10 @@ use types::Revision;
 use crate::catalog::{Catalog, Changes};
 use crate::descent::{Descent, ORIGIN_ROW, ParentName};
 use crate::format::{LastChange, Position};
-use crate::history::{Head, note_unreadable};
+use crate::history_directory::{Head, note_unreadable};
 use crate::inspection::Inspection;
 use crate::section::{QUIET_MARK_SECS, has_news, next_section, unmarked_secs};
-use crate::{Archive, EarlierRun, Error, Fork, History, HistoryName, Member, Settings};
+use crate::{Archive, EarlierRun, Error, Fork, HistoryDirectory, HistoryName, Member, Settings};
 
 /// The number of intervals for which an unreadable section must be the last, before a gap follows it.
 const UNREADABLE_INTERVALS: u32 = 5;
@@ -61,7 +61,7 @@ pub struct Uploader {
 /// The end of this member's history, as it was last seen.
 #[derive(Clone)]
 pub struct Archived {
-    pub history: History,
+    pub history: HistoryDirectory,
     pub revision: i64,
     pub secs: i64,
     pub uploader: u64,
@@ -71,7 +71,7 @@ pub struct Archived {
 
 #[derive(Clone)]
 pub(crate) struct End {
-    pub history: History,
+    pub history: HistoryDirectory,
     pub position: Position,
     run: u64,
     seen_at: Duration,
@@ -199,7 +199,12 @@ impl Uploader {
         self.writable_end(member).map(drop)
     }
 
-    fn announce(&mut self, member: &Member<'_>, history: &History, catalog: &Catalog) -> Result<(), Error> {
+    fn announce(
+        &mut self,
+        member: &Member<'_>,
+        history: &HistoryDirectory,
+        catalog: &Catalog,
+    ) -> Result<(), Error> {
         history.announce(member, catalog)?;
         (self.announced, self.is_displaced) = (Some(history.name), false);
         Ok(())
@@ -284,7 +289,13 @@ impl Uploader {
         }
     }
 
-    fn remember(&mut self, member: &Member<'_>, history: History, position: Position, run: u64) -> End {
+    fn remember(
+        &mut self,
+        member: &Member<'_>,
+        history: HistoryDirectory,
+        position: Position,
+        run: u64,
+    ) -> End {
         member.store.hold(position.revision, position.index);
         let end = End {
             history,
@@ -414,7 +425,7 @@ impl Uploader {
                 id: member.history_id.unwrap_or(0),
             },
         };
-        let history = History::new(self.archive.clone(), name);
+        let history = HistoryDirectory::new(self.archive.clone(), name);
         if let Some(parent) = fork.map(|it| (it, None)).or(restored) {
             record_parent(&history, &descent, snapshot.commit().revision, parent)?;
         }
@@ -441,7 +452,12 @@ impl Uploader {
     }
 
     /// The place up to which this member is known to share a history that it can't continue.
-    fn fork_of_copy(&self, member: &Member<'_>, history: &History, catalog: &Catalog) -> Result<Fork, Error> {
+    fn fork_of_copy(
+        &self,
+        member: &Member<'_>,
+        history: &HistoryDirectory,
+        catalog: &Catalog,
+    ) -> Result<Fork, Error> {
         let head = note_unreadable(history.head_of(catalog), &mut Vec::new())?;
         let head = head.flatten().unwrap_or_default().position;
         // The other cluster's marks may be later than its first own change of a table.
@@ -461,7 +477,7 @@ impl Uploader {
     fn continued_head(
         &mut self,
         member: &Member<'_>,
-        history: &History,
+        history: &HistoryDirectory,
         catalog: &Catalog,
     ) -> Result<Option<Head>, Error> {
         // Only a member of several that has just started in its own history can be one with an old directory.
@@ -545,7 +561,7 @@ impl HistoryName {
 
 /// Writes the parent of a new history, before its first section. With the parent's last section, it replaces the parent.
 fn record_parent(
-    history: &History,
+    history: &HistoryDirectory,
     descent: &Descent,
     first_revision: i64,
     (fork, last_sequence): (Fork, Option<u64>),

@@ -6,7 +6,7 @@ mod restore;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use archive::{Archive, Bucket, Error, History, Span};
+use archive::{Archive, Bucket, Error, HistoryDirectory, Span};
 use cli_output::Format;
 use cli_output::progress::Steps;
 use serde_json::json;
@@ -56,7 +56,7 @@ impl ArchiveSource {
     }
 
     /// The chosen history, or all.
-    fn histories(&self, archive: &Archive) -> Result<Vec<History>, Error> {
+    fn histories(&self, archive: &Archive) -> Result<Vec<HistoryDirectory>, Error> {
         let all = archive.histories()?;
         if self.history.is_none() && !all.is_empty() {
             return Ok(all);

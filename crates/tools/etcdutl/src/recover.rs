@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cli_output::Format;
-use data_dir::recover::{Completeness, History, histories};
+use data_dir::recover::{Completeness, RelatedCopies, histories};
 use data_dir::restore;
 use data_dir::source::{Backup, Source};
 use initial_cluster::{Url, parse_initial_cluster};
@@ -125,7 +125,7 @@ fn written(found: &Backup) -> Option<String> {
     found.written.and_then(since_1970).map(logging::timestamp)
 }
 
-fn to_text(sources: &Sources, histories: &[History], created: Option<(String, i64)>) -> String {
+fn to_text(sources: &Sources, histories: &[RelatedCopies], created: Option<(String, i64)>) -> String {
     let row = |(path, found): &(PathBuf, Backup)| {
         let copy = &found.copy;
         vec![
@@ -216,7 +216,7 @@ fn to_text(sources: &Sources, histories: &[History], created: Option<(String, i6
     text
 }
 
-fn to_json(sources: &Sources, histories: &[History], created: Option<(String, i64)>) -> String {
+fn to_json(sources: &Sources, histories: &[RelatedCopies], created: Option<(String, i64)>) -> String {
     let copy = |(position, (path, found)): (usize, &(PathBuf, Backup))| {
         let history = histories
             .iter()

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cluster_policy::id_check::{LocalData, Progress, UnconfirmedMember};
-use cluster_policy::lineage::{self, Founding, Identity, Lineage, Origin};
+use cluster_policy::lineage::{self, Founding, Lineage, LineageIdentity, Origin};
 use consensus::Restored;
 use data_dir::{LineageFiles, StorageError, founder_count, members_after};
 use initial_cluster::has_peer_urls;
@@ -36,7 +36,7 @@ pub fn determine(
     } = data;
     let files = LineageFiles::new(disk.clone(), dir);
     let joined = options.bootstrap.as_ref().map(|it| it.lineage);
-    if let Some(lineage) = joined.and_then(Identity::lineage) {
+    if let Some(lineage) = joined.and_then(LineageIdentity::lineage) {
         files.save(&lineage).map_err(StorageError::Lineage)?;
     }
     let facts = Facts {
@@ -97,15 +97,15 @@ pub struct Facts<'a> {
     /// The record of an earlier process that was founding.
     pub recorded: Option<Founding>,
     /// The identity of the members that this one has joined, if it had no data.
-    pub joined: Option<Identity>,
+    pub joined: Option<LineageIdentity>,
 }
 
 impl Facts<'_> {
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> LineageIdentity {
         match (self.stored, self.founding()) {
-            (Some(lineage), _) => Identity::Known(lineage),
-            (None, Some(founding)) => Identity::Founding(founding.origin),
-            (None, None) => Identity::Unknown,
+            (Some(lineage), _) => LineageIdentity::Known(lineage),
+            (None, Some(founding)) => LineageIdentity::Founding(founding.origin),
+            (None, None) => LineageIdentity::Unknown,
         }
     }
 
@@ -114,7 +114,7 @@ impl Facts<'_> {
         let (origin, founders) = match (self.stored, founder_count(self.restored), self.joined) {
             (Some(_), ..) => return None,
             (None, Some(founders), _) => (self.origin(), founders),
-            (None, None, Some(Identity::Founding(origin))) => (origin, 0),
+            (None, None, Some(LineageIdentity::Founding(origin))) => (origin, 0),
             (None, None, Some(_)) => return None,
             (None, None, None) => return self.recorded.filter(|it| self.is_unfinished(it)),
         };

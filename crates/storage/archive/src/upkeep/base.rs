@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use crate::catalog::{BaseName, Catalog};
 use crate::format::{Event, Kind, Position, Section, all_rows};
 use crate::uploader::Aligned;
-use crate::{Error, History, Member, Settings, Uploader};
+use crate::{Error, HistoryDirectory, Member, Settings, Uploader};
 
 /// With changes of this many sections' size, a restore takes some seconds even if the base is small.
 const SECTIONS_MIN: u64 = 32;
@@ -14,7 +14,7 @@ const AGE_MAX_SECS: u64 = 24 * 3600;
 /// Whether the newest base does not lead to the head, is slow to restore from, or keeps old objects from being removed.
 pub(super) fn is_due(
     member: &Member<'_>,
-    history: &History,
+    history: &HistoryDirectory,
     catalog: &Catalog,
     head: &Position,
     settings: &Settings,

@@ -3,8 +3,8 @@
 use prost::Message;
 
 use crate::catalog::{Catalog, Changes};
-use crate::history::note_unreadable;
-use crate::{Error, History, Member, Settings};
+use crate::history_directory::note_unreadable;
+use crate::{Error, HistoryDirectory, Member, Settings};
 
 /// Sections are merged at most twice, usually into minutes and then into hours.
 const LEVEL_MAX: u8 = 2;
@@ -14,7 +14,7 @@ const SMALL_PART: u64 = 32;
 /// Merges each long run of small objects of one level. Returns whether there was one.
 pub(super) fn merge(
     member: &Member<'_>,
-    history: &History,
+    history: &HistoryDirectory,
     catalog: &Catalog,
     settings: &Settings,
 ) -> Result<bool, Error> {
@@ -44,7 +44,7 @@ pub(super) fn merge(
 }
 
 /// Merges the first objects of a run, up to an unreadable one. Returns how many it is done with.
-fn merge_first(history: &History, run: &[Changes], bytes_max: usize) -> Result<usize, Error> {
+fn merge_first(history: &HistoryDirectory, run: &[Changes], bytes_max: usize) -> Result<usize, Error> {
     let (mut sections, mut bytes, mut count) = (Vec::new(), 0, 0);
     for changes in run {
         let Some(read) = note_unreadable(history.read_changes(*changes), &mut Vec::new())? else {
@@ -82,7 +82,7 @@ pub(super) fn covered(catalog: &Catalog) -> Vec<Changes> {
 /// Returns the names of those of `earlier` that are covered by an object that can be read. A damaged cover is returned
 /// instead, if its sources are all there.
 pub(super) fn removable(
-    history: &History,
+    history: &HistoryDirectory,
     catalog: &Catalog,
     earlier: &[Changes],
 ) -> Result<Vec<String>, Error> {

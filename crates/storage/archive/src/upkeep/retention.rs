@@ -1,9 +1,9 @@
 //! Finds the objects that no moment within the retention needs.
 
 use crate::catalog::{Base, BaseName, Catalog, CheckName};
-use crate::history::note_unreadable;
+use crate::history_directory::note_unreadable;
 use crate::section::CLOCK_SKEW_MAX_SECS;
-use crate::{Error, History, Member};
+use crate::{Error, HistoryDirectory, Member};
 
 /// Another member's unfinished base that is older than this is not being written any more.
 const ABANDONED_SECS: i64 = 24 * 3600;
@@ -14,7 +14,7 @@ const CHECKS_MAX: usize = 8;
 /// restores all moments from `cutoff` on. `damaged` remembers bases that could not be read.
 pub(super) fn outdated(
     member: &Member<'_>,
-    history: &History,
+    history: &HistoryDirectory,
     catalog: &Catalog,
     cutoff: i64,
     damaged: &mut Vec<BaseName>,
@@ -49,7 +49,7 @@ pub(super) fn outdated(
 /// The newest base that is not later than `cutoff` and can be read, if anything precedes it.
 fn oldest_needed(
     member: &Member<'_>,
-    history: &History,
+    history: &HistoryDirectory,
     catalog: &Catalog,
     cutoff: i64,
     damaged: &mut Vec<BaseName>,

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use archive::{
-    Archive, EarlierRun, Error, History, HistoryName, Member, MemoryBucket, Now, Repair, Restore, Restored,
-    Settings, Status, Target, Upkeep, Uploader,
+    Archive, EarlierRun, Error, HistoryDirectory, HistoryName, Member, MemoryBucket, Now, Repair, Restore,
+    Restored, Settings, Status, Target, Upkeep, Uploader,
 };
 use bytes::Bytes;
 use moment::timeline::{Mark, Timeline};
@@ -331,7 +331,7 @@ impl Node {
         work(&member)
     }
 
-    pub fn history(&self) -> History {
+    pub fn history(&self) -> HistoryDirectory {
         self.uploader.lock().archived().unwrap().history
     }
 
@@ -364,7 +364,7 @@ impl State {
     }
 }
 
-pub fn load(history: &History, target: Target) -> Result<Restored, Error> {
+pub fn load(history: &HistoryDirectory, target: Target) -> Result<Restored, Error> {
     let restore = Restore {
         target,
         disk: Arc::new(SimDisk::new()),
@@ -374,7 +374,7 @@ pub fn load(history: &History, target: Target) -> Result<Restored, Error> {
     history.restore(&restore, &mut |_, _| Ok(()))
 }
 
-pub fn restore(history: &History, target: Target) -> Result<State, Error> {
+pub fn restore(history: &HistoryDirectory, target: Target) -> Result<State, Error> {
     load(history, target).map(|restored| State::of(&restored.snapshot))
 }
 

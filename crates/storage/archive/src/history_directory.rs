@@ -9,7 +9,7 @@ use crate::format::{Object, Position, RepeatedTimes, Section};
 use crate::{Archive, Error, Fork, HistoryName, Keys, Member};
 
 #[derive(Clone)]
-pub struct History {
+pub struct HistoryDirectory {
     pub name: HistoryName,
     pub(crate) archive: Archive,
 }
@@ -49,9 +49,9 @@ pub struct Summary {
     pub(crate) head: Option<Head>,
 }
 
-impl History {
+impl HistoryDirectory {
     pub(crate) fn new(archive: Archive, name: HistoryName) -> Self {
-        History { name, archive }
+        HistoryDirectory { name, archive }
     }
 
     pub fn summary(&self) -> Result<Summary, Error> {
