@@ -15,7 +15,7 @@ use proto::entry::{RoleGrantPermission, RoleRevokePermission, UserAdd, UserChang
 use proto::etcdserverpb::InternalAuthenticateRequest;
 use types::{ErrorKind, Index};
 
-use crate::{Auth, Identity, ROOT, Request, Response, Row, TokenEffect, go_sort, has_no_password, password};
+use crate::{Auth, Principal, ROOT, Request, Response, Row, TokenEffect, go_sort, has_no_password, password};
 
 /// Base64 as Go decodes it: unused bits in the last character are ignored.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -32,7 +32,7 @@ impl Auth {
     /// Carries out a request from the log. Clones of the `Arc` keep the previous state.
     pub fn execute(
         self: &mut Arc<Self>,
-        identity: &Identity,
+        identity: &Principal,
         request: &Request,
         index: Index,
     ) -> ExecutionResult {
@@ -140,7 +140,7 @@ impl Auth {
 
 impl Auth {
     /// The roles of a user. A user may request its own.
-    fn user_get(&self, identity: &Identity, name: &Bytes) -> Result<Vec<Bytes>, ErrorKind> {
+    fn user_get(&self, identity: &Principal, name: &Bytes) -> Result<Vec<Bytes>, ErrorKind> {
         if identity.user != *name {
             self.require_root(identity)?;
         }
@@ -222,8 +222,8 @@ impl Auth {
 
 impl Auth {
     /// The permissions of a role. Users who hold the role may request them.
-    fn role_get(&self, identity: &Identity, name: &Bytes) -> Result<Vec<Permission>, ErrorKind> {
-        let holds = |identity: &Identity| {
+    fn role_get(&self, identity: &Principal, name: &Bytes) -> Result<Vec<Permission>, ErrorKind> {
+        let holds = |identity: &Principal| {
             let account = self.account(&identity.user);
             account.is_some_and(|account| account.user.roles.contains(name))
         };

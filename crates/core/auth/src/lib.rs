@@ -66,7 +66,7 @@ const FIRST_REVISION: u64 = 1;
 /// The user that sent a request, and the auth revision at which it was identified. The default stands for a
 /// request without a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Identity {
+pub struct Principal {
     pub user: Bytes,
     /// 0 for a request without a user.
     pub revision: u64,
@@ -186,8 +186,8 @@ impl Auth {
     }
 
     /// The identity of a user at the current auth revision.
-    pub fn identity(&self, user: impl AsRef<[u8]>) -> Identity {
-        Identity {
+    pub fn identity(&self, user: impl AsRef<[u8]>) -> Principal {
+        Principal {
             user: Bytes::copy_from_slice(user.as_ref()),
             revision: self.revision,
         }
@@ -198,7 +198,7 @@ impl Auth {
     /// # Errors
     /// `UserEmpty` without a user, `AuthOldRevision` if it was identified at an earlier revision,
     /// `PermissionDenied`.
-    pub fn permit(&self, identity: &Identity, access: Access, range: &KeyRange) -> Result<(), ErrorKind> {
+    pub fn permit(&self, identity: &Principal, access: Access, range: &KeyRange) -> Result<(), ErrorKind> {
         if !self.enabled {
             return Ok(());
         }
@@ -216,7 +216,7 @@ impl Auth {
 
     /// The ranges that a user may read, for showing them. Whether a request is permitted is decided by
     /// [`permit`](Self::permit).
-    pub fn readable(&self, identity: &Identity) -> Vec<KeyRange> {
+    pub fn readable(&self, identity: &Principal) -> Vec<KeyRange> {
         match self.account(&identity.user) {
             Some(account) if account.is_root => vec![KeyRange::All],
             Some(account) => account.permissions.readable(),
@@ -226,7 +226,7 @@ impl Auth {
 
     /// Whether members of different versions may disagree on whether a user may access this range: see
     /// [`EffectivePermissions::is_disputed`].
-    pub fn is_disputed(&self, identity: &Identity, range: &KeyRange) -> bool {
+    pub fn is_disputed(&self, identity: &Principal, range: &KeyRange) -> bool {
         let account = self.account(&identity.user).filter(|account| !account.is_root);
         self.enabled && account.is_some_and(|account| account.permissions.is_disputed(range))
     }
@@ -240,7 +240,7 @@ impl Auth {
     ///
     /// # Errors
     /// `UserEmpty` without a user, `UserNotFound` if it was deleted, `PermissionDenied`.
-    pub fn require_root(&self, identity: &Identity) -> Result<(), ErrorKind> {
+    pub fn require_root(&self, identity: &Principal) -> Result<(), ErrorKind> {
         if !self.enabled {
             return Ok(());
         }

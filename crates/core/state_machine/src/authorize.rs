@@ -8,7 +8,7 @@
 //! together with the others. So both operations need permission to write every key that is attached to the
 //! lease.
 
-use auth::{Access, Auth, Identity};
+use auth::{Access, Auth, Principal};
 use bytes::Bytes;
 use lease::Lessor;
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ type Check = Result<(), ErrorKind>;
 /// A user, and the state that its permissions depend on.
 pub struct Caller<'a> {
     pub auth: &'a Auth,
-    pub identity: &'a Identity,
+    pub identity: &'a Principal,
     /// Locked for single operations only.
     pub lessor: &'a Mutex<Lessor>,
 }

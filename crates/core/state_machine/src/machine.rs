@@ -4,7 +4,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
-use auth::{Auth, Identity, Row, TokenEffect};
+use auth::{Auth, Principal, Row, TokenEffect};
 use bytes::Bytes;
 use lease::{AttachedKey, Lease, Lessor};
 use mvcc::{Head, Table};
@@ -285,7 +285,7 @@ impl Machine {
     fn change_users(
         &mut self,
         head: &mut Head,
-        identity: &Identity,
+        identity: &Principal,
         request: &auth::Request,
         index: Index,
     ) -> Result<(Outcome, Effect), Stop> {

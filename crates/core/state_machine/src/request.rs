@@ -10,7 +10,7 @@
 //! maintain v2 data, which exists only where `--enable-v2` is set. They change nothing here, as etcd has had
 //! no v2 data since 3.6.
 
-use auth::Identity;
+use auth::Principal;
 use bytes::Bytes;
 use proto::entry::{self, request::Kind};
 use proto::etcdserverpb::{
@@ -104,7 +104,7 @@ pub(crate) struct DecodedRequest {
     /// ID by which the proposer finds the waiting caller.
     pub(crate) id: u64,
     /// The user, as identified by the member that proposed the request.
-    pub(crate) identity: Identity,
+    pub(crate) identity: Principal,
     pub(crate) request: Request,
 }
 
@@ -116,7 +116,7 @@ impl Request {
             let old: etcdserverpb::Request = read(data)?;
             return Ok(DecodedRequest {
                 id: old.id(),
-                identity: Identity::default(),
+                identity: Principal::default(),
                 request: Request::from_v2(&old)?,
             });
         }
@@ -126,7 +126,7 @@ impl Request {
             .ok_or("this version does not know the type of the request")?;
         Ok(DecodedRequest {
             id: if message.id == 0 { header.id } else { message.id },
-            identity: Identity {
+            identity: Principal {
                 user: header.username,
                 revision: header.auth_revision,
             },
@@ -398,7 +398,7 @@ mod tests {
             auth_user_list: Some(AuthUserListRequest::default()),
             ..Default::default()
         };
-        let identity = Identity {
+        let identity = Principal {
             user: "alice".into(),
             revision: 7,
         };

@@ -9,7 +9,7 @@
 //! Both rules look only at the outermost transaction. So a transaction that they could affect goes into the
 //! log as the only operation of another one, which has a put in the branch that never runs.
 
-use auth::Identity;
+use auth::Principal;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use proto::raw::{TxnResponse, response_op::Response};
@@ -17,7 +17,7 @@ use proto::raw::{TxnResponse, response_op::Response};
 use crate::check::ops;
 
 /// Whether some members could treat this user's transaction differently, so that it has to be wrapped.
-pub fn is_needed(request: &TxnRequest, identity: &Identity) -> bool {
+pub fn is_needed(request: &TxnRequest, identity: &Principal) -> bool {
     let may_be_refused = |op: &RequestOp| {
         let revision_or_user = |revision| revision != 0 || identity.revision != 0;
         matches!(&op.request, Some(Op::RequestRange(range)) if revision_or_user(range.revision))

@@ -23,7 +23,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use auth::{Auth, Identity, Tokens};
+use auth::{Auth, Principal, Tokens};
 use bytes::Bytes;
 use connections::{ClientAddress, ClientLoad, TlsClient};
 use http::HeaderMap;
@@ -144,7 +144,7 @@ impl TokenProvider {
     }
 
     /// The token for a user who has just logged in. `simple` is the simple token that the log entry created.
-    pub fn token(&self, identity: &Identity, simple: String) -> Result<String, ErrorKind> {
+    pub fn token(&self, identity: &Principal, simple: String) -> Result<String, ErrorKind> {
         match self {
             TokenProvider::Simple(_) => Ok(simple),
             TokenProvider::Jwt(jwt) => jwt.sign(identity, unix_time()),
@@ -223,9 +223,9 @@ impl Access {
     ///
     /// # Errors
     /// `InvalidAuthToken`.
-    pub async fn identify(&self, head: &Head) -> Result<Identity, ErrorKind> {
+    pub async fn identify(&self, head: &Head) -> Result<Principal, ErrorKind> {
         if !self.replica.status.auth_enabled() {
-            return Ok(Identity::default());
+            return Ok(Principal::default());
         }
         let identity = match token(head) {
             None => self.identify_certificate(head),
@@ -243,18 +243,18 @@ impl Access {
         Ok(identity)
     }
 
-    fn identify_certificate(&self, head: &Head) -> Identity {
+    fn identify_certificate(&self, head: &Head) -> Principal {
         let client_cert_auth = self.replica.config.client_tls.client_cert_auth;
         match client_cert_auth.then(|| common_name(head)).flatten() {
             Some(name) => self.replica.status.auth().identity(name),
-            None => Identity::default(),
+            None => Principal::default(),
         }
     }
 
     /// Like [`identify`](Self::identify), for a token that did not arrive in gRPC metadata.
-    pub async fn identify_token(&self, token: Option<&str>) -> Result<Identity, ErrorKind> {
+    pub async fn identify_token(&self, token: Option<&str>) -> Result<Principal, ErrorKind> {
         let Some(token) = token.filter(|_| self.replica.status.auth_enabled()) else {
-            return Ok(Identity::default());
+            return Ok(Principal::default());
         };
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         self.resolve(token).await.ok_or(ErrorKind::InvalidAuthToken)
@@ -273,7 +273,7 @@ impl Access {
     /// Finds the user of a token. A simple token ends with the index of the log entry before the one that
     /// created it, so a member that lags waits until it has applied that next entry. (Members in Go wait only
     /// for the index in the token, and reject a token that they are about to apply.)
-    async fn resolve(&self, token: &str) -> Option<Identity> {
+    async fn resolve(&self, token: &str) -> Option<Principal> {
         let tokens = match &self.tokens {
             TokenProvider::Jwt(jwt) => return jwt.verify(token, unix_time()),
             TokenProvider::None => return None,
@@ -297,7 +297,7 @@ impl Access {
     ///
     /// # Errors
     /// `InvalidAuthToken`, `UserEmpty`.
-    pub async fn require_user(&self, head: &Head) -> Result<Identity, ErrorKind> {
+    pub async fn require_user(&self, head: &Head) -> Result<Principal, ErrorKind> {
         let identity = self.identify(head).await?;
         match self.replica.status.auth_enabled() && identity.revision == 0 {
             true => Err(ErrorKind::UserEmpty),
@@ -309,7 +309,7 @@ impl Access {
     ///
     /// # Errors
     /// `InvalidAuthToken`, `UserEmpty`, `UserNotFound`, `PermissionDenied`.
-    pub async fn require_root(&self, head: &Head) -> Result<Identity, ErrorKind> {
+    pub async fn require_root(&self, head: &Head) -> Result<Principal, ErrorKind> {
         let identity = self.identify(head).await?;
         self.replica.status.auth().require_root(&identity)?;
         Ok(identity)
@@ -317,7 +317,7 @@ impl Access {
 
     /// Checks that the user may read all keys in `range`.
     #[inline]
-    pub fn may_read(&self, identity: &Identity, range: &KeyRange) -> Result<(), ErrorKind> {
+    pub fn may_read(&self, identity: &Principal, range: &KeyRange) -> Result<(), ErrorKind> {
         match self.replica.status.auth_enabled() {
             true => self
                 .replica
@@ -331,7 +331,7 @@ impl Access {
     /// Checks that users and roles are unchanged since `identity` was determined, so that permissions checked
     /// then still hold.
     #[inline]
-    pub fn check_auth_revision(&self, identity: &Identity) -> Result<(), ErrorKind> {
+    pub fn check_auth_revision(&self, identity: &Principal) -> Result<(), ErrorKind> {
         match identity.revision != 0 && identity.revision != self.replica.status.auth().revision() {
             true => Err(ErrorKind::AuthOldRevision),
             false => Ok(()),
@@ -340,7 +340,7 @@ impl Access {
 
     /// Combines a user with the state needed to check requests that affect more than one range.
     #[inline]
-    pub fn caller<'a>(&'a self, auth: &'a Auth, identity: &'a Identity) -> Caller<'a> {
+    pub fn caller<'a>(&'a self, auth: &'a Auth, identity: &'a Principal) -> Caller<'a> {
         Caller {
             auth,
             identity,

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{Auth, Identity, ROOT};
+use auth::{Auth, Principal, ROOT};
 use disk::{Disk, RealDisk};
 use futures_util::future::LocalBoxFuture;
 use proto::etcdserverpb::{
@@ -173,7 +173,7 @@ async fn propose<R: Subject>(
     let witness = record.as_ref().map(|record| record as &dyn Witness);
     let result = first
         .replica
-        .propose_as(Proposer::user(Identity::default(), witness), entry)
+        .propose_as(Proposer::user(Principal::default(), witness), entry)
         .await
         .map(drop);
     if let Some(record) = &record {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use auth::Identity;
+use auth::Principal;
 use auth::password::BYTES_MAX;
 use caller::access::login_limit::LoginAttempt;
 use caller::access::passwords::LoginError;
@@ -40,7 +40,7 @@ impl Auth {
 
     async fn propose_as(
         &self,
-        identity: Identity,
+        identity: Principal,
         request: InternalRaftRequest,
         witness: Option<&dyn Witness>,
     ) -> Result<(Option<ResponseHeader>, auth::Response), Status> {
@@ -187,7 +187,7 @@ impl Auth {
                 authenticate: Some(request),
                 ..Default::default()
             };
-            match self.propose_as(Identity::default(), request, None).await? {
+            match self.propose_as(Principal::default(), request, None).await? {
                 (
                     header,
                     auth::Response::Authenticated {
@@ -196,7 +196,7 @@ impl Auth {
                         revision: then,
                     },
                 ) if then == revision => {
-                    let token = self.access.tokens.token(&Identity { user, revision }, token);
+                    let token = self.access.tokens.token(&Principal { user, revision }, token);
                     return Ok((header, token.map_err(status)?));
                 }
                 (_, auth::Response::Authenticated { .. }) => {}

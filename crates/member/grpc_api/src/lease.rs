@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use auth::Identity;
+use auth::Principal;
 use bytes::Bytes;
 use caller::access::{self, Access, Head};
 use caller::admission::fair_pool::{Kind, Requester};
@@ -178,7 +178,7 @@ impl lease_server::Lease for Leases {
 async fn propose_grant(
     replica: &Replica,
     head: &Head,
-    identity: Identity,
+    identity: Principal,
     grant: LeaseGrantRequest,
 ) -> ProposalResult {
     let mut span = traces::begin_span(head, "lease_grant", || {
@@ -218,7 +218,7 @@ async fn may_write_keys(access: &Access, head: &Head, id: LeaseId) -> Result<(),
 }
 
 /// Checks that the caller may read these keys of a lease.
-fn may_see(access: &Access, identity: &Identity, keys: &[Bytes]) -> Result<(), ErrorKind> {
+fn may_see(access: &Access, identity: &Principal, keys: &[Bytes]) -> Result<(), ErrorKind> {
     for key in keys {
         access.may_read(identity, &KeyRange::One(key.clone()))?;
     }
@@ -229,7 +229,7 @@ fn may_see(access: &Access, identity: &Identity, keys: &[Bytes]) -> Result<(), E
 }
 
 /// Checks that the caller may read all keys of these leases, which is the condition for listing them.
-fn may_list(access: &Access, identity: &Identity, leases: &[LeaseId]) -> Result<(), ErrorKind> {
+fn may_list(access: &Access, identity: &Principal, leases: &[LeaseId]) -> Result<(), ErrorKind> {
     if !access.replica.status.auth_enabled() {
         return Ok(());
     }

@@ -12,7 +12,7 @@ pub mod health;
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::Identity;
+use auth::Principal;
 use caller::audit::Record;
 use connections::response::{HttpResponse, method_not_allowed, not_found, typed};
 use connections::{ClientAddress, Port, TlsClient};
@@ -170,7 +170,7 @@ impl Inner {
                 false => Login::NoUsers,
             },
         };
-        let mut identity = Identity::default();
+        let mut identity = Principal::default();
         if let Decision::Refuse(Denial::NeedsLogin) | Decision::WithoutDetails(Denial::NeedsLogin) =
             decide(&self.config, route, caller)
         {

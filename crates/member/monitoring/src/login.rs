@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::Identity;
+use auth::Principal;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use caller::access::Access;
@@ -48,7 +48,7 @@ pub async fn identify(
     port: Port,
     route: Route,
     request: &Parts,
-) -> Result<(Login, Identity), LoginError> {
+) -> Result<(Login, Principal), LoginError> {
     let Some(header) = request.headers.get(AUTHORIZATION) else {
         let is_for_tools = port == Port::Client && matches!(route, Route::Insight | Route::Overview);
         let name = certificate_user(access, request).filter(|_| is_for_tools);
@@ -69,7 +69,7 @@ pub async fn identify(
             false => TOKEN_TIMEOUT,
         };
         let checked = timeout(limit, check).await;
-        checked.unwrap_or_else(|_| Ok(Identity::default()))?
+        checked.unwrap_or_else(|_| Ok(Principal::default()))?
     };
     if let Some(load) = request.extensions.get::<Arc<ClientLoad>>() {
         load.set_user(&identity.user);
@@ -88,7 +88,7 @@ fn certificate_user<'a>(access: &Access, request: &'a Parts) -> Option<&'a str> 
     (access.replica.config.client_tls.client_cert_auth && !is_from_page && !name.is_empty()).then_some(name)
 }
 
-fn with_login(access: &Access, identity: Identity) -> Result<(Login, Identity), LoginError> {
+fn with_login(access: &Access, identity: Principal) -> Result<(Login, Principal), LoginError> {
     let login = match access.replica.status.auth().require_root(&identity) {
         Ok(()) => Login::Root,
         Err(ErrorKind::UserEmpty) => Login::Anonymous,
@@ -103,7 +103,7 @@ async fn check_header(
     audit: &Audit,
     header: &str,
     request: &Parts,
-) -> Result<Identity, LoginError> {
+) -> Result<Principal, LoginError> {
     if !header.starts_with(BASIC) {
         return Ok(access.identify_token(Some(header)).await?);
     }
@@ -127,13 +127,13 @@ async fn check_password(
     access: &Access,
     login: AuthenticateRequest,
     request: &Parts,
-) -> Result<Identity, LoginError> {
+) -> Result<Principal, LoginError> {
     let AuthenticateRequest { name, password } = login;
     let address = request.extensions.get::<ClientAddress>().map(|address| address.0);
     let attempt = LoginAttempt::new(&name, address);
     access.passwords.admit(attempt, access.replica.now_ms()).await?;
     let revision = access.check_password(attempt, &name, password).await?;
-    let identity = Identity {
+    let identity = Principal {
         user: name.into(),
         revision,
     };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use auth::Identity;
+use auth::Principal;
 use caller::access::passwords::LoginError;
 use caller::audit::Record;
 use connections::Port;
@@ -61,7 +61,7 @@ pub trait MemberStatus: Send + Sync {
         port: Port,
         route: Route,
         request: &Parts,
-    ) -> Result<(Login, Identity), LoginError>;
+    ) -> Result<(Login, Principal), LoginError>;
     /// Serves a route that etcd does not have, such as those of the console.
     async fn respond_as_keelson(&self, route: Route, request: &Parts, grant: Grant) -> HttpResponse;
 }

@@ -15,7 +15,7 @@
 
 use std::net::IpAddr;
 
-use auth::Identity;
+use auth::Principal;
 use connections::Port;
 use serde::Serialize;
 use settings::{Config, Url};
@@ -200,7 +200,7 @@ pub struct Grant {
     /// Why the response must have no details. `None` if it may have them.
     pub hidden: Option<Denial>,
     /// Empty unless the route needed a login.
-    pub identity: Identity,
+    pub identity: Principal,
 }
 
 #[cfg(test)]

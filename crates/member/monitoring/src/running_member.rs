@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use archiver::Archiver;
-use auth::Identity;
+use auth::Principal;
 use caller::access::passwords::LoginError;
 use caller::audit::{self, Record};
 use cluster::waiting::{CATCHING_UP, Waiting};
@@ -102,7 +102,7 @@ impl MemberStatus for RunningMember {
         port: Port,
         route: Route,
         request: &Parts,
-    ) -> Result<(Login, Identity), LoginError> {
+    ) -> Result<(Login, Principal), LoginError> {
         login::identify(&self.console.access, &self.console.audit, port, route, request).await
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use auth::Identity;
+use auth::Principal;
 use cluster_policy::full_disk::DiskSpace;
 use cluster_policy::quota::StoreSize;
 use cluster_policy::state_hash::StateHashes;
@@ -220,10 +220,10 @@ impl Replica {
     }
 
     /// The identity for requests that this member proposes itself.
-    pub fn root(&self) -> Identity {
+    pub fn root(&self) -> Principal {
         match self.status.auth_enabled() {
             true => self.status.auth().identity(auth::ROOT),
-            false => Identity::default(),
+            false => Principal::default(),
         }
     }
 

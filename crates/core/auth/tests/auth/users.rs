@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use auth::{Access, Auth, Identity, Request, Response, Row, TokenEffect};
+use auth::{Access, Auth, Principal, Request, Response, Row, TokenEffect};
 use bytes::Bytes;
 use proto::authpb::permission::Type;
 use proto::authpb::{Permission, UserAddOptions};
@@ -14,7 +14,7 @@ use types::{ErrorKind, KeyRange};
 /// The state of users and roles, and the user who sends requests.
 struct Store {
     auth: Arc<Auth>,
-    identity: Identity,
+    identity: Principal,
     index: u64,
     rows: Vec<Row>,
     tokens: TokenEffect,
@@ -25,7 +25,7 @@ impl Store {
     fn new() -> Self {
         Store {
             auth: Arc::default(),
-            identity: Identity::default(),
+            identity: Principal::default(),
             index: 10,
             rows: vec![],
             tokens: TokenEffect::None,
@@ -355,13 +355,13 @@ fn permit_refuses_users_of_an_older_auth_revision() {
     let early = store.auth.identity("alice");
     assert_eq!(store.auth.permit(&early, Access::Read, &a), Ok(()));
     store.send(role_add("x")).unwrap();
-    let permit = |identity: &Identity| store.auth.permit(identity, Access::Read, &a);
+    let permit = |identity: &Principal| store.auth.permit(identity, Access::Read, &a);
     assert_eq!(permit(&early), Err(AuthOldRevision));
-    assert_eq!(permit(&Identity::default()), Err(UserEmpty));
+    assert_eq!(permit(&Principal::default()), Err(UserEmpty));
     assert_eq!(permit(&store.auth.identity("bob")), Err(PermissionDenied));
     store.send(Request::Disable).unwrap();
-    let permit = |identity: &Identity| store.auth.permit(identity, Access::Read, &a);
-    assert_eq!(permit(&Identity::default()), Ok(()));
+    let permit = |identity: &Principal| store.auth.permit(identity, Access::Read, &a);
+    assert_eq!(permit(&Principal::default()), Ok(()));
 }
 
 #[test]

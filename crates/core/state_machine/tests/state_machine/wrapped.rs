@@ -1,17 +1,17 @@
 //! Transactions are wrapped if members up to 3.6 would otherwise not notice a reason to refuse them.
 
-use auth::Identity;
+use auth::Principal;
 use proto::etcdserverpb::{RangeRequest, TxnRequest, request_op::Request};
 use state_machine::{check, wrapped};
 
 use crate::common::*;
 
-fn nobody() -> Identity {
-    Identity::default()
+fn nobody() -> Principal {
+    Principal::default()
 }
 
-fn alice() -> Identity {
-    Identity {
+fn alice() -> Principal {
+    Principal {
         user: "alice".into(),
         revision: 5,
     }

@@ -14,7 +14,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use auth::Identity;
+use auth::Principal;
 use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
@@ -299,7 +299,7 @@ impl Jwt {
     ///
     /// # Errors
     /// `VerifyOnly` if there is only a public key.
-    pub fn sign(&self, identity: &Identity, now: Duration) -> Result<String, ErrorKind> {
+    pub fn sign(&self, identity: &Principal, now: Duration) -> Result<String, ErrorKind> {
         let header = Header {
             alg: self.method.clone(),
             typ: "JWT".into(),
@@ -318,7 +318,7 @@ impl Jwt {
     }
 
     /// The user of a token, if the token is valid.
-    pub fn verify(&self, token: &str, now: Duration) -> Option<Identity> {
+    pub fn verify(&self, token: &str, now: Duration) -> Option<Principal> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let header: Header = read_part(header)?;
@@ -329,7 +329,7 @@ impl Jwt {
         let claims: Claims<f64> = read_part(claims)?;
         let now = now.as_secs_f64();
         let is_good = claims.exp.is_none_or(|end| now < end) && claims.nbf.is_none_or(|start| start <= now);
-        is_good.then_some(Identity {
+        is_good.then_some(Principal {
             user: claims.username.into(),
             revision: claims.revision as u64,
         })
@@ -356,8 +356,8 @@ mod tests {
 
     const NOW: Duration = Duration::from_secs(1_800_000_000);
 
-    fn alice() -> Identity {
-        Identity {
+    fn alice() -> Principal {
+        Principal {
             user: "alice".into(),
             revision: 7,
         }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::Identity;
+use auth::Principal;
 use bytes::Bytes;
 use connections::{ClientLoad, TlsClient, network};
 use logging::Limit;
@@ -28,7 +28,7 @@ pub enum Caller {
 }
 
 impl Caller {
-    fn new(identity: &Identity, head: &Head, client: Option<&ClientLoad>) -> Self {
+    fn new(identity: &Principal, head: &Head, client: Option<&ClientLoad>) -> Self {
         if !identity.user.is_empty() {
             return Caller::User(identity.user.clone());
         }
@@ -76,7 +76,7 @@ pub struct Requester {
 
 impl Requester {
     /// `client` is only needed for a direct call for keys. Other calls have it as an extension in `head`.
-    pub fn new(kind: Kind, identity: &Identity, head: &Head, client: Option<&ClientLoad>) -> Self {
+    pub fn new(kind: Kind, identity: &Principal, head: &Head, client: Option<&ClientLoad>) -> Self {
         let caller = Caller::new(identity, head, client);
         Requester { caller, kind }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use auth::Identity;
+use auth::Principal;
 use caller::access::{Access, Head};
 use caller::admission::Admission;
 use caller::admission::fair_pool::{Kind, Requester};
@@ -42,7 +42,7 @@ impl Kv {
 }
 
 impl KvCall<'_> {
-    pub(super) async fn identify(&self) -> Result<Identity, Status> {
+    pub(super) async fn identify(&self) -> Result<Principal, Status> {
         let identity = self.kv.access.identify(self.head).await.map_err(status)?;
         if let Some(client) = self.client.filter(|_| !identity.user.is_empty()) {
             client.set_user(&identity.user);
@@ -50,7 +50,7 @@ impl KvCall<'_> {
         Ok(identity)
     }
 
-    pub(super) fn requester(&self, identity: &Identity, kind: Kind) -> Requester {
+    pub(super) fn requester(&self, identity: &Principal, kind: Kind) -> Requester {
         Requester::new(kind, identity, self.head, self.client)
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use auth::Identity;
+use auth::Principal;
 use bytes::Bytes;
 use caller::access::Access;
 use caller::status;
@@ -23,7 +23,7 @@ const STREAM_CHUNK_MAX: usize = 100_000;
 /// A range that is read and sent in chunks, all at the same revision.
 pub struct RangeChunks {
     access: Arc<Access>,
-    identity: Identity,
+    identity: Principal,
     view: View,
     /// The store's revision at the time of the request, which may be later than the revision that is read.
     current_revision: i64,
@@ -39,7 +39,7 @@ pub struct RangeChunks {
 impl RangeChunks {
     pub async fn new(
         access: Arc<Access>,
-        identity: Identity,
+        identity: Principal,
         mut options: RangeOptions,
     ) -> Result<Self, Status> {
         let (view, current_revision) = match options.revision {

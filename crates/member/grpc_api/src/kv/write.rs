@@ -1,6 +1,6 @@
 //! The one path of puts, deletions and transactions. [`Write`] has the steps in which they differ.
 
-use auth::Identity;
+use auth::Principal;
 use caller::access::{Access, Head};
 use caller::admission::fair_pool::Kind;
 use caller::admission::response_memory::Reserved;
@@ -91,15 +91,15 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
     fn begin_span(&self, head: &Head) -> HandlerSpan;
 
     /// Whether members would disagree on the permission for the request: see [`auth::Auth::is_disputed`].
-    fn is_disputed(&self, _access: &Access, _identity: &Identity) -> bool {
+    fn is_disputed(&self, _access: &Access, _identity: &Principal) -> bool {
         false
     }
 
     /// The expected size of the keys and values in the response.
-    fn response_bytes(&self, access: &Access, identity: &Identity) -> u64;
+    fn response_bytes(&self, access: &Access, identity: &Principal) -> u64;
 
     /// Whether the request has to be proposed inside another transaction: see [`wrapped`].
-    fn needs_wrapping(&self, _identity: &Identity) -> bool {
+    fn needs_wrapping(&self, _identity: &Principal) -> bool {
         false
     }
 
@@ -129,7 +129,7 @@ impl Write for PutRequest {
         traces::begin_span(head, "put", || [("key", traces::text(&self.key))])
     }
 
-    fn response_bytes(&self, access: &Access, _: &Identity) -> u64 {
+    fn response_bytes(&self, access: &Access, _: &Principal) -> u64 {
         if !self.prev_kv {
             return 0;
         }
@@ -177,7 +177,7 @@ impl Write for DeleteRangeRequest {
         })
     }
 
-    fn is_disputed(&self, access: &Access, identity: &Identity) -> bool {
+    fn is_disputed(&self, access: &Access, identity: &Principal) -> bool {
         access
             .replica
             .status
@@ -186,7 +186,7 @@ impl Write for DeleteRangeRequest {
     }
 
     /// A user who may not read the keys gets none, and so reserves no memory.
-    fn response_bytes(&self, access: &Access, identity: &Identity) -> u64 {
+    fn response_bytes(&self, access: &Access, identity: &Principal) -> u64 {
         match access.may_read(identity, &deleted_range(self)) {
             Ok(()) => read::delete_bytes(&access.replica.mvcc, self),
             Err(_) => 0,
@@ -235,14 +235,14 @@ impl Write for TxnRequest {
         traces::begin_span(head, "txn", || txn_attributes(self))
     }
 
-    fn is_disputed(&self, access: &Access, identity: &Identity) -> bool {
+    fn is_disputed(&self, access: &Access, identity: &Principal) -> bool {
         access
             .caller(&access.replica.status.auth(), identity)
             .is_disputed(self)
     }
 
     /// A transaction that will be rejected reserves no memory.
-    fn response_bytes(&self, access: &Access, identity: &Identity) -> u64 {
+    fn response_bytes(&self, access: &Access, identity: &Principal) -> u64 {
         let status = &access.replica.status;
         if status.auth_enabled() && access.caller(&status.auth(), identity).may_run(self).is_err() {
             return 0;
@@ -250,7 +250,7 @@ impl Write for TxnRequest {
         read::txn_bytes(&access.replica.mvcc, self)
     }
 
-    fn needs_wrapping(&self, identity: &Identity) -> bool {
+    fn needs_wrapping(&self, identity: &Principal) -> bool {
         wrapped::is_needed(self, identity)
     }
 

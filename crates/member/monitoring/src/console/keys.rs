@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use auth::Identity;
+use auth::Principal;
 use caller::access::Access;
 use connections::response::HttpResponse;
 use console_page::{Changes, Listing, Query, VERSIONS_MAX, Value, Version};
@@ -24,7 +24,7 @@ pub async fn respond(
     access: &Arc<Access>,
     route: KeysRoute,
     request: &Parts,
-    identity: Identity,
+    identity: Principal,
 ) -> HttpResponse {
     let respond = match route {
         KeysRoute::List => list,
@@ -45,7 +45,7 @@ pub async fn respond(
     response.unwrap_or_else(refused_with)
 }
 
-fn list(access: &Access, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
+fn list(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResponse, ErrorKind> {
     let view = access.replica.mvcc.view();
     let mut listing = Listing::new(query, &access.replica.status.auth().readable(identity))?;
     let counts = listing.ranges().iter().map(|range| view.count(range, Wait::Yes));
@@ -74,13 +74,13 @@ fn view(mvcc: &Arc<Mvcc>, revision: i64) -> Result<View, ErrorKind> {
     }
 }
 
-fn permitted_key(access: &Access, identity: &Identity, query: &Query) -> Result<Vec<u8>, ErrorKind> {
+fn permitted_key(access: &Access, identity: &Principal, query: &Query) -> Result<Vec<u8>, ErrorKind> {
     let key = query.bytes("key")?;
     access.may_read(identity, &KeyRange::One(key.clone().into()))?;
     Ok(key)
 }
 
-fn value(access: &Access, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
+fn value(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResponse, ErrorKind> {
     let key = permitted_key(access, identity, query)?;
     let view = view(&access.replica.mvcc, query.number("revision"))?;
     let kv = view
@@ -91,7 +91,7 @@ fn value(access: &Access, identity: &Identity, query: &Query) -> Result<HttpResp
     Ok(json(&Value::from(pair)))
 }
 
-fn history(access: &Access, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
+fn history(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResponse, ErrorKind> {
     let key = permitted_key(access, identity, query)?;
     let (mut versions, mut at) = (Vec::new(), access.replica.mvcc.current());
     while versions.len() < VERSIONS_MAX
@@ -108,7 +108,7 @@ fn history(access: &Access, identity: &Identity, query: &Query) -> Result<HttpRe
     Ok(json(&versions))
 }
 
-fn changes(access: &Access, identity: &Identity, query: &Query) -> Result<HttpResponse, ErrorKind> {
+fn changes(access: &Access, identity: &Principal, query: &Query) -> Result<HttpResponse, ErrorKind> {
     let (prefix, since) = (query.bytes("prefix")?, query.number("since"));
     let mut response = Changes::up_to(access.replica.mvcc.current());
     if since <= 0 || since >= response.revision {

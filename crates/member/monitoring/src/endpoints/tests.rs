@@ -75,8 +75,8 @@ impl MemberStatus for FakeMember {
         })
     }
 
-    async fn identify_caller(&self, _: Port, _: Route, _: &Parts) -> Result<(Login, Identity), LoginError> {
-        Ok((Login::Anonymous, Identity::default()))
+    async fn identify_caller(&self, _: Port, _: Route, _: &Parts) -> Result<(Login, Principal), LoginError> {
+        Ok((Login::Anonymous, Principal::default()))
     }
 
     async fn respond_as_keelson(&self, _: Route, _: &Parts, _: Grant) -> HttpResponse {

@@ -48,7 +48,7 @@ impl MemberStatus for HealthyMember {
         _: Port,
         _: Route,
         _: &Parts,
-    ) -> Result<(monitoring::Login, auth::Identity), caller::access::passwords::LoginError> {
+    ) -> Result<(monitoring::Login, auth::Principal), caller::access::passwords::LoginError> {
         Err(ErrorKind::AuthNotEnabled.into())
     }
 

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use auth::Identity;
+use auth::Principal;
 use bytes::Bytes;
 use proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, RequestHeader, alarm_request::AlarmAction,
@@ -55,7 +55,7 @@ pub enum Proposer<'a> {
     /// This member as the leader of a term. The proposal is valid only while it is that.
     Leader(Term),
     User {
-        identity: Identity,
+        identity: Principal,
         witness: Option<&'a dyn Witness>,
         on_slow: OnSlow<'a>,
     },
@@ -63,7 +63,7 @@ pub enum Proposer<'a> {
 
 impl<'a> Proposer<'a> {
     /// A user whose slow requests are only logged.
-    pub fn user(identity: Identity, witness: Option<&'a dyn Witness>) -> Self {
+    pub fn user(identity: Principal, witness: Option<&'a dyn Witness>) -> Self {
         Proposer::User {
             identity,
             witness,
@@ -90,7 +90,7 @@ impl Replica {
     ) -> impl Future<Output = ProposalResult> + Send + use<'a, R> {
         // `--max-request-bytes` is for clients. A member that cannot publish itself would never get ready.
         let (identity, bytes_max, only_in, witness, on_slow) = match proposer {
-            Proposer::Member => (Identity::default(), usize::MAX, None, None, IGNORE_SLOW),
+            Proposer::Member => (Principal::default(), usize::MAX, None, None, IGNORE_SLOW),
             Proposer::Leader(term) => (self.root(), usize::MAX, Some(term), None, IGNORE_SLOW),
             Proposer::User {
                 identity,
@@ -169,7 +169,7 @@ impl Replica {
 
     /// Encodes a request for the log. Only the encoded form is held while waiting: `InternalRaftRequest` has
     /// a field for every kind of request, and each nested future would contain it twice.
-    fn encode(&self, identity: Identity, request: impl Proposable, bytes_max: usize) -> Proposal {
+    fn encode(&self, identity: Principal, request: impl Proposable, bytes_max: usize) -> Proposal {
         let id = self.ids.next();
         let header = RequestHeader {
             id,
