@@ -529,7 +529,7 @@ pub async fn limit_hold(replica: Replica, archiver: Arc<Archiver>) {
         let is_full = is_disk_full
             || replica
                 .config
-                .quota_bytes
+                .quota_backend_bytes
                 .is_some_and(|quota| replica.store.size() > quota / 4 * 3);
         full_since = is_full.then(|| full_since.unwrap_or_else(Instant::now));
         if bytes > HELD_BYTES_MAX

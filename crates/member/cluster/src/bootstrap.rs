@@ -235,7 +235,11 @@ async fn look_up_members(
         domain: domain.to_owned(),
         service_name: service_name.to_owned(),
         name: config.name.clone(),
-        advertised: config.advertise_peer.iter().filter_map(address).collect(),
+        advertised: config
+            .initial_advertise_peer_urls
+            .iter()
+            .filter_map(address)
+            .collect(),
     };
     let cluster = srv::initial_cluster(&Dns::system(), &query).await?;
     parse_initial_cluster(&cluster).map_err(BootstrapError::DiscoveredUrl)
@@ -457,7 +461,7 @@ mod tests {
         Config {
             name: "m1".into(),
             initial_cluster: settings::parse_initial_cluster(cluster).unwrap(),
-            advertise_peer: vec![Url::parse("http://127.0.0.1:1").unwrap()],
+            initial_advertise_peer_urls: vec![Url::parse("http://127.0.0.1:1").unwrap()],
             ..Config::default()
         }
     }

@@ -218,7 +218,7 @@ pub fn check_at_start<'a>(
 pub async fn check_periodically(replica: Replica, client: MemberClient) {
     let Some(interval) = replica
         .config
-        .corrupt_check_interval
+        .corrupt_check_time
         .filter(|interval| !interval.is_zero())
     else {
         return;
@@ -301,12 +301,12 @@ async fn compare_with_peers(
 
 /// Runs the compaction check, if its gate is enabled.
 pub async fn check_compactions(replica: Replica, client: MemberClient) {
-    if !replica.config.gates.enabled(Gate::CompactHashCheck) {
+    if !replica.config.feature_gates.enabled(Gate::CompactHashCheck) {
         return;
     }
     let (mut checked, mut undecided) = (0, 0);
     loop {
-        tokio::time::sleep(replica.config.compact_hash_check_interval).await;
+        tokio::time::sleep(replica.config.compact_hash_check_time).await;
         if !replica.status.raft().leads {
             continue;
         }

@@ -25,7 +25,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 const FILL_BYTES_PER_SECOND: f64 = 2e9;
 
 pub async fn raise_alarm_in_time(replica: Replica, client: MemberClient) {
-    if !replica.config.raises_alarm_if_disks_are_full {
+    if !replica.config.full_disk_alarm {
         return;
     }
     let mut detector = FullDiskDetector::default();

@@ -62,7 +62,7 @@ async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(
     let client = MemberClient::new(logged.cluster_id, context.client.clone());
     versions::check_none_is_too_old(&client, logged.others().map(Into::into)).await?;
     let own = logged.members.iter().find(|member| member.id == logged.id);
-    let moved = own.filter(|own| !has_peer_urls(own, &config.advertise_peer));
+    let moved = own.filter(|own| !has_peer_urls(own, &config.initial_advertise_peer_urls));
     let (data, recorded_urls) = match moved {
         _ if logged.is_restored => (LocalData::Restored, &[][..]),
         Some(own) => (LocalData::UrlsChanged, &own.peer_urls[..]),

@@ -167,7 +167,11 @@ impl Driver<'_> {
             );
         }
         self.lost_since.get_or_insert_with(Instant::now);
-        let mut peer_urls: Vec<String> = config.advertise_peer.iter().map(ToString::to_string).collect();
+        let mut peer_urls: Vec<String> = config
+            .initial_advertise_peer_urls
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         peer_urls.sort_unstable();
         // The new ID has the role of the lost member, and the time of its removal.
         let replacement = Replacement::new(lost, peer_urls, unix_secs());
@@ -387,7 +391,7 @@ fn limits(config: &Config) -> Limits {
         learners_max: config.max_learners,
         interval: config.auto_replace_interval,
         // The others close a connection that is silent for their read timeout. They may be late on a busy machine.
-        connection_timeout: config.peer_read_timeout.saturating_mul(3),
+        connection_timeout: config.raft_read_timeout.saturating_mul(3),
     }
 }
 

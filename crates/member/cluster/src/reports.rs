@@ -127,7 +127,7 @@ impl<'a> ReportQuery<'a> {
     pub fn before_start(context: &'a Context, timeout: Duration, wants_current: bool) -> Self {
         ReportQuery {
             client: &context.client,
-            peer_urls: &context.config.advertise_peer,
+            peer_urls: &context.config.initial_advertise_peer_urls,
             recorded_urls: &[],
             process: None,
             timeout,
@@ -138,7 +138,7 @@ impl<'a> ReportQuery<'a> {
     pub fn of(replica: &'a Replica, timeout: Duration, wants_current: bool) -> Self {
         ReportQuery {
             client: replica.peers.client(),
-            peer_urls: &replica.config.advertise_peer,
+            peer_urls: &replica.config.initial_advertise_peer_urls,
             recorded_urls: &[],
             process: Some(replica.process),
             timeout,

@@ -126,7 +126,7 @@ async fn update_cluster_version(
 
 /// While this member is the leader, ends a downgrade when all members run the target's release.
 pub async fn end_downgrade(replica: Replica, client: MemberClient) {
-    let interval = replica.config.downgrade_check_interval;
+    let interval = replica.config.downgrade_check_time;
     if interval.is_zero() {
         return;
     }

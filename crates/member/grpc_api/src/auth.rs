@@ -94,7 +94,7 @@ impl Auth {
                 "etcdserver: the password contains a zero byte; bcrypt may ignore everything after it",
             ));
         }
-        let least = self.replica.config.password_chars_min;
+        let least = self.replica.config.auth_min_password_length;
         if password.chars().count() < least {
             return Err(Status::invalid_argument(format!(
                 "etcdserver: the password has fewer than {least} characters (--auth-min-password-length)"
@@ -361,7 +361,8 @@ impl auth_server::Auth for Auth {
         let (head, mut user) = audit::split(request);
         self.admit_root(&head).await?;
         let password = std::mem::take(&mut user.password);
-        user.hashed_password = match password.is_empty() && self.replica.config.password_chars_min == 0 {
+        user.hashed_password = match password.is_empty() && self.replica.config.auth_min_password_length == 0
+        {
             true => String::new(),
             false => self.hash(password).await?,
         };

@@ -123,7 +123,7 @@ impl maintenance_server::Maintenance for Maintenance {
             db_size_quota: self
                 .replica
                 .config
-                .quota_bytes
+                .quota_backend_bytes
                 .map_or(DEFAULT_QUOTA_BYTES, |quota| quota as i64),
             downgrade_info: Some(DowngradeInfo {
                 enabled: downgrade.enabled,

@@ -316,7 +316,7 @@ impl Metrics {
         // Without a quota, the value is negative, so alerts that divide by it don't fire.
         metrics
             .server_quota_backend_bytes
-            .set(config.quota_bytes.map_or(-1, |bytes| bytes as i64));
+            .set(config.quota_backend_bytes.map_or(-1, |bytes| bytes as i64));
         for code in SCRAPE_CODES {
             metrics.scrapes.with(&[code]);
         }
@@ -324,7 +324,7 @@ impl Metrics {
             metrics
                 .server_feature_enabled
                 .with(&[gate.name(), gate.stage().label()])
-                .set(config.gates.enabled(*gate).into());
+                .set(config.feature_gates.enabled(*gate).into());
         }
         metrics
     }

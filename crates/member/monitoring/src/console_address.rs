@@ -17,7 +17,10 @@ pub fn log(config: &Config) {
 
 /// The URL for links from the consoles of other members. A loopback address counts only if they use one too.
 pub fn for_other_members(config: &Config) -> Option<String> {
-    let is_cluster_local = config.advertise_peer.iter().all(|url| is_loopback(url.host()));
+    let is_cluster_local = config
+        .initial_advertise_peer_urls
+        .iter()
+        .all(|url| is_loopback(url.host()));
     let mut urls = urls(config);
     let usable = urls.find(|(host, _)| is_cluster_local || !is_loopback(host));
     usable.map(|(_, url)| url)
@@ -26,8 +29,8 @@ pub fn for_other_members(config: &Config) -> Option<String> {
 /// Each URL with its host. The host that is announced to clients stands for "all addresses".
 fn urls(config: &Config) -> impl Iterator<Item = (&str, String)> {
     let with_port = |url: &&Url| url.port().is_some();
-    let announced = config.advertise_client.iter().find(with_port);
-    let served = config.listen_metrics.iter().filter(|_| config.console);
+    let announced = config.advertise_client_urls.iter().find(with_port);
+    let served = config.listen_metrics_urls.iter().filter(|_| config.console);
     served.filter_map(move |url| {
         let host = match url.host() {
             host if ip_address(host).is_some_and(|address| address.is_unspecified()) || host.is_empty() => {

@@ -24,10 +24,10 @@ pub fn is_known(request: &Parts, config: &Config) -> bool {
     let host = host(request).to_ascii_lowercase();
     let is_address = host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
     let urls = [
-        &config.listen_metrics,
-        &config.listen_client,
-        &config.advertise_client,
-        &config.advertise_peer,
+        &config.listen_metrics_urls,
+        &config.listen_client_urls,
+        &config.advertise_client_urls,
+        &config.initial_advertise_peer_urls,
     ];
     let is_own = || {
         let mut urls = urls.into_iter().flatten();

@@ -117,12 +117,12 @@ pub fn decide(config: &Config, route: Route, caller: Caller) -> Decision {
 /// Checks that the client port would accept this caller.
 fn check_client(config: &Config, caller: Caller) -> Result<(), Denial> {
     // Without the gateway, a port of `--listen-client-http-urls` serves no keys, so it is like the metrics port.
-    let http_serves_keys = config.listen_client_http.is_empty() || config.grpc_gateway;
+    let http_serves_keys = config.listen_client_http_urls.is_empty() || config.enable_grpc_gateway;
     if caller.port == Port::Client && http_serves_keys {
         return Ok(());
     }
-    let http_urls = config.listen_client_http.iter().filter(|_| http_serves_keys);
-    let urls = config.listen_client.iter().chain(http_urls);
+    let http_urls = config.listen_client_http_urls.iter().filter(|_| http_serves_keys);
+    let urls = config.listen_client_urls.iter().chain(http_urls);
     let has_certificate = caller.has_tls && caller.port != Port::Peer;
     if requires_client_certificates(config) && !has_certificate {
         Err(Denial::NeedsCertificate)
@@ -140,7 +140,10 @@ fn check_client(config: &Config, caller: Caller) -> Result<(), Denial> {
 
 /// The flags for certificates have no effect if no client URL has TLS.
 fn requires_client_certificates(config: &Config) -> bool {
-    let mut urls = config.listen_client.iter().chain(&config.listen_client_http);
+    let mut urls = config
+        .listen_client_urls
+        .iter()
+        .chain(&config.listen_client_http_urls);
     config.client_tls.settings.requires_certificate && urls.any(|url| url.scheme().is_tls())
 }
 
@@ -171,7 +174,7 @@ pub fn warn_about_peer_port_beside_users(config: &Config) {
 fn open_peer_url(config: &Config) -> Option<&Url> {
     let is_protected = |url: &Url| url.scheme().is_tls() && config.peer_tls.settings.requires_certificate;
     let is_open = |url: &&Url| Distance::served_by(url) == Distance::Network && !is_protected(url);
-    config.listen_peer.iter().find(is_open)
+    config.listen_peer_urls.iter().find(is_open)
 }
 
 impl Distance {
@@ -220,7 +223,7 @@ mod tests {
 
     fn config(client_urls: &str, requires_certificate: bool) -> Config {
         let mut config = Config {
-            listen_client: Url::parse_list(client_urls).unwrap(),
+            listen_client_urls: Url::parse_list(client_urls).unwrap(),
             ..Config::default()
         };
         config.client_tls.settings.requires_certificate = requires_certificate;
@@ -276,7 +279,7 @@ mod tests {
     #[test]
     fn policy_treats_an_http_port_without_gateway_like_the_metrics_port() {
         let mut config = config("https://0.0.0.0:2379", true);
-        config.listen_client_http = Url::parse_list("http://0.0.0.0:2382").unwrap();
+        config.listen_client_http_urls = Url::parse_list("http://0.0.0.0:2382").unwrap();
         let caller = Caller {
             port: Port::Client,
             ..STRANGER
@@ -285,7 +288,7 @@ mod tests {
             [Route::Metrics, Route::Insight, Route::Debug].map(|route| decide(config, route, caller))
         };
         assert_eq!(decisions(&config), [Serve; 3]);
-        config.grpc_gateway = false;
+        config.enable_grpc_gateway = false;
         let refused = Refuse(NeedsCertificate);
         assert_eq!(
             decisions(&config),
@@ -345,7 +348,7 @@ mod tests {
             ("http://10.0.0.1:2380", false, false, false),
         ] {
             let mut config = config("https://0.0.0.0:2379", clients);
-            config.listen_peer = Url::parse_list(url).unwrap();
+            config.listen_peer_urls = Url::parse_list(url).unwrap();
             config.peer_tls.settings.requires_certificate = members;
             assert_eq!(
                 open_peer_url(&config).is_some() && requires_client_certificates(&config),

@@ -33,32 +33,41 @@ impl Listeners {
         }
         check_http_urls_are_separate(config)?;
         tracing::info!(
-            "listen-peer-urls" = json(&config.listen_peer),
+            "listen-peer-urls" = json(&config.listen_peer_urls),
             "configuring peer listeners"
         );
         let peer = bind_peers(config)?;
         tracing::info!(
-            "listen-client-urls" = json(&config.listen_client),
+            "listen-client-urls" = json(&config.listen_client_urls),
             "configuring client listeners"
         );
         let tls = &config.client_tls;
-        let clients = || config.listen_client.iter().chain(&config.listen_client_http);
+        let clients = || {
+            config
+                .listen_client_urls
+                .iter()
+                .chain(&config.listen_client_http_urls)
+        };
         clients().for_each(|url| warn_about_unused_tls_flags(url, tls, false));
         log_tls("starting with client TLS", tls);
         let client_acceptor = tls_acceptor(tls, clients(), tls::HTTP, false, ListenError::ClientTls)?;
         let client_acceptor = client_acceptor.as_ref();
-        let metrics = config.listen_metrics.iter();
+        let metrics = config.listen_metrics_urls.iter();
         let metrics_acceptor = tls_acceptor(tls, metrics, tls::HTTP, true, ListenError::MetricsTls)?;
-        let bind = |flag, urls: &[Url], acceptor| bind_all(urls, flag, config.reuse_port, acceptor);
-        let client = bind("--listen-client-urls", &config.listen_client, client_acceptor)?;
+        let bind = |flag, urls: &[Url], acceptor| bind_all(urls, flag, config.socket_reuse_port, acceptor);
+        let client = bind(
+            "--listen-client-urls",
+            &config.listen_client_urls,
+            client_acceptor,
+        )?;
         let client_http = bind(
             "--listen-client-http-urls",
-            &config.listen_client_http,
+            &config.listen_client_http_urls,
             client_acceptor,
         )?;
         let metrics = bind(
             "--listen-metrics-urls",
-            &config.listen_metrics,
+            &config.listen_metrics_urls,
             metrics_acceptor.as_ref(),
         )?;
         Ok(Listeners {
@@ -95,8 +104,8 @@ impl Listeners {
 
 /// Returns an error if an address is both for all clients and for HTTP clients only.
 fn check_http_urls_are_separate(config: &Config) -> Result<(), ListenError> {
-    let mut http = config.listen_client_http.iter();
-    match http.find(|url| contains_address(&config.listen_client, url)) {
+    let mut http = config.listen_client_http_urls.iter();
+    match http.find(|url| contains_address(&config.listen_client_urls, url)) {
         Some(both) => Err(ListenError::SameUrl(both.clone())),
         None => Ok(()),
     }
@@ -109,26 +118,34 @@ pub fn check(config: &Config) -> Result<(), ListenError> {
     let makes_certificate = |tls: &Tls| tls.auto && tls.settings.identity.is_none();
     let (clients, members) = (&config.client_tls, &config.peer_tls);
     if !makes_certificate(members) {
-        let urls = config.listen_peer.iter();
+        let urls = config.listen_peer_urls.iter();
         tls_acceptor(members, urls, tls::NO_ALPN, false, ListenError::PeerTls)?;
     }
     if !makes_certificate(clients) {
-        let urls = config.listen_client.iter().chain(&config.listen_client_http);
+        let urls = config
+            .listen_client_urls
+            .iter()
+            .chain(&config.listen_client_http_urls);
         tls_acceptor(clients, urls, tls::HTTP, false, ListenError::ClientTls)?;
-        let metrics = config.listen_metrics.iter();
+        let metrics = config.listen_metrics_urls.iter();
         tls_acceptor(clients, metrics, tls::HTTP, true, ListenError::MetricsTls)?;
     }
     Ok(())
 }
 
 fn bind_peers(config: &Config) -> Result<Vec<Listener>, ListenError> {
-    let (tls, urls) = (&config.peer_tls, &config.listen_peer);
+    let (tls, urls) = (&config.peer_tls, &config.listen_peer_urls);
     log_tls("starting with peer TLS", tls);
     urls.iter()
         .for_each(|url| warn_about_unused_tls_flags(url, tls, true));
     let checks = tls.checks_address;
     let acceptor = tls_acceptor(tls, urls.iter(), tls::NO_ALPN, checks, ListenError::PeerTls)?;
-    bind_all(urls, "--listen-peer-urls", config.reuse_port, acceptor.as_ref())
+    bind_all(
+        urls,
+        "--listen-peer-urls",
+        config.socket_reuse_port,
+        acceptor.as_ref(),
+    )
 }
 
 /// Binds each address once. If a URL with TLS and one without have the same address, the listener accepts

@@ -59,7 +59,7 @@ impl PeerEndpoints {
             return text(StatusCode::PRECONDITION_FAILED, peer::LINEAGE_MISMATCH);
         }
         let (request, body) = request.into_parts();
-        let body = read_body(body, self.replica.config.peer_read_timeout);
+        let body = read_body(body, self.replica.config.raft_read_timeout);
         let path = request.uri.path();
         match (path, &request.method) {
             ("/members", &Method::GET) => self.with_cluster(self.members()),

@@ -44,10 +44,13 @@ pub(super) fn tls_acceptor<'a>(
 pub fn make_auto_tls_certificates(config: &mut Config) -> Result<(), ListenError> {
     let fixtures = config.data_dir.join("fixtures");
     let years = config.self_signed_cert_validity;
-    let clients = config.listen_client.iter().chain(&config.listen_client_http);
+    let clients = config
+        .listen_client_urls
+        .iter()
+        .chain(&config.listen_client_http_urls);
     let client_hosts = hosts(clients);
     make_auto_tls_certificate(&mut config.client_tls, "client", &fixtures, &client_hosts, years)?;
-    let peer_hosts = hosts(config.listen_peer.iter());
+    let peer_hosts = hosts(config.listen_peer_urls.iter());
     make_auto_tls_certificate(&mut config.peer_tls, "peer", &fixtures, &peer_hosts, years)
 }
 

@@ -68,7 +68,7 @@ impl Ports {
         let limit = ConnectionLimit::new(listeners.client_connections_max);
         let endpoints_beside_grpc = listeners.client_http.is_empty().then(|| endpoints.clone());
         let gateway = config
-            .grpc_gateway
+            .enable_grpc_gateway
             .then(|| Gateway::new(services.clone(), config));
         let grpc = Router::grpc(services, endpoints_beside_grpc).with_gateway(gateway.clone());
         self.serve(Port::Client, &mut listeners.client, &grpc, &limit);

@@ -53,8 +53,8 @@ impl Server {
         limit: impl FnOnce(&mut Limits),
     ) -> Result<Self, ListenError> {
         let mut config = Config {
-            listen_peer: vec![],
-            listen_client: urls("http://127.0.0.1:0"),
+            listen_peer_urls: vec![],
+            listen_client_urls: urls("http://127.0.0.1:0"),
             ..Config::default()
         };
         change(&mut config);
@@ -180,8 +180,8 @@ fn client_port_serves_grpc_and_http() {
 fn client_http_urls_separate_http_from_grpc() {
     let http = urls("http://127.0.0.1:0");
     let mut server = Server::bind(|config| {
-        config.listen_client = urls("http://localhost:0");
-        config.listen_client_http = http;
+        config.listen_client_urls = urls("http://localhost:0");
+        config.listen_client_http_urls = http;
     })
     .unwrap();
     let [grpc, http] = server.serve_clients(10);
@@ -231,14 +231,14 @@ fn gateway_path_with_double_slash_is_redirected() {
 #[test]
 fn gateway_is_on_http_ports_and_can_be_disabled() {
     let mut split = Server::bind(|config| {
-        config.listen_client = urls("http://localhost:0");
-        config.listen_client_http = urls("http://127.0.0.1:0");
+        config.listen_client_urls = urls("http://localhost:0");
+        config.listen_client_http_urls = urls("http://127.0.0.1:0");
     })
     .unwrap();
     let [grpc, http] = split.serve_clients(10);
     assert!(post(&grpc, "/v3/kv/put", "{}").starts_with("HTTP/1.1 404"));
     assert!(post(&http, "/v3/kv/put", "{}").starts_with("HTTP/1.1 503"));
-    let mut without = Server::bind(|config| config.grpc_gateway = false).unwrap();
+    let mut without = Server::bind(|config| config.enable_grpc_gateway = false).unwrap();
     let [address, _] = without.serve_clients(10);
     assert!(post(&address, "/v3/kv/put", "{}").ends_with("404 page not found\n"));
 }
@@ -273,8 +273,8 @@ fn websocket_counts_as_connection_until_server_stops() {
 #[test]
 fn metrics_and_peer_ports_are_served_before_clients() {
     let mut server = Server::bind(|config| {
-        config.listen_metrics = urls("http://127.0.0.1:0");
-        config.listen_peer = urls("http://127.0.0.1:0");
+        config.listen_metrics_urls = urls("http://127.0.0.1:0");
+        config.listen_peer_urls = urls("http://127.0.0.1:0");
     })
     .unwrap();
     let metrics_address = server.listeners.metrics[0].address();
@@ -340,7 +340,7 @@ fn server_stop_closes_idle_connections_and_frees_the_port() {
     server.stop();
     read_to_end(stream);
     let again = urls(&format!("http://{address}"));
-    assert!(Server::bind(|config| config.listen_client = again).is_ok());
+    assert!(Server::bind(|config| config.listen_client_urls = again).is_ok());
 }
 
 #[test]
@@ -351,11 +351,11 @@ fn unix_socket_serves_clients_and_is_removed_at_stop() {
     let url = urls(&format!("unix://{}", path.display()));
     // A socket file that a killed server has left behind is replaced.
     drop(UnixListener::bind(&path).unwrap());
-    let mut server = Server::bind(|config| config.listen_client = url.clone()).unwrap();
+    let mut server = Server::bind(|config| config.listen_client_urls = url.clone()).unwrap();
     server.serve_clients(10);
     let mut stream = UnixStream::connect(&path).unwrap();
     assert!(get(&mut stream, "/version", "").starts_with("HTTP/1.1 200"));
-    let refusal = Server::bind(|config| config.listen_client = url)
+    let refusal = Server::bind(|config| config.listen_client_urls = url)
         .err()
         .unwrap()
         .to_string();
@@ -364,7 +364,8 @@ fn unix_socket_serves_clients_and_is_removed_at_stop() {
     assert!(!path.exists());
     std::fs::write(&path, "another file").unwrap();
     assert!(
-        Server::bind(|config| config.listen_client = urls(&format!("unix://{}", path.display()))).is_err()
+        Server::bind(|config| config.listen_client_urls = urls(&format!("unix://{}", path.display())))
+            .is_err()
     );
     assert!(path.exists(), "other files are not replaced");
     std::fs::remove_dir_all(&dir).unwrap();
@@ -375,7 +376,7 @@ fn port_in_use_error_names_flag_and_advice() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     let url = urls(&format!("http://localhost:{port}"));
-    let refusal = Server::bind(|config| config.listen_metrics = url)
+    let refusal = Server::bind(|config| config.listen_metrics_urls = url)
         .err()
         .unwrap()
         .to_string();
@@ -387,26 +388,26 @@ fn port_in_use_error_names_flag_and_advice() {
 #[test]
 fn listen_errors_name_url_and_flag() {
     let refusal = |change: fn(&mut Config)| Server::bind(change).err().unwrap().to_string();
-    let clients = refusal(|config| config.listen_client = urls("https://127.0.0.1:0"));
+    let clients = refusal(|config| config.listen_client_urls = urls("https://127.0.0.1:0"));
     assert_eq!(
         clients,
         "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:0 with HTTPS scheme"
     );
-    let metrics = refusal(|config| config.listen_metrics = urls("https://127.0.0.1:0"));
+    let metrics = refusal(|config| config.listen_metrics_urls = urls("https://127.0.0.1:0"));
     assert_eq!(
         metrics,
         "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url https://127.0.0.1:0"
     );
-    let peers = refusal(|config| config.listen_peer = urls("https://127.0.0.1:0"));
+    let peers = refusal(|config| config.listen_peer_urls = urls("https://127.0.0.1:0"));
     assert!(
         peers.starts_with("TLS key/cert (--peer-cert-file, --peer-key-file) must be provided for peer url")
     );
-    let same = refusal(|config| config.listen_client_http = config.listen_client.clone());
+    let same = refusal(|config| config.listen_client_http_urls = config.listen_client_urls.clone());
     assert_eq!(
         same,
         "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url http://127.0.0.1:0"
     );
-    let foreign = refusal(|config| config.listen_client = urls("http://203.0.113.7:0"));
+    let foreign = refusal(|config| config.listen_client_urls = urls("http://203.0.113.7:0"));
     assert!(
         foreign.contains("bind: cannot assign requested address (--listen-client-urls: "),
         "{foreign}"
@@ -415,7 +416,7 @@ fn listen_errors_name_url_and_flag() {
 
 #[test]
 fn wildcard_address_listens_on_ipv4_and_ipv6() {
-    let mut server = Server::bind(|config| config.listen_client = urls("http://0.0.0.0:0")).unwrap();
+    let mut server = Server::bind(|config| config.listen_client_urls = urls("http://0.0.0.0:0")).unwrap();
     let [address, _] = server.serve_clients(10);
     let port: u16 = address.rsplit_once(':').unwrap().1.parse().unwrap();
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
@@ -471,7 +472,7 @@ fn port_with_http_and_https_checks_hosts_only_for_http() {
     let port = free.local_addr().unwrap().port();
     drop(free);
     let (mut server, _dir) = self_signed(|config| {
-        config.listen_client = urls(&format!("http://127.0.0.1:{port},https://127.0.0.1:{port}"));
+        config.listen_client_urls = urls(&format!("http://127.0.0.1:{port},https://127.0.0.1:{port}"));
         config.host_whitelist = settings::NameSet::parse("other");
     });
     assert_eq!(server.listeners.client.len(), 1);
@@ -485,7 +486,7 @@ fn port_with_http_and_https_checks_hosts_only_for_http() {
 
 #[test]
 fn http1_is_refused_after_tls_has_selected_http2() {
-    let (mut server, _dir) = self_signed(|config| config.listen_client = urls("https://127.0.0.1:0"));
+    let (mut server, _dir) = self_signed(|config| config.listen_client_urls = urls("https://127.0.0.1:0"));
     let [address, _] = server.serve_clients(10);
     let (response, chosen) = get_over_tls(&address, tls::HTTP, "/version");
     assert_eq!((response.as_str(), chosen.as_deref()), ("", Some(&b"h2"[..])));
@@ -493,7 +494,7 @@ fn http1_is_refused_after_tls_has_selected_http2() {
 
 #[test]
 fn metrics_port_uses_client_tls() {
-    let (mut server, _dir) = self_signed(|config| config.listen_metrics = urls("https://127.0.0.1:0"));
+    let (mut server, _dir) = self_signed(|config| config.listen_metrics_urls = urls("https://127.0.0.1:0"));
     let address = server.listeners.metrics[0].address();
     let endpoints = server.endpoints(Port::Metrics);
     server

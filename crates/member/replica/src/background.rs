@@ -107,7 +107,7 @@ pub async fn propose_publication(replica: &Replica, origin: Option<Origin>) -> P
 }
 
 fn attributes(replica: &Replica) -> Attributes {
-    let urls = replica.config.advertise_client.iter();
+    let urls = replica.config.advertise_client_urls.iter();
     Attributes {
         name: replica.config.name.clone().into(),
         client_urls: urls.map(ToString::to_string).collect(),

@@ -162,7 +162,7 @@ impl Replica {
     pub fn store_size(&self) -> StoreSize {
         StoreSize {
             bytes: self.store.size(),
-            quota_bytes: self.config.quota_bytes,
+            quota_bytes: self.config.quota_backend_bytes,
             is_disk_full: self.status.is_disk_full(),
         }
     }

@@ -138,7 +138,7 @@ pub fn confine(config: &Config) -> Result<Confined, ConfineError> {
 /// Restricts the process if `--confine-files` is enabled, and logs the result. If this fails, the member runs
 /// without the restriction.
 pub fn confine_if_enabled(config: &Config) {
-    if !config.restrict_file_access {
+    if !config.confine_files {
         return tracing::info!("file access is not restricted: --confine-files is false");
     }
     // Like a kernel without Landlock, this is no warning: many containers have such a filter.
@@ -245,11 +245,11 @@ impl AllowedPaths {
             paths.trust(&tls.trust);
         }
         let urls = [
-            &config.listen_peer,
-            &config.listen_client,
-            &config.listen_client_http,
+            &config.listen_peer_urls,
+            &config.listen_client_urls,
+            &config.listen_client_http_urls,
         ];
-        let urls = urls.into_iter().flatten().chain(&config.listen_metrics);
+        let urls = urls.into_iter().flatten().chain(&config.listen_metrics_urls);
         let sockets = urls.filter(|url| url.scheme().is_unix()).map(Url::address);
         paths
             .remove
@@ -268,7 +268,7 @@ impl AllowedPaths {
                 .extend(files.flat_map(|file| directories_of_file(&file)));
             paths.write.extend(archiver::create_directory(archive));
         }
-        if config.pprof {
+        if config.enable_pprof {
             // Profiles read the names of functions from the binary and its libraries.
             paths.system.extend(LIBRARIES.iter().map(PathBuf::from));
             let program = std::env::current_exe();

@@ -150,7 +150,7 @@ impl<'a> Process<'a> {
         monitoring::warn_about_open_peer_port(&config);
         let listeners = Listeners::bind(&config)?;
         let tokens = TokenProvider::new(&config)?;
-        if config.pprof {
+        if config.enable_pprof {
             diagnostics::set_profiler_directory(&config.member_dir());
         }
         confine_if_enabled(&config);
@@ -159,7 +159,7 @@ impl<'a> Process<'a> {
         }
         let tls = peer_client(&config.peer_tls)?;
         let source_ip = config.peer_source_ip();
-        if config.gates.enabled(Gate::SetMemberLocalAddr) {
+        if config.feature_gates.enabled(Gate::SetMemberLocalAddr) {
             let address = source_ip.map(|ip| ip.to_string()).unwrap_or_default();
             tracing::info!(LocalAddr = address, "setting member local address");
         }

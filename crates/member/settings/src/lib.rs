@@ -78,13 +78,13 @@ pub struct Config {
     pub wal_dir: Option<PathBuf>,
 
     /// URLs to listen on for other members.
-    pub listen_peer: Vec<Url>,
-    /// URLs to listen on for clients. They serve HTTP as well as gRPC, unless `listen_client_http` is set.
-    pub listen_client: Vec<Url>,
+    pub listen_peer_urls: Vec<Url>,
+    /// URLs to listen on for clients. They serve HTTP as well as gRPC, unless `listen_client_http_urls` is set.
+    pub listen_client_urls: Vec<Url>,
     /// URLs to listen on for clients that use HTTP without gRPC.
-    pub listen_client_http: Vec<Url>,
+    pub listen_client_http_urls: Vec<Url>,
     /// URLs to listen on for metrics and health checks, in addition to those for clients.
-    pub listen_metrics: Vec<Url>,
+    pub listen_metrics_urls: Vec<Url>,
     /// TLS for clients, and for requests for metrics.
     pub client_tls: Tls,
     /// TLS for connections between members.
@@ -92,11 +92,11 @@ pub struct Config {
     /// Validity of the certificates that this member generates, in years.
     pub self_signed_cert_validity: u64,
     /// The peer URLs that are published to the other members.
-    pub advertise_peer: Vec<Url>,
+    pub initial_advertise_peer_urls: Vec<Url>,
     /// The client URLs that are published to clients.
-    pub advertise_client: Vec<Url>,
+    pub advertise_client_urls: Vec<Url>,
     /// Whether other processes can listen on the same ports (SO_REUSEPORT).
-    pub reuse_port: bool,
+    pub socket_reuse_port: bool,
 
     /// The members of the cluster when this member first starts; ignored if it has data. If `discovery` is
     /// set, the other members are found through it.
@@ -117,8 +117,8 @@ pub struct Config {
     /// Whether to refuse membership changes that could cost the quorum.
     pub strict_reconfig_check: bool,
 
-    /// The length of a raft tick, which is also the leader's heartbeat interval.
-    pub tick: Duration,
+    /// The length of a raft heartbeat_interval: tick, which is also the leader's heartbeat interval.
+    pub heartbeat_interval: Duration,
     /// Time without a leader after which a member starts an election.
     pub election_timeout: Duration,
     /// Whether the first election may start after one tick instead of the whole timeout.
@@ -126,31 +126,31 @@ pub struct Config {
     /// Whether a member asks the others if it can win before it starts an election that disturbs the cluster.
     pub pre_vote: bool,
     /// Whether a leader with a slow disk transfers its leadership to a member with a faster one.
-    pub hands_over_if_disk_is_slow: bool,
+    pub slow_disk_handover: bool,
     /// Whether a write that was lost together with the leader fails as soon as that is known, instead of after
     /// the request timeout.
-    pub fails_lost_writes_early: bool,
+    pub fail_lost_writes_early: bool,
     /// A connection to another member is closed if nothing is received for this long.
-    pub peer_read_timeout: Duration,
+    pub raft_read_timeout: Duration,
     /// A connection to another member is closed if nothing can be sent for this long.
-    pub peer_write_timeout: Duration,
+    pub raft_write_timeout: Duration,
 
     /// Number of applied entries between two raft snapshots.
     pub snapshot_count: u64,
     /// Number of applied log entries that are kept in memory for lagging followers.
     pub snapshot_catchup_entries: u64,
     /// Number of snapshot files that are kept. `None`: all.
-    pub max_snapshot_files: Option<usize>,
+    pub max_snapshots: Option<usize>,
     /// Number of files of the raft log that are kept. `None`: all.
-    pub max_wal_files: Option<usize>,
+    pub max_wals: Option<usize>,
     /// Size of the store at which alarm NOSPACE is raised.
-    pub quota_bytes: Option<u64>,
+    pub quota_backend_bytes: Option<u64>,
     /// Whether alarm NOSPACE is also raised when no quorum has free disk space.
-    pub raises_alarm_if_disks_are_full: bool,
+    pub full_disk_alarm: bool,
     /// Time for which all members must have had room before the leader clears alarm NOSPACE.
     pub nospace_clear_delay: Option<Duration>,
     /// Whether the process gives up access to all files that it does not need (`--confine-files`).
-    pub restrict_file_access: bool,
+    pub confine_files: bool,
     /// Whether the metrics port serves the console.
     pub console: bool,
     /// Whether users can change keys in the console (`--console-writes`).
@@ -174,7 +174,7 @@ pub struct Config {
     /// Lifetime of a simple token after its last use.
     pub auth_token_ttl: Duration,
     /// Minimum length of a new password in characters.
-    pub password_chars_min: usize,
+    pub auth_min_password_length: usize,
     pub bcrypt_cost: u32,
     /// The password of the user `root` that this member creates if it founds a cluster.
     pub root_password: Option<Password>,
@@ -186,32 +186,32 @@ pub struct Config {
     pub auto_compaction: AutoCompaction,
     pub archive: Option<ArchiveConfig>,
     /// The interval between progress notifications of an idle watch.
-    pub watch_progress_interval: Duration,
+    pub watch_progress_notify_interval: Duration,
     /// An entry that takes longer to apply is logged.
-    pub slow_apply: Duration,
+    pub warning_apply_duration: Duration,
     /// A request that takes longer is logged.
-    pub slow_request: Duration,
+    pub warning_unary_request_duration: Duration,
     /// The interval at which the leader compares the data of all members.
-    pub corrupt_check_interval: Option<Duration>,
+    pub corrupt_check_time: Option<Duration>,
     /// The interval at which the leader compares the hashes that the members compute at compactions.
-    pub compact_hash_check_interval: Duration,
+    pub compact_hash_check_time: Duration,
     /// The interval at which the leader checks whether a downgrade is complete.
-    pub downgrade_check_interval: Duration,
+    pub downgrade_check_time: Duration,
 
     /// Whether to serve the JSON gateway.
-    pub grpc_gateway: bool,
+    pub enable_grpc_gateway: bool,
     /// Whether to measure how long gRPC calls take.
     pub extensive_metrics: bool,
     /// Whether every caller gets the metrics by prefix, which contain parts of keys.
     pub public_prefix_metrics: bool,
     /// Whether to serve profiles under `/debug/pprof/`.
-    pub pprof: bool,
+    pub enable_pprof: bool,
     pub tracing: Option<Tracing>,
     /// Origins of web pages that may use the JSON gateway.
     pub cors: NameSet,
     /// Host names for which HTTP requests without TLS are accepted.
     pub host_whitelist: NameSet,
-    pub gates: Gates,
+    pub feature_gates: Gates,
 }
 
 /// The configuration of a server without flags: a cluster of one member, for clients on this machine.
@@ -222,19 +222,19 @@ impl Default for Config {
             name: DEFAULT_NAME.into(),
             data_dir: "default.etcd".into(),
             wal_dir: None,
-            listen_peer: url("http://localhost:2380"),
-            listen_client: url("http://localhost:2379"),
-            listen_client_http: vec![],
-            listen_metrics: vec![],
+            listen_peer_urls: url("http://localhost:2380"),
+            listen_client_urls: url("http://localhost:2379"),
+            listen_client_http_urls: vec![],
+            listen_metrics_urls: vec![],
             client_tls: Tls::default(),
             peer_tls: Tls {
                 checks_address: true,
                 ..Tls::default()
             },
             self_signed_cert_validity: 1,
-            advertise_peer: url("http://localhost:2380"),
-            advertise_client: url("http://localhost:2379"),
-            reuse_port: false,
+            initial_advertise_peer_urls: url("http://localhost:2380"),
+            advertise_client_urls: url("http://localhost:2379"),
+            socket_reuse_port: false,
             initial_cluster: [(DEFAULT_NAME.to_owned(), url("http://localhost:2380"))].into(),
             discovery: None,
             initial_cluster_state: ClusterState::New,
@@ -244,22 +244,22 @@ impl Default for Config {
             auto_replace_delay: Some(Duration::from_secs(30)),
             auto_replace_interval: Some(Duration::from_secs(3600)),
             strict_reconfig_check: true,
-            tick: Duration::from_millis(100),
+            heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),
             initial_election_tick_advance: true,
             pre_vote: true,
-            hands_over_if_disk_is_slow: true,
-            fails_lost_writes_early: true,
-            peer_read_timeout: PEER_TIMEOUT_MIN,
-            peer_write_timeout: PEER_TIMEOUT_MIN,
+            slow_disk_handover: true,
+            fail_lost_writes_early: true,
+            raft_read_timeout: PEER_TIMEOUT_MIN,
+            raft_write_timeout: PEER_TIMEOUT_MIN,
             snapshot_count: 10_000,
             snapshot_catchup_entries: 5_000,
-            max_snapshot_files: Some(5),
-            max_wal_files: Some(5),
-            quota_bytes: Some(2 << 30),
-            raises_alarm_if_disks_are_full: true,
+            max_snapshots: Some(5),
+            max_wals: Some(5),
+            quota_backend_bytes: Some(2 << 30),
+            full_disk_alarm: true,
             nospace_clear_delay: Some(Duration::from_secs(60)),
-            restrict_file_access: false,
+            confine_files: false,
             console: true,
             console_writes: false,
             rotated_log_files: vec![],
@@ -275,27 +275,27 @@ impl Default for Config {
             },
             auth_token: AuthToken::Simple,
             auth_token_ttl: Duration::from_secs(300),
-            password_chars_min: 0,
+            auth_min_password_length: 0,
             bcrypt_cost: BCRYPT_COST_DEFAULT,
             root_password: None,
             is_root_password_invalid: false,
             leaves_root_to_script: false,
             auto_compaction: AutoCompaction::Off,
             archive: None,
-            watch_progress_interval: Duration::from_secs(600),
-            slow_apply: Duration::from_millis(100),
-            slow_request: Duration::from_millis(300),
-            corrupt_check_interval: None,
-            compact_hash_check_interval: Duration::from_secs(60),
-            downgrade_check_interval: Duration::from_secs(5),
-            grpc_gateway: true,
+            watch_progress_notify_interval: Duration::from_secs(600),
+            warning_apply_duration: Duration::from_millis(100),
+            warning_unary_request_duration: Duration::from_millis(300),
+            corrupt_check_time: None,
+            compact_hash_check_time: Duration::from_secs(60),
+            downgrade_check_time: Duration::from_secs(5),
+            enable_grpc_gateway: true,
             extensive_metrics: false,
             public_prefix_metrics: false,
-            pprof: false,
+            enable_pprof: false,
             tracing: None,
             cors: NameSet::parse("*"),
             host_whitelist: NameSet::parse("*"),
-            gates: Gates::default(),
+            feature_gates: Gates::default(),
         }
     }
 }
@@ -414,15 +414,15 @@ impl Config {
 
     /// The election timeout in ticks.
     pub fn election_ticks(&self) -> u32 {
-        let ticks = self.election_timeout.as_millis() / self.tick.as_millis().max(1);
+        let ticks = self.election_timeout.as_millis() / self.heartbeat_interval.as_millis().max(1);
         u32::try_from(ticks).unwrap_or(u32::MAX)
     }
 
     /// The local address for connections to other members: the first advertised IP address that other
     /// machines can reach. `None`: the system chooses one.
     pub fn peer_source_ip(&self) -> Option<IpAddr> {
-        let is_enabled = self.gates.enabled(Gate::SetMemberLocalAddr);
-        let mut advertised = self.advertise_peer.iter().filter_map(Url::ip);
+        let is_enabled = self.feature_gates.enabled(Gate::SetMemberLocalAddr);
+        let mut advertised = self.initial_advertise_peer_urls.iter().filter_map(Url::ip);
         advertised.find(|ip| is_enabled && !ip.is_loopback() && !ip.is_unspecified())
     }
 
@@ -434,7 +434,11 @@ impl Config {
 
     /// Checks `--initial-cluster`. Only a member without data needs it.
     pub fn check_initial_cluster(&self) -> Result<(), InitialClusterError> {
-        check_initial_cluster(&self.name, &self.initial_cluster, &self.advertise_peer)
+        check_initial_cluster(
+            &self.name,
+            &self.initial_cluster,
+            &self.initial_advertise_peer_urls,
+        )
     }
 
     /// Logs the configuration with which the member starts. Tools parse this line.
@@ -460,34 +464,34 @@ impl Config {
                 .as_ref()
                 .map_or(String::new(), |dir| dir.to_string_lossy().into()),
             member_dir: self.member_dir().to_string_lossy().into(),
-            heartbeat_interval: go(self.tick),
+            heartbeat_interval: go(self.heartbeat_interval),
             election_timeout: go(self.election_timeout),
             initial_election_tick_advance: self.initial_election_tick_advance,
             snapshot_count: self.snapshot_count,
-            max_wals: self.max_wal_files.unwrap_or(0),
-            max_snapshots: self.max_snapshot_files.unwrap_or(0),
+            max_wals: self.max_wals.unwrap_or(0),
+            max_snapshots: self.max_snapshots.unwrap_or(0),
             snapshot_catchup_entries: self.snapshot_catchup_entries,
-            initial_advertise_peer_urls: &self.advertise_peer,
-            listen_peer_urls: &self.listen_peer,
-            advertise_client_urls: &self.advertise_client,
-            listen_client_urls: &self.listen_client,
-            listen_metrics_urls: &self.listen_metrics,
+            initial_advertise_peer_urls: &self.initial_advertise_peer_urls,
+            listen_peer_urls: &self.listen_peer_urls,
+            advertise_client_urls: &self.advertise_client_urls,
+            listen_client_urls: &self.listen_client_urls,
+            listen_metrics_urls: &self.listen_metrics_urls,
             cors: self.cors.names(),
             host_whitelist: self.host_whitelist.names(),
             initial_cluster: show_cluster(&self.initial_cluster),
             initial_cluster_state: self.initial_cluster_state,
             initial_cluster_token: &self.initial_cluster_token,
-            quota_backend_bytes: self.quota_bytes.unwrap_or(0),
+            quota_backend_bytes: self.quota_backend_bytes.unwrap_or(0),
             max_request_bytes: self.max_request_bytes,
             max_concurrent_streams: self.max_concurrent_streams,
             pre_vote: self.pre_vote,
-            feature_gates: self.gates.to_string(),
-            initial_corrupt_check: self.gates.enabled(Gate::InitialCorruptCheck),
-            corrupt_check_time_interval: go(self.corrupt_check_interval.unwrap_or_default()),
-            compact_check_time_interval: go(self.compact_hash_check_interval),
+            feature_gates: self.feature_gates.to_string(),
+            initial_corrupt_check: self.feature_gates.enabled(Gate::InitialCorruptCheck),
+            corrupt_check_time_interval: go(self.corrupt_check_time.unwrap_or_default()),
+            compact_check_time_interval: go(self.compact_hash_check_time),
             auto_compaction_mode: mode,
             auto_compaction_retention: retention,
-            downgrade_check_interval: go(self.downgrade_check_interval),
+            downgrade_check_interval: go(self.downgrade_check_time),
             max_learners: self.max_learners,
             // This is the only supported phase. The flag's value is ignored.
             v2_deprecation: "write-only",
@@ -587,7 +591,7 @@ mod tests {
     fn initial_cluster_matches_advertised_urls_by_address() {
         assert_eq!(config().check_initial_cluster(), Ok(()));
         let mut by_address = config();
-        by_address.advertise_peer = Url::parse_list("http://127.0.0.1:2380").unwrap();
+        by_address.initial_advertise_peer_urls = Url::parse_list("http://127.0.0.1:2380").unwrap();
         by_address.initial_cluster = parse_initial_cluster("m1=http://localhost:2380").unwrap();
         assert_eq!(by_address.check_initial_cluster(), Ok(()), "names are resolved");
     }
@@ -616,11 +620,13 @@ mod tests {
     fn peer_source_ip_is_first_reachable_advertised_address() {
         let mut config = config();
         let urls = "http://127.0.0.1:1,http://m1:1,http://0.0.0.0:1,http://10.0.0.7:1,http://10.0.0.8:1";
-        config.advertise_peer = Url::parse_list(urls).unwrap();
+        config.initial_advertise_peer_urls = Url::parse_list(urls).unwrap();
         assert_eq!(config.peer_source_ip(), None);
-        config.gates.set(Gate::SetMemberLocalAddr, true);
+        config.feature_gates.set(Gate::SetMemberLocalAddr, true);
         assert_eq!(config.peer_source_ip(), Some(IpAddr::from([10, 0, 0, 7])));
-        config.advertise_peer.retain(|url| !url.host().starts_with("10."));
+        config
+            .initial_advertise_peer_urls
+            .retain(|url| !url.host().starts_with("10."));
         assert_eq!(config.peer_source_ip(), None);
     }
 

@@ -25,14 +25,17 @@ impl Config {
             Version::Tls13 => "TLS1.3".to_owned(),
         };
         let protocols = &self.client_tls.settings.protocols;
-        let quota = self.quota_bytes.map_or(-1, i128::from);
+        let quota = self.quota_backend_bytes.map_or(-1, i128::from);
         let flags = [
             ("auth-token", token.to_owned()),
             ("auto-compaction-mode", mode.to_owned()),
             ("auto-compaction-retention", retention),
             ("client-cert-auth", self.client_tls.client_cert_auth.to_string()),
             ("election-timeout", self.election_timeout.as_millis().to_string()),
-            ("heartbeat-interval", self.tick.as_millis().to_string()),
+            (
+                "heartbeat-interval",
+                self.heartbeat_interval.as_millis().to_string(),
+            ),
             ("max-learners", self.max_learners.to_string()),
             ("max-request-bytes", self.max_request_bytes.to_string()),
             ("max-txn-ops", self.max_txn_ops.to_string()),

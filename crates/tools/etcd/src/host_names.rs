@@ -40,7 +40,7 @@ fn wait<E: std::fmt::Display>(
 
 /// The URLs that have to be resolved: none if the two lists are equal, or differ whatever their addresses are.
 fn compared_urls(config: &Config) -> Vec<&Url> {
-    let advertised = &config.advertise_peer;
+    let advertised = &config.initial_advertise_peer_urls;
     match config.initial_cluster.get(&config.name) {
         Some(listed) if listed != advertised && listed.len() == advertised.len() => {
             listed.iter().chain(advertised).collect()
@@ -57,7 +57,7 @@ mod tests {
     fn lookups(listed: &str, failures: usize) -> Vec<String> {
         let config = Config {
             name: "m".into(),
-            advertise_peer: vec![Url::http("pod", 2380)],
+            initial_advertise_peer_urls: vec![Url::http("pod", 2380)],
             initial_cluster: [("m".to_owned(), vec![Url::http(listed, 2380)])].into(),
             ..Config::default()
         };

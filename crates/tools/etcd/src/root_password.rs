@@ -49,8 +49,10 @@ pub enum PasswordError {
 /// The server refuses to start if it finds that an interrupted founding needs the password.
 pub fn from_environment(config: &Config, has_data: bool) -> Result<Option<Password>, PasswordError> {
     let checked = password().and_then(|found| match found {
-        Some((source, password)) if !has_data && password.chars().count() < config.password_chars_min => {
-            Err(PasswordError::TooShort(source, config.password_chars_min))
+        Some((source, password))
+            if !has_data && password.chars().count() < config.auth_min_password_length =>
+        {
+            Err(PasswordError::TooShort(source, config.auth_min_password_length))
         }
         found => Ok(found.map(|(_, password)| Password(password))),
     });

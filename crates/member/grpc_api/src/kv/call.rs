@@ -72,7 +72,7 @@ impl KvCall<'_> {
 
     /// Shows operators a request that took long. `key` is the first key of the request.
     pub(super) fn record_if_slow(&self, method: &'static str, key: &[u8], took: Duration) {
-        if took >= self.kv.replica.config.slow_request {
+        if took >= self.kv.replica.config.warning_unary_request_duration {
             let in_head = || {
                 self.head
                     .extensions()

@@ -580,7 +580,7 @@ async fn debug_vars_are_served_only_on_the_client_port() {
 async fn pprof_is_served_only_if_enabled() {
     assert_eq!(get(Port::Client, HEALTHY, "/debug/pprof/").await.0, 404);
     let config = Config {
-        pprof: true,
+        enable_pprof: true,
         ..Config::default()
     };
     let endpoints = HttpEndpoints::new(

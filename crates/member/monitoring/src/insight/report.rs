@@ -126,7 +126,7 @@ pub fn member_report(insight: &Insight) -> MemberReport {
         compacted_secs: insight.replica.metrics.debugging_mvcc_db_compaction_last.get(),
         db_size: insight.replica.store.size(),
         db_size_in_use: insight.replica.store.size_in_use(),
-        quota: insight.replica.config.quota_bytes.unwrap_or(0),
+        quota: insight.replica.config.quota_backend_bytes.unwrap_or(0),
         memory_bytes: diagnostics::process::resident_bytes(),
         uptime_secs: insight.replica.now_ms() / 1000,
         sync_p99_secs: samples.sync_p99_secs(),

@@ -199,7 +199,7 @@ fn http2_head_response_has_no_body() {
 
 #[test]
 fn http2_connection_ends_when_the_client_leaves() {
-    let (mut server, _dir) = self_signed(|config| config.listen_client = urls("https://127.0.0.1:0"));
+    let (mut server, _dir) = self_signed(|config| config.listen_client_urls = urls("https://127.0.0.1:0"));
     let [address, _] = server.serve_clients(10);
     let settings = tls::Settings {
         trust: tls::Trust::Anyone,

@@ -42,8 +42,8 @@ fn every_port_with(change: impl FnOnce(&mut Config)) -> (Server, [String; 4]) {
     let mut server = Server::bind_with(
         |config| {
             let any = || urls("http://localhost:0");
-            (config.listen_client_http, config.listen_metrics) = (any(), any());
-            config.listen_peer = any();
+            (config.listen_client_http_urls, config.listen_metrics_urls) = (any(), any());
+            config.listen_peer_urls = any();
             change(config);
         },
         limit,
@@ -328,7 +328,7 @@ fn max_concurrent_streams_of_zero_is_no_limit() {
 #[test]
 fn honest_proxy_passes_on_malformed_requests() {
     let any = || urls("http://localhost:0");
-    let mut server = Server::bind_with(|config| config.listen_client_http = any(), |_| ()).unwrap();
+    let mut server = Server::bind_with(|config| config.listen_client_http_urls = any(), |_| ()).unwrap();
     for address in server.serve_clients(10) {
         let mut client = RawClient::connect(&address);
         for stream in (1..4000).step_by(2) {
@@ -345,7 +345,7 @@ fn honest_proxy_passes_on_malformed_requests() {
 #[test]
 fn honest_clients_behind_one_address_get_most_connections() {
     let any = || urls("http://localhost:0");
-    let mut server = Server::bind_with(|config| config.listen_metrics = any(), |_| ()).unwrap();
+    let mut server = Server::bind_with(|config| config.listen_metrics_urls = any(), |_| ()).unwrap();
     let metrics = server.listeners.metrics[0].address();
     server.listeners.client_connections_max = 2000;
     let endpoints = server.endpoints(Port::Metrics);
@@ -446,9 +446,9 @@ fn tls_handshake_times_out_on_every_port() {
     let mut server = Server::bind_with(
         |config| {
             let any = || urls("https://localhost:0");
-            config.listen_client = urls("https://127.0.0.1:0");
-            config.listen_client_http = any();
-            (config.listen_metrics, config.listen_peer) = (any(), any());
+            config.listen_client_urls = urls("https://127.0.0.1:0");
+            config.listen_client_http_urls = any();
+            (config.listen_metrics_urls, config.listen_peer_urls) = (any(), any());
             config.data_dir = dir.path().to_owned();
             (config.client_tls.auto, config.peer_tls.auto) = (true, true);
             make_auto_tls_certificates(config).unwrap();

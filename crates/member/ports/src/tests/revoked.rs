@@ -64,7 +64,7 @@ fn revoked_certificate_closes_only_its_connections() {
     let trust = || Trust::Authorities(dir.join("ca"));
     let mut server = Server::bind_with(
         |config| {
-            config.listen_client = urls("https://127.0.0.1:0");
+            config.listen_client_urls = urls("https://127.0.0.1:0");
             config.client_tls.settings = Settings {
                 identity: Some(identity(&authority, dir, 1)),
                 trust: trust(),

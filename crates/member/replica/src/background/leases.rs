@@ -55,7 +55,7 @@ async fn revoke(replica: &Replica, term: Term, lease: LeaseId, report: &impl Fn(
 
 /// As the leader, records how much time long leases have left. The next leader continues from there.
 pub async fn checkpoint_leases(replica: Replica) {
-    if !replica.config.gates.enabled(Gate::LeaseCheckpoint) {
+    if !replica.config.feature_gates.enabled(Gate::LeaseCheckpoint) {
         return;
     }
     loop {

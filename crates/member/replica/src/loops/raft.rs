@@ -77,7 +77,7 @@ impl RaftLoop {
             group_commit: Mutex::default(),
             committed,
             clock: ClockSignal::default(),
-            tick: config.tick,
+            tick: config.heartbeat_interval,
         }))
     }
 

@@ -118,7 +118,7 @@ impl Replica {
     /// writes on all members. The size of the store differs between members, so it is checked here and never
     /// in apply.
     pub async fn check_quota(&self, cost: u64) -> Result<(), ErrorKind> {
-        let Some(quota) = self.config.quota_bytes else {
+        let Some(quota) = self.config.quota_backend_bytes else {
             return Ok(());
         };
         if cost == 0 || self.store.size() + cost < quota {
@@ -224,7 +224,7 @@ impl Replica {
         };
         let took = start.elapsed();
         self.metrics.measure_request(kind, took, result.is_ok());
-        if !is_leaders_own && took >= self.config.slow_request {
+        if !is_leaders_own && took >= self.config.warning_unary_request_duration {
             let returned_at = result.as_ref().ok().map(|done| done.returned_at);
             let spent = self
                 .status
@@ -275,7 +275,7 @@ impl Replica {
         loop {
             let timeout = match self.leader() {
                 Some(_) => self.request_timeout(),
-                None => self.request_timeout() + self.config.tick * LEADERLESS_DELAY_TICKS,
+                None => self.request_timeout() + self.config.heartbeat_interval * LEADERLESS_DELAY_TICKS,
             };
             let (timeout_ms, now_ms) = (timeout.as_millis() as u64, self.now_ms());
             let failed = self

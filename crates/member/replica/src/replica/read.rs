@@ -100,7 +100,7 @@ impl Replica {
     /// Records how long a range request took. `waited` is the time before the read began.
     pub fn measure_range(&self, waited: Duration, took: Duration, success: bool) {
         self.metrics.measure_range(took, success);
-        if waited + took >= self.config.slow_request {
+        if waited + took >= self.config.warning_unary_request_duration {
             tracing::warn!(
                 "time spent" = %go::duration(waited + took),
                 queue = %go::duration(waited),

@@ -63,7 +63,7 @@ pub fn open(config: &Config, bootstrap: Option<&Bootstrap>) -> Result<(SharedDat
     };
     let dir = data_dir_of(config);
     let storage_options = data_dir::Options {
-        wal_files_max: config.max_wal_files,
+        wal_files_max: config.max_wals,
         force_new_cluster: config.force_new_cluster,
         ..data_dir::Options::default()
     };

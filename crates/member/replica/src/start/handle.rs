@@ -142,13 +142,17 @@ fn peers(
     let transport_config = peer::Config {
         id: data.id,
         cluster_id: data.cluster_id,
-        peer_urls: config.advertise_peer.iter().map(ToString::to_string).collect(),
+        peer_urls: config
+            .initial_advertise_peer_urls
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
         version: VERSION,
         tls: options.tls.clone(),
         connect_timeout: config.election_timeout + CONNECT_TIMEOUT_EXTRA,
         source_ip: config.peer_source_ip(),
-        read_timeout: config.peer_read_timeout,
-        write_timeout: config.peer_write_timeout,
+        read_timeout: config.raft_read_timeout,
+        write_timeout: config.raft_write_timeout,
         disk: data.disk.clone(),
     };
     let (runtime, metrics) = (
@@ -172,7 +176,7 @@ fn peers(
 
 /// `chance` is a random number, which spreads the notifications of different members over time.
 fn watch_options(config: &Config, chance: u64) -> watch::Options {
-    let progress_ms = config.watch_progress_interval.as_millis() as u64;
+    let progress_ms = config.watch_progress_notify_interval.as_millis() as u64;
     watch::Options {
         limits: watch::Limits {
             fragment_bytes: config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES),

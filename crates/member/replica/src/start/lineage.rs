@@ -80,7 +80,11 @@ pub fn unconfirmed_member(
         id,
         cluster_id,
         name: config.name.clone(),
-        peer_urls: config.advertise_peer.iter().map(ToString::to_string).collect(),
+        peer_urls: config
+            .initial_advertise_peer_urls
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
         data,
         progress: Progress::None,
     }
@@ -168,7 +172,7 @@ impl Facts<'_> {
             members = members_after(members, &self.restored.entries);
         }
         let recorded = members.iter().find(|member| member.id == self.id)?;
-        let has_moved = !has_peer_urls(recorded, &config.advertise_peer);
+        let has_moved = !has_peer_urls(recorded, &config.initial_advertise_peer_urls);
         (has_moved && members.len() > 1).then_some(LocalData::UrlsChanged)
     }
 
@@ -214,7 +218,7 @@ mod tests {
             joined: None,
         };
         let at = |id| Config {
-            advertise_peer: vec![Url::parse(&url(id)).unwrap()],
+            initial_advertise_peer_urls: vec![Url::parse(&url(id)).unwrap()],
             ..Config::default()
         };
         assert_eq!(facts.unconfirmed_data(&at(1)), None);

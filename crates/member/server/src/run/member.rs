@@ -320,7 +320,7 @@ async fn check_data(replica: &Replica, id_check: Option<&mut IdCheck<'_>>) -> Re
         return Err(End::Refused(refusal, check.urls()));
     }
     let client = MemberClient::of(replica);
-    if replica.config.gates.enabled(Gate::InitialCorruptCheck)
+    if replica.config.feature_gates.enabled(Gate::InitialCorruptCheck)
         && let Err(reason) = corruption::check_at_start(replica, &client).await
     {
         tracing::error!(error = reason, "checkInitialHashKV failed");

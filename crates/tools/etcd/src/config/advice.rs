@@ -35,7 +35,10 @@ pub fn advise(settings: &Settings, config: &Config) {
             "exceeded recommended request limit"
         );
     }
-    if let Some(quota) = config.quota_bytes.filter(|quota| *quota > QUOTA_RECOMMENDED_MAX) {
+    if let Some(quota) = config
+        .quota_backend_bytes
+        .filter(|quota| *quota > QUOTA_RECOMMENDED_MAX)
+    {
         warn!(
             "quota-size-bytes" = quota,
             "quota-maximum-size-bytes" = QUOTA_RECOMMENDED_MAX,
@@ -45,7 +48,9 @@ pub fn advise(settings: &Settings, config: &Config) {
     if !config.fsync {
         warn!("--unsafe-no-fsync is set: acknowledged writes are lost if the machine crashes");
     }
-    if config.gates.enabled(Gate::LeaseCheckpoint) && !config.gates.enabled(Gate::LeaseCheckpointPersist) {
+    if config.feature_gates.enabled(Gate::LeaseCheckpoint)
+        && !config.feature_gates.enabled(Gate::LeaseCheckpointPersist)
+    {
         warn!(
             "Detected that checkpointing is enabled without persistence. \
              Consider enabling feature gate LeaseCheckpointPersist"
@@ -73,10 +78,10 @@ pub fn advise(settings: &Settings, config: &Config) {
         warn!("--logger=capnslog was removed in 3.5 and has no effect; please remove it");
     }
     if !flags.watch_progress_notify_interval.is_zero()
-        && flags.watch_progress_notify_interval < config.watch_progress_interval
+        && flags.watch_progress_notify_interval < config.watch_progress_notify_interval
     {
         warn!(
-            interval = %go::duration(config.watch_progress_interval),
+            interval = %go::duration(config.watch_progress_notify_interval),
             "adjusting watch progress notify interval to minimum period"
         );
     }

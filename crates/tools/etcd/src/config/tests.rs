@@ -31,9 +31,12 @@ fn config_defaults_make_a_cluster_of_one_member() {
     );
     assert_eq!(config.data_dir, PathBuf::from("default.etcd"));
     assert_eq!(config.wal_path(), PathBuf::from("default.etcd/member/wal"));
-    assert_eq!((config.quota_bytes, config.election_ticks()), (Some(2 << 30), 10));
+    assert_eq!(
+        (config.quota_backend_bytes, config.election_ticks()),
+        (Some(2 << 30), 10)
+    );
     assert_eq!(config.auto_compaction, AutoCompaction::Off);
-    assert_eq!(config.watch_progress_interval, Duration::from_secs(600));
+    assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(600));
     assert_eq!(config.check_initial_cluster(), Ok(()));
 }
 
@@ -67,14 +70,17 @@ fn wildcard_listeners_advertise_the_default_host() {
     ];
     let settings_of = |more: &[&str]| config(&[&listen[..], more].concat());
     let detected = settings_of(&["--advertise-client-urls=http://localhost:2379"]);
-    assert_eq!(join(&detected.advertise_peer), "http://10.0.0.7:12380");
-    assert_eq!(join(&detected.advertise_client), "http://10.0.0.7:12379");
+    assert_eq!(
+        join(&detected.initial_advertise_peer_urls),
+        "http://10.0.0.7:12380"
+    );
+    assert_eq!(join(&detected.advertise_client_urls), "http://10.0.0.7:12379");
     assert_eq!(
         show_cluster(&detected.initial_cluster),
         "default=http://10.0.0.7:12380"
     );
     let given = settings_of(&["--advertise-client-urls=http://me:1"]);
-    assert_eq!(join(&given.advertise_client), "http://me:1");
+    assert_eq!(join(&given.advertise_client_urls), "http://me:1");
 }
 
 #[test]
@@ -462,21 +468,21 @@ fn flag_values_with_special_meaning_are_converted() {
     ]);
     assert_eq!(
         (
-            config.quota_bytes,
-            config.max_wal_files,
+            config.quota_backend_bytes,
+            config.max_wals,
             config.keepalive.interval
         ),
         (None, None, None)
     );
-    assert_eq!(config.watch_progress_interval, Duration::from_millis(100));
+    assert_eq!(config.watch_progress_notify_interval, Duration::from_millis(100));
     assert_eq!(
         (config.snapshot_count, config.snapshot_catchup_entries),
         (10_000, 5_000)
     );
     assert!(config.extensive_metrics);
-    assert_eq!(config.slow_request, Duration::from_millis(300));
-    assert_eq!(config.peer_read_timeout, PEER_TIMEOUT_MIN);
-    assert_eq!(config.peer_write_timeout, Duration::from_secs(30));
+    assert_eq!(config.warning_unary_request_duration, Duration::from_millis(300));
+    assert_eq!(config.raft_read_timeout, PEER_TIMEOUT_MIN);
+    assert_eq!(config.raft_write_timeout, Duration::from_secs(30));
 }
 
 #[test]
@@ -496,7 +502,7 @@ fn negative_times_are_accepted() {
         "--auth-token=jwt,sign-method=HS256,ttl=-1s",
     ]);
     assert_eq!(config.keepalive.interval, None);
-    assert_eq!(config.downgrade_check_interval, DOWNGRADE_CHECK_MIN);
+    assert_eq!(config.downgrade_check_time, DOWNGRADE_CHECK_MIN);
     assert!(matches!(config.auth_token, AuthToken::Jwt(options) if options.ttl.is_zero()));
 }
 
@@ -507,7 +513,7 @@ fn urls_lose_user_query_and_fragment() {
         "--initial-cluster=default=http://u@a:2?x=y",
     ]);
     assert_eq!(
-        join(&config.advertise_client),
+        join(&config.advertise_client_urls),
         "http://a:1,http://c:1,https://b:1,unix://d@e:1"
     );
     assert_eq!(show_cluster(&config.initial_cluster), "default=http://a:2");

@@ -94,12 +94,10 @@ impl Driver {
             request_timeout_ms: config.request_timeout().as_millis() as u64,
             snapshot_catchup_entries: config.snapshot_catchup_entries,
             removed,
-            ..raft_node::Config::new(raft, config.tick.as_millis() as u64)
+            ..raft_node::Config::new(raft, config.heartbeat_interval.as_millis() as u64)
         };
         let settings = raft_node::Config {
-            disk_comparison: settings
-                .disk_comparison
-                .filter(|_| config.hands_over_if_disk_is_slow),
+            disk_comparison: settings.disk_comparison.filter(|_| config.slow_disk_handover),
             ..settings
         };
         let mut node = RaftNode::new(settings, restored)?;
@@ -115,8 +113,8 @@ impl Driver {
             outputs,
             id,
             started,
-            tick: config.tick,
-            next_tick: Instant::now() + config.tick,
+            tick: config.heartbeat_interval,
+            next_tick: Instant::now() + config.heartbeat_interval,
             election_timeout_ms: config.election_timeout.as_millis() as u64,
             pending_reads: HashMap::new(),
             pending_transfers: HashMap::new(),
@@ -127,7 +125,7 @@ impl Driver {
             last_append: 0,
             last_persisted: 0,
             is_learner,
-            fails_lost_writes_early: config.fails_lost_writes_early,
+            fails_lost_writes_early: config.fail_lost_writes_early,
             heartbeats_sent_at: HashMap::new(),
             contradictions: Contradictions::default(),
             status: Status::default(),
