@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -120,8 +120,6 @@ struct Shared {
     last: watch::Sender<i64>,
     /// The last revision that each watcher has seen.
     seen: Vec<AtomicI64>,
-    /// Whether watchers also resume after the header of the response to their creation.
-    trusts_creations: AtomicBool,
     longest: Mutex<Duration>,
     /// Errors that no fault explains.
     errors: Mutex<Vec<String>>,
@@ -138,7 +136,6 @@ impl Load {
             stopping: watch::Sender::default(),
             last: watch::Sender::new(i64::MAX),
             seen: (0..WATCHERS).map(|_| AtomicI64::new(0)).collect(),
-            trusts_creations: AtomicBool::new(false),
             longest: Mutex::default(),
             errors: Mutex::default(),
         });
@@ -162,12 +159,6 @@ impl Load {
             watchers: watchers.collect(),
             shared,
         }
-    }
-
-    /// Lets watchers resume after the header of the response to their creation too, as npm's `etcd3` does. With etcd, they
-    /// would lose events.
-    pub fn trust_creations(&self) {
-        self.shared.trusts_creations.store(true, Ordering::Relaxed);
     }
 
     /// Waits for this number of further writes.
@@ -560,9 +551,7 @@ async fn watch_member(
             }
             return Ok(false);
         }
-        if !response.created || shared.trusts_creations.load(Ordering::Relaxed) {
-            add_events(response, seen, history)?;
-        }
+        add_events(response, seen, history)?;
         if has_seen(seen, *shared.last.borrow()) {
             return Ok(true);
         }
@@ -593,7 +582,11 @@ fn add_events(
             return Err(format!("a watcher is told of revision {latest} twice"));
         }
     }
-    let header = response.header.map_or(0, |header| header.revision);
-    seen.store(latest.max(header), Ordering::Relaxed);
+    // The header of the response to a create has the store's revision.
+    let header = response.header.filter(|_| !response.created);
+    seen.store(
+        latest.max(header.map_or(0, |header| header.revision)),
+        Ordering::Relaxed,
+    );
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::task::Waker;
 
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use slab::Slab;
-use types::{ErrorKind, Revision};
+use types::ErrorKind;
 
 use crate::fan_out::{FannedOut, Lookup, fan_out, remove_from_index};
 use crate::index::{Index, Place};
@@ -216,9 +216,9 @@ impl Hub {
             0 => (now + 1, now),
             start => (start, start),
         };
-        let revision = created_revision(next_revision, now);
+        // The store's revision, also for a start in the past: etcd-cpp-apiv3 takes a start beyond it for the future, and gives up.
         to.outbox.push_unbounded(Frame::control(WatchResponse {
-            header: Some(ResponseHeader { revision, ..header }),
+            header: Some(header),
             watch_id: id,
             created: true,
             ..Default::default()
@@ -633,12 +633,6 @@ impl Watcher {
 /// `grpc-proxy` starts one at `i64::MAX - 2` on purpose: it only waits for the loss of the leader.
 pub fn skips_changes(start: i64, current: i64) -> bool {
     (current + 2..i64::MAX - 2).contains(&start)
-}
-
-/// The revision in the response to the creation of a watcher that starts at `start`. Clients resume after it, so it
-/// precedes the start. It is never 0, which JSON omits; the first revision has no events.
-fn created_revision(start: i64, current: i64) -> i64 {
-    (start - 1).max(Revision::FIRST).min(current)
 }
 
 fn refusal(header: ResponseHeader, cancel_reason: String) -> Frame {

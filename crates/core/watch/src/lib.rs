@@ -85,8 +85,8 @@
 //! * resumable: a watcher may start at any revision that is not compacted. If its next revision is compacted,
 //!   it is cancelled with the compact revision, and never served with a gap;
 //! * whole: a stream ends with an error rather than skip a damaged change or previous value;
-//! * bookmarkable: every response for a living watcher, including the one to its creation, is queued after all events up to
-//!   the revision in its header. So a client may resume after that revision.
+//! * bookmarkable: a response with events or progress is queued after all other events up to the revision in its
+//!   header, so a client may resume after that. Only the response to a create has the store's revision, as in etcd.
 //!
 //! # Deliberately missing
 //!

@@ -5,8 +5,6 @@
 //! response has to be what [`Difference::expected`] makes of the real one, and the two have to differ. All
 //! other responses have to be equal.
 
-use regex::Regex;
-
 #[derive(Clone, Copy, Debug)]
 pub struct Difference {
     /// The tag in the scripts.
@@ -290,19 +288,6 @@ pub const DIFFERENCES: &[Difference] = &[
         reason: "after a compaction to that revision, etcd members lose the key, or watchers miss the put",
         expected: Expected::Rewritten(|_, _| {
             "txn: InvalidArgument \"etcdserver: duplicate key given in txn request\"".into()
-        }),
-    },
-    Difference {
-        name: "created-revision",
-        origin: Origin::OnPurpose,
-        reason: "the response to a creation ends before the watcher's start, because clients resume after it",
-        expected: Expected::Rewritten(|call, response| {
-            // The watchers of the JSON gateway's scripts start at 1 or 2.
-            let start = call.split_once("start_revision=").map(|(_, rest)| word(rest));
-            let start: i64 = start.and_then(|start| start.parse().ok()).unwrap_or(2);
-            let revision = Regex::new(r#"(revision(?:=|":"))\d+"#).expect("it is written here");
-            let replacement = format!("${{1}}{}", (start - 1).max(1));
-            revision.replace(response, replacement).into_owned()
         }),
     },
     Difference {

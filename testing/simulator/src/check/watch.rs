@@ -38,17 +38,17 @@ impl Watched {
     pub fn take(&mut self, model: &Model, response: &WatchResponse) {
         let header = response.header.as_ref().expect("a response has a header");
         if response.created {
-            let next = *self.next.get_or_insert(header.revision + 1);
-            if !response.canceled {
-                self.resume_after(model, next, header.revision);
-            }
+            self.next.get_or_insert(header.revision + 1);
             return;
         }
         let next = self
             .next
             .expect("a watcher is created before it is told anything");
         if response.events.is_empty() && !response.canceled {
-            return self.resume_after(model, next, header.revision);
+            let missing = self.missing(model, next, header.revision);
+            assert_eq!(missing, None, "a progress report of {} skips it", header.revision);
+            self.next = Some(next.max(header.revision + 1));
+            return;
         }
         let mut expected = model.place_of(next);
         for event in &response.events {
@@ -90,14 +90,15 @@ impl Watched {
                 .any(|(at, key)| self.wants(model, *at, key));
             assert!(!torn, "only a part of the events at revision {revision} was sent");
         }
-        self.resume_after(model, self.next.unwrap_or(next), header.revision);
-    }
-
-    /// Continues after the revision in a header, as many clients do. That must not skip an event from `next` on.
-    fn resume_after(&mut self, model: &Model, next: i64, revision: i64) {
-        let missing = self.missing(model, next, revision);
-        assert_eq!(missing, None, "a header with revision {revision} skips an event");
-        self.next = Some(next.max(revision + 1));
+        // Like many clients, it resumes after the revision in the header.
+        let next = self.next.unwrap_or(next);
+        let missing = self.missing(model, next, header.revision);
+        assert_eq!(
+            missing, None,
+            "a header with revision {} skips it",
+            header.revision
+        );
+        self.next = Some(next.max(header.revision + 1));
     }
 
     fn check_event(&self, model: &Model, event: &proto::mvccpb::Event) {

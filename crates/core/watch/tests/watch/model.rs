@@ -320,12 +320,10 @@ fn replay<'a>(client: &Client, requested: &'a [Create], store: &'a Store) -> BTr
                 assert!(refused && id == -1, "refused without reason");
             } else {
                 assert!(create.watch_id == 0 || create.watch_id == id);
-                let watcher = Expected::new(create, store);
                 assert!(
-                    watcher.next().is_none_or(|next| next > header),
-                    "the header of a creation is ahead of an event"
+                    alive.insert(id, Expected::new(create, store)).is_none(),
+                    "an id given twice"
                 );
-                assert!(alive.insert(id, watcher).is_none(), "an id given twice");
             }
         } else if response.canceled {
             // If a watcher was cancelled because of a compaction, the client cancels its id once more.

@@ -186,6 +186,17 @@ fn requests_for_a_closed_stream_are_ignored() {
 
 // Where a watcher starts.
 
+/// etcd-cpp-apiv3 takes a start beyond this revision for the future, and returns without events.
+#[test]
+fn watch_creation_has_the_stores_revision() {
+    for start in 0..=5 {
+        let mut w = world();
+        (0..3).for_each(|_| w.commit(&[put("k", "v")]));
+        w.create(0, from(one("k"), start));
+        assert_eq!(w.read(), ["#0@4: created"]);
+    }
+}
+
 #[test]
 fn watch_from_a_past_revision_replays_history() {
     let mut w = world();
@@ -200,10 +211,10 @@ fn watch_from_a_past_revision_replays_history() {
     assert_eq!(
         received,
         [
-            "#0@1: created",
             "#0@4: PUT k=1@2 PUT k=2@4",
-            "#1@2: created",
-            "#1@4: PUT k=2@4"
+            "#0@4: created",
+            "#1@4: PUT k=2@4",
+            "#1@4: created"
         ]
     );
 }
@@ -260,7 +271,7 @@ fn watch_from_a_compacted_revision_is_created_and_cancelled() {
     (0..5).for_each(|_| w.commit(&[put("k", "v")]));
     w.compact(4);
     w.create(0, from(one("k"), 3));
-    assert_eq!(w.read(), ["#0@2: created", "#0@0: canceled compact=4"]);
+    assert_eq!(w.read(), ["#0@6: created", "#0@0: canceled compact=4"]);
 }
 
 #[test]
@@ -270,7 +281,7 @@ fn watch_can_start_at_the_compact_revision() {
     w.compact(3);
     w.create(0, from(one("k"), 3));
     w.catch_up();
-    assert_eq!(w.read(), ["#0@2: created", "#0@4: PUT k=v@3 PUT k=v@4"]);
+    assert_eq!(w.read(), ["#0@4: created", "#0@4: PUT k=v@3 PUT k=v@4"]);
 }
 
 /// [#18089, #19179] The store keeps a tombstone at its compact revision, and the hub must request it.
@@ -282,7 +293,7 @@ fn watch_delivers_a_deletion_at_the_compact_revision() {
     w.compact(3);
     w.create(0, from(one("k"), 3));
     w.catch_up();
-    assert_eq!(w.read(), ["#0@2: created", "#0@3: DELETE k@3"]);
+    assert_eq!(w.read(), ["#0@3: created", "#0@3: DELETE k@3"]);
 }
 
 /// [#17529] History that was read while a compaction ran may have holes.
@@ -294,7 +305,7 @@ fn watch_discards_history_from_below_the_compact_revision() {
     w.compact_quietly(4);
     let batch = w.read_history(100).unwrap();
     w.deliver(&batch);
-    assert_eq!(w.read(), ["#0@1: created", "#0@0: canceled compact=4"]);
+    assert_eq!(w.read(), ["#0@5: created", "#0@0: canceled compact=4"]);
 }
 
 /// [#17529]
@@ -333,7 +344,7 @@ fn watch_id_stays_in_use_after_a_compaction_ended_its_watcher() {
     assert_eq!(
         w.read(),
         [
-            "#7@1: created",
+            "#7@6: created",
             "#7@0: canceled compact=4",
             "#-1@6: created canceled \"mvcc: duplicate watch ID provided on the WatchStream\"",
             "#7@6: canceled",
@@ -381,7 +392,7 @@ fn progress_response_ignores_watchers_ended_by_a_compaction() {
         w.read(),
         [
             "#0@6: created",
-            "#1@1: created",
+            "#1@6: created",
             "#1@0: canceled compact=4",
             "#-1@6:"
         ]
@@ -396,7 +407,7 @@ fn progress_response_requires_synced_watchers() {
     w.create(0, from(one("k"), 2));
     w.progress(0);
     w.catch_up();
-    assert_eq!(w.read(), ["#0@2: created", "#1@1: created", "#1@2: PUT k=v@2"]);
+    assert_eq!(w.read(), ["#0@2: created", "#1@2: created", "#1@2: PUT k=v@2"]);
     w.progress(0);
     assert_eq!(w.read(), ["#-1@2:"]);
 }
@@ -479,7 +490,7 @@ fn progress_notification_requires_a_synced_and_started_watcher() {
     w.create(0, from(notified.clone(), 2));
     w.create(0, from(notified, 3));
     w.tick();
-    assert_eq!(w.read(), ["#0@1: created", "#1@2: created"]);
+    assert_eq!(w.read(), ["#0@2: created", "#1@2: created"]);
 }
 
 #[test]
@@ -725,7 +736,7 @@ fn events_are_never_delivered_twice() {
     assert_eq!(
         w.read(),
         [
-            "#0@1: created",
+            "#0@2: created",
             "#0@2: PUT k=1@2",
             "#0@3: PUT k=2@3",
             "#0@4: PUT k=3@4"
@@ -750,7 +761,7 @@ fn history_beyond_the_hubs_revision_is_ignored() {
     };
     w.hub.history(job, history, &mut |_, _| Ok(None));
     w.publish();
-    assert_eq!(w.read(), ["#0@1: created", "#0@3: PUT k=2@3"]);
+    assert_eq!(w.read(), ["#0@2: created", "#0@3: PUT k=2@3"]);
 }
 
 // Encoding once.
@@ -938,7 +949,7 @@ fn catch_up_serves_nearly_synced_watchers_early() {
     assert!(reads <= 2, "served after {reads} reads");
     assert_eq!(
         w.read_of(1),
-        ["#0@4999: created", "#0@5001: PUT k=v@5000 PUT k=v@5001"]
+        ["#0@5001: created", "#0@5001: PUT k=v@5000 PUT k=v@5001"]
     );
 }
 
@@ -1106,7 +1117,7 @@ fn damaged_history_ends_only_the_streams_that_wait_for_it() {
     w.catch_up();
     w.read_of(0);
     assert_eq!(w.clients[0].error, Some(ErrorKind::HistoryUnreadable));
-    assert_eq!(w.read_of(1), ["#0@2: created", "#0@3: PUT a=2@3"]);
+    assert_eq!(w.read_of(1), ["#0@3: created", "#0@3: PUT a=2@3"]);
 }
 
 #[test]
@@ -1236,7 +1247,7 @@ fn watch_header_ends_with_the_history_that_was_read() {
     }
     w.create(0, from(one("k"), 2));
     w.catch_up();
-    assert_eq!(w.read(), ["#0@1: created", "#0@3: PUT k=v@2", "#0@5: PUT k=v@4"]);
+    assert_eq!(w.read(), ["#0@5: created", "#0@3: PUT k=v@2", "#0@5: PUT k=v@4"]);
 }
 
 #[test]

@@ -31,7 +31,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use types::{ErrorKind, Revision};
+use types::ErrorKind;
 
 use super::calls::{for_call, requires_leader, status};
 
@@ -297,8 +297,6 @@ impl Watchers {
             }
             _ => Feed::Own(follower.own_watcher().await?),
         };
-        // Clients resume after the revision in a header. The first revision has no events.
-        header.revision = header.revision.min(next.saturating_sub(1).max(Revision::FIRST));
         let begin = Arc::new(Notify::new());
         let begins = begin.clone();
         let task = tasks::spawn(async move {

@@ -145,7 +145,7 @@ async fn grpc_proxy_ends_a_half_closed_stream_with_its_last_watcher() {
 }
 
 #[tokio::test]
-async fn grpc_proxy_watch_can_resume_after_every_header() {
+async fn grpc_proxy_watch_header_has_the_revision_of_the_last_event() {
     let server = Server::start(ours(), &[]).await.unwrap();
     let client = start(config(&server)).await;
     for _ in 2..=21 {
@@ -156,7 +156,7 @@ async fn grpc_proxy_watch_can_resume_after_every_header() {
         ..watch("a")
     };
     let (mut watcher, mut seen) = (client.watch(from_start).await.unwrap(), 1);
-    assert_eq!(watcher.created().header.unwrap().revision, seen);
+    assert_eq!(watcher.created().header.unwrap().revision, 21);
     while seen < 21 {
         let response = watcher.next().await.unwrap().unwrap();
         seen += response.events.len() as i64;

@@ -188,9 +188,6 @@ async fn run_on(
         false => None,
     };
     let load = Load::start(&cluster.addresses(), seed);
-    if !binaries.contains(&tools.reference.as_path()) {
-        load.trust_creations();
-    }
     let mut run = Run {
         tools,
         binaries: binaries.map(Path::to_owned).to_vec(),
