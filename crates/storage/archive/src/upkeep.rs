@@ -35,6 +35,8 @@ pub struct Upkeep {
     compared_at: Option<Duration>,
     /// The repair that was requested, and is not done yet.
     repair: Repair,
+    /// The uploader's count before the last base. A key that came and went may have written the sections since.
+    key_changes: u64,
 }
 
 /// Work that can't wait for the next round. Each includes the one before it.
@@ -72,6 +74,7 @@ impl Upkeep {
             rechecked_at: None,
             compared_at: None,
             repair: Repair::None,
+            key_changes: 0,
         }
     }
 
@@ -167,8 +170,12 @@ impl Upkeep {
         let is_check_due = since_check.is_none_or(|secs| secs >= CHECK_PERIOD_SECS);
         let may_recheck = self.rechecked_at.is_none_or(|at| member.since(at) >= HOUR);
         let rechecks = may_recheck && catalog.checks.last().is_some_and(|check| check.has_failed);
-        if base::is_due(member, history, &catalog, &end.position, &self.settings)? {
+        let key_changes = uploader.lock().key_changes;
+        if key_changes != self.key_changes
+            || base::is_due(member, history, &catalog, &end.position, &self.settings)?
+        {
             base::write(member, uploader, &catalog, &self.settings)?;
+            self.key_changes = key_changes;
             catalog = history.catalog()?;
         }
         if is_check_due || rechecks || compares {

@@ -49,6 +49,8 @@ pub struct Uploader {
     has_skipped_other_key: bool,
     /// The public key that the key file had at the last read.
     key: String,
+    /// Counts the keys that have followed the first.
+    pub(crate) key_changes: u64,
     /// Histories that the store does not continue. It could seem to later, once it has passed their revision.
     diverged: Vec<HistoryName>,
     /// The history in which this run is announced.
@@ -97,6 +99,7 @@ impl Uploader {
             unreadable: None,
             has_skipped_other_key: false,
             key: String::new(),
+            key_changes: 0,
             diverged: Vec::new(),
             announced: None,
             is_displaced: false,
@@ -341,6 +344,7 @@ impl Uploader {
         // Another key counts like a restart: it continues only a section that the present keys open.
         let key = self.archive.keys()?.public_key();
         if key != self.key {
+            self.key_changes += u64::from(!self.key.is_empty());
             (self.key, self.end, self.has_skipped_other_key) = (key, None, false);
         }
         if let Some(end) = self.end.clone() {

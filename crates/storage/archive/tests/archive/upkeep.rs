@@ -226,6 +226,22 @@ fn key_is_replaced_while_the_member_runs() {
 }
 
 #[test]
+fn key_of_a_replacement_that_was_given_up_is_not_needed_for_the_latest_revision() {
+    let (bucket, dir) = (new_archive().0, tempfile::tempdir().unwrap());
+    let path = dir.path().join("key");
+    let (old, new) = (archive::generate_key(), archive::generate_key());
+    std::fs::write(&path, &old).unwrap();
+    let mut node = Node::start(&TestArchive::new(bucket, Some(path.clone())));
+    for keys in [format!("{new}{old}"), format!("{old}{new}"), old] {
+        std::fs::write(&path, keys).unwrap();
+        node.put("key", "value");
+        node.wait(2);
+    }
+    node.wait(61);
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+}
+
+#[test]
 fn parts_of_a_failed_base_are_removed_before_the_next_attempt() {
     let (bucket, archive) = new_archive();
     let mut node = Node::start(&archive);
