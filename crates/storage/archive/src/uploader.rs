@@ -185,16 +185,21 @@ impl Uploader {
     /// If the changes of the store do not arrive, the whole cluster is a copy, and leaves the history.
     fn wait_displaced(&mut self, member: &Member<'_>, seen: End) -> Result<(), Error> {
         if has_news(member, &seen.position) {
-            let since = *self.waiting_since.get_or_insert(member.now().uptime);
+            // The time counts only while the storage works, so that another member could upload the changes.
+            let since = self.waiting_since.take().unwrap_or(member.now().uptime);
+            self.archive.probe(member.id)?;
             let End {
                 history, position, ..
             } = self.refresh(member, seen.clone(), false)?;
+            self.waiting_since = Some(since);
+            // A takeover needs two steps, however long they are.
+            let steps = self.settings.interval.saturating_mul(3);
+            let patience = self.settings.intervals(DISPLACED_INTERVALS).max(steps);
             if position.last != seen.position.last && has_last_change(member, &position)? {
                 self.announce(member, &history, &history.catalog()?)?;
             } else if !has_news(member, &position) {
                 self.waiting_since = None;
-            } else if self.is_displaced && member.since(since) >= self.settings.intervals(DISPLACED_INTERVALS)
-            {
+            } else if self.is_displaced && member.since(since) >= patience {
                 self.diverged.push(history.name);
                 self.forget_end();
             }

@@ -1,6 +1,6 @@
 //! Copies of all members of a cluster, and members that only look like one.
 
-use archive::{Error, Target};
+use archive::{Error, Fault, Target};
 use mvcc::Table;
 
 use crate::common::{Node, TestArchive, names, new_archive, restore, restore_default};
@@ -107,6 +107,23 @@ fn member_with_an_old_directory_stays_in_the_history_of_its_cluster() {
         assert_eq!(archive.histories().unwrap().len(), 1);
         assert_eq!(nodes.each_ref().map(Node::problem), [None, None, None]);
     }
+}
+
+#[test]
+fn member_with_an_old_directory_does_not_leave_because_of_an_outage() {
+    let (bucket, archive) = new_archive();
+    let nodes = cluster(&archive);
+    let old = copy_of(&nodes[0]);
+    let mut nodes = nodes.map(Node::restart);
+    wait(&mut nodes, 1);
+    nodes[0] = old;
+    wait(&mut nodes, 1);
+    bucket.faults.lock().extend(vec![Fault::LostRequest; 100_000]);
+    put(&mut nodes, "later");
+    wait(&mut nodes, 100);
+    bucket.faults.lock().clear();
+    wait(&mut nodes, 100);
+    assert_eq!(restore_default(&archive, Target::Latest), Ok(nodes[0].state()));
 }
 
 #[test]
