@@ -597,16 +597,17 @@ pub(crate) fn continues(
 ) -> Result<bool, Error> {
     let position = &head.position;
     let has_written = |it: &EarlierRun| it.run == head.run && position.index <= it.last_index;
+    // The last upload of an earlier run may arrive after the next start.
+    let is_of_earlier_run = member.earlier_runs.iter().any(has_written);
     // Release 0.3.0 records no runs.
-    let is_unknown_run =
-        head.run != 0 && head.run != member.run && !member.earlier_runs.iter().any(has_written);
+    let is_unknown_run = head.run != 0 && head.run != member.run && !is_of_earlier_run;
     // One member of several may return with an old copy of its directory, and catch up with the others.
     let should_be_own = position.uploader == member.id
         && (member.is_alone || seen.is_some_and(|seen| position.sequence > seen));
     let has_left_its_cluster = member.is_forced && member.is_alone && !head.is_alone;
     if is_unknown_run && should_be_own
         || has_left_its_cluster
-        || catalog.has_overlap(head.run, position.sequence)
+        || !is_of_earlier_run && catalog.has_overlap(head.run, position.sequence)
         || !includes(member, position)?
     {
         return Ok(false);

@@ -139,6 +139,23 @@ fn last_member_continues_the_section_of_a_removed_one_after_a_kill() {
 }
 
 #[test]
+fn upload_that_arrives_after_the_next_start_is_no_sign_of_a_copy() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    node.is_alone = true;
+    node.put("key", "late");
+    node.wait(2);
+    let mut node = node.restart();
+    node.wait(1);
+    // The announcement names an earlier section than the last one of the run before.
+    let name = format!("{}/starts/1-3-1-{:x}", node.history().name, node.run);
+    bucket.objects.lock().insert(name, Default::default());
+    assert_eq!(node.problem(), None);
+    node.wait(2);
+    assert_eq!(restore_default(&archive, Target::Latest), Ok(node.state()));
+}
+
+#[test]
 fn retention_keeps_only_the_last_starts_of_a_member() {
     let (bucket, archive) = new_archive();
     let mut node = Node::start(&archive);
