@@ -49,6 +49,10 @@ impl Inspection {
                 match result {
                     // It may have been merged since the list. If it was lost, the next list shows that.
                     Err(Error::Missing(_)) => continue,
+                    // The keys open the base and the last section, so only a new base gets past this object.
+                    Err(Error::WrongKey { .. }) => {
+                        return Err(Error::damaged(&history.path(name), "no key opens it"));
+                    }
                     result => result?,
                 }
                 let (tag, is_intact) = (*tag, true);

@@ -255,6 +255,26 @@ fn parts_of_a_failed_base_are_removed_before_the_next_attempt() {
 }
 
 #[test]
+fn new_base_follows_damage_that_looks_like_another_key() {
+    let (bucket, dir) = (new_archive().0, tempfile::tempdir().unwrap());
+    let path = dir.path().join("key");
+    std::fs::write(&path, archive::generate_key()).unwrap();
+    let mut node = Node::start(&TestArchive::new(bucket.clone(), Some(path)));
+    for _ in 0..5 {
+        node.put("key", "value");
+        node.wait(1);
+    }
+    let name = names(&bucket, "changes/0/000000000003").remove(0);
+    let mut content = bucket.objects.lock()[&name].to_vec();
+    // This is in the recipient's line of the header.
+    content[40] = if content[40] == b'A' { b'B' } else { b'A' };
+    bucket.objects.lock().insert(name, content.into());
+    assert!(node.problem().is_some());
+    node.wait(2);
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+}
+
+#[test]
 fn key_that_was_in_the_file_for_a_while_is_not_needed_for_the_latest_revision() {
     for secs in [2, 20] {
         let (bucket, dir) = (new_archive().0, tempfile::tempdir().unwrap());
