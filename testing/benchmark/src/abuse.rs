@@ -216,9 +216,10 @@ pub async fn run(clients: &Clients, endpoint: &str, pid: Option<u32>, plan: Plan
 pub fn require_loopback(address: &str) -> Result<(), Failure> {
     let (host, port) = dialer::split_host_port(address).ok_or("the address is not host:port")?;
     let found = dialer::blocking::addresses(host, port)?;
-    match found.iter().all(|address| IpAddr::is_loopback(&address.ip())) {
-        true => Ok(()),
-        false => Err(format!("{address} is not a loopback address").into()),
+    if found.iter().all(|address| IpAddr::is_loopback(&address.ip())) {
+        Ok(())
+    } else {
+        Err(format!("{address} is not a loopback address").into())
     }
 }
 
@@ -292,9 +293,12 @@ impl Bench {
         // Give the server time to release memory.
         sleep(Duration::from_secs(2)).await;
         latencies.sort_unstable();
-        let millis = |percent| match latencies.is_empty() {
-            true => "-".into(),
-            false => format!("{:.2}", percentile(&latencies, percent).as_secs_f64() * 1e3),
+        let millis = |percent| {
+            if latencies.is_empty() {
+                "-".into()
+            } else {
+                format!("{:.2}", percentile(&latencies, percent).as_secs_f64() * 1e3)
+            }
         };
         let [done, ended, with_reason] =
             [&tally.done, &tally.ended, &tally.with_reason].map(|count| count.load(Relaxed));

@@ -37,9 +37,10 @@ impl TlsFiles {
             false => format!("https://{endpoint}"),
         };
         let endpoint = Endpoint::from_shared(url.clone())?.tcp_nodelay(true);
-        let channel = match url.starts_with("https://") {
-            true => endpoint.connect_with_connector(self.connector()?).await,
-            false => endpoint.connect().await,
+        let channel = if url.starts_with("https://") {
+            endpoint.connect_with_connector(self.connector()?).await
+        } else {
+            endpoint.connect().await
         };
         channel.map_err(|error| format!("cannot connect to {url}: {}", root_cause(&error)).into())
     }

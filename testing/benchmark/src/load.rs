@@ -163,9 +163,10 @@ impl Load {
     }
 
     async fn start_counting(&self) -> Result<Option<Counting<'_>>, Failure> {
-        match self.counts {
-            true => Counting::start(&self.servers, &self.metrics_urls).await.map(Some),
-            false => Ok(None),
+        if self.counts {
+            Counting::start(&self.servers, &self.metrics_urls).await.map(Some)
+        } else {
+            Ok(None)
         }
     }
 

@@ -103,9 +103,10 @@ impl Browser {
         let response = http::request(self.address, "POST", path, &body.to_string()).await;
         let response = response.map_err(|error| format!("chromedriver: {error}"))?;
         let mut body: Value = serde_json::from_slice(&response.body).map_err(|error| error.to_string())?;
-        match response.status.starts_with("200") {
-            true => Ok(body["value"].take()),
-            false => Err(format!("{path}: {}", body["value"]["message"])),
+        if response.status.starts_with("200") {
+            Ok(body["value"].take())
+        } else {
+            Err(format!("{path}: {}", body["value"]["message"]))
         }
     }
 

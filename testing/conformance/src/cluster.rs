@@ -430,9 +430,10 @@ impl Cluster {
                 hashes.push(self.hash(number, 0).await?);
             }
             let first = *hashes.first().ok_or("no member runs")?;
-            match hashes.iter().all(|hash| *hash == first) {
-                true => Ok((first.0, first.1)),
-                false => Err(format!("revision, hash, compacted revision: {hashes:?}")),
+            if hashes.iter().all(|hash| *hash == first) {
+                Ok((first.0, first.1))
+            } else {
+                Err(format!("revision, hash, compacted revision: {hashes:?}"))
             }
         })
         .await

@@ -13,14 +13,15 @@ pub fn run(binary: &Path, arguments: &[&str]) -> Result<String, String> {
         .output()
         .map_err(|e| format!("{}: {e}", binary.display()))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    match output.status.success() {
-        true => Ok(text(&output.stdout)),
-        false => Err(format!(
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(format!(
             "{} {}: {}",
             binary.display(),
             arguments.join(" "),
             text(&output.stderr)
-        )),
+        ))
     }
 }
 

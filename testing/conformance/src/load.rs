@@ -361,9 +361,10 @@ impl Client {
 
     async fn make(&mut self, call: Call) -> Operation {
         let begin = self.shared.now();
-        let result = match self.repeats {
-            true => timeout(REPEATING_TIMEOUT, self.repeat(&call)).await,
-            false => timeout(ATTEMPT_TIMEOUT, self.attempt(&call, ATTEMPT_TIMEOUT)).await,
+        let result = if self.repeats {
+            timeout(REPEATING_TIMEOUT, self.repeat(&call)).await
+        } else {
+            timeout(ATTEMPT_TIMEOUT, self.attempt(&call, ATTEMPT_TIMEOUT)).await
         };
         let end = self.shared.now();
         let outcome = match result {

@@ -110,9 +110,10 @@ impl Member {
         };
         let mut line = String::from("env -i PATH=\"$PATH\"");
         for (name, value) in &self.env {
-            let value = match name == "ETCD_DATA_DIR" {
-                true => format!("{}{value}", self.host).replace('/', "-"),
-                false => own(value),
+            let value = if name == "ETCD_DATA_DIR" {
+                format!("{}{value}", self.host).replace('/', "-")
+            } else {
+                own(value)
             };
             let _ = write!(line, " '{name}={value}'");
         }

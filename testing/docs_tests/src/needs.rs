@@ -32,9 +32,10 @@ pub fn trial_with_etcd(name: &str, run: impl FnOnce() -> Result<(), Failed> + Se
 /// Says that a program is not on this machine, if so.
 pub fn program(name: &str) -> Option<String> {
     let path = env::var_os("PATH").unwrap_or_default();
-    match env::split_paths(&path).any(|folder| folder.join(name).is_file()) {
-        true => None,
-        false => Some(format!("there is no {name}")),
+    if env::split_paths(&path).any(|folder| folder.join(name).is_file()) {
+        None
+    } else {
+        Some(format!("there is no {name}"))
     }
 }
 

@@ -71,12 +71,13 @@ impl Block {
         let Some(expected) = &self.output else {
             return Ok(());
         };
-        match pattern(expected).is_match(printed.trim_end()) {
-            true => Ok(()),
-            false => Err(format!(
+        if pattern(expected).is_match(printed.trim_end()) {
+            Ok(())
+        } else {
+            Err(format!(
                 "line {}: expected\n{expected}\nbut printed is\n{printed}",
                 self.line
-            )),
+            ))
         }
     }
 }

@@ -156,9 +156,10 @@ impl Cluster {
             return self.after(20_000, Event::Client(client));
         }
         let id = self.clients.new_request();
-        let kinds = match client < self.plan.clients {
-            true => &self.plan.requests[..],
-            false => &[(1, RequestKind::Read)],
+        let kinds = if client < self.plan.clients {
+            &self.plan.requests[..]
+        } else {
+            &[(1, RequestKind::Read)]
         };
         let kind = self.clients.rng.weighted(kinds);
         let request = self.make_request(id, kind);
@@ -226,10 +227,7 @@ impl Cluster {
         let mut value = id.to_string().into_bytes();
         value.resize(value.len() + rng.below(plan.value_bytes) as usize, b'.');
         let leases = self.clients.promises.known();
-        let known = match leases.is_empty() {
-            true => 0,
-            false => rng.pick(&leases),
-        };
+        let known = if leases.is_empty() { 0 } else { rng.pick(&leases) };
         let lease = if rng.one_in(4) { known } else { 0 };
         let put = PutRequest {
             key: key.clone(),
@@ -496,12 +494,11 @@ impl Cluster {
             (Request::Read(range), Response::Read(response)) => {
                 let revision = response.header.as_ref().map_or(0, |header| header.revision);
                 self.note("read", 0, [id, revision as u64, u64::from(range.serializable)]);
-                match range.serializable {
-                    true => self.counts.read_locally += 1,
-                    false => {
-                        self.history.read(op.began, revision);
-                        self.counts.read += 1;
-                    }
+                if range.serializable {
+                    self.counts.read_locally += 1
+                } else {
+                    self.history.read(op.began, revision);
+                    self.counts.read += 1;
                 }
                 let at = if range.revision > 0 {
                     range.revision
@@ -632,13 +629,12 @@ impl Cluster {
                 Poll::Ready(Some(Ok(frame))) => {
                     let response = frame.into_response().expect("frames are responses");
                     let watched = &mut self.clients.watchers[at].watched;
-                    match response.canceled {
-                        true => {
-                            goes_on = false;
-                            watched.lost(&self.model, response.compact_revision);
-                            break;
-                        }
-                        false => watched.take(&self.model, &response),
+                    if response.canceled {
+                        goes_on = false;
+                        watched.lost(&self.model, response.compact_revision);
+                        break;
+                    } else {
+                        watched.take(&self.model, &response)
                     }
                 }
                 Poll::Ready(Some(Err(_)) | None) => goes_on = false,

@@ -44,12 +44,11 @@ impl Cluster {
         self.flip_bit(id, &data_dir().wal());
         // This reads the whole log, and changes nothing.
         let is_readable = Refetch::of(Arc::new(self.host(id).disk.clone()), &data_dir()).is_ok();
-        match is_readable {
-            true => self.start(id),
-            false => {
-                self.counts.damaged_logs += 1;
-                self.lose_disk(id);
-            }
+        if is_readable {
+            self.start(id)
+        } else {
+            self.counts.damaged_logs += 1;
+            self.lose_disk(id);
         }
     }
 

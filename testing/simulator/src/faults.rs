@@ -125,9 +125,10 @@ impl Cluster {
         self.after(gap, Event::Fault);
         let fault = self.rng.pick(&self.plan.faults);
         let ids: Vec<u64> = self.hosts.keys().copied().collect();
-        let id = match self.rng.one_in(2) {
-            true => self.leader().unwrap_or(ids[0]),
-            false => self.rng.pick(&ids),
+        let id = if self.rng.one_in(2) {
+            self.leader().unwrap_or(ids[0])
+        } else {
+            self.rng.pick(&ids)
         };
         *self.counts.faults.entry(fault).or_default() += 1;
         let election_us = 10 * self.plan.tick_ms * 1000;
@@ -383,9 +384,10 @@ impl Cluster {
         let conf = self.log.conf();
         let members = conf.voters.iter().chain(&conf.learners).copied();
         let members: Vec<u64> = members.filter(|id| self.hosts.contains_key(id)).collect();
-        match members.is_empty() {
-            true => self.hosts.keys().copied().collect(),
-            false => members,
+        if members.is_empty() {
+            self.hosts.keys().copied().collect()
+        } else {
+            members
         }
     }
 

@@ -205,9 +205,10 @@ impl Plan {
             }),
             quota_bytes: rng.pick(&[None, None, None, Some(32 << 10), Some(128 << 10)]),
         };
-        match rng.one_in(8) {
-            true => plan.with_many_writes(rng),
-            false => plan,
+        if rng.one_in(8) {
+            plan.with_many_writes(rng)
+        } else {
+            plan
         }
     }
 

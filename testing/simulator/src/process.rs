@@ -259,12 +259,13 @@ impl Process {
             recovered,
             restored,
             ..
-        } = Storage::open(disk, &dir, start.options(), bootstrap.as_ref(), now).map_err(
-            |error| match error.needs_another_store() {
-                true => ProcessError::UnusableStore(format!("{error:?}")),
-                false => failed("opening the data directory")(error),
-            },
-        )?;
+        } = Storage::open(disk, &dir, start.options(), bootstrap.as_ref(), now).map_err(|error| {
+            if error.needs_another_store() {
+                ProcessError::UnusableStore(format!("{error:?}"))
+            } else {
+                failed("opening the data directory")(error)
+            }
+        })?;
         if start.plan.archive.is_some() {
             store.hold(0, 0);
         }
@@ -290,9 +291,12 @@ impl Process {
             recovered.tables,
             recovered.commit,
         );
-        let state = state.map_err(|error| match error.needs_another_store() {
-            true => ProcessError::UnusableStore(format!("{error:?}")),
-            false => failed("loading the state")(error),
+        let state = state.map_err(|error| {
+            if error.needs_another_store() {
+                ProcessError::UnusableStore(format!("{error:?}"))
+            } else {
+                failed("loading the state")(error)
+            }
         })?;
         let data = Data::new(store, recovered.mvcc, state);
         let raft = consensus::Config::new(MemberId(start.id), 10, start.seed);
@@ -381,9 +385,10 @@ impl Process {
     /// The compact revision up to which history is removed from the index; -1 while a compaction is in
     /// progress.
     pub fn compacted(&self) -> i64 {
-        match self.chores.iter().any(|chore| matches!(chore, Chore::Compact(_))) {
-            true => -1,
-            false => self.data.mvcc.compacted(),
+        if self.chores.iter().any(|chore| matches!(chore, Chore::Compact(_))) {
+            -1
+        } else {
+            self.data.mvcc.compacted()
         }
     }
 }

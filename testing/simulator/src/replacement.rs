@@ -130,9 +130,10 @@ impl Cluster {
             Step::Wait(Obstacle::TooManyLearners) if !self.has_faults => {
                 let learners = seen.members.iter().filter(|member| member.is_learner);
                 if let Some(learner) = learners.min_by_key(|member| self.leaving.contains(&member.id.0)) {
-                    let change = match self.leaving.contains(&learner.id.0) {
-                        true => MemberChange::Remove(learner.id),
-                        false => MemberChange::Promote(learner.id),
+                    let change = if self.leaving.contains(&learner.id.0) {
+                        MemberChange::Remove(learner.id)
+                    } else {
+                        MemberChange::Promote(learner.id)
                     };
                     self.request_change(at, &change);
                 }

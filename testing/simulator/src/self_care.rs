@@ -79,9 +79,10 @@ impl Cluster {
         let members = process.data.machine.membership().members();
         let stores: Vec<_> = members
             .map(|member| {
-                let bytes = match member.id.0 == id {
-                    true => process.data.store.size(),
-                    false => self.store_size(id, member.id.0)?,
+                let bytes = if member.id.0 == id {
+                    process.data.store.size()
+                } else {
+                    self.store_size(id, member.id.0)?
                 };
                 Some(StoreSize {
                     bytes,

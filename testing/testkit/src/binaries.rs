@@ -116,9 +116,10 @@ pub fn write_script(path: &Path, commands: &str) -> Result<(), String> {
         .arg(commands)
         .output()
         .map_err(|error| format!("sh: {error}"))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 }
 

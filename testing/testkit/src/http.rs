@@ -82,9 +82,10 @@ async fn send(
     headers: &str,
     body: &[u8],
 ) -> io::Result<()> {
-    let host = match headers.contains("Host:") {
-        true => String::new(),
-        false => format!("Host: {at}\r\n"),
+    let host = if headers.contains("Host:") {
+        String::new()
+    } else {
+        format!("Host: {at}\r\n")
     };
     let length = body.len();
     let head = format!(

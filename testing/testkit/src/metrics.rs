@@ -47,9 +47,10 @@ impl Scrape {
     /// The samples of a family. A histogram has some with different suffixes.
     pub fn of_family(&self, name: &str) -> impl Iterator<Item = &Sample> {
         let is_histogram = self.kinds.get(name).is_some_and(|kind| kind == "histogram");
-        let suffixes: &[&str] = match is_histogram {
-            true => &["_bucket", "_sum", "_count"],
-            false => &[""],
+        let suffixes: &[&str] = if is_histogram {
+            &["_bucket", "_sum", "_count"]
+        } else {
+            &[""]
         };
         self.samples.iter().filter(move |sample| {
             let suffix = sample.name.strip_prefix(name);

@@ -87,9 +87,10 @@ pub async fn call(
         .map(Frame::data)
         .map(Ok::<_, hyper::Error>)
         .collect();
-    let end = match stays_open {
-        true => futures_util::stream::pending().left_stream(),
-        false => futures_util::stream::empty().right_stream(),
+    let end = if stays_open {
+        futures_util::stream::pending().left_stream()
+    } else {
+        futures_util::stream::empty().right_stream()
     };
     let body = StreamBody::new(futures_util::stream::iter(frames).chain(end));
     let mut request = Request::post(format!("http://{at}{path}"))

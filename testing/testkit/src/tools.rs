@@ -43,9 +43,10 @@ impl Tools {
             ours,
             ours_version,
         };
-        Ok(match tools.reference.exists() {
-            true => tools,
-            false => tools.with_our_tools(),
+        Ok(if tools.reference.exists() {
+            tools
+        } else {
+            tools.with_our_tools()
         })
     }
 
@@ -74,17 +75,21 @@ impl Tools {
 
     /// The server binaries of three members, of which the first `ours` run the server under test.
     pub fn member_binaries(&self, ours: usize) -> [&Path; 3] {
-        [0, 1, 2].map(|member| match member < ours {
-            true => &*self.ours,
-            false => &*self.reference,
+        [0, 1, 2].map(|member| {
+            if member < ours {
+                &*self.ours
+            } else {
+                &*self.reference
+            }
         })
     }
 
     /// The minor version before that of this server, such as `3.4` for 3.5.30.
     pub fn previous_minor(&self, binary: &Path) -> String {
-        let version = match binary == self.reference {
-            true => REFERENCE_VERSION,
-            false => &self.ours_version,
+        let version = if binary == self.reference {
+            REFERENCE_VERSION
+        } else {
+            &self.ours_version
         };
         let mut numbers = version
             .split('.')

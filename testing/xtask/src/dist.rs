@@ -95,9 +95,10 @@ fn cargo(root: &Path, args: &[&str]) -> Command {
 /// version.
 fn llvm_profdata() -> Result<PathBuf, Failed> {
     let tool = Path::new(&rustc(&["--print", "target-libdir"])?).join("../bin/llvm-profdata");
-    match tool.exists() {
-        true => Ok(tool),
-        false => Err(Failed::NoTools(tool)),
+    if tool.exists() {
+        Ok(tool)
+    } else {
+        Err(Failed::NoTools(tool))
     }
 }
 

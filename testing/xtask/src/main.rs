@@ -55,9 +55,10 @@ fn proto(part: Option<String>) -> ExitCode {
         .args(["run", "-q", "-p", "proto_codegen"])
         .args(part)
         .status();
-    match cargo.is_ok_and(|status| status.success()) {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    if cargo.is_ok_and(|status| status.success()) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }
 
@@ -77,9 +78,10 @@ fn compare() -> ExitCode {
             "--ignored",
         ])
         .status();
-    match cargo.is_ok_and(|status| status.success()) {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    if cargo.is_ok_and(|status| status.success()) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }
 
@@ -247,9 +249,10 @@ fn nightly(rounds: &str) -> ExitCode {
         cargo.is_ok_and(|status| status.success())
     };
     // A failure does not keep the other groups from running.
-    match RANDOMIZED.map(run).contains(&false) {
-        false => ExitCode::SUCCESS,
-        true => ExitCode::FAILURE,
+    if !RANDOMIZED.map(run).contains(&false) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     }
 }
 

@@ -230,9 +230,10 @@ mod tests {
             let [version, granted @ .., verdicts] = &words[..] else {
                 panic!("{line}");
             };
-            let order = match version.starts_with("v3.7") {
-                true => TreeOrder::StartAndEnd,
-                false => TreeOrder::Start,
+            let order = if version.starts_with("v3.7") {
+                TreeOrder::StartAndEnd
+            } else {
+                TreeOrder::Start
             };
             let granted = granted.iter().map(|range| {
                 let (key, end) = range.split_once(',').unwrap();

@@ -155,9 +155,10 @@ impl Auth {
             return Err(ErrorKind::UserAlreadyExist);
         }
         let options = request.options.unwrap_or_default();
-        let password = match options.no_password {
-            true => Bytes::new(),
-            false => stored_password(&request.name, &request.password, &request.hashed_password, index)?,
+        let password = if options.no_password {
+            Bytes::new()
+        } else {
+            stored_password(&request.name, &request.password, &request.hashed_password, index)?
         };
         let user = User {
             name: request.name.clone(),
@@ -178,9 +179,10 @@ impl Auth {
 
     fn user_change_password(&mut self, request: &UserChangePassword, index: Index) -> ChangedRows {
         let mut user = self.user(&request.name)?;
-        user.password = match has_no_password(&user) {
-            true => Bytes::new(),
-            false => stored_password(&request.name, &request.password, &request.hashed_password, index)?,
+        user.password = if has_no_password(&user) {
+            Bytes::new()
+        } else {
+            stored_password(&request.name, &request.password, &request.hashed_password, index)?
         };
         Ok(vec![self.set_user(user), self.next_revision()])
     }
@@ -232,9 +234,10 @@ impl Auth {
             _ => {}
         }
         let role = self.role(name)?;
-        match name == ROOT {
-            true => Ok(vec![everything()]),
-            false => Ok(role.key_permission),
+        if name == ROOT {
+            Ok(vec![everything()])
+        } else {
+            Ok(role.key_permission)
         }
     }
 

@@ -263,12 +263,13 @@ impl Auth {
             return Err(ErrorKind::AuthNotEnabled);
         }
         let user = &self.account(user.as_ref()).ok_or(ErrorKind::AuthFailed)?.user;
-        match has_no_password(user) {
-            true => Err(ErrorKind::NoPasswordUser),
-            false => Ok(Credentials {
+        if has_no_password(user) {
+            Err(ErrorKind::NoPasswordUser)
+        } else {
+            Ok(Credentials {
                 hash: user.password.clone(),
                 revision: self.revision,
-            }),
+            })
         }
     }
 

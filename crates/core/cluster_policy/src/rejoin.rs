@@ -194,12 +194,12 @@ mod tests {
     #[test]
     fn rejoin_ignores_another_cluster_that_does_not_list_this_member() {
         let own = |is_current| PeerReport {
-            lineage: Some(Identity::Founding(Origin::Nothing)),
+            lineage: Some(LineageIdentity::Founding(Origin::Nothing)),
             ..report("a", Some(member(LOST, true)), is_current)
         };
         let unrelated = PeerReport {
             cluster_id: ClusterId(9),
-            lineage: Some(Identity::Founding(Origin::Backup { revision: 2, keys: 1 })),
+            lineage: Some(LineageIdentity::Founding(Origin::Backup { revision: 2, keys: 1 })),
             ..report("b", None, true)
         };
         for is_current in [false, true] {

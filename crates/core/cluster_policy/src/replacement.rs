@@ -70,9 +70,10 @@ impl Stamp {
     }
 
     fn id(self, peer_urls: &[String]) -> MemberId {
-        let token = match self.stays_learner {
-            true => "replaced learner",
-            false => "replaced voter",
+        let token = if self.stays_learner {
+            "replaced learner"
+        } else {
+            "replaced voter"
         };
         let secs = u64::from(self.unix_secs);
         let hash = member_id(peer_urls, token, Some(secs)).0 & u64::from(u32::MAX);

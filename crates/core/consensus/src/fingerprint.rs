@@ -55,8 +55,9 @@ pub(crate) fn check(append: &Message, log: &Log) -> Result<(), StepError> {
 
 /// The data as it is sent and stored. See module `convert`.
 fn data(entry: &Entry) -> &[u8] {
-    match convert::is_conf_change(entry) {
-        true => &entry.context,
-        false => &entry.data,
+    if convert::is_conf_change(entry) {
+        &entry.context
+    } else {
+        &entry.data
     }
 }

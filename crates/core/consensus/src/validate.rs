@@ -166,9 +166,10 @@ fn matches_committed(entries: impl Iterator<Item = (u64, u64)>, raft: &Raft<Log>
 /// contradiction.
 fn validate_read_index(message: &Message, raft: &Raft<Log>) -> Result<(), StepError> {
     let (committed, term) = raft.raft_log.commit_info();
-    match message.index <= committed && term < message.term {
-        true => Err(StepError::UnprovenReadIndex(message.index)),
-        false => Ok(()),
+    if message.index <= committed && term < message.term {
+        Err(StepError::UnprovenReadIndex(message.index))
+    } else {
+        Ok(())
     }
 }
 

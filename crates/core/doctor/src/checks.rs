@@ -221,13 +221,14 @@ fn leader(facts: &Facts) -> Vec<Finding> {
     let has_none = |member: &&Member| member.status.as_ref().is_some_and(|status| status.leader == 0);
     let without: Vec<_> = facts.members.iter().filter(has_none).map(Member::label).collect();
     let are_enough_up = are_enough_up(facts);
-    match without.is_empty() {
-        true => Vec::new(),
-        false => vec![Finding::new(
+    if without.is_empty() {
+        Vec::new()
+    } else {
+        vec![Finding::new(
             Critical,
             without,
             Problem::NoLeader { are_enough_up },
-        )],
+        )]
     }
 }
 
@@ -367,9 +368,10 @@ fn clocks(facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     };
     let members = [ahead, behind].into_iter().flatten().map(Member::label).collect();
-    match secs > CLOCKS_APART_MAX_SECS {
-        true => vec![Finding::new(Warning, members, Problem::ClocksApart { secs })],
-        false => Vec::new(),
+    if secs > CLOCKS_APART_MAX_SECS {
+        vec![Finding::new(Warning, members, Problem::ClocksApart { secs })]
+    } else {
+        Vec::new()
     }
 }
 
@@ -402,9 +404,10 @@ fn learners(facts: &Facts) -> Vec<Finding> {
 
 fn member_count(facts: &Facts) -> Vec<Finding> {
     let voters = voters(facts).count();
-    match !facts.is_partial && voters.is_multiple_of(2) && has_quorum(facts) {
-        true => vec![Finding::new(Warning, Vec::new(), Problem::EvenMembers { voters })],
-        false => Vec::new(),
+    if !facts.is_partial && voters.is_multiple_of(2) && has_quorum(facts) {
+        vec![Finding::new(Warning, Vec::new(), Problem::EvenMembers { voters })]
+    } else {
+        Vec::new()
     }
 }
 
@@ -418,13 +421,14 @@ fn versions(facts: &Facts) -> Vec<Finding> {
     let exact: BTreeSet<_> = versions.iter().map(|(_, version)| version).collect();
     let minors: BTreeSet<_> = versions.iter().map(|(_, version)| minor(version)).collect();
     let gravity = if minors.len() > 1 { Warning } else { Note };
-    match exact.len() > 1 {
-        true => vec![Finding::new(
+    if exact.len() > 1 {
+        vec![Finding::new(
             gravity,
             Vec::new(),
             Problem::SeveralVersions { versions },
-        )],
-        false => Vec::new(),
+        )]
+    } else {
+        Vec::new()
     }
 }
 

@@ -82,13 +82,14 @@ impl Histogram {
     pub fn since(&self, earlier: &Histogram) -> Histogram {
         let is_older = earlier.buckets.len() == self.buckets.len() && earlier.count() <= self.count();
         let buckets = self.buckets.iter().zip(&earlier.buckets);
-        match is_older {
-            true => Histogram {
+        if is_older {
+            Histogram {
                 buckets: buckets
                     .map(|((bound, now), (_, then))| (*bound, now - then))
                     .collect(),
-            },
-            false => self.clone(),
+            }
+        } else {
+            self.clone()
         }
     }
 
@@ -100,9 +101,10 @@ impl Histogram {
         for (bound, count) in self.buckets.iter().filter(|_| self.count() > 0.0) {
             if *count >= rank && *count > below {
                 // Nothing is known about durations above the last finite bound, except that they are longer.
-                return Some(match bound.is_finite() {
-                    true => lower + (bound - lower) * (rank - below) / (count - below),
-                    false => lower,
+                return Some(if bound.is_finite() {
+                    lower + (bound - lower) * (rank - below) / (count - below)
+                } else {
+                    lower
                 });
             }
             (below, lower) = (*count, *bound);

@@ -113,9 +113,10 @@ impl<'a> Reader<'a> {
         if depth == 0 {
             return Err(Refusal::invalid("proto: exceeded max recursion depth"));
         }
-        let members: Members<'a> = match value.get().starts_with('{') {
-            true => serde_json::from_str(value.get()).map_err(|error| Refusal::invalid(error.to_string()))?,
-            false => return Err(self.unexpected(value)),
+        let members: Members<'a> = if value.get().starts_with('{') {
+            serde_json::from_str(value.get()).map_err(|error| Refusal::invalid(error.to_string()))?
+        } else {
+            return Err(self.unexpected(value));
         };
         let mut message = DynamicMessage::new(descriptor.clone());
         let (mut seen, mut chosen) = (HashSet::new(), HashSet::new());
@@ -137,9 +138,10 @@ impl<'a> Reader<'a> {
                 let problem = format!("error parsing {name_text}, oneof {oneof} is already set");
                 return Err(self.wrong(name, &problem));
             }
-            let value = match field.is_list() {
-                true => Some(Value::List(self.list(&field, value, depth)?)),
-                false => self.single(&field, value, depth)?,
+            let value = if field.is_list() {
+                Some(Value::List(self.list(&field, value, depth)?))
+            } else {
+                self.single(&field, value, depth)?
             };
             if let Some(value) = value {
                 message.set_field(&field, value);
@@ -321,9 +323,10 @@ fn shown(bytes: &[u8]) -> String {
 /// The part of a value that errors contain. Of an object or a list it is only the bracket.
 fn token(value: &RawValue) -> &str {
     let text = value.get();
-    match text.starts_with(['{', '[']) {
-        true => &text[..1],
-        false => text,
+    if text.starts_with(['{', '[']) {
+        &text[..1]
+    } else {
+        text
     }
 }
 
@@ -400,9 +403,10 @@ fn bytes(text: &str) -> Option<Bytes> {
         (true, true) => URL_SAFE,
         (true, false) => URL_SAFE_UNPADDED,
     };
-    let decoded = match text.contains(['\r', '\n']) {
-        true => engine.decode(text.replace(['\r', '\n'], "")),
-        false => engine.decode(text),
+    let decoded = if text.contains(['\r', '\n']) {
+        engine.decode(text.replace(['\r', '\n'], ""))
+    } else {
+        engine.decode(text)
     };
     decoded.ok().map(Bytes::from)
 }

@@ -28,9 +28,10 @@ fn sample(kind: &MessageDescriptor, depth: usize, seed: usize) -> DynamicMessage
             Kind::Enum(_) => Value::EnumNumber(seed as i32),
             other => panic!("{other:?}"),
         };
-        let value = match field.is_list() {
-            true => Value::List(vec![value.clone(), value]),
-            false => value,
+        let value = if field.is_list() {
+            Value::List(vec![value.clone(), value])
+        } else {
+            value
         };
         message.set_field(&field, value);
     }

@@ -43,9 +43,10 @@ impl Values {
     /// A value is too large.
     pub fn feed(&mut self, piece: &[u8]) -> Result<(), Refusal> {
         self.buffer.extend_from_slice(piece);
-        match self.buffer.len() > self.bytes_max {
-            true => Err(self.too_large()),
-            false => Ok(()),
+        if self.buffer.len() > self.bytes_max {
+            Err(self.too_large())
+        } else {
+            Ok(())
         }
     }
 
@@ -84,9 +85,10 @@ impl Values {
             Some(_) => {
                 let is_first_look = self.scanned.bytes == 0;
                 let is_whole = self.scanned.end(&self.buffer).is_some();
-                match is_first_look || is_whole || ended {
-                    true => self.other(ended),
-                    false => Ok(None),
+                if is_first_look || is_whole || ended {
+                    self.other(ended)
+                } else {
+                    Ok(None)
                 }
             }
         }

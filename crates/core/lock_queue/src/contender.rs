@@ -184,12 +184,15 @@ impl Contender {
             State::Writing { .. } => self.written(header, two),
             State::ReadingOlder => self.read_older(header, one, two),
             State::ReadingOwn => self.read_own(one, two),
-            State::TakingOver => match succeeded && !self.is_own(two.as_ref()) {
-                true => State::Removing {
-                    written: header.revision,
-                },
-                false => State::GaveUp,
-            },
+            State::TakingOver => {
+                if succeeded && !self.is_own(two.as_ref()) {
+                    State::Removing {
+                        written: header.revision,
+                    }
+                } else {
+                    State::GaveUp
+                }
+            }
             State::Removing { .. } => State::GaveUp,
             other => other,
         };
@@ -223,12 +226,11 @@ impl Contender {
 
     fn entered(&mut self, header: ResponseHeader, first: Option<KeyValue>) -> State {
         (self.entered, self.created) = (header, header.revision);
-        match self.is_own(first.as_ref()) {
-            true => State::Granted(header),
-            false => {
-                self.removable = Some(header.revision);
-                State::ReadingOlder
-            }
+        if self.is_own(first.as_ref()) {
+            State::Granted(header)
+        } else {
+            self.removable = Some(header.revision);
+            State::ReadingOlder
         }
     }
 
@@ -239,22 +241,20 @@ impl Contender {
         };
         (self.entered, self.created) = (header, own.create_revision);
         let value = (own.value != self.value).then(|| self.value.clone());
-        match value.is_none() && self.is_own(first.as_ref()) {
-            true => State::ReadingHistory,
-            false => State::joining(value),
+        if value.is_none() && self.is_own(first.as_ref()) {
+            State::ReadingHistory
+        } else {
+            State::joining(value)
         }
     }
 
     fn written(&mut self, header: ResponseHeader, first: Option<KeyValue>) -> State {
-        match self.is_own(first.as_ref()) {
-            true => {
-                self.removable = None;
-                State::Granted(header)
-            }
-            false => {
-                self.removable = Some(header.revision);
-                State::ReadingOlder
-            }
+        if self.is_own(first.as_ref()) {
+            self.removable = None;
+            State::Granted(header)
+        } else {
+            self.removable = Some(header.revision);
+            State::ReadingOlder
         }
     }
 

@@ -223,9 +223,10 @@ impl Mvcc {
         let sums = hashes(dead)?;
         let alternative = is_ambiguous.then(|| hashes(!dead)).transpose()?;
         // With the row, etcd always finds a key.
-        let with_bump_row = match dead && bump_row.is_some() {
-            true => hashes(false)?.with_bump_row(),
-            false => sums.with_bump_row(),
+        let with_bump_row = if dead && bump_row.is_some() {
+            hashes(false)?.with_bump_row()
+        } else {
+            sums.with_bump_row()
         };
         Ok(HashKv {
             hash: with_bump_row,
@@ -253,11 +254,12 @@ impl Mvcc {
                 return Ok(false);
             }
             let kv = KvRef::parse(&change.kv).map_err(|err| ReadError::Damaged(err.to_string()))?;
-            Ok(match dead {
-                true => index.retains(kv.key(), change.rev, compacted),
-                false => index
+            Ok(if dead {
+                index.retains(kv.key(), change.rev, compacted)
+            } else {
+                index
                     .get(kv.key(), revision)
-                    .is_some_and(|live| live.mod_rev == change.rev),
+                    .is_some_and(|live| live.mod_rev == change.rev)
             })
         };
         let mut sums = Sums::new(bump_row);
@@ -445,9 +447,10 @@ mod tests {
                 let key: &'static [u8] = [&b"a"[..], b"b"][roll(2) as usize];
                 let is_deletion = roll(2) == 0;
                 for store in [&mut ahead, &mut behind] {
-                    match is_deletion {
-                        true => store.delete(key),
-                        false => store.put(key, b"v"),
+                    if is_deletion {
+                        store.delete(key)
+                    } else {
+                        store.put(key, b"v")
                     }
                 }
                 let revision = ahead.mvcc.current();

@@ -231,9 +231,10 @@ impl Reader<'_> {
             let mut gathered = Gathered::new(options);
             result.count = self.gather(options, &mut cursor, &mut slices, &mut gathered)?;
             if wait == Wait::No && gathered.overhead() > options.max_bytes {
-                let estimate = match gathered.is_complete(&cursor) && !gathered.wants_keys {
-                    true => self.sampled_bytes(options, &gathered)?,
-                    false => self.memory_bytes(options)?,
+                let estimate = if gathered.is_complete(&cursor) && !gathered.wants_keys {
+                    self.sampled_bytes(options, &gathered)?
+                } else {
+                    self.memory_bytes(options)?
                 };
                 // With a margin, because the keys of a range that exceeds its estimate have to be found once more.
                 max_bytes = (estimate + estimate / 8).max(gathered.overhead());

@@ -137,10 +137,7 @@ impl Prefixes {
         let is_prefix = end.len() == first.len()
             && shared + 1 == first.len()
             && first[shared].checked_add(1) == Some(end[shared]);
-        self.find(match is_prefix {
-            true => first,
-            false => &first[..shared],
-        })
+        self.find(if is_prefix { first } else { &first[..shared] })
     }
 
     /// The prefixes in the order of their numbers.

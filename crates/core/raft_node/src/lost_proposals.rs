@@ -59,9 +59,10 @@ impl LeaderProposals {
 
     /// An entry of this term is applied. Returns the lost proposals if it is the first one.
     pub fn applied_in_term(&mut self, term: Term) -> Option<LostProposals> {
-        match term == self.term {
-            true => self.earlier.take(),
-            false => None,
+        if term == self.term {
+            self.earlier.take()
+        } else {
+            None
         }
     }
 }

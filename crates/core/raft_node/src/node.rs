@@ -413,9 +413,10 @@ impl RaftNode {
     }
 
     fn add_read(&mut self, id: ReadId, waits_for_apply: bool) {
-        let admitted = match self.stopped {
-            true => Err(ErrorKind::Stopped),
-            false => self.reads.add(id, waits_for_apply, self.deadline_ms()),
+        let admitted = if self.stopped {
+            Err(ErrorKind::Stopped)
+        } else {
+            self.reads.add(id, waits_for_apply, self.deadline_ms())
         };
         if let Err(error) = admitted {
             self.pending_effects.reads.push((id, Err(error)));

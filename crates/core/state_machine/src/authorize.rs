@@ -94,17 +94,19 @@ impl Caller<'_> {
     fn may_put(&self, request: &PutRequest) -> Check {
         self.may_touch(Access::Write, &request.key, &Bytes::new())?;
         self.may_write_keys_of(LeaseId(request.lease))?;
-        match request.prev_kv {
-            true => self.may_touch(Access::Read, &request.key, &Bytes::new()),
-            false => Ok(()),
+        if request.prev_kv {
+            self.may_touch(Access::Read, &request.key, &Bytes::new())
+        } else {
+            Ok(())
         }
     }
 
     fn may_delete(&self, request: &DeleteRangeRequest) -> Check {
         self.may_touch(Access::Write, &request.key, &request.range_end)?;
-        match request.prev_kv {
-            true => self.may_touch(Access::Read, &request.key, &request.range_end),
-            false => Ok(()),
+        if request.prev_kv {
+            self.may_touch(Access::Read, &request.key, &request.range_end)
+        } else {
+            Ok(())
         }
     }
 

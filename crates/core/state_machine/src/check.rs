@@ -316,8 +316,5 @@ impl<'a> Deletes<'a> {
 }
 
 fn refuse_if(condition: bool, kind: ErrorKind) -> Check {
-    match condition {
-        true => Err(kind),
-        false => Ok(()),
-    }
+    if condition { Err(kind) } else { Ok(()) }
 }

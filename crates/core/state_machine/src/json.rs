@@ -12,9 +12,10 @@ pub(crate) fn to_go_json(value: &impl Serialize) -> String {
     }
     let mut escaped = String::with_capacity(json.len() + 16);
     for c in json.chars() {
-        match special(c) {
-            true => escaped.push_str(&format!("\\u{:04x}", c as u32)),
-            false => escaped.push(c),
+        if special(c) {
+            escaped.push_str(&format!("\\u{:04x}", c as u32))
+        } else {
+            escaped.push(c)
         }
     }
     escaped

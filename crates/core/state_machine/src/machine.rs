@@ -290,9 +290,10 @@ impl Machine {
         index: Index,
     ) -> Result<(Outcome, Effect), Stop> {
         let (response, rows, tokens) = self.auth.execute(identity, request, index)?;
-        let effect = match rows.is_empty() && tokens == TokenEffect::None {
-            true => Effect::None,
-            false => Effect::Auth(tokens),
+        let effect = if rows.is_empty() && tokens == TokenEffect::None {
+            Effect::None
+        } else {
+            Effect::Auth(tokens)
         };
         for row in rows {
             match row {

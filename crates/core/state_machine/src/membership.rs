@@ -300,9 +300,10 @@ impl Membership {
             MemberChange::Add(member) => {
                 self.urls_are_free(id, &member.peer_urls)?;
                 let learners = self.members().filter(|member| member.is_learner).count();
-                match member.is_learner && learners >= self.learners_max {
-                    true => Err(ErrorKind::TooManyLearners),
-                    false => Ok(()),
+                if member.is_learner && learners >= self.learners_max {
+                    Err(ErrorKind::TooManyLearners)
+                } else {
+                    Ok(())
                 }
             }
             _ if known.is_none() => Err(ErrorKind::MemberNotFound),
@@ -324,9 +325,10 @@ impl Membership {
             self.members()
                 .any(|member| member.id != id && member.peer_urls.contains(url))
         };
-        match urls.iter().any(taken) {
-            true => Err(ErrorKind::PeerURLExist),
-            false => Ok(()),
+        if urls.iter().any(taken) {
+            Err(ErrorKind::PeerURLExist)
+        } else {
+            Ok(())
         }
     }
 
@@ -359,12 +361,13 @@ impl Membership {
             conf_state.voters.iter().copied().collect(),
             raft_learners.copied().collect(),
         );
-        match (ids(false), ids(true)) == raft {
-            true => Ok(()),
-            false => Err(format!(
+        if (ids(false), ids(true)) == raft {
+            Ok(())
+        } else {
+            Err(format!(
                 "members {:x?} differ from the raft configuration {raft:x?}",
                 self.members
-            )),
+            ))
         }
     }
 }
@@ -408,9 +411,10 @@ impl Membership {
 }
 
 fn enough_started(started: usize, voters: usize) -> Result<(), ErrorKind> {
-    match started > voters / 2 {
-        true => Ok(()),
-        false => Err(ErrorKind::NotEnoughStarted),
+    if started > voters / 2 {
+        Ok(())
+    } else {
+        Err(ErrorKind::NotEnoughStarted)
     }
 }
 

@@ -44,9 +44,10 @@ fn op_bytes(mvcc: &Arc<Mvcc>, op: &RequestOp) -> u64 {
 /// Memory that the response to a deletion would take if it ran now, in bytes.
 pub fn delete_bytes(mvcc: &Arc<Mvcc>, request: &DeleteRangeRequest) -> u64 {
     let range = || KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-    match request.prev_kv {
-        true => mvcc.memory_bytes(&RangeOptions::new(range())),
-        false => 0,
+    if request.prev_kv {
+        mvcc.memory_bytes(&RangeOptions::new(range()))
+    } else {
+        0
     }
 }
 

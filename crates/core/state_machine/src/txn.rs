@@ -200,9 +200,10 @@ impl<S: State> Validation<'_, S> {
     fn put(&self, request: &PutRequest) -> Result<(), Stop> {
         check_put(self.state, self.lessor, request)?;
         let is_deleted = || self.deleted.iter().any(|range| range.contains(&request.key));
-        match keeps_previous(request) && is_deleted() {
-            true => Err(Stop::Refuse(ErrorKind::KeyNotFound)),
-            false => Ok(()),
+        if keeps_previous(request) && is_deleted() {
+            Err(Stop::Refuse(ErrorKind::KeyNotFound))
+        } else {
+            Ok(())
         }
     }
 }
@@ -223,9 +224,10 @@ fn check_put(state: &impl State, lessor: &Mutex<Lessor>, request: &PutRequest) -
     if request.lease != 0 && lessor.lock().get(LeaseId(request.lease)).is_none() {
         return Err(Stop::Refuse(ErrorKind::LeaseNotFound));
     }
-    match keeps_previous(request) && state.get(&request.key)?.is_none() {
-        true => Err(Stop::Refuse(ErrorKind::KeyNotFound)),
-        false => Ok(()),
+    if keeps_previous(request) && state.get(&request.key)?.is_none() {
+        Err(Stop::Refuse(ErrorKind::KeyNotFound))
+    } else {
+        Ok(())
     }
 }
 
@@ -260,9 +262,10 @@ impl Execution<'_> {
     }
 
     fn put(&mut self, request: &PutRequest) -> Result<raw::PutResponse, Fatal> {
-        let previous = match keeps_previous(request) || request.prev_kv {
-            true => self.value(&request.key)?,
-            false => None,
+        let previous = if keeps_previous(request) || request.prev_kv {
+            self.value(&request.key)?
+        } else {
+            None
         };
         let kept = match &previous {
             Some(kv) => KvFields::parse(kv).map_err(|error| ReadError::Damaged(error.to_string()))?,
@@ -288,9 +291,10 @@ impl Execution<'_> {
 
     fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<raw::DeleteRangeResponse, Fatal> {
         let range = key_range(request);
-        let prev_kvs = match request.prev_kv {
-            true => self.state.range(&RangeOptions::new(range.clone()))?.kvs,
-            false => vec![],
+        let prev_kvs = if request.prev_kv {
+            self.state.range(&RangeOptions::new(range.clone()))?.kvs
+        } else {
+            vec![]
         };
         let deleted = self.state.txn.delete_range(&range);
         let mut lessor = self.lessor.lock();

@@ -93,19 +93,21 @@ impl Version {
 
     /// Refuses a cluster version at which this member cannot run.
     pub(crate) fn check_cluster(self) -> Result<Self, String> {
-        match self.minor_version() > NEWEST_READABLE {
-            true => Err(format!(
+        if self.minor_version() > NEWEST_READABLE {
+            Err(format!(
                 "invalid downgrade; server version is lower than determined cluster version: {NEWEST}, {self}"
-            )),
-            false => Ok(self),
+            ))
+        } else {
+            Ok(self)
         }
     }
 
     /// Refuses a storage version whose tables may hold data that this member does not understand.
     fn check_storage(self) -> Result<Self, String> {
-        match self.minor_version() > NEWEST_READABLE {
-            true => Err(format!("version \"{self}\" is not supported")),
-            false => Ok(self),
+        if self.minor_version() > NEWEST_READABLE {
+            Err(format!("version \"{self}\" is not supported"))
+        } else {
+            Ok(self)
         }
     }
 }
@@ -233,9 +235,10 @@ impl ClusterVersion {
         if version.below() != Some(target) || target < OLDEST {
             return Err(ErrorKind::InvalidDowngradeTargetVersion);
         }
-        match self.downgrade.enabled {
-            true => Err(ErrorKind::DowngradeInProcess),
-            false => Ok(()),
+        if self.downgrade.enabled {
+            Err(ErrorKind::DowngradeInProcess)
+        } else {
+            Ok(())
         }
     }
 

@@ -170,9 +170,10 @@ impl<'a> Iterator for Fields<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        match self.0.is_empty() {
-            true => None,
-            false => Some(self.split_first()),
+        if self.0.is_empty() {
+            None
+        } else {
+            Some(self.split_first())
         }
     }
 }
@@ -184,9 +185,10 @@ impl<'a> Fields<'a> {
         let tag = varint(self.0, &mut at)?;
         let tag_len = at;
         let is_sized = tag & 7 == SIZED;
-        let len = match is_sized {
-            true => usize::try_from(varint(self.0, &mut at)?).ok()?.checked_add(at)?,
-            false => field_len(self.0)?,
+        let len = if is_sized {
+            usize::try_from(varint(self.0, &mut at)?).ok()?.checked_add(at)?
+        } else {
+            field_len(self.0)?
         };
         let whole = self.0.split_off(..len)?;
         Some(Field {

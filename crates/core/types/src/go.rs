@@ -119,9 +119,10 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         nanos = sum.filter(|sum| *sum <= i64::MAX as u64).ok_or_else(invalid)?;
         rest = tail;
     }
-    match negative && nanos > 0 {
-        true => Err(invalid()),
-        false => Ok(Duration::from_nanos(nanos)),
+    if negative && nanos > 0 {
+        Err(invalid())
+    } else {
+        Ok(Duration::from_nanos(nanos))
     }
 }
 

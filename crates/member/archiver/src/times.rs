@@ -42,9 +42,10 @@ impl Times {
     pub fn open(config: &Config) -> Times {
         let path = replica::data_dir_of(config).store().join(FILE_NAME);
         let read = || {
-            let file = match RealDisk.exists(&path)? {
-                true => RealDisk.open_writable(&path)?,
-                false => RealDisk.create(&path)?,
+            let file = if RealDisk.exists(&path)? {
+                RealDisk.open_writable(&path)?
+            } else {
+                RealDisk.create(&path)?
             };
             let marks = decode(&disk::read_file(&*file)?);
             io::Result::Ok((file, marks))
@@ -71,9 +72,10 @@ impl Times {
         let timeline = self.timeline.lock();
         let is_continued = timeline.marks_after(last.secs - 1).next() == Some(*last);
         let (start, marks): (usize, Vec<Mark>) =
-            match is_continued && *records < 2 * timeline.marks().len() + OUTDATED_RECORDS_MAX {
-                true => (*records, timeline.marks_after(last.secs).collect()),
-                false => (0, timeline.marks().collect()),
+            if is_continued && *records < 2 * timeline.marks().len() + OUTDATED_RECORDS_MAX {
+                (*records, timeline.marks_after(last.secs).collect())
+            } else {
+                (0, timeline.marks().collect())
             };
         drop(timeline);
         let end = start + marks.len();

@@ -185,17 +185,19 @@ impl Access {
     /// Like [`admit`](Self::admit), for calls that learners serve too.
     #[inline]
     pub fn admit_on_learner(&self, head: &Head) -> Result<(), Status> {
-        match requires_leader(head) && self.replica.leader().is_none() {
-            true => Err(status(ErrorKind::NoLeader)),
-            false => Ok(()),
+        if requires_leader(head) && self.replica.leader().is_none() {
+            Err(status(ErrorKind::NoLeader))
+        } else {
+            Ok(())
         }
     }
 
     #[inline]
     pub fn refuse_learner(&self) -> Result<(), Status> {
-        match self.replica.is_learner() {
-            true => Err(status(ErrorKind::NotSupportedForLearner)),
-            false => Ok(()),
+        if self.replica.is_learner() {
+            Err(status(ErrorKind::NotSupportedForLearner))
+        } else {
+            Ok(())
         }
     }
 
@@ -212,9 +214,10 @@ impl Access {
             Err(error) => return Err(error.into()),
         };
         let now_ms = || self.replica.now_ms();
-        match self.passwords.verify(attempt, password, hash, now_ms).await? {
-            true => Ok(revision),
-            false => Err(ErrorKind::AuthFailed.into()),
+        if self.passwords.verify(attempt, password, hash, now_ms).await? {
+            Ok(revision)
+        } else {
+            Err(ErrorKind::AuthFailed.into())
         }
     }
 
@@ -299,9 +302,10 @@ impl Access {
     /// `InvalidAuthToken`, `UserEmpty`.
     pub async fn require_user(&self, head: &Head) -> Result<Principal, ErrorKind> {
         let identity = self.identify(head).await?;
-        match self.replica.status.auth_enabled() && identity.revision == 0 {
-            true => Err(ErrorKind::UserEmpty),
-            false => Ok(identity),
+        if self.replica.status.auth_enabled() && identity.revision == 0 {
+            Err(ErrorKind::UserEmpty)
+        } else {
+            Ok(identity)
         }
     }
 
@@ -318,13 +322,13 @@ impl Access {
     /// Checks that the user may read all keys in `range`.
     #[inline]
     pub fn may_read(&self, identity: &Principal, range: &KeyRange) -> Result<(), ErrorKind> {
-        match self.replica.status.auth_enabled() {
-            true => self
-                .replica
+        if self.replica.status.auth_enabled() {
+            self.replica
                 .status
                 .auth()
-                .permit(identity, auth::Access::Read, range),
-            false => Ok(()),
+                .permit(identity, auth::Access::Read, range)
+        } else {
+            Ok(())
         }
     }
 
@@ -332,9 +336,10 @@ impl Access {
     /// then still hold.
     #[inline]
     pub fn check_auth_revision(&self, identity: &Principal) -> Result<(), ErrorKind> {
-        match identity.revision != 0 && identity.revision != self.replica.status.auth().revision() {
-            true => Err(ErrorKind::AuthOldRevision),
-            false => Ok(()),
+        if identity.revision != 0 && identity.revision != self.replica.status.auth().revision() {
+            Err(ErrorKind::AuthOldRevision)
+        } else {
+            Ok(())
         }
     }
 

@@ -132,9 +132,10 @@ impl Metered {
                 &mut stale.insert((version.map(<[u8]>::to_vec), clients)).1
             }
         };
-        let (kind, calls) = match method.is_unary() {
-            true => ("unary", &clients.unary),
-            false => ("stream", &clients.stream),
+        let (kind, calls) = if method.is_unary() {
+            ("unary", &clients.unary)
+        } else {
+            ("stream", &clients.stream)
         };
         let family = &self.telemetry.metrics.server_client_requests_total;
         calls.get_or_init(|| family.with(&[kind, clients.version])).inc();

@@ -265,9 +265,10 @@ fn parse_registrations(members: &[String]) -> Result<InitialCluster, BootstrapEr
             }
         }
     }
-    match has_duplicate_url(&cluster) {
-        true => Err(BootstrapError::DiscoveredUrlTwice(show_cluster(&cluster))),
-        false => Ok(cluster),
+    if has_duplicate_url(&cluster) {
+        Err(BootstrapError::DiscoveredUrlTwice(show_cluster(&cluster)))
+    } else {
+        Ok(cluster)
     }
 }
 

@@ -96,9 +96,10 @@ pub async fn hash_kv(replica: &Replica, headers: &HeaderMap, body: &[u8]) -> Res
                 header: HashHeader {
                     revision: replica.mvcc.current(),
                 },
-                hash: match headers.contains_key(USER_AGENT) {
-                    true => hash.hash,
-                    false => hash.without_bump_row,
+                hash: if headers.contains_key(USER_AGENT) {
+                    hash.hash
+                } else {
+                    hash.without_bump_row
                 },
                 compact_revision: hash.compact_revision,
                 hash_revision: hash.revision,
@@ -175,9 +176,10 @@ fn comparable_hashes(
     let (id, own) = own;
     let same = peers.iter().filter_map(|(id, response)| {
         let response = response.as_ref()?;
-        let hash = match own.agrees_with(response.hash) {
-            true => own.hash,
-            false => response.hash,
+        let hash = if own.agrees_with(response.hash) {
+            own.hash
+        } else {
+            response.hash
         };
         (response.compact_revision == own.compact_revision).then_some((*id, hash))
     });

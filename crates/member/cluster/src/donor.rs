@@ -117,9 +117,10 @@ fn admit(replica: &Replica, headers: &HeaderMap) -> Result<(), Refusal> {
         ));
     }
     let mut alarms = replicated.alarms.iter();
-    match alarms.any(|it| it.alarm() == AlarmType::Corrupt && it.member_id == replica.id.0) {
-        true => Err((StatusCode::CONFLICT, "the data of this member differs".to_owned())),
-        false => Ok(()),
+    if alarms.any(|it| it.alarm() == AlarmType::Corrupt && it.member_id == replica.id.0) {
+        Err((StatusCode::CONFLICT, "the data of this member differs".to_owned()))
+    } else {
+        Ok(())
     }
 }
 

@@ -67,9 +67,10 @@ async fn raise_alarm(replica: &Replica, space: DiskSpace) {
 pub async fn ask_voters(replica: &Replica, client: &MemberClient) -> QuorumSpace {
     let replicated = replica.status.replicated();
     let voters = replicated.members.iter().filter(|member| !member.is_learner);
-    let spaces = voters.map(async |member| match member.id == replica.id.0 {
-        true => Some(!replica.status.is_disk_full()),
-        false => {
+    let spaces = voters.map(async |member| {
+        if member.id == replica.id.0 {
+            Some(!replica.status.is_disk_full())
+        } else {
             let response = client.get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new());
             has_space(response.await.ok())
         }

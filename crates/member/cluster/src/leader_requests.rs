@@ -151,9 +151,10 @@ pub async fn time_to_live_here(
     }
     let lessor = node.lessor.lock();
     let lease = lessor.time_to_live(LeaseId(id), node.now_ms())?;
-    let keys = match keys {
-        true => lessor.keys(LeaseId(id)).map(|key| key.to_vec().into()).collect(),
-        false => Vec::new(),
+    let keys = if keys {
+        lessor.keys(LeaseId(id)).map(|key| key.to_vec().into()).collect()
+    } else {
+        Vec::new()
     };
     Ok(LeaseTimeToLiveResponse {
         header: Some(node.header(0)),

@@ -133,8 +133,9 @@ async fn may_promote(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
     if !is_ready(learned, own.matched) {
         return Err(ErrorKind::LearnerNotReady);
     }
-    match replica.config.strict_reconfig_check {
-        true => replicated.membership.may_promote(),
-        false => Ok(()),
+    if replica.config.strict_reconfig_check {
+        replicated.membership.may_promote()
+    } else {
+        Ok(())
     }
 }

@@ -153,9 +153,10 @@ impl<'a> ReportQuery<'a> {
         let mut received = Reports::default();
         loop {
             let is_enough = |report: &PeerReport| report.is_current || !self.wants_current;
-            let next = match received.reports.iter().any(is_enough) {
-                true => tokio::time::timeout(OTHERS_TIMEOUT, requests.next()).await,
-                false => Ok(requests.next().await),
+            let next = if received.reports.iter().any(is_enough) {
+                tokio::time::timeout(OTHERS_TIMEOUT, requests.next()).await
+            } else {
+                Ok(requests.next().await)
             };
             match next {
                 Ok(Some((_, Ok(report)))) => received.reports.extend(report),
@@ -247,8 +248,9 @@ fn read_members(response: &Response<Bytes>) -> Result<(ClusterId, Vec<Member>), 
     let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
     let id = id.ok_or("the response has no cluster ID")?;
     let members: Vec<Member> = serde_json::from_slice(response.body()).map_err(|error| error.to_string())?;
-    match members.is_empty() {
-        true => Err("it does not know the members yet".into()),
-        false => Ok((ClusterId(id), members)),
+    if members.is_empty() {
+        Err("it does not know the members yet".into())
+    } else {
+        Ok((ClusterId(id), members))
     }
 }

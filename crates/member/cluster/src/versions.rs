@@ -256,9 +256,10 @@ fn cluster_versions(reported: &[&MemberVersions]) -> Vec<Version> {
         .filter_map(|it| Version::parse(&it.etcdcluster))
         .collect();
     let servers = reported.iter().filter_map(|it| Version::parse(&it.etcdserver));
-    match decided.is_empty() {
-        true => servers.map(Version::minor_version).collect(),
-        false => decided,
+    if decided.is_empty() {
+        servers.map(Version::minor_version).collect()
+    } else {
+        decided
     }
 }
 

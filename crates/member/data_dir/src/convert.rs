@@ -172,21 +172,23 @@ pub fn to_first_native(dir: &DataDir, now: SystemTime) -> Result<PathBuf, Conver
 
 /// The result for a directory that already has the requested layout. Fails if there is no database at all.
 fn nothing_to_do(disk: &dyn Disk, dir: &DataDir, database: PathBuf) -> Result<Report, ConvertError> {
-    match exists(disk, &database)? {
-        true => Ok(Report {
+    if exists(disk, &database)? {
+        Ok(Report {
             database,
             old_database: None,
             cluster_version: None,
-        }),
-        false => Err(ConvertError::NoDatabase(dir.path.clone())),
+        })
+    } else {
+        Err(ConvertError::NoDatabase(dir.path.clone()))
     }
 }
 
 /// Reads the log, which is locked until the result is dropped.
 pub(crate) fn lock_log(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<ReadLog, StorageError> {
-    match Wal::exists(&**disk, &dir.wal())? {
-        true => ReadLog::of(disk, dir),
-        false => Err(StorageError::GoLogMissing(dir.path.clone())),
+    if Wal::exists(&**disk, &dir.wal())? {
+        ReadLog::of(disk, dir)
+    } else {
+        Err(StorageError::GoLogMissing(dir.path.clone()))
     }
 }
 

@@ -78,9 +78,10 @@ pub fn load<'a>(
     let position = log_position(snapshot);
     let index = position.index.unwrap_or_default();
     let has_database = disk.exists(database).unwrap_or(true);
-    match !has_database && received.has(index).unwrap_or(true) {
-        true => Ok(received.load(index, store, mvcc)?),
-        false => Ok(snapshot_db::load(disk, database, &position, store)?),
+    if !has_database && received.has(index).unwrap_or(true) {
+        Ok(received.load(index, store, mvcc)?)
+    } else {
+        Ok(snapshot_db::load(disk, database, &position, store)?)
     }
 }
 

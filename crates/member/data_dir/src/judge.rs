@@ -108,9 +108,12 @@ pub fn judge(facts: &Facts) -> Result<Plan, Refusal> {
     };
     let store = facts.store.as_ref().filter(|state| !state.is_blank);
     // A database before the start of the log is only usable through the state from the leader.
-    let plan_for = |database: &State| match database.index >= log.start {
-        true => Plan::ImportDatabase,
-        false => Plan::UseStore,
+    let plan_for = |database: &State| {
+        if database.index >= log.start {
+            Plan::ImportDatabase
+        } else {
+            Plan::UseStore
+        }
     };
     match (store, database) {
         (None, None) if log.has_received_start || (log.start == 0 && !log.is_restored) => Ok(Plan::UseStore),
@@ -162,9 +165,10 @@ impl Log {
         let term = *term.ok_or(Misfit::Ahead)?;
         let has_other_term = state.term.is_some_and(|own| own != term);
         let has_other_members = !state.members.is_empty() && state.members.is_disjoint(&self.members);
-        match has_other_term || has_other_members {
-            true => Err(Misfit::Foreign),
-            false => Ok(()),
+        if has_other_term || has_other_members {
+            Err(Misfit::Foreign)
+        } else {
+            Ok(())
         }
     }
 }

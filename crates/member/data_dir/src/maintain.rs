@@ -140,9 +140,10 @@ fn lock_database(disk: &dyn Disk, db: &Path) -> Result<Arc<dyn File>, MaintainEr
         error,
     };
     let file = disk.open_writable(db).map_err(unable)?;
-    match file.try_lock().map_err(unable)? {
-        true => Ok(file),
-        false => Err(StorageError::Store(store::OpenError::Locked(db.to_owned())).into()),
+    if file.try_lock().map_err(unable)? {
+        Ok(file)
+    } else {
+        Err(StorageError::Store(store::OpenError::Locked(db.to_owned())).into())
     }
 }
 

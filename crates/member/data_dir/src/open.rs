@@ -105,9 +105,10 @@ impl Storage {
     /// that can't be undone: its log may be in another directory than `--wal-dir`, or a volume may be mounted late.
     pub fn check_no_data(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<(), StorageError> {
         let has_log = Self::is_initialized(&**disk, dir).map_err(StorageError::unchecked(dir))?;
-        match has_log || Survey::of(disk, dir, &Options::default())?.plan(dir)? != Plan::Create {
-            true => Err(StorageError::DataAppeared(dir.path.clone())),
-            false => Ok(()),
+        if has_log || Survey::of(disk, dir, &Options::default())?.plan(dir)? != Plan::Create {
+            Err(StorageError::DataAppeared(dir.path.clone()))
+        } else {
+            Ok(())
         }
     }
 
@@ -401,9 +402,10 @@ fn create_log(
         node_id: bootstrap.id.0,
         cluster_id: bootstrap.cluster_id.0,
     };
-    let entries = match bootstrap.is_new_cluster {
-        true => bootstrap_entries(&bootstrap.members),
-        false => Vec::new(),
+    let entries = if bootstrap.is_new_cluster {
+        bootstrap_entries(&bootstrap.members)
+    } else {
+        Vec::new()
     };
     let hard_state = raftpb::HardState {
         term: BOOTSTRAP_TERM,

@@ -155,9 +155,10 @@ impl Fetching {
                 continue;
             };
             let state = snapshot.metadata.clone().unwrap_or_default();
-            fetched = match self.of.can_continue(&state) {
-                true => Ok(Fetched::All(snapshot)),
-                false => Err(FetchError::Misfit(state.index)),
+            fetched = if self.of.can_continue(&state) {
+                Ok(Fetched::All(snapshot))
+            } else {
+                Err(FetchError::Misfit(state.index))
             };
         }
         fetched
@@ -204,9 +205,10 @@ impl Fetching {
     /// Removes what has arrived, unless it shows that a crash is the reason for a missing store.
     pub fn abandon(self) -> Result<(), StorageError> {
         drop((self.store, self.mvcc));
-        match exists(&*self.of.disk, &self.of.dir.store())? {
-            true => removal::discard_fetched(&*self.of.disk, &self.of.dir),
-            false => Ok(()),
+        if exists(&*self.of.disk, &self.of.dir.store())? {
+            removal::discard_fetched(&*self.of.disk, &self.of.dir)
+        } else {
+            Ok(())
         }
     }
 }

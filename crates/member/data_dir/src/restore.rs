@@ -315,12 +315,13 @@ pub(crate) fn check_hash(disk: &dyn Disk, backup: &Path, report: Report<'_>) -> 
     let found = found.map_err(read_error)?;
     let mut expected = vec![0; HASH_BYTES as usize];
     file.read_exact_at(&mut expected, total).map_err(read_error)?;
-    match found == expected {
-        true => Ok(true),
-        false => Err(RestoreError::HashMismatch {
+    if found == expected {
+        Ok(true)
+    } else {
+        Err(RestoreError::HashMismatch {
             expected: Hex(expected),
             found: Hex(found),
-        }),
+        })
     }
 }
 

@@ -128,9 +128,10 @@ impl Source {
         }
         let absolute = std::path::absolute(path).unwrap_or_default();
         let member = disk::parent(disk::parent(&absolute));
-        match absolute.ends_with("snap/db") && !path.exists() && member.join("kv").is_dir() {
-            true => Source::Member(member.to_owned()),
-            false => Source::File(path.to_owned()),
+        if absolute.ends_with("snap/db") && !path.exists() && member.join("kv").is_dir() {
+            Source::Member(member.to_owned())
+        } else {
+            Source::File(path.to_owned())
         }
     }
 
@@ -156,9 +157,10 @@ impl Source {
 /// The store of a member, or else its database.
 fn state_of(member: &Path) -> Option<Source> {
     let (store, database) = (member.join("kv"), member.join("snap/db"));
-    match store.is_dir() {
-        true => Some(Source::Store(store)),
-        false => database.exists().then_some(Source::File(database)),
+    if store.is_dir() {
+        Some(Source::Store(store))
+    } else {
+        database.exists().then_some(Source::File(database))
     }
 }
 
@@ -405,9 +407,10 @@ fn copy_directory(from: &Path, to: &Path) -> Result<(), SourceError> {
             continue;
         }
         let (path, copy) = (entry.path(), to.join(entry.file_name()));
-        match path.is_dir() {
-            true => copy_directory(&path, &copy)?,
-            false => copy_file(&path, &copy).map_err(failed)?,
+        if path.is_dir() {
+            copy_directory(&path, &copy)?
+        } else {
+            copy_file(&path, &copy).map_err(failed)?
         }
     }
     Ok(())

@@ -314,9 +314,10 @@ impl auth_server::Auth for Auth {
         self.admit_root(&head).await?;
         check::name(&user.name).map_err(status)?;
         let password = std::mem::take(&mut user.password);
-        user.hashed_password = match user.options.is_some_and(|options| options.no_password) {
-            true => String::new(),
-            false => self.hash(password).await?,
+        user.hashed_password = if user.options.is_some_and(|options| options.no_password) {
+            String::new()
+        } else {
+            self.hash(password).await?
         };
         change!(self, head, user, auth_user_add)
     }
@@ -361,10 +362,10 @@ impl auth_server::Auth for Auth {
         let (head, mut user) = audit::split(request);
         self.admit_root(&head).await?;
         let password = std::mem::take(&mut user.password);
-        user.hashed_password = match password.is_empty() && self.replica.config.auth_min_password_length == 0
-        {
-            true => String::new(),
-            false => self.hash(password).await?,
+        user.hashed_password = if password.is_empty() && self.replica.config.auth_min_password_length == 0 {
+            String::new()
+        } else {
+            self.hash(password).await?
         };
         change!(self, head, user, auth_user_change_password)
     }

@@ -180,9 +180,10 @@ fn may_add(replica: &Replica, is_learner: bool) -> Result<(), ErrorKind> {
     let voters = replicated.membership.voters().count();
     // The new member counts as unhealthy. A cluster of one can always grow.
     let quorum = quorum(voters + 1);
-    match voters == 1 || healthy(replica) >= quorum {
-        true => Ok(()),
-        false => Err(ErrorKind::Unhealthy),
+    if voters == 1 || healthy(replica) >= quorum {
+        Ok(())
+    } else {
+        Err(ErrorKind::Unhealthy)
     }
 }
 
@@ -203,9 +204,10 @@ fn may_remove(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
     }
     // The member is healthy, so removing it leaves one healthy member less.
     let left = membership.voters().count() - 1;
-    match healthy(replica) > quorum(left) {
-        true => Ok(()),
-        false => Err(ErrorKind::Unhealthy),
+    if healthy(replica) > quorum(left) {
+        Ok(())
+    } else {
+        Err(ErrorKind::Unhealthy)
     }
 }
 

@@ -56,9 +56,10 @@ impl election_server::Election for Election {
         let lease = client.lease_or_new(leader.lease).await?;
         let proclaim = lock_queue::proclaim(leader.key, leader.rev, lease, request.value);
         let done = client.txn(proclaim).await?;
-        match done.succeeded {
-            true => Ok(Response::new(ProclaimResponse { header: done.header })),
-            false => Err(Status::unknown("election: not leader")),
+        if done.succeeded {
+            Ok(Response::new(ProclaimResponse { header: done.header }))
+        } else {
+            Err(Status::unknown("election: not leader"))
         }
     }
 
@@ -157,9 +158,10 @@ impl Observer {
                 return Ok(leader);
             };
             if let Some(leader) = seen.next() {
-                match leader.kv.is_some() {
-                    true => return Ok(leader),
-                    false => self.watched = None,
+                if leader.kv.is_some() {
+                    return Ok(leader);
+                } else {
+                    self.watched = None
                 }
                 continue;
             }

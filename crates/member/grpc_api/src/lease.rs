@@ -222,9 +222,10 @@ fn may_see(access: &Access, identity: &Principal, keys: &[Bytes]) -> Result<(), 
     for key in keys {
         access.may_read(identity, &KeyRange::One(key.clone()))?;
     }
-    match keys.is_empty() {
-        true => Ok(()),
-        false => access.check_auth_revision(identity),
+    if keys.is_empty() {
+        Ok(())
+    } else {
+        access.check_auth_revision(identity)
     }
 }
 

@@ -341,9 +341,10 @@ fn decoded<T: Message + Default>(answer: &impl Message) -> Result<T, Status> {
 /// The error of an internal call as etcd returns it. etcd's lock service uses a client, which keeps only the
 /// text of server errors and loses the code.
 fn as_client_error(error: Status) -> Status {
-    match error.message().starts_with("etcdserver: ") {
-        true => Status::new(Code::Unknown, error.message()),
-        false => error,
+    if error.message().starts_with("etcdserver: ") {
+        Status::new(Code::Unknown, error.message())
+    } else {
+        error
     }
 }
 

@@ -44,9 +44,10 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         let (head, mut alarm) = audit::split(request);
         self.access.admit(&head)?;
-        let identity = match alarm.action == AlarmAction::Get as i32 {
-            true => self.access.require_user(&head).await,
-            false => self.access.require_root(&head).await,
+        let identity = if alarm.action == AlarmAction::Get as i32 {
+            self.access.require_user(&head).await
+        } else {
+            self.access.require_root(&head).await
         }
         .map_err(status)?;
         if AlarmAction::try_from(alarm.action).is_err() {

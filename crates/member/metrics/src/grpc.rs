@@ -150,9 +150,10 @@ impl Method {
         };
         MethodTotals {
             name: self.name,
-            requests: match self.is_unary() {
-                true => handled(|_| true),
-                false => self.counts.sum(|counts| counts.received.load(Relaxed)),
+            requests: if self.is_unary() {
+                handled(|_| true)
+            } else {
+                self.counts.sum(|counts| counts.received.load(Relaxed))
             },
             errors: handled(|code| code != 0 && code != Code::Canceled as usize),
             latencies: self.latencies.counts(),

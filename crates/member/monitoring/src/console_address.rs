@@ -9,9 +9,10 @@ pub const PATH: &str = "/console/";
 /// Logs where the console is, or how to get one.
 pub fn log(config: &Config) {
     let urls = Vec::from_iter(urls(config).map(|(_, url)| url));
-    match urls.is_empty() {
-        false => tracing::info!(url = urls.join(","), "serving the console"),
-        true => tracing::info!("to see this cluster in a browser, run: etcdctl console"),
+    if !urls.is_empty() {
+        tracing::info!(url = urls.join(","), "serving the console")
+    } else {
+        tracing::info!("to see this cluster in a browser, run: etcdctl console")
     }
 }
 

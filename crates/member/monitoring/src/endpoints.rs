@@ -165,9 +165,10 @@ impl Inner {
             distance: Distance::of(address.map(|address| address.0)),
             has_tls: request.extensions.get::<TlsClient>().is_some(),
             is_host_known: known_hosts::is_known(request, &self.config),
-            login: match self.member.has_users() {
-                true => Login::Anonymous,
-                false => Login::NoUsers,
+            login: if self.member.has_users() {
+                Login::Anonymous
+            } else {
+                Login::NoUsers
             },
         };
         let mut identity = Principal::default();

@@ -64,9 +64,10 @@ pub async fn identify(
         access.replica.read_barrier().await?;
         check.await?
     } else {
-        let limit = match header.starts_with(BASIC) {
-            true => PASSWORD_TIMEOUT,
-            false => TOKEN_TIMEOUT,
+        let limit = if header.starts_with(BASIC) {
+            PASSWORD_TIMEOUT
+        } else {
+            TOKEN_TIMEOUT
         };
         let checked = timeout(limit, check).await;
         checked.unwrap_or_else(|_| Ok(Principal::default()))?

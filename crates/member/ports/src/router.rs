@@ -50,14 +50,13 @@ impl PeerRoutes {
     }
 
     async fn respond(self, request: Request<NetworkBody>) -> Response<ResponseBody> {
-        match peer::Transport::is_raft_path(request.uri().path()) {
-            true => {
-                let member = request.extensions().get::<HalfClose>().cloned();
-                let response = self.transport.serve(request).await;
-                let disconnected = Box::pin(async move { half_closed(member.as_ref()).await });
-                response.map(|body| ResponseBody::stream(RaftBody { body, disconnected }))
-            }
-            false => self.endpoints.respond(request).await.map(ResponseBody::http),
+        if peer::Transport::is_raft_path(request.uri().path()) {
+            let member = request.extensions().get::<HalfClose>().cloned();
+            let response = self.transport.serve(request).await;
+            let disconnected = Box::pin(async move { half_closed(member.as_ref()).await });
+            response.map(|body| ResponseBody::stream(RaftBody { body, disconnected }))
+        } else {
+            self.endpoints.respond(request).await.map(ResponseBody::http)
         }
     }
 }

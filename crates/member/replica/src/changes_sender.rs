@@ -69,11 +69,12 @@ pub async fn send(
                 let end = blocking(store, move |_| {
                     let snapshot = v2store::raft_snapshot(source.snapshot());
                     message.snapshot = Some(snapshot.map_err(|error| error.to_string())?);
-                    match compares {
-                        true => source
+                    if compares {
+                        source
                             .end_with_contents(message)
-                            .map_err(|error| error.to_string()),
-                        false => Ok(source.end(message)),
+                            .map_err(|error| error.to_string())
+                    } else {
+                        Ok(source.end(message))
                     }
                 });
                 exchange(&sender, end.await?).await?;

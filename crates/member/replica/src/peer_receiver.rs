@@ -77,9 +77,10 @@ impl PeerReceiver {
     }
 
     fn submit_message(&self, message: Message) -> Result<(), Refused> {
-        match self.lineages.accepts_message(MemberId(message.from)) {
-            true => self.submit(Command::Message(Box::new(message))),
-            false => Err(Refused),
+        if self.lineages.accepts_message(MemberId(message.from)) {
+            self.submit(Command::Message(Box::new(message)))
+        } else {
+            Err(Refused)
         }
     }
 }

@@ -181,9 +181,10 @@ impl Replica {
     pub fn members(&self) -> Vec<Member> {
         let membership = &self.status.replicated().membership;
         let is_in_log = membership.get(self.id).is_some() || membership.is_removed(self.id);
-        match is_in_log || self.joined_members.is_empty() {
-            true => membership.members().cloned().collect(),
-            false => self.joined_members.clone(),
+        if is_in_log || self.joined_members.is_empty() {
+            membership.members().cloned().collect()
+        } else {
+            self.joined_members.clone()
         }
     }
 
@@ -221,9 +222,10 @@ impl Replica {
 
     /// The identity for requests that this member proposes itself.
     pub fn root(&self) -> Principal {
-        match self.status.auth_enabled() {
-            true => self.status.auth().identity(auth::ROOT),
-            false => Principal::default(),
+        if self.status.auth_enabled() {
+            self.status.auth().identity(auth::ROOT)
+        } else {
+            Principal::default()
         }
     }
 

@@ -358,9 +358,10 @@ impl AllowedPaths {
 /// Creates a rule. Access rights for directories are left out if the path is a file, because Landlock rejects
 /// them.
 fn rule(open: PathFd, path: &Path, access: BitFlags<AccessFs>) -> PathBeneath<PathFd> {
-    let access = match path.is_dir() {
-        true => access,
-        false => access & AccessFs::from_file(VERSION),
+    let access = if path.is_dir() {
+        access
+    } else {
+        access & AccessFs::from_file(VERSION)
     };
     PathBeneath::new(open, access)
 }

@@ -74,9 +74,12 @@ impl Dialer {
     /// the timeout, `overdue` is called with the cause.
     pub async fn dial(&self, endpoint: &Endpoint, overdue: impl FnOnce(Cause)) -> Result<Connection, Cause> {
         let is_accepted = AtomicBool::new(false);
-        let cause = || match is_accepted.load(Ordering::Relaxed) {
-            true => Cause::Io(SILENT_SERVER.into()),
-            false => Cause::Timeout,
+        let cause = || {
+            if is_accepted.load(Ordering::Relaxed) {
+                Cause::Io(SILENT_SERVER.into())
+            } else {
+                Cause::Timeout
+            }
         };
         let mut attempt = pin!(async {
             let socket = self.open_socket(&endpoint.address).await?;
@@ -92,23 +95,22 @@ impl Dialer {
     }
 
     async fn handshake(&self, endpoint: &Endpoint, socket: Box<dyn Socket>) -> Result<Connection, Cause> {
-        match endpoint.is_secure {
-            false => match self.start_http2(socket).await {
+        if !endpoint.is_secure {
+            match self.start_http2(socket).await {
                 Err(Cause::NotGrpc(_)) if self.speaks_tls(endpoint).await => Err(Cause::TlsServer),
                 started => started,
-            },
-            true => {
-                let secured = self.start_tls(endpoint, socket).await;
-                match secured.map_err(|error| self.tls_cause(&error)) {
-                    Err(Cause::Io(_)) if self.speaks_plain_http(endpoint).await => Err(Cause::PlainServer),
-                    Err(cause) => Err(cause),
-                    Ok(secured) => match self.start_http2(secured).await {
-                        Err(cause @ Cause::NotGrpc(_)) => {
-                            Err(self.certificate_refusal(endpoint).await.unwrap_or(cause))
-                        }
-                        started => started,
-                    },
-                }
+            }
+        } else {
+            let secured = self.start_tls(endpoint, socket).await;
+            match secured.map_err(|error| self.tls_cause(&error)) {
+                Err(Cause::Io(_)) if self.speaks_plain_http(endpoint).await => Err(Cause::PlainServer),
+                Err(cause) => Err(cause),
+                Ok(secured) => match self.start_http2(secured).await {
+                    Err(cause @ Cause::NotGrpc(_)) => {
+                        Err(self.certificate_refusal(endpoint).await.unwrap_or(cause))
+                    }
+                    started => started,
+                },
             }
         }
     }

@@ -87,9 +87,10 @@ impl Client {
     /// Returns the key and the value of the leader, or [`Error::NobodyElected`].
     pub async fn elected(&self, name: impl AsRef<[u8]>) -> Result<RangeResponse, Error> {
         let response = self.range(Queue::of(name.as_ref()).first()).await?;
-        match response.kvs.is_empty() {
-            true => Err(Error::NobodyElected),
-            false => Ok(response),
+        if response.kvs.is_empty() {
+            Err(Error::NobodyElected)
+        } else {
+            Ok(response)
         }
     }
 

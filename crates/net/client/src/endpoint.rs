@@ -76,9 +76,10 @@ impl Endpoint {
             Address::Net { host, port } => {
                 // A zone has no meaning for the server.
                 let host = host.split('%').next()?;
-                let authority = match host.contains(':') {
-                    true => format!("[{host}]:{port}"),
-                    false => format!("{host}:{port}"),
+                let authority = if host.contains(':') {
+                    format!("[{host}]:{port}")
+                } else {
+                    format!("{host}:{port}")
                 };
                 (host, authority.parse().ok()?)
             }

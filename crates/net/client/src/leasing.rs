@@ -250,20 +250,19 @@ impl State {
                 *wanted = i64::MAX;
             }
         }
-        match target.end.is_empty() {
-            true => self
-                .owned
+        if target.end.is_empty() {
+            self.owned
                 .get_mut(&target.key)
                 .into_iter()
-                .for_each(Owned::forget),
-            false => {
-                let covered = self.owned.iter_mut().filter(|(key, _)| target.covers(key));
-                covered.for_each(|(_, owned)| owned.forget());
-            }
+                .for_each(Owned::forget)
+        } else {
+            let covered = self.owned.iter_mut().filter(|(key, _)| target.covers(key));
+            covered.for_each(|(_, owned)| owned.forget());
         }
-        let owned = match target.is_leased {
-            true => self.owned.remove(&target.key).map(|owned| owned.revision),
-            false => self.owned.get(&target.key).map(|owned| owned.revision),
+        let owned = if target.is_leased {
+            self.owned.remove(&target.key).map(|owned| owned.revision)
+        } else {
+            self.owned.get(&target.key).map(|owned| owned.revision)
         };
         (self.counter, owned.unwrap_or(0))
     }

@@ -46,9 +46,10 @@ impl HttpProxy {
         if self.url.is_empty() || is_here {
             return None;
         }
-        let to = match host.contains(':') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
+        let to = if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
         };
         let matcher = Matcher::builder()
             .https(self.url.as_str())

@@ -347,9 +347,10 @@ impl Hub {
             }
             return Ok(());
         };
-        match response.canceled {
-            true => self.canceled(id, watch_id, response),
-            false => self.deliver(id, response),
+        if response.canceled {
+            self.canceled(id, watch_id, response)
+        } else {
+            self.deliver(id, response)
         }
         Ok(())
     }
@@ -496,12 +497,11 @@ impl WatcherState {
                 fragments
             }
         };
-        match whole.fragment {
-            true => {
-                self.fragments = Some(whole);
-                None
-            }
-            false => Some(whole),
+        if whole.fragment {
+            self.fragments = Some(whole);
+            None
+        } else {
+            Some(whole)
         }
     }
 }

@@ -226,12 +226,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
         }
         self.last_read = Instant::now();
         let mut unread = std::mem::take(&mut self.unread);
-        let mut input = match unread.is_empty() {
-            true => read,
-            false => {
-                unread.extend_from_slice(read);
-                &unread[..]
-            }
+        let mut input = if unread.is_empty() {
+            read
+        } else {
+            unread.extend_from_slice(read);
+            &unread[..]
         };
         self.calls.receive(&mut input, self.last_read - self.started)?;
         self.has_request.store(self.calls.http2.is_used(), Relaxed);

@@ -114,9 +114,10 @@ impl Body for RequestBody {
         {
             self.uploads.received(frame.data_ref().map_or(0, Bytes::len));
         }
-        match frame.is_pending() && !self.may_pause && self.has_stalled(context) {
-            true => Poll::Ready(Some(Err(stalled(None).into()))),
-            false => frame,
+        if frame.is_pending() && !self.may_pause && self.has_stalled(context) {
+            Poll::Ready(Some(Err(stalled(None).into())))
+        } else {
+            frame
         }
     }
 

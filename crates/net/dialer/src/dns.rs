@@ -158,9 +158,10 @@ impl Dns {
     /// The full names that a name may stand for, in the order in which to try them.
     fn full_names(&self, name: &str) -> impl Iterator<Item = String> {
         let (is_full, dots) = (name.ends_with('.'), name.matches('.').count());
-        let itself = match is_full {
-            true => name.to_owned(),
-            false => format!("{name}."),
+        let itself = if is_full {
+            name.to_owned()
+        } else {
+            format!("{name}.")
         };
         let search = if is_full { &[] } else { &self.search[..] };
         let searched = search.iter().map(|domain| format!("{itself}{domain}."));

@@ -192,9 +192,10 @@ impl<'a> Service<'a> {
         for member in members.kvs {
             add_member(&mut registry, member);
         }
-        match registry.is_full_without(key) {
-            true => Err(JoinError::Full),
-            false => Ok((registry, members.header.unwrap_or_default().revision)),
+        if registry.is_full_without(key) {
+            Err(JoinError::Full)
+        } else {
+            Ok((registry, members.header.unwrap_or_default().revision))
         }
     }
 

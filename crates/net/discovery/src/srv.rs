@@ -201,9 +201,10 @@ async fn own_addresses(dns: &Dns, advertised: &[PeerUrl]) -> Result<HashMap<Sock
 }
 
 fn host_port(host: &str, port: u16) -> String {
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 

@@ -32,9 +32,10 @@ pub fn decompress(message: &[u8], bytes_max: usize) -> Result<Vec<u8>, Problem> 
         .take(limit)
         .read_to_end(&mut decompressed);
     read.map_err(Problem::Damaged)?;
-    match decompressed.len() > bytes_max {
-        true => Err(Problem::TooLarge),
-        false => Ok(decompressed),
+    if decompressed.len() > bytes_max {
+        Err(Problem::TooLarge)
+    } else {
+        Ok(decompressed)
     }
 }
 

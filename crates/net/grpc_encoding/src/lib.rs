@@ -139,13 +139,12 @@ where
         };
         let Poll::Ready(Ok(response)) = Pin::new(response).poll(context) else {
             let has_passed = deadline.as_mut().is_some_and(|deadline| deadline.poll(context));
-            return match has_passed {
-                true => {
-                    // This drops the handler at once, and not only when the response has been sent.
-                    self.0 = State::Refused(None);
-                    Poll::Ready(Ok(deadline::exceeded().into_http()))
-                }
-                false => Poll::Pending,
+            return if has_passed {
+                // This drops the handler at once, and not only when the response has been sent.
+                self.0 = State::Refused(None);
+                Poll::Ready(Ok(deadline::exceeded().into_http()))
+            } else {
+                Poll::Pending
             };
         };
         Poll::Ready(Ok(finish(response, deadline.take(), compresses_response)))

@@ -59,9 +59,10 @@ where
                     .deadline
                     .as_mut()
                     .is_some_and(|deadline| deadline.poll(context));
-                return match has_passed {
-                    true => Poll::Ready(Some(Err(exceeded().into()))),
-                    false => Poll::Pending,
+                return if has_passed {
+                    Poll::Ready(Some(Err(exceeded().into())))
+                } else {
+                    Poll::Pending
                 };
             };
             match (&mut this.decompression, frame.transpose().map_err(Into::into)?) {

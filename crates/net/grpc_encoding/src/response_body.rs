@@ -82,9 +82,10 @@ impl HttpBody for ResponseBody {
                     .deadline
                     .as_mut()
                     .is_some_and(|deadline| deadline.poll(context));
-                match has_passed {
-                    true => Some(self.end(&exceeded())),
-                    false => return Poll::Pending,
+                if has_passed {
+                    Some(self.end(&exceeded()))
+                } else {
+                    return Poll::Pending;
                 }
             }
         };

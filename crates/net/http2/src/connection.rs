@@ -202,9 +202,10 @@ impl Connection {
         self.now = now;
         if !self.has_preface {
             let Some(preface) = input.first_chunk() else {
-                return match PREFACE.starts_with(input) {
-                    true => Ok(None),
-                    false => Err(ConnectionError::protocol("missing HTTP/2 preface")),
+                return if PREFACE.starts_with(input) {
+                    Ok(None)
+                } else {
+                    Err(ConnectionError::protocol("missing HTTP/2 preface"))
                 };
             };
             if preface != PREFACE {
@@ -463,9 +464,10 @@ impl Connection {
 
     /// Handles a part of a request on a stream that is closed. The client may not know that yet.
     fn received_on_closed<'a>(&mut self, id: StreamId) -> Result<Option<Event<'a>>, ConnectionError> {
-        match self.is_beyond_shutdown(id) || self.recent_resets.contains(&id) {
-            true => Ok(None),
-            false => self.reject(id, ErrorCode::StreamClosed),
+        if self.is_beyond_shutdown(id) || self.recent_resets.contains(&id) {
+            Ok(None)
+        } else {
+            self.reject(id, ErrorCode::StreamClosed)
         }
     }
 
@@ -556,9 +558,10 @@ impl Connection {
         // Goes before any data that needs the new settings, because the client applies them when it receives this.
         self.output
             .append(|out| out.extend_from_slice(&Head::bytes(0, kind::SETTINGS, flag::ACK, 0)));
-        match window == self.client_window {
-            true => Ok(()),
-            false => self.set_client_window(window),
+        if window == self.client_window {
+            Ok(())
+        } else {
+            self.set_client_window(window)
         }
     }
 
@@ -776,19 +779,21 @@ fn write_settings(out: &mut Vec<u8>, settings: &Settings) {
 }
 
 fn check_length(is_right: bool) -> Result<(), ConnectionError> {
-    match is_right {
-        true => Ok(()),
-        false => Err(ConnectionError::new(
+    if is_right {
+        Ok(())
+    } else {
+        Err(ConnectionError::new(
             ErrorCode::FrameSize,
             "a frame has the wrong length",
-        )),
+        ))
     }
 }
 
 fn check_stream(is_right: bool) -> Result<(), ConnectionError> {
-    match is_right {
-        true => Ok(()),
-        false => Err(ConnectionError::protocol("a frame on the wrong stream")),
+    if is_right {
+        Ok(())
+    } else {
+        Err(ConnectionError::protocol("a frame on the wrong stream"))
     }
 }
 
@@ -797,8 +802,9 @@ fn check_dependency(stream: StreamId, payload: &[u8]) -> Result<(), ConnectionEr
     let dependency = payload
         .first_chunk()
         .map(|bytes| u32::from_be_bytes(*bytes) & !(1 << 31));
-    match dependency == Some(stream) {
-        true => Err(ConnectionError::protocol("a stream depends on itself")),
-        false => Ok(()),
+    if dependency == Some(stream) {
+        Err(ConnectionError::protocol("a stream depends on itself"))
+    } else {
+        Ok(())
     }
 }

@@ -214,9 +214,10 @@ fn string(block: &mut &[u8]) -> Result<Bytes, Malformed> {
     let length = integer(block, 7)?;
     let (text, rest) = block.split_at_checked(length).ok_or(Malformed)?;
     *block = rest;
-    match is_huffman {
-        true => Ok(huffman::decode(text).ok_or(Malformed)?.into()),
-        false => Ok(Bytes::copy_from_slice(text)),
+    if is_huffman {
+        Ok(huffman::decode(text).ok_or(Malformed)?.into())
+    } else {
+        Ok(Bytes::copy_from_slice(text))
     }
 }
 

@@ -106,10 +106,11 @@ impl Budget {
         let is_early = self.last_ping.is_some_and(|last| now < last + interval);
         self.last_ping = Some(now);
         self.early_pings += u32::from(is_early);
-        match self.early_pings > EARLY_PINGS_MAX {
+        if self.early_pings > EARLY_PINGS_MAX {
             // grpc-go's clients know this text, and then ping less often.
-            true => Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, "too_many_pings")),
-            false => Ok(()),
+            Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, "too_many_pings"))
+        } else {
+            Ok(())
         }
     }
 

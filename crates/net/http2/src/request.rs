@@ -116,9 +116,10 @@ impl Collector {
             }
         };
         // Once each, with a value, and before all regular fields. Like etcd, the server accepts an empty authority.
-        let is_valid = match field.name == ":authority" {
-            true => !std::mem::replace(&mut self.has_authority, true),
-            false => place.is_empty() && !field.value.is_empty(),
+        let is_valid = if field.name == ":authority" {
+            !std::mem::replace(&mut self.has_authority, true)
+        } else {
+            place.is_empty() && !field.value.is_empty()
         };
         self.is_malformed |= !is_valid || !head.fields.is_empty();
         *place = field.value;

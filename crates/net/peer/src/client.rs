@@ -121,9 +121,12 @@ impl Client {
             let response = self.send(base_url, request.map(full_body)).await?;
             let (head, body) = response.into_parts();
             let body = Limited::new(body, body_limit).collect().await;
-            let body = body.map_err(|error| match error.is::<LengthLimitError>() {
-                true => CallError::TooLong,
-                false => CallError::Broken(error.to_string()),
+            let body = body.map_err(|error| {
+                if error.is::<LengthLimitError>() {
+                    CallError::TooLong
+                } else {
+                    CallError::Broken(error.to_string())
+                }
             })?;
             Ok(Response::from_parts(head, body.to_bytes()))
         };

@@ -120,9 +120,10 @@ impl Outbox {
             return Pushed::Full;
         }
         let len = message.encoded_len();
-        let (queue, room) = match is_urgent(&message) {
-            true => (&mut state.urgent, URGENT_MESSAGES),
-            false => (&mut state.queue, QUEUE_MESSAGES),
+        let (queue, room) = if is_urgent(&message) {
+            (&mut state.urgent, URGENT_MESSAGES)
+        } else {
+            (&mut state.queue, QUEUE_MESSAGES)
         };
         if !queue.has_room(len, room) {
             return Pushed::Full;

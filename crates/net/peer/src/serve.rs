@@ -131,9 +131,10 @@ fn check(shared: &Shared, message: &Message) -> Result<(), Rejection> {
     if shared.incoming.is_removed(MemberId(message.from)) {
         return Err(Rejection::Removed);
     }
-    match message.to == shared.config.id.0 {
-        true => Ok(()),
-        false => Err(Rejection::Mismatch),
+    if message.to == shared.config.id.0 {
+        Ok(())
+    } else {
+        Err(Rejection::Mismatch)
     }
 }
 
@@ -319,9 +320,10 @@ impl Transport {
                 return error_response(StatusCode::BAD_REQUEST, &text);
             }
         };
-        let checked = match message.r#type == MessageType::MsgSnap as i32 {
-            true => check(&self.shared, &message),
-            false => Err(Rejection::NoDatabase),
+        let checked = if message.r#type == MessageType::MsgSnap as i32 {
+            check(&self.shared, &message)
+        } else {
+            Err(Rejection::NoDatabase)
         };
         if let Err(rejection) = checked {
             metrics.snapshot_request_failed();

@@ -95,9 +95,10 @@ impl Transport {
         }
         drop(members);
         for waker in wakers {
-            match bytes <= EAGER_BYTES_MAX {
-                true => tasks::wake_eagerly(waker),
-                false => waker.wake(),
+            if bytes <= EAGER_BYTES_MAX {
+                tasks::wake_eagerly(waker)
+            } else {
+                waker.wake()
             }
         }
         for id in unreachable {

@@ -95,9 +95,10 @@ pub fn format_time(seconds: i64) -> String {
 fn wrong_host(host: &str, names: &Names, common_name: &Option<String>) -> String {
     let addresses = names.addresses.iter().map(ToString::to_string);
     let is_address = host.parse::<IpAddr>().is_ok();
-    let known: Vec<_> = match is_address {
-        true => addresses.collect(),
-        false => names.hosts.clone(),
+    let known: Vec<_> = if is_address {
+        addresses.collect()
+    } else {
+        names.hosts.clone()
     };
     match () {
         _ if !known.is_empty() => format!("certificate is valid for {}, not {host}", known.join(", ")),
@@ -220,9 +221,10 @@ impl Authorities {
             fault: None,
             refusal: None,
         };
-        match search.extend(&mut vec![presented]) {
-            true => Ok(()),
-            false => Err(search.refusal.unwrap_or(Refusal::UnknownAuthority(search.fault))),
+        if search.extend(&mut vec![presented]) {
+            Ok(())
+        } else {
+            Err(search.refusal.unwrap_or(Refusal::UnknownAuthority(search.fault)))
         }
     }
 }
@@ -268,11 +270,12 @@ impl<'a> Search<'a> {
                 continue;
             }
             chain.push(candidate);
-            let is_found = match is_trusted {
-                true => check_restrictions(chain, self.purpose)
+            let is_found = if is_trusted {
+                check_restrictions(chain, self.purpose)
                     .map_err(|refusal| self.refusal = Some(refusal))
-                    .is_ok(),
-                false => self.extend(chain),
+                    .is_ok()
+            } else {
+                self.extend(chain)
             };
             if is_found {
                 return true;
@@ -299,12 +302,13 @@ impl<'a> Search<'a> {
             return Err(Fault::OldVersion);
         }
         let between = chain.len() - 1;
-        match candidate
+        if candidate
             .path_length
             .is_some_and(|limit| between > limit as usize)
         {
-            true => Err(Fault::PathLength),
-            false => Ok(()),
+            Err(Fault::PathLength)
+        } else {
+            Ok(())
         }
     }
 }

@@ -19,11 +19,13 @@ impl Names {
             let is_it = |known: &IpAddr| known.to_canonical() == address.to_canonical();
             return self.addresses.iter().any(is_it);
         }
-        let fits =
-            |pattern: &String| match is_host(host.strip_suffix('.').unwrap_or(host)) && is_pattern(pattern) {
-                true => matches(pattern, host.strip_suffix('.').unwrap_or(host)),
-                false => !matches!(host, "" | ".") && pattern.eq_ignore_ascii_case(host),
-            };
+        let fits = |pattern: &String| {
+            if is_host(host.strip_suffix('.').unwrap_or(host)) && is_pattern(pattern) {
+                matches(pattern, host.strip_suffix('.').unwrap_or(host))
+            } else {
+                !matches!(host, "" | ".") && pattern.eq_ignore_ascii_case(host)
+            }
+        };
         self.hosts.iter().any(fits)
     }
 }
@@ -115,9 +117,10 @@ impl Constraints {
     }
 
     fn check_syntax(&self, kind: &str, name: &str, host: &str) -> Result<(), String> {
-        match is_domain(host) {
-            true => Ok(()),
-            false => Err(format!("cannot parse {kind} {name:?}")),
+        if is_domain(host) {
+            Ok(())
+        } else {
+            Err(format!("cannot parse {kind} {name:?}"))
         }
     }
 
@@ -169,9 +172,10 @@ impl Subtrees {
 
 /// Checks a constraint's domain. If it begins with a dot, only its subdomains match.
 fn domain(subtree: &str) -> Result<String, Malformed> {
-    match is_domain(subtree.strip_prefix('.').unwrap_or(subtree)) {
-        true => Ok(subtree.to_owned()),
-        false => Err(Malformed),
+    if is_domain(subtree.strip_prefix('.').unwrap_or(subtree)) {
+        Ok(subtree.to_owned())
+    } else {
+        Err(Malformed)
     }
 }
 
@@ -227,9 +231,10 @@ fn uri_host(uri: &str) -> Option<&str> {
     let place = rest[..end]
         .rsplit_once('@')
         .map_or(&rest[..end], |(_, place)| place);
-    let host = match place.ends_with(']') {
-        true => place,
-        false => place.rsplit_once(':').map_or(place, |(host, _)| host),
+    let host = if place.ends_with(']') {
+        place
+    } else {
+        place.rsplit_once(':').map_or(place, |(host, _)| host)
     };
     (!host.is_empty()).then_some(host)
 }

@@ -109,9 +109,10 @@ impl<'a> NewCertificate<'a> {
         params.extended_key_usages = self.purpose.iter().cloned().collect();
         // Strict clients, such as Python 3.13, require both key IDs. `NoCa` would leave out the subject's.
         params.use_authority_key_identifier_extension = true;
-        params.is_ca = match self.is_authority {
-            true => IsCa::Ca(BasicConstraints::Unconstrained),
-            false => IsCa::ExplicitNoCa,
+        params.is_ca = if self.is_authority {
+            IsCa::Ca(BasicConstraints::Unconstrained)
+        } else {
+            IsCa::ExplicitNoCa
         };
         Ok(params)
     }

@@ -160,9 +160,10 @@ impl Parts {
         };
         let (what, fix) = explanation(found, wanted);
         let file = quoted(file);
-        match fix.is_empty() {
-            true => what.into(),
-            false => format!("{what}; {}", fix.replace("FILE", &file)),
+        if fix.is_empty() {
+            what.into()
+        } else {
+            format!("{what}; {}", fix.replace("FILE", &file))
         }
     }
 
@@ -269,9 +270,10 @@ fn explanation(found: Kind, wanted: Kind) -> (&'static str, &'static str) {
 pub fn quoted(file: &Path) -> String {
     let file = file.display().to_string();
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-+=:@%,".contains(letter);
-    match file.chars().all(is_plain) {
-        true => file,
-        false => format!("'{}'", file.replace('\'', r"'\''")),
+    if file.chars().all(is_plain) {
+        file
+    } else {
+        format!("'{}'", file.replace('\'', r"'\''"))
     }
 }
 
@@ -491,9 +493,10 @@ fn read_trusted(certificate: &[u8], settings: &[u8]) -> Part {
     let tags = children(settings).map(|children| tags(&children));
     // These are the tags of the alias and the key ID, which restrict nothing.
     let restricts = tags.is_none_or(|tags| tags.iter().any(|tag| !matches!(tag, 0x0c | 0x04)));
-    match restricts {
-        true => part(Kind::TrustSettings, &[]),
-        false => part(classify(certificate), certificate),
+    if restricts {
+        part(Kind::TrustSettings, &[])
+    } else {
+        part(classify(certificate), certificate)
     }
 }
 

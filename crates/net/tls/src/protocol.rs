@@ -90,9 +90,10 @@ impl Suite {
         let suites = safe
             .map(|name| Suite::parse(name))
             .collect::<Result<Vec<_>, _>>()?;
-        match suites.is_empty() && !names.is_empty() {
-            true => Err(SuiteError::AllUnsafe),
-            false => Ok(suites),
+        if suites.is_empty() && !names.is_empty() {
+            Err(SuiteError::AllUnsafe)
+        } else {
+            Ok(suites)
         }
     }
 

@@ -145,23 +145,22 @@ fn config(
 ) -> Result<ServerConfig, TlsError> {
     let provider = settings.protocols.provider();
     let identity = contents.identity(identity, &provider)?;
-    let clients: Arc<dyn ClientCertVerifier> = match settings.requires_certificate {
-        false => WebPkiClientVerifier::no_client_auth(),
-        true => {
-            let authorities = match &settings.trust {
-                Trust::Authorities(file) => contents.authorities(file)?,
-                Trust::System | Trust::Anyone => system_authorities(),
-            };
-            if authorities.is_empty() {
-                return Err(TlsError::NoAuthority);
-            }
-            Arc::new(ClientVerifier::new(
-                authorities,
-                settings.allowed.clone(),
-                Arc::clone(revoked),
-                provider.clone(),
-            ))
+    let clients: Arc<dyn ClientCertVerifier> = if !settings.requires_certificate {
+        WebPkiClientVerifier::no_client_auth()
+    } else {
+        let authorities = match &settings.trust {
+            Trust::Authorities(file) => contents.authorities(file)?,
+            Trust::System | Trust::Anyone => system_authorities(),
+        };
+        if authorities.is_empty() {
+            return Err(TlsError::NoAuthority);
         }
+        Arc::new(ClientVerifier::new(
+            authorities,
+            settings.allowed.clone(),
+            Arc::clone(revoked),
+            provider.clone(),
+        ))
     };
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&settings.protocols.versions())

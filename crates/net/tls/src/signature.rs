@@ -119,9 +119,10 @@ pub fn check_tls13(
 }
 
 fn valid(is_good: bool) -> Result<HandshakeSignatureValid, Error> {
-    match is_good {
-        true => Ok(HandshakeSignatureValid::assertion()),
-        false => Err(CertificateError::BadSignature.into()),
+    if is_good {
+        Ok(HandshakeSignatureValid::assertion())
+    } else {
+        Err(CertificateError::BadSignature.into())
     }
 }
 

@@ -34,9 +34,10 @@ fn check_allowed(allowed: &Allowed, certificate: &Certificate) -> Result<(), Err
         }
         Allowed::Hostnames(names) => names.iter().any(|name| certificate.names.match_host(name)),
     };
-    match is_allowed {
-        true => Ok(()),
-        false => Err(CertificateError::NotValidForName.into()),
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(CertificateError::NotValidForName.into())
     }
 }
 
@@ -152,9 +153,10 @@ impl ClientCertVerifier for ClientVerifier {
             .map_err(|refusal| rustls_error(refusal, now, None))?;
         check_allowed(&self.allowed, &certificate)?;
         let mut presented = std::iter::once(&certificate).chain(&others);
-        match presented.any(|certificate| self.revoked.contains(&certificate.serial)) {
-            true => Err(CertificateError::Revoked.into()),
-            false => Ok(ClientCertVerified::assertion()),
+        if presented.any(|certificate| self.revoked.contains(&certificate.serial)) {
+            Err(CertificateError::Revoked.into())
+        } else {
+            Ok(ClientCertVerified::assertion())
         }
     }
 

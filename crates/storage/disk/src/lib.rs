@@ -164,9 +164,10 @@ pub fn missing_dirs(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Removes a directory and everything in it, if it exists.
 pub fn remove_dir_if_exists(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    match disk.exists(dir)? {
-        true => disk.remove_dir_all(dir),
-        false => Ok(()),
+    if disk.exists(dir)? {
+        disk.remove_dir_all(dir)
+    } else {
+        Ok(())
     }
 }
 

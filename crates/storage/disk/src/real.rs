@@ -91,10 +91,13 @@ impl Disk for RealDisk {
     fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
         match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
             // As on NFS.
-            Err(error) if is_unsupported(error) => match self.exists(to)? {
-                true => Err(io::ErrorKind::AlreadyExists.into()),
-                false => self.rename(from, to),
-            },
+            Err(error) if is_unsupported(error) => {
+                if self.exists(to)? {
+                    Err(io::ErrorKind::AlreadyExists.into())
+                } else {
+                    self.rename(from, to)
+                }
+            }
             renamed => Ok(renamed?),
         }
     }
@@ -200,9 +203,10 @@ impl File for RealFile {
     fn write_synced_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
         let write =
             |some: &[IoSlice<'_>], at| rustix::io::pwritev2(&self.file, some, at, ReadWriteFlags::DSYNC);
-        let written = match self.syncs_writes {
-            true => write_all(parts, offset, write),
-            false => Err(Errno::OPNOTSUPP),
+        let written = if self.syncs_writes {
+            write_all(parts, offset, write)
+        } else {
+            Err(Errno::OPNOTSUPP)
         };
         match written {
             Err(e) if is_unsupported(e) => {

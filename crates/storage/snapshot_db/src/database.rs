@@ -28,9 +28,10 @@ impl Database {
         let mut last = Revision::default();
         for row in source.rows(KEY_BUCKET)? {
             let (key, kv) = row?;
-            last = match kv.is_empty() {
-                true => source.skipped(&key, last)?,
-                false => source.change(&key, &kv, last)?.0,
+            last = if kv.is_empty() {
+                source.skipped(&key, last)?
+            } else {
+                source.change(&key, &kv, last)?.0
             };
         }
         commit.revision = commit.revision.max(last.main).max(commit.compact_revision);

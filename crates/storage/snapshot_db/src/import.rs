@@ -298,9 +298,10 @@ impl Source {
                 }
             }
         }
-        match has_keys {
-            true => Ok(tables),
-            false => Err(ImportError::NotEtcd(self.path.to_owned())),
+        if has_keys {
+            Ok(tables)
+        } else {
+            Err(ImportError::NotEtcd(self.path.to_owned()))
         }
     }
 

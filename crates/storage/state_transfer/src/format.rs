@@ -223,9 +223,10 @@ pub(crate) fn decode<M: Message + Default>(mut bytes: Bytes) -> Result<M, Format
         return Err(FormatError::Checksum);
     }
     let crc = bytes.split_to(CRC_LEN);
-    match crc32c::crc32c(&bytes).to_le_bytes() == crc[..] {
-        true => M::decode(bytes).map_err(|_| FormatError::Unknown),
-        false => Err(FormatError::Checksum),
+    if crc32c::crc32c(&bytes).to_le_bytes() == crc[..] {
+        M::decode(bytes).map_err(|_| FormatError::Unknown)
+    } else {
+        Err(FormatError::Checksum)
     }
 }
 

@@ -250,12 +250,11 @@ impl Received {
             let next = position_of(&name);
             let is_needed = next.is_some_and(|next| next > own)
                 || index_of(&name).is_some_and(|index| index > synced.applied_index);
-            match is_needed {
-                true => position = position.max(next.unwrap_or_default()),
-                false => {
-                    let path = self.dir.join(&name);
-                    self.disk.remove(&path).map_err(error_at(&path))?;
-                }
+            if is_needed {
+                position = position.max(next.unwrap_or_default())
+            } else {
+                let path = self.dir.join(&name);
+                self.disk.remove(&path).map_err(error_at(&path))?;
             }
         }
         Ok(position)
@@ -265,9 +264,10 @@ impl Received {
     /// another state that needs them. Then the next transfers need databases until the store has that state.
     fn discard(&self) -> io::Result<()> {
         *self.progress.lock() = None;
-        match self.names()?.iter().any(|name| index_of(name).is_some()) {
-            true => Ok(()),
-            false => self.remove_all(),
+        if self.names()?.iter().any(|name| index_of(name).is_some()) {
+            Ok(())
+        } else {
+            self.remove_all()
         }
     }
 
@@ -432,8 +432,11 @@ fn check_message(end: &End) -> Result<Index, Refusal> {
     let snapshot = end.message.snapshot.as_ref();
     let metadata = snapshot.and_then(|snapshot| snapshot.metadata.as_ref());
     let named = metadata.map(|metadata| (metadata.index, metadata.term));
-    match named == Some((end.commit.applied_index, end.commit.term)) {
-        true if end.message.r#type() == MessageType::MsgSnap => Ok(end.commit.applied_index),
-        _ => Err(failed("the message does not belong to this state")),
+    if named == Some((end.commit.applied_index, end.commit.term))
+        && end.message.r#type() == MessageType::MsgSnap
+    {
+        Ok(end.commit.applied_index)
+    } else {
+        Err(failed("the message does not belong to this state"))
     }
 }

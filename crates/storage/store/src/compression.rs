@@ -66,9 +66,10 @@ pub(crate) fn decompress(body: &[u8], dictionary: &[u8], room: &mut BytesMut) ->
     if length / EXPANSION_MAX > block.len() {
         return Err(UNKNOWN);
     }
-    let mut out = match length <= room.len() {
-        true => room.split_to(length),
-        false => BytesMut::zeroed(length),
+    let mut out = if length <= room.len() {
+        room.split_to(length)
+    } else {
+        BytesMut::zeroed(length)
     };
     match decompress_into_with_dict(block, &mut out, dictionary) {
         Ok(written) if written == length => Ok(out.freeze()),
@@ -130,10 +131,7 @@ mod tests {
             for dictionary in [dictionary, other, vec![]] {
                 let frame = Frame::decode(&bytes).unwrap();
                 let stored = StoredRecord {
-                    kv: match frame.is_compressed {
-                        true => decompress(frame.body, &before, &mut BytesMut::zeroed(100)).unwrap(),
-                        false => Bytes::copy_from_slice(frame.body),
-                    },
+                    kv: if frame.is_compressed { decompress(frame.body, &before, &mut BytesMut::zeroed(100)).unwrap() } else { Bytes::copy_from_slice(frame.body) },
                     plain: (!frame.is_compressed).then_some(&bytes),
                 };
                 prop_assert_eq!(&stored.kv, &kv);

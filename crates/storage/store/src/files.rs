@@ -198,9 +198,10 @@ impl Manifest {
 
     /// Sets the version to the oldest one that suffices, so that older releases can open the store if possible.
     pub fn set_version(&mut self) {
-        self.version = match self.segments.iter().any(|segment| segment.is_compressed) {
-            true => COMPRESSED_VERSION,
-            false => PLAIN_VERSION,
+        self.version = if self.segments.iter().any(|segment| segment.is_compressed) {
+            COMPRESSED_VERSION
+        } else {
+            PLAIN_VERSION
         };
     }
 

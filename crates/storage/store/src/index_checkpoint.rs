@@ -258,9 +258,10 @@ fn read_parts(
         let damaged = |what: &str| OpenError::from(Damage::new(path, at, what));
         let read = |buf: &mut [u8], offset| {
             let read = file.read_at(buf, offset);
-            match read.map_err(DiskError::at("reading", path))? == buf.len() {
-                true => Ok(()),
-                false => Err(damaged("the file ends inside a part")),
+            if read.map_err(DiskError::at("reading", path))? == buf.len() {
+                Ok(())
+            } else {
+                Err(damaged("the file ends inside a part"))
             }
         };
         let mut head = [0; FRAME_LEN];

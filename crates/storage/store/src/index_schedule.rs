@@ -84,9 +84,10 @@ impl Writer {
     /// There is a new checkpoint only after at least as many bytes of segments, so checkpoints at most double
     /// the bytes written.
     fn index_checkpoint_interval(&self, store: &Store) -> u64 {
-        match self.index_coverage.is_unusable() {
-            true => 0,
-            false => store.options.index_checkpoint_min.max(self.index_coverage.bytes),
+        if self.index_coverage.is_unusable() {
+            0
+        } else {
+            store.options.index_checkpoint_min.max(self.index_coverage.bytes)
         }
     }
 }

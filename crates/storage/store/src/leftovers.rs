@@ -28,9 +28,10 @@ pub(crate) fn unlisted_segments(
         if len.map_err(DiskError::at("opening", &path))? <= u64::from(SEGMENT_HEADER) {
             continue;
         }
-        match may_be_rewrite(manifest, first, id) {
-            true => rewrites.push(path),
-            false => others.push(path),
+        if may_be_rewrite(manifest, first, id) {
+            rewrites.push(path)
+        } else {
+            others.push(path)
         }
     }
     // Beside other segments, a rewrite may be one of another store. It comes first, so that it is never left alone.

@@ -100,9 +100,10 @@ impl Compressor {
                     (&*self.dictionary, earlier, self.dictionary.len() - earlier + at)
                 }
             };
-            let len = match distance <= DISTANCE_MAX {
-                true => common_len(&source[source_at..], &input[at..input.len() - LAST_LITERALS]),
-                false => 0,
+            let len = if distance <= DISTANCE_MAX {
+                common_len(&source[source_at..], &input[at..input.len() - LAST_LITERALS])
+            } else {
+                0
             };
             if len >= MATCH_MIN {
                 let before = source[..source_at]

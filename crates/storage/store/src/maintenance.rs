@@ -119,9 +119,10 @@ impl Maintenance {
             }
             let verified = store.verify_step(mvcc, pace.step_bytes);
             self.is_verifying = verified.as_ref().map_or(true, |it| it.has_more);
-            let pause = match self.is_verifying {
-                true => VERIFY_PAUSE,
-                false => self.intervals.verification,
+            let pause = if self.is_verifying {
+                VERIFY_PAUSE
+            } else {
+                self.intervals.verification
             };
             self.verify_at = worker.now() + pause;
             findings.corrected_keys = verified.as_ref().map_or(0, |it| it.corrected_keys);

@@ -118,9 +118,10 @@ impl Store {
         for missing in missing.chunks(LOOKUP_CHUNK) {
             let state = self.state.read();
             let search = |rev: Revision| {
-                let segment = match rev.main >= state.open.first {
-                    true => &state.open,
-                    false => &**segment_of(&state.sealed, rev.main)?,
+                let segment = if rev.main >= state.open.first {
+                    &state.open
+                } else {
+                    &**segment_of(&state.sealed, rev.main)?
                 };
                 Some((segment, segment.revisions.find(rev)?))
             };

@@ -104,9 +104,10 @@ impl ReadCache {
         }
         let candidates = &self.candidates[set_of(rev)];
         let tags = Tags(candidates.load(Ordering::Relaxed));
-        match tags.may_contain(rev) {
-            true => self.insert(rev, kv),
-            false => candidates.store(tags.pushed(rev).0, Ordering::Relaxed),
+        if tags.may_contain(rev) {
+            self.insert(rev, kv)
+        } else {
+            candidates.store(tags.pushed(rev).0, Ordering::Relaxed)
         }
     }
 

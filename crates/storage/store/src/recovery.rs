@@ -190,14 +190,16 @@ fn create_dir(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
 
 fn lock(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, OpenError> {
     let path = dir.join(LOCK);
-    let lock = match exists(disk, &path)? {
-        true => disk.open_writable(&path),
-        false => disk.create(&path),
+    let lock = if exists(disk, &path)? {
+        disk.open_writable(&path)
+    } else {
+        disk.create(&path)
     };
     let lock = lock.map_err(DiskError::at("opening", &path))?;
-    match lock.try_lock().map_err(DiskError::at("locking", &path))? {
-        true => Ok(lock),
-        false => Err(OpenError::Locked(dir.to_owned())),
+    if lock.try_lock().map_err(DiskError::at("locking", &path))? {
+        Ok(lock)
+    } else {
+        Err(OpenError::Locked(dir.to_owned()))
     }
 }
 

@@ -113,10 +113,11 @@ impl Store {
         });
         let is_kept = segment.file.damage.is_found()
             && names().iter().filter(|name| name.ends_with(SET_ASIDE)).count() < SET_ASIDE_MAX;
-        match is_kept {
+        if is_kept {
             // If this fails, or a crash undoes it, the next start finds a segment that the manifest does not name.
-            true => drop(self.disk.rename(path, &disk::with_suffix(path, SET_ASIDE))),
-            false => self.remove_gradually(&segment.file_name(), Some(&segment.file.file)),
+            drop(self.disk.rename(path, &disk::with_suffix(path, SET_ASIDE)))
+        } else {
+            self.remove_gradually(&segment.file_name(), Some(&segment.file.file))
         }
     }
 }

@@ -346,12 +346,11 @@ impl SegmentContents {
         match kind {
             Kind::Put | Kind::Tombstone => {
                 let decompressed;
-                let body = match is_compressed {
-                    true => {
-                        decompressed = decompress(body, &self.segment.file.dictionary, &mut BytesMut::new())?;
-                        &decompressed
-                    }
-                    false => body,
+                let body = if is_compressed {
+                    decompressed = decompress(body, &self.segment.file.dictionary, &mut BytesMut::new())?;
+                    &decompressed
+                } else {
+                    body
                 };
                 let kv = KvFields::parse(body).map_err(|_| "the record does not contain a KeyValue")?;
                 let revisions = &self.segment.revisions;

@@ -205,9 +205,12 @@ impl Writer {
         };
         let name = job.output.file_name();
         let only_compresses = job.only_compresses;
-        let report = |state| match only_compresses {
-            true => Rewriting::Compressing,
-            false => state,
+        let report = |state| {
+            if only_compresses {
+                Rewriting::Compressing
+            } else {
+                state
+            }
         };
         let result = match job.copy(budget, pause) {
             Ok(true) => self.finish(store, job).map(|()| report(Rewriting::Done)),
@@ -270,9 +273,10 @@ impl Writer {
         let was_compressed = extents[range.clone()].iter().any(|extent| extent.is_compressed);
         let compresses = store.options.compression && (!is_planned || is_thorough || was_compressed);
         let live = live_bytes(&extents[range.clone()]);
-        let dictionary = match compresses {
-            true => choose_dictionary(&samples(&sealed[range.clone()]), live),
-            false => vec![],
+        let dictionary = if compresses {
+            choose_dictionary(&samples(&sealed[range.clone()]), live)
+        } else {
+            vec![]
         };
         if dictionary.is_empty() && !is_planned {
             let segments = sealed[range].iter().map(|segment| segment.id);

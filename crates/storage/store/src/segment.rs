@@ -144,9 +144,10 @@ impl Segment {
         if !exists(disk, &path)? {
             return Err(Damage::new(&path, 0, "the file is missing").into());
         }
-        let opened = match entry.is_open() {
-            true => disk.open_writable(&path),
-            false => disk.open(&path),
+        let opened = if entry.is_open() {
+            disk.open_writable(&path)
+        } else {
+            disk.open(&path)
         };
         let file = opened.map_err(DiskError::at("opening", &path))?;
         let mut found = [0; SEGMENT_HEADER as usize];
@@ -168,9 +169,10 @@ impl Segment {
         if read < found.len() {
             return Err(Damage::new(&path, read as u64, "the file ends inside its header").into());
         }
-        let dictionary = match entry.is_compressed {
-            true => read_dictionary(&path, &*file)?,
-            false => vec![],
+        let dictionary = if entry.is_compressed {
+            read_dictionary(&path, &*file)?
+        } else {
+            vec![]
         };
         let file = SegmentFile {
             path,
@@ -410,9 +412,10 @@ pub(crate) fn read_records(
     // After a failed read of the file, each record is read separately.
     let (mut next, mut single_until) = (0, 0);
     while next < locations.len() {
-        let run = match next < single_until {
-            true => next..next + 1,
-            false => next..next + run_len(&locations[next..]),
+        let run = if next < single_until {
+            next..next + 1
+        } else {
+            next..next + run_len(&locations[next..])
         };
         let (base, end) = (locations[run.start].bytes.start, locations[run.end - 1].bytes.end);
         let buf = match read_range(&locations[next].file, base..end, wait) {
@@ -428,9 +431,10 @@ pub(crate) fn read_records(
             }
         };
         let is_compressed = !locations[run.start].file.dictionary.is_empty();
-        let decompressed_len = match is_compressed {
-            true => locations[run.clone()].iter().map(|it| it.kv_len as usize).sum(),
-            false => 0,
+        let decompressed_len = if is_compressed {
+            locations[run.clone()].iter().map(|it| it.kv_len as usize).sum()
+        } else {
+            0
         };
         let mut room = BytesMut::zeroed(decompressed_len);
         // A response keeps its records until a client has read it. They must not keep much else in memory.

@@ -440,9 +440,10 @@ impl Wal {
     /// metadata, so its sync takes twice as long. In a segment that was not prepared, one sync does that for many blocks.
     fn zeros_after(&self, end: u64) -> &'static [u8] {
         let reserved = self.options.segment_bytes.saturating_sub(end);
-        match end > self.filled && self.preparer.needs_zeros() {
-            true => preparer::zeros(reserved),
-            false => &[],
+        if end > self.filled && self.preparer.needs_zeros() {
+            preparer::zeros(reserved)
+        } else {
+            &[]
         }
     }
 

@@ -16,16 +16,18 @@ pub fn script(shell: Shell, command: Command, name: &str) -> Vec<u8> {
 /// Turns switches into those of clap. A switch that may be followed by `=false` has a value for clap, and its
 /// scripts would expect one after each switch.
 fn with_plain_switches(command: Command) -> Command {
-    let switch = |arg: Arg| match arg.is_require_equals_set() {
-        true => arg
-            .action(ArgAction::SetTrue)
-            .num_args(0)
-            .require_equals(false)
-            .hide_possible_values(false)
-            .hide_default_value(false)
-            .default_value(Resettable::Reset)
-            .default_missing_value(Resettable::Reset),
-        false => arg,
+    let switch = |arg: Arg| {
+        if arg.is_require_equals_set() {
+            arg.action(ArgAction::SetTrue)
+                .num_args(0)
+                .require_equals(false)
+                .hide_possible_values(false)
+                .hide_default_value(false)
+                .default_value(Resettable::Reset)
+                .default_missing_value(Resettable::Reset)
+        } else {
+            arg
+        }
     };
     command.mut_args(switch).mut_subcommands(with_plain_switches)
 }

@@ -66,9 +66,10 @@ pub fn with_go_flags(command: Command) -> Command {
 
 /// Makes a flag a switch that may be followed by `=` and a boolean.
 fn switch(arg: Arg) -> Arg {
-    let arg = match arg.get_default_values().is_empty() {
-        true => arg.default_value("false").hide_default_value(true),
-        false => arg,
+    let arg = if arg.get_default_values().is_empty() {
+        arg.default_value("false").hide_default_value(true)
+    } else {
+        arg
     };
     arg.action(ArgAction::Set)
         .num_args(0..=1)

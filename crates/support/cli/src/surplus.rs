@@ -12,9 +12,12 @@ const ID: &str = "surplus";
 /// Makes the commands that have no arguments accept any, except those in `added`, which etcd's tool lacks.
 pub fn accept(command: Command, added: &[&str]) -> Command {
     if command.has_subcommands() {
-        return command.mut_subcommands(|below| match added.contains(&below.get_name()) {
-            true => below,
-            false => accept(below, &[]),
+        return command.mut_subcommands(|below| {
+            if added.contains(&below.get_name()) {
+                below
+            } else {
+                accept(below, &[])
+            }
         });
     }
     if command.get_positionals().next().is_some() {

@@ -71,13 +71,14 @@ fn index() -> String {
 }
 
 fn no_profile(name: &str) -> Page {
-    let reason = match GO_PROFILES.contains(&name) {
-        true => format!(
+    let reason = if GO_PROFILES.contains(&name) {
+        format!(
             "profile {name} is not available: it describes Go's runtime, and this server is not written in \
-             Go. See /debug/pprof/profile for CPU time, and process_* of /metrics for \
-             memory and files.\n"
-        ),
-        false => "Unknown profile\n".to_owned(),
+         Go. See /debug/pprof/profile for CPU time, and process_* of /metrics for \
+         memory and files.\n"
+        )
+    } else {
+        "Unknown profile\n".to_owned()
     };
     with_go_header(text(StatusCode::NOT_FOUND, reason))
 }

@@ -97,9 +97,10 @@ fn respond(method: &str, path: &str, body: &str) -> (&'static str, String) {
             }
         }
         "PUT" => {
-            let done = match name.eq_ignore_ascii_case("failpoints") {
-                true => set_all(body),
-                false => set(name, body),
+            let done = if name.eq_ignore_ascii_case("failpoints") {
+                set_all(body)
+            } else {
+                set(name, body)
             };
             match done {
                 Ok(()) => ("204 No Content", String::new()),

@@ -123,9 +123,10 @@ impl Visit for Line {
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
-        match value.is_finite() {
-            true => self.add(field.name(), value),
-            false => self.add_text(field.name(), &value.to_string()),
+        if value.is_finite() {
+            self.add(field.name(), value)
+        } else {
+            self.add_text(field.name(), &value.to_string())
         }
     }
 }

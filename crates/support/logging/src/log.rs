@@ -219,9 +219,10 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 
 impl Subscriber for Log {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        match self.admits(metadata) {
-            true => Interest::always(),
-            false => Interest::never(),
+        if self.admits(metadata) {
+            Interest::always()
+        } else {
+            Interest::never()
         }
     }
 

@@ -177,16 +177,17 @@ fn may_write(path: &Path, creates_directories: bool) -> io::Result<()> {
         Ok(_) => Ok(access(path, Access::WRITE_OK)?),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Err(error) => {
-            let mut directories =
-                path.ancestors()
-                    .skip(1)
-                    .map(|directory| match directory.as_os_str().is_empty() {
-                        true => Path::new("."),
-                        false => directory,
-                    });
-            let nearest = match creates_directories {
-                true => directories.find(|directory| directory.exists()),
-                false => directories.next().filter(|directory| directory.exists()),
+            let mut directories = path.ancestors().skip(1).map(|directory| {
+                if directory.as_os_str().is_empty() {
+                    Path::new(".")
+                } else {
+                    directory
+                }
+            });
+            let nearest = if creates_directories {
+                directories.find(|directory| directory.exists())
+            } else {
+                directories.next().filter(|directory| directory.exists())
             };
             let nearest = nearest.ok_or(error)?;
             Ok(access(nearest, Access::WRITE_OK | Access::EXEC_OK)?)

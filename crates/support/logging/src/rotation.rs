@@ -143,10 +143,11 @@ impl Rotated {
             _ => error,
         })?;
         let file = open(&path, 0o600)?;
-        let zone = match rotation.localtime {
+        let zone = if rotation.localtime {
             // Read now, because the process may later lose access to the time zone files.
-            true => TimeZone::system(),
-            false => TimeZone::UTC,
+            TimeZone::system()
+        } else {
+            TimeZone::UTC
         };
         Ok(Rotated {
             length: file.metadata()?.len(),

@@ -127,12 +127,13 @@ mod tests {
     #[test]
     fn eager_wake_up_during_a_poll_is_not_lost() {
         let mut is_first = true;
-        let work = poll_fn(move |context| match std::mem::take(&mut is_first) {
-            true => {
+        let work = poll_fn(move |context| {
+            if std::mem::take(&mut is_first) {
                 wake_eagerly(context.waker().clone());
                 Poll::Pending
+            } else {
+                Poll::Ready(())
             }
-            false => Poll::Ready(()),
         });
         let runtime = Builder::new_current_thread().build().unwrap();
         runtime.block_on(eager(Box::pin(work)));

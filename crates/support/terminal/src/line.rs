@@ -84,13 +84,12 @@ pub fn display_width(text: &str) -> usize {
 pub fn pad(text: &str, width: usize) -> String {
     let text = escape(text);
     let missing = width.saturating_sub(display_width(&text));
-    match display_width(&text) <= width {
-        true => format!("{text}{}", " ".repeat(missing)),
-        false => {
-            let short = format!("{}…", cut(&text, width.saturating_sub(1)));
-            let missing = width.saturating_sub(display_width(&short));
-            format!("{short}{}", " ".repeat(missing))
-        }
+    if display_width(&text) <= width {
+        format!("{text}{}", " ".repeat(missing))
+    } else {
+        let short = format!("{}…", cut(&text, width.saturating_sub(1)));
+        let missing = width.saturating_sub(display_width(&short));
+        format!("{short}{}", " ".repeat(missing))
     }
 }
 

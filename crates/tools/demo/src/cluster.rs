@@ -173,11 +173,12 @@ impl Cluster {
                     slow_disk::set(child, delay_ms);
                 }
                 let name = &self.plan.planned_members[number - 1].name;
-                self.news.push(match member.has_slow_disk {
-                    true => format!(
+                self.news.push(if member.has_slow_disk {
+                    format!(
                         "each sync of {name}'s disk takes {SLOW_DISK_MS} ms longer; a leader will hand over"
-                    ),
-                    false => format!("the disk of {name} is as fast as before"),
+                    )
+                } else {
+                    format!("the disk of {name} is as fast as before")
                 });
                 Ok(())
             }

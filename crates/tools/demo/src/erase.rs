@@ -83,9 +83,10 @@ async fn read(client: &Client, revision: i64) -> Result<Vec<KeyValue>, Error> {
     while let Some(message) = messages.next().await {
         for change in message?.changes {
             let kv = KeyValue::decode(change.kv).unwrap_or_default();
-            match change.tombstone {
-                true => keys.remove(&kv.key),
-                false => keys.insert(kv.key.clone(), kv),
+            if change.tombstone {
+                keys.remove(&kv.key)
+            } else {
+                keys.insert(kv.key.clone(), kv)
             };
         }
     }

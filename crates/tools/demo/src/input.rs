@@ -123,9 +123,12 @@ impl Input {
 /// Reads keys from a terminal, else lines until the input ends.
 pub fn read_input(is_terminal: bool, members: usize) -> Receiver<Input> {
     let (sender, receiver) = channel(COMMANDS_MAX);
-    thread::spawn(move || match is_terminal {
-        true => read_keys(&sender, members),
-        false => read_lines(&sender, members),
+    thread::spawn(move || {
+        if is_terminal {
+            read_keys(&sender, members)
+        } else {
+            read_lines(&sender, members)
+        }
     });
     receiver
 }

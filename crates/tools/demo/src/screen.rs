@@ -106,9 +106,10 @@ impl Screen {
     }
 
     fn write(&mut self, text: &str) {
-        let text = match self.is_terminal() {
-            true => text.replace('\n', "\r\n"),
-            false => text.to_owned(),
+        let text = if self.is_terminal() {
+            text.replace('\n', "\r\n")
+        } else {
+            text.to_owned()
         };
         let mut out = stdout();
         self.is_closed |= out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_err();
@@ -124,9 +125,10 @@ impl Screen {
             .enumerate()
         {
             if self.cuts[number] != member.is_cut {
-                let news = match member.is_cut {
-                    true => "is cut off from the others",
-                    false => "is connected to the others again",
+                let news = if member.is_cut {
+                    "is cut off from the others"
+                } else {
+                    "is connected to the others again"
                 };
                 changes.push(format!("{} {news}", planned.name));
             }

@@ -127,9 +127,10 @@ impl Row {
             (_, Some(line)) => format!("{}:{line}", file.unwrap_or_default()),
             _ => self.source.to_owned(),
         };
-        match self.completed {
-            true => format!("{source}, completed"),
-            false => source,
+        if self.completed {
+            format!("{source}, completed")
+        } else {
+            source
         }
     }
 }

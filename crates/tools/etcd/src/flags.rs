@@ -355,9 +355,10 @@ fn parse_server(
 pub fn read_file(path: &str) -> io::Result<String> {
     let mut bytes = Vec::new();
     let mut file = File::open(path)?.take(file::BYTES_MAX + 1);
-    match file.read_to_end(&mut bytes)? as u64 > file::BYTES_MAX {
-        true => Err(io::Error::other("too long for a configuration file")),
-        false => text::decode(&bytes),
+    if file.read_to_end(&mut bytes)? as u64 > file::BYTES_MAX {
+        Err(io::Error::other("too long for a configuration file"))
+    } else {
+        text::decode(&bytes)
     }
 }
 

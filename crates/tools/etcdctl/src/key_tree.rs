@@ -35,9 +35,10 @@ pub struct Usage {
 impl Usage {
     /// The prefix for display.
     pub fn name(&self, in_hex: bool) -> String {
-        match self.prefix.is_empty() {
-            true => "(all)".to_owned(),
-            false => printable(&self.prefix, in_hex),
+        if self.prefix.is_empty() {
+            "(all)".to_owned()
+        } else {
+            printable(&self.prefix, in_hex)
         }
     }
 }
@@ -101,13 +102,14 @@ impl Node {
     fn usages(&self, name: &[u8], usages: &mut Vec<Usage>) {
         for (part, child) in &self.children {
             let prefix = [name, part].concat();
-            match child.children.is_empty() {
-                true => usages.push(Usage {
+            if child.children.is_empty() {
+                usages.push(Usage {
                     prefix,
                     keys: child.keys,
                     bytes: child.bytes,
-                }),
-                false => child.usages(&prefix, usages),
+                })
+            } else {
+                child.usages(&prefix, usages)
             }
         }
     }
@@ -119,11 +121,11 @@ fn parts<'a>(key: &'a [u8], separator: &[u8], depth: usize) -> Vec<&'a [u8]> {
     let mut parts = Vec::new();
     let mut rest = key;
     while !rest.is_empty() && (depth == 0 || parts.len() < depth) {
-        let at = match separator.is_empty() {
-            true => None,
-            false => rest
-                .windows(separator.len())
-                .position(|window| window == separator),
+        let at = if separator.is_empty() {
+            None
+        } else {
+            rest.windows(separator.len())
+                .position(|window| window == separator)
         };
         let (part, after) = rest.split_at(at.map_or(rest.len(), |at| at + separator.len()));
         parts.push(part);
@@ -137,13 +139,15 @@ fn parts<'a>(key: &'a [u8], separator: &[u8], depth: usize) -> Vec<&'a [u8]> {
 fn draw(node: &Node, indent: &str, depth: usize, in_hex: bool, out: &mut String) {
     let count = node.children.len();
     for (number, (name, child)) in node.children.iter().enumerate() {
-        let (branch, below) = match number + 1 == count {
-            true => ("└── ", "    "),
-            false => ("├── ", "│   "),
+        let (branch, below) = if number + 1 == count {
+            ("└── ", "    ")
+        } else {
+            ("├── ", "│   ")
         };
-        let hidden = match depth == 1 && child.keys > 1 {
-            true => format!(" ({})", key_count(child.keys)),
-            false => String::new(),
+        let hidden = if depth == 1 && child.keys > 1 {
+            format!(" ({})", key_count(child.keys))
+        } else {
+            String::new()
         };
         out.push_str(&format!("{indent}{branch}{}{hidden}\n", printable(name, in_hex)));
         let indent = format!("{indent}{below}");

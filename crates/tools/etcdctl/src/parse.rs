@@ -130,9 +130,10 @@ fn with_variables(
             return arg;
         };
         if let Err(why) = check_value(&arg, &value) {
-            let arg = match arg.is_require_equals_set() {
-                true => arg.default_value("false"),
-                false => arg,
+            let arg = if arg.is_require_equals_set() {
+                arg.default_value("false")
+            } else {
+                arg
             };
             let used = arg
                 .get_default_values()
@@ -263,14 +264,15 @@ fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) 
             let source = std::error::Error::source(error).map(|source| format!(": {source}"));
             let value = text(ContextKind::InvalidValue);
             let (flag, source) = (flag(text(ContextKind::InvalidArg)), source.unwrap_or_default());
-            match value.is_empty() {
-                true => (format!("flag needs an argument: {flag}"), None),
-                false => (
+            if value.is_empty() {
+                (format!("flag needs an argument: {flag}"), None)
+            } else {
+                (
                     format!("invalid argument {value:?} for {flag:?} flag{source}"),
                     Some(text(ContextKind::ValidValue))
                         .filter(|it| !it.is_empty())
                         .map(|it| format!("It takes {it}.")),
-                ),
+                )
             }
         }
         _ => {
@@ -397,14 +399,13 @@ mod tests {
         let path = [above.0, &[command.get_name().to_owned()]].concat();
         let flags = command.get_arguments().filter(|arg| arg.get_long().is_some());
         let flags: Vec<_> = above.1.iter().chain(flags).cloned().collect();
-        match command.has_subcommands() {
-            true => {
-                let below = command.get_subcommands();
-                below
-                    .flat_map(|command| leaves(command, (&path, &flags)))
-                    .collect()
-            }
-            false => vec![(path, flags)],
+        if command.has_subcommands() {
+            let below = command.get_subcommands();
+            below
+                .flat_map(|command| leaves(command, (&path, &flags)))
+                .collect()
+        } else {
+            vec![(path, flags)]
         }
     }
 
@@ -435,9 +436,10 @@ mod tests {
                 let together = vec![format!("{name}={value}")];
                 let apart = vec![name.clone(), value.to_owned()];
                 // In front of its group, a switch without `=` is recognized only if it belongs to the group.
-                let ways = match flag.is_require_equals_set() {
-                    true => vec![together],
-                    false => vec![together, apart],
+                let ways = if flag.is_require_equals_set() {
+                    vec![together]
+                } else {
+                    vec![together, apart]
                 };
                 for (at, way) in (0..path.len()).flat_map(|at| ways.iter().map(move |way| (at, way))) {
                     let words = [&path[..at], way, &path[at..]].concat();

@@ -96,12 +96,13 @@ pub fn check_no_stream(file: &Path) -> Result<(), Failure> {
         Ok(kind) => kind.is_fifo() || kind.is_socket() || kind.is_char_device(),
         Err(_) => file == Path::new("-"),
     };
-    match is_stream {
-        true => Err(
+    if is_stream {
+        Err(
             Failure::new(1, format!("{} is not a regular file", file.display())).advice(Some(
                 "A backup is not read in order, so it can't come from a pipe. Write it to a file first.",
             )),
-        ),
-        false => Ok(()),
+        )
+    } else {
+        Ok(())
     }
 }

@@ -33,12 +33,13 @@ pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets) -
     }
     // Most values have no line end, which is worth a remark only if it is part of the difference.
     let has_remark = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
-    let [old, new] = [old, new].map(
-        |text| match has_remark || text.is_empty() || text.ends_with('\n') {
-            true => escaped(&text),
-            false => escaped(&text) + "\n",
-        },
-    );
+    let [old, new] = [old, new].map(|text| {
+        if has_remark || text.is_empty() || text.ends_with('\n') {
+            escaped(&text)
+        } else {
+            escaped(&text) + "\n"
+        }
+    });
     let diff = TextDiff::configure()
         .timeout(SEARCH_TIMEOUT)
         .diff_lines(&old, &new);

@@ -51,9 +51,10 @@ pub async fn discover(discovery: &Discovery, origin: TlsOrigin) -> Result<Vec<Ta
         endpoints = urls(&found),
         "discovered cluster from SRV"
     );
-    match discovery.is_insecure {
-        true => Ok(found),
-        false => validated(discovery, found, origin).await,
+    if discovery.is_insecure {
+        Ok(found)
+    } else {
+        validated(discovery, found, origin).await
     }
 }
 

@@ -83,9 +83,10 @@ async fn targets(config: &Config) -> Result<Vec<Target>, ProxyError> {
         |endpoint: &String| Target::parse(endpoint).ok_or_else(|| ProxyError::Endpoint(endpoint.clone()));
     let given = written_endpoints(&config.endpoints);
     let given = given.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
-    match given.is_empty() {
-        true => Err(ProxyError::NoEndpoints),
-        false => Ok(given),
+    if given.is_empty() {
+        Err(ProxyError::NoEndpoints)
+    } else {
+        Ok(given)
     }
 }
 

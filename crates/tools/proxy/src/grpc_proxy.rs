@@ -351,11 +351,12 @@ impl Proxy {
 
     async fn call(&self, path: &str, request: Request<Body>) -> Response<Body> {
         let service = path.split('/').nth(1).unwrap_or_default();
-        let encoding = match OWN_SERVICES.contains(&service) {
-            true => Encoding::Decompress {
+        let encoding = if OWN_SERVICES.contains(&service) {
+            Encoding::Decompress {
                 message_bytes_max: MESSAGE_BYTES_MAX,
-            },
-            false => Encoding::PassThrough,
+            }
+        } else {
+            Encoding::PassThrough
         };
         let serving = grpc_encoding::serve(request, encoding, |request| {
             Box::pin(async move {
@@ -378,9 +379,10 @@ impl Proxy {
 
     async fn forward(&self, path: &str, request: Request<Body>) -> Response<Body> {
         let forward = self.pages.client.forward(request);
-        let response = match invalidates_cache(path) {
-            true => self.pages.cache.change(forward, Cache::clear).await,
-            false => forward.await,
+        let response = if invalidates_cache(path) {
+            self.pages.cache.change(forward, Cache::clear).await
+        } else {
+            forward.await
         };
         response.unwrap_or_else(|error| calls::status(error).into_http())
     }

@@ -104,13 +104,15 @@ impl Namespaces {
         if !link.delay.is_zero() {
             return Err("lines between namespaces are as fast as they are".into());
         }
-        let changes = match link.cut {
-            true => self.cut.insert((from, to)),
-            false => self.cut.remove(&(from, to)),
+        let changes = if link.cut {
+            self.cut.insert((from, to))
+        } else {
+            self.cut.remove(&(from, to))
         };
-        match changes {
-            true => self.rule(if link.cut { "add" } else { "delete" }, from, to),
-            false => Ok(()),
+        if changes {
+            self.rule(if link.cut { "add" } else { "delete" }, from, to)
+        } else {
+            Ok(())
         }
     }
 
@@ -216,11 +218,12 @@ fn run(command: &mut Command) -> Result<(), String> {
         .stdin(Stdio::null())
         .output()
         .map_err(|e| format!("{}: {e}", command.get_program().display()))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!(
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!(
             "{command:?}: {}",
             String::from_utf8_lossy(&output.stderr).trim()
-        )),
+        ))
     }
 }

@@ -66,9 +66,10 @@ async fn serves_or_explains(machine: &mut Machine) -> Result<(), String> {
     let (member, deadline) = (machine.member, Instant::now() + TIMEOUT / 4);
     loop {
         if let Some(status) = machine.exit_status() {
-            return match status.code().is_some() && logs::explains_exit(&machine.log()) {
-                true => Ok(()),
-                false => Err(format!("{member} has ended with {status}, and does not say why")),
+            return if status.code().is_some() && logs::explains_exit(&machine.log()) {
+                Ok(())
+            } else {
+                Err(format!("{member} has ended with {status}, and does not say why"))
             };
         }
         if machine.serving().is_some() || health_problem(machine).await.is_some() {

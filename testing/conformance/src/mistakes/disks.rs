@@ -35,9 +35,10 @@ pub fn find_writes(path: &Path) -> Result<Writes, String> {
 }
 
 fn search(path: &Path, writes: &mut Writes) -> io::Result<()> {
-    ignore_missing(match path.is_dir() {
-        true => fs::read_dir(path).and_then(|mut all| all.try_for_each(|it| search(&it?.path(), writes))),
-        false => content(path).map(|bytes| writes.extend(parse_all(&bytes))),
+    ignore_missing(if path.is_dir() {
+        fs::read_dir(path).and_then(|mut all| all.try_for_each(|it| search(&it?.path(), writes)))
+    } else {
+        content(path).map(|bytes| writes.extend(parse_all(&bytes)))
     })
 }
 

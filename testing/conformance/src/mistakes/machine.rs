@@ -313,9 +313,10 @@ impl Machine {
         let (data, is_running) = (self.data(), self.is_running());
         let running = self.process.as_ref().filter(|_| is_running);
         running.map(|process| process.server.freeze()).transpose()?;
-        let copied = match self.data_dir().exists() {
-            true => disks::copy(&self.data_dir(), to).await,
-            false => std::fs::create_dir_all(to).map_err(|error| error.to_string()),
+        let copied = if self.data_dir().exists() {
+            disks::copy(&self.data_dir(), to).await
+        } else {
+            std::fs::create_dir_all(to).map_err(|error| error.to_string())
         };
         running.map(|process| process.server.thaw()).transpose()?;
         copied.map(|()| data)

@@ -297,9 +297,12 @@ impl Planner {
         let state = [ClusterState::New, ClusterState::Existing][self.random.random_range(0..2)];
         let emptied = victims.iter().filter(|it| !restored.contains(it));
         self.steps.extend(emptied.map(|it| Step::SetState(*it, state)));
-        self.restart(victims, |member| match restored.contains(&member) {
-            true => Step::Restore(member),
-            false => Step::Wipe(member),
+        self.restart(victims, |member| {
+            if restored.contains(&member) {
+                Step::Restore(member)
+            } else {
+                Step::Wipe(member)
+            }
         });
     }
 

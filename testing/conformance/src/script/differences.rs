@@ -158,9 +158,10 @@ pub const DIFFERENCES: &[Difference] = &[
         origin: Origin::Etcd("3.6"),
         reason: "requests to begin or cancel a downgrade get a response",
         expected: Expected::Rewritten(|call, _| {
-            let (revision, version) = match call.contains("ENABLE") {
-                true => (1, "3.7"),
-                false => (2, "3.6"),
+            let (revision, version) = if call.contains("ENABLE") {
+                (1, "3.7")
+            } else {
+                (2, "3.6")
             };
             format!("downgrade: revision={revision} version=\"{version}\"")
         }),
@@ -183,9 +184,12 @@ pub const DIFFERENCES: &[Difference] = &[
         name: "auth-status-access",
         origin: Origin::Etcd("3.7"),
         reason: "AuthStatus needs no token",
-        expected: Expected::Rewritten(|call, _| match call.contains("etcdctl") {
-            true => "etcdctl: 0\n  | Authentication Status: true\n  | AuthRevision: 12".into(),
-            false => "auth_status: revision=7 enabled=true authRevision=12".into(),
+        expected: Expected::Rewritten(|call, _| {
+            if call.contains("etcdctl") {
+                "etcdctl: 0\n  | Authentication Status: true\n  | AuthRevision: 12".into()
+            } else {
+                "auth_status: revision=7 enabled=true authRevision=12".into()
+            }
         }),
     },
     Difference {
@@ -252,9 +256,10 @@ pub const DIFFERENCES: &[Difference] = &[
         origin: Origin::Etcd("3.7"),
         reason: "as `maintenance-errors`, in JSON",
         expected: Expected::Rewritten(|_, response| {
-            let (status, code) = match response.contains("denied") {
-                true => ("403 Forbidden", "7"),
-                false => ("400 Bad Request", "3"),
+            let (status, code) = if response.contains("denied") {
+                ("403 Forbidden", "7")
+            } else {
+                ("400 Bad Request", "3")
             };
             response
                 .replace("500 Internal Server Error", status)
@@ -268,9 +273,10 @@ pub const DIFFERENCES: &[Difference] = &[
         reason: "the word `Bearer` may precede a token; for websockets it always does",
         expected: Expected::Rewritten(|call, _| {
             let header = r#"{"cluster_id":"CLUSTER","member_id":"M1","revision":"4","raft_term":"+"}"#;
-            match call.starts_with("receive") {
-                true => format!("receive:\n  {{\"result\":{{\"header\":{header},\"created\":true}}}}"),
-                false => json_ok(),
+            if call.starts_with("receive") {
+                format!("receive:\n  {{\"result\":{{\"header\":{header},\"created\":true}}}}")
+            } else {
+                json_ok()
             }
         }),
     },

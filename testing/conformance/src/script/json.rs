@@ -240,9 +240,10 @@ impl JsonClient {
 
     /// Masks the values that differ between runs.
     fn shown(&self, text: &str, names: &IdNames) -> String {
-        let mut shown = match text.starts_with('{') {
-            true => without_blanks_after_commas(text).replace("proto:\u{a0}", "proto: "),
-            false => text.to_owned(),
+        let mut shown = if text.starts_with('{') {
+            without_blanks_after_commas(text).replace("proto:\u{a0}", "proto: ")
+        } else {
+            text.to_owned()
         };
         for token in &self.tokens {
             shown = shown.replace(token, "TOKEN");

@@ -47,9 +47,10 @@ impl IdNames {
 
     /// The member IDs that have names, beginning with that of `M1`.
     pub fn all_members(&self) -> &[u64] {
-        match self.members.is_empty() {
-            true => std::slice::from_ref(&self.member),
-            false => &self.members,
+        if self.members.is_empty() {
+            std::slice::from_ref(&self.member)
+        } else {
+            &self.members
         }
     }
 
@@ -386,9 +387,10 @@ impl Show for AuthenticateResponse {
                 && letters.bytes().all(|letter| letter.is_ascii_alphabetic())
                 && number.parse::<u64>().is_ok()
         };
-        match self.token.split_once('.').is_some_and(is_simple) {
-            true => out.field("token", "simple"),
-            false => out.text("token", &self.token),
+        if self.token.split_once('.').is_some_and(is_simple) {
+            out.field("token", "simple")
+        } else {
+            out.text("token", &self.token)
         }
     }
 }

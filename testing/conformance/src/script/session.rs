@@ -278,9 +278,12 @@ fn in_order(out: &str) -> String {
     let mut sorted: Vec<_> = out.lines().filter(about_one).collect();
     sorted.sort_unstable();
     let mut sorted = sorted.into_iter();
-    let lines = out.lines().map(|line| match about_one(&line) {
-        true => sorted.next().unwrap_or(line).to_owned(),
-        false => entries_in_order(line),
+    let lines = out.lines().map(|line| {
+        if about_one(&line) {
+            sorted.next().unwrap_or(line).to_owned()
+        } else {
+            entries_in_order(line)
+        }
     });
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -384,9 +387,10 @@ impl RunningServer {
         eventually("the cluster version is decided", async || {
             let response = http::request(server.address(), "GET", "/version", "").await;
             let body = response.map_err(|error| error.to_string())?.body;
-            match String::from_utf8_lossy(&body).contains("not_decided") {
-                true => Err("it is not decided".into()),
-                false => Ok(()),
+            if String::from_utf8_lossy(&body).contains("not_decided") {
+                Err("it is not decided".into())
+            } else {
+                Ok(())
             }
         })
         .await?;

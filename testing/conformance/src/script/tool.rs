@@ -85,9 +85,10 @@ pub async fn run(
     let of_file = is_status("etcdutl", "snapshot");
     let in_cells = of_file || is_status("etcdctl", "endpoint");
     let errors = String::from_utf8_lossy(&output.stderr);
-    let (stdout, errors) = match line.words.get(1).is_some_and(|word| word == "history") {
-        true => (without_times(&stdout), without_times(&errors)),
-        false => (stdout.to_string(), errors.to_string()),
+    let (stdout, errors) = if line.words.get(1).is_some_and(|word| word == "history") {
+        (without_times(&stdout), without_times(&errors))
+    } else {
+        (stdout.to_string(), errors.to_string())
     };
     out.extend(stdout.lines().map(|line| {
         let line = if of_file {

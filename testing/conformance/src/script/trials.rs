@@ -64,11 +64,12 @@ fn compare_responses(reference: &[Step], ours: session::Run, tools: &Tools) -> R
     if let Err(error) = ours.recording {
         report.push_str(&error);
     }
-    match report.is_empty() {
-        true => Ok(()),
-        false => Err(format!(
+    if report.is_empty() {
+        Ok(())
+    } else {
+        Err(format!(
             "our server answers otherwise (- the real etcd, + ours):\n{report}"
-        )),
+        ))
     }
 }
 

@@ -790,12 +790,13 @@ fn check_table_is_complete() -> Result<(), String> {
     let missing: Vec<_> = calls.difference(&rows).collect();
     let unknown: Vec<_> = rows.difference(&calls).collect();
     let unrouted: Vec<_> = calls.symmetric_difference(&routed).collect();
-    match missing.is_empty() && unknown.is_empty() && unrouted.is_empty() {
-        true => Ok(()),
-        false => Err(format!(
+    if missing.is_empty() && unknown.is_empty() && unrouted.is_empty() {
+        Ok(())
+    } else {
+        Err(format!(
             "calls without a row: {missing:?}; rows without a call: {unknown:?}; calls without a route, or routes \
-             without a call: {unrouted:?}"
-        )),
+         without a call: {unrouted:?}"
+        ))
     }
 }
 
@@ -812,18 +813,20 @@ where
     F: Future<Output = Result<Vec<String>, String>> + 'static,
 {
     Trial::on_each(name, move |tools, binary| {
-        let tested = match binary == tools.ours {
-            true => TestedServer::Ours,
-            false => TestedServer::Reference,
+        let tested = if binary == tools.ours {
+            TestedServer::Ours
+        } else {
+            TestedServer::Reference
         };
         let dir = tempfile::tempdir().map_err(|e| e.to_string())?;
         let report = trial::runtime()?.block_on(async {
             let server = AuthServer::open(binary, dir.path(), flags).await?;
             work(server, tested).await
         })?;
-        match report.is_empty() {
-            true => Ok(()),
-            false => Err(report.join("\n")),
+        if report.is_empty() {
+            Ok(())
+        } else {
+            Err(report.join("\n"))
         }
     })
 }

@@ -68,9 +68,10 @@ pub enum Outcome {
 impl Outcome {
     /// A watch is refused by a message.
     fn of_watch(response: WatchResponse) -> Self {
-        match response.canceled {
-            true => Outcome::Failed(Code::Unknown, response.cancel_reason),
-            false => Outcome::Succeeded,
+        if response.canceled {
+            Outcome::Failed(Code::Unknown, response.cancel_reason)
+        } else {
+            Outcome::Succeeded
         }
     }
 

@@ -273,9 +273,12 @@ fn return_after_compaction(name: &str, ours: usize) -> Trial {
 /// Replaces one of five members, the last `ours` of which are Keelson's, while the first one lags.
 fn join_beside_lagging_member(name: &str, ours: usize) -> Trial {
     let work = move |tools: &Tools| {
-        let binaries = std::array::from_fn(|number| match number < 5 - ours {
-            true => tools.reference.as_path(),
-            false => tools.ours.as_path(),
+        let binaries = std::array::from_fn(|number| {
+            if number < 5 - ours {
+                tools.reference.as_path()
+            } else {
+                tools.ours.as_path()
+            }
         });
         trial::runtime()?.block_on(lagging_peers::join_beside_lagging_member(binaries))
     };

@@ -188,12 +188,13 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
     .await?;
     eventually("the member has fetched the state", async || {
         put(&cluster, "meanwhile", "").await?;
-        match cluster
+        if cluster
             .server(corrupt)
             .has_logged("replaced the store by the state of another member")
         {
-            true => Ok(()),
-            false => Err(cluster.server(corrupt).log_end()),
+            Ok(())
+        } else {
+            Err(cluster.server(corrupt).log_end())
         }
     })
     .await?;
@@ -227,9 +228,10 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
 }
 
 fn check_refusal(error: &str) -> Result<(), String> {
-    match error.contains("found data inconsistency with peers") {
-        true => Ok(()),
-        false => Err(error.to_owned()),
+    if error.contains("found data inconsistency with peers") {
+        Ok(())
+    } else {
+        Err(error.to_owned())
     }
 }
 
@@ -244,9 +246,10 @@ fn replace_value(db: &Path) -> Result<(), String> {
     for at in &offsets {
         bytes[*at..at + CORRECT_VALUE.len()].copy_from_slice(CORRUPT_VALUE.as_bytes());
     }
-    match offsets.is_empty() {
-        true => Err("the value is not in the file".into()),
-        false => fs::write(db, bytes).map_err(|e| e.to_string()),
+    if offsets.is_empty() {
+        Err("the value is not in the file".into())
+    } else {
+        fs::write(db, bytes).map_err(|e| e.to_string())
     }
 }
 

@@ -261,9 +261,10 @@ async fn check_cluster(members: [&mut Server; 3]) -> Result<(), String> {
 
 async fn check_refusal(member: &mut Server, reason: &str) -> Result<(), String> {
     let status = member.wait_for_exit().await?;
-    match status.code() == Some(1) && member.has_logged(reason) {
-        true => Ok(()),
-        false => Err(format!("it ended with {status}:\n{}", member.log_end())),
+    if status.code() == Some(1) && member.has_logged(reason) {
+        Ok(())
+    } else {
+        Err(format!("it ended with {status}:\n{}", member.log_end()))
     }
 }
 
@@ -310,9 +311,10 @@ fn etcdctl(tools: &Tools, client: u16, words: &[&str]) -> Result<(), String> {
     let mut command = Command::new(&tools.etcdctl);
     command.arg(format!("--endpoints=127.0.0.1:{client}")).args(words);
     let output = command.output().map_err(|error| error.to_string())?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!("{words:?}: {}", String::from_utf8_lossy(&output.stderr))),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{words:?}: {}", String::from_utf8_lossy(&output.stderr)))
     }
 }
 

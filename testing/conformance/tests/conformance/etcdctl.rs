@@ -201,8 +201,9 @@ fn without_server_fields(mut response: Value) -> Value {
 }
 
 fn equal(what: &str, left: &Value, right: &Value) -> Result<(), String> {
-    match left == right {
-        true => Ok(()),
-        false => Err(format!("{what}: {left} and {right}")),
+    if left == right {
+        Ok(())
+    } else {
+        Err(format!("{what}: {left} and {right}"))
     }
 }

@@ -134,19 +134,21 @@ impl Pair {
     async fn read(&mut self, key: &'static str, token: &str) -> Result<Outcome, String> {
         let ours = read(&mut self.ours, key, token).await?;
         let other = read(&mut self.other, key, token).await?;
-        match ours == other {
-            true => Ok(ours),
-            false => Err(format!(
+        if ours == other {
+            Ok(ours)
+        } else {
+            Err(format!(
                 "{key} with {token}: {ours:?}, and by the other server {other:?}"
-            )),
+            ))
         }
     }
 
     async fn expect(&mut self, key: &'static str, token: &str, letter: char) -> Result<(), String> {
         let outcome = self.read(key, token).await?;
-        match outcome.letter() == letter {
-            true => Ok(()),
-            false => Err(format!("{key} with {token}: {outcome:?}")),
+        if outcome.letter() == letter {
+            Ok(())
+        } else {
+            Err(format!("{key} with {token}: {outcome:?}"))
         }
     }
 }

@@ -107,9 +107,10 @@ async fn wipe_in_grown_cluster(tools: &Tools, others: &Path, wiped: usize) -> Re
         has_keys(tools, &members, wiped, "before\nkept\n").await
     })
     .await?;
-    match members.id_of(tools, wiped).await? == lost_id {
-        true => Err(format!("it has its old ID {lost_id}")),
-        false => Ok(()),
+    if members.id_of(tools, wiped).await? == lost_id {
+        Err(format!("it has its old ID {lost_id}"))
+    } else {
+        Ok(())
     }
 }
 
@@ -498,9 +499,10 @@ async fn draw_identity_later(tools: &Tools) -> Result<(), String> {
     members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
     members.0[LAST].launch().await?;
     identities.push(wait_for_one_identity(&members).await?);
-    match founded.contains("nothing") && identities[1].contains("earlier") && identities[1] == identities[2] {
-        true => Ok(()),
-        false => Err(format!("{founded}, then {identities:?}")),
+    if founded.contains("nothing") && identities[1].contains("earlier") && identities[1] == identities[2] {
+        Ok(())
+    } else {
+        Err(format!("{founded}, then {identities:?}"))
     }
 }
 
@@ -522,9 +524,10 @@ pub async fn wait_for_health(server: &Server, parts: &[&str]) -> Result<(), Stri
     eventually("a member says why it does not serve", async || {
         let health = http::request(server.ports.at(server.ports.metrics), "GET", "/health", "").await;
         let health = String::from_utf8_lossy(&health.map_err(|error| error.to_string())?.body).into_owned();
-        match parts.iter().all(|part| health.contains(part)) {
-            true => Ok(()),
-            false => Err(format!("{}: {health}", server.name())),
+        if parts.iter().all(|part| health.contains(part)) {
+            Ok(())
+        } else {
+            Err(format!("{}: {health}", server.name()))
         }
     })
     .await

@@ -224,9 +224,10 @@ async fn check_founder_killed_in_an_election(tools: &Tools, others_have_data: bo
         return founder.launch().await;
     }
     founder.spawn()?;
-    match !founder.wait_for_exit().await?.success() && founder.has_logged("has already been bootstrapped") {
-        true => Ok(()),
-        false => Err(founder.log_end()),
+    if !founder.wait_for_exit().await?.success() && founder.has_logged("has already been bootstrapped") {
+        Ok(())
+    } else {
+        Err(founder.log_end())
     }
 }
 
@@ -268,9 +269,10 @@ async fn check_report_during_replay(tools: &Tools) -> Result<(), String> {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut request = [0; 4096];
             let _ = stream.read(&mut request).await;
-            let (status, body) = match request.starts_with(b"GET /members ") {
-                true => ("200 OK", lists.next().unwrap_or(replayed.clone())),
-                false => ("404 Not Found", String::new()),
+            let (status, body) = if request.starts_with(b"GET /members ") {
+                ("200 OK", lists.next().unwrap_or(replayed.clone()))
+            } else {
+                ("404 Not Found", String::new())
             };
             let response = format!(
                 "HTTP/1.1 {status}\r\nX-Etcd-Cluster-ID: {cluster_id}\r\nConnection: close\r\n\
@@ -283,9 +285,10 @@ async fn check_report_during_replay(tools: &Tools) -> Result<(), String> {
     members.0[LAST].spawn()?;
     let ended = members.0[LAST].wait_for_exit().await;
     stand_in.abort();
-    match !ended?.success() && members.0[LAST].has_logged("has already been bootstrapped") {
-        true => Ok(()),
-        false => Err(members.0[LAST].log_end()),
+    if !ended?.success() && members.0[LAST].has_logged("has already been bootstrapped") {
+        Ok(())
+    } else {
+        Err(members.0[LAST].log_end())
     }
 }
 
@@ -314,9 +317,10 @@ pub async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]) -> Re
     .await?;
     members.0[LAST].spawn()?;
     eventually("the member without data waits", async || {
-        match members.0[LAST].has_logged("the other voters have no quorum") {
-            true => Ok(()),
-            false => Err(members.0[LAST].log_end()),
+        if members.0[LAST].has_logged("the other voters have no quorum") {
+            Ok(())
+        } else {
+            Err(members.0[LAST].log_end())
         }
     })
     .await?;
@@ -408,9 +412,10 @@ pub fn content(directory: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>, String> {
         let mut files = BTreeMap::new();
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();
-            match path.is_dir() {
-                true => files.extend(content(&path).map_err(std::io::Error::other)?),
-                false => drop(files.insert(path.clone(), fs::read(&path)?)),
+            if path.is_dir() {
+                files.extend(content(&path).map_err(std::io::Error::other)?)
+            } else {
+                files.insert(path.clone(), fs::read(&path)?);
             }
         }
         Ok(files)
@@ -494,9 +499,10 @@ pub async fn check_second_loss(tools: &Tools, binaries: [&Path; 3]) -> Result<()
     eventually("all members are voters", async || {
         let list = members.etcdctl(tools, 0, &["member", "list"]).await?;
         let voters = list.lines().filter(|line| line.ends_with(", false"));
-        match voters.count() == binaries.len() {
-            true => Ok(()),
-            false => Err(list),
+        if voters.count() == binaries.len() {
+            Ok(())
+        } else {
+            Err(list)
         }
     })
     .await
@@ -516,13 +522,13 @@ pub async fn check_older_copy(tools: &Tools, binaries: [&Path; 3]) -> Result<(),
     members.0[LAST].remove_data()?;
     copy(saved.path(), &members.0[LAST].data_dir())?;
     members.0[LAST].spawn()?;
-    eventually(
-        "the last member reports that it lacks entries",
-        async || match members.0[LAST].has_logged("the raft logs of two members contradict each other") {
-            true => Ok(()),
-            false => Err(members.0[LAST].log_end()),
-        },
-    )
+    eventually("the last member reports that it lacks entries", async || {
+        if members.0[LAST].has_logged("the raft logs of two members contradict each other") {
+            Ok(())
+        } else {
+            Err(members.0[LAST].log_end())
+        }
+    })
     .await?;
     members.0[LAST].ready().await?;
     let kept = members.etcdctl(tools, LAST, &["get", "", "--prefix"]).await?;
@@ -566,9 +572,10 @@ pub async fn check_repeated_term(tools: &Tools) -> Result<(), String> {
     members.0[LAST].spawn()?;
     let report = "the raft logs of two members contradict each other";
     eventually("a member reports the other log", async || {
-        match members.0.iter().any(|member| member.has_logged(report)) {
-            true => Ok(()),
-            false => Err(members.0[0].log_end()),
+        if members.0.iter().any(|member| member.has_logged(report)) {
+            Ok(())
+        } else {
+            Err(members.0[0].log_end())
         }
     })
     .await?;
@@ -603,15 +610,19 @@ pub async fn check_member_left_out_of_restore(tools: &Tools, binaries: [&Path; 3
     members.0[0].ready().await?;
     members.etcdctl(tools, 0, &["put", "written", "kept"]).await?;
     members.0[LAST].spawn()?;
-    let report = match binaries[0] == tools.ours {
-        true => "two members have different histories",
-        false => "the raft logs of two members contradict each other",
+    let report = if binaries[0] == tools.ours {
+        "two members have different histories"
+    } else {
+        "the raft logs of two members contradict each other"
     };
     eventually(
         "the last member reports that its log is another one",
-        async || match members.0[LAST].has_logged(report) {
-            true => Ok(()),
-            false => Err(members.0[LAST].log_end()),
+        async || {
+            if members.0[LAST].has_logged(report) {
+                Ok(())
+            } else {
+                Err(members.0[LAST].log_end())
+            }
         },
     )
     .await?;
@@ -648,9 +659,10 @@ pub async fn check_contradicting_logs(tools: &Tools) -> Result<(), String> {
     eventually("it names the trouble when asked for its health", async || {
         let health = http::request(members.0[0].address(), "GET", "/health", "").await;
         let health = String::from_utf8_lossy(&health.map_err(|error| error.to_string())?.body).into_owned();
-        match health.contains("contradicts that of its leader") {
-            true => Ok(()),
-            false => Err(health),
+        if health.contains("contradicts that of its leader") {
+            Ok(())
+        } else {
+            Err(health)
         }
     })
     .await?;
@@ -799,9 +811,10 @@ pub fn copy(from: &Path, to: &Path) -> Result<(), String> {
         for entry in fs::read_dir(from)? {
             let entry = entry?;
             let to = to.join(entry.file_name());
-            match entry.file_type()?.is_dir() {
-                true => copy(&entry.path(), &to).map_err(std::io::Error::other)?,
-                false => fs::copy(entry.path(), to).map(drop)?,
+            if entry.file_type()?.is_dir() {
+                copy(&entry.path(), &to).map_err(std::io::Error::other)?
+            } else {
+                fs::copy(entry.path(), to).map(drop)?
             }
         }
         Ok(())

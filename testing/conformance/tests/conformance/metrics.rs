@@ -168,16 +168,18 @@ fn check_metrics(tools: &Tools) -> Result<(), String> {
                 .iter()
                 .filter(|selector| scrape.select(**selector).next().is_none())
                 .collect();
-            match missing.is_empty() {
-                true => Ok(scrape),
-                false => Err(format!("nothing is selected by {missing:?}")),
+            if missing.is_empty() {
+                Ok(scrape)
+            } else {
+                Err(format!("nothing is selected by {missing:?}"))
             }
         })
         .await?;
         let differences = compare(&scrape, &list());
-        match differences.is_empty() {
-            true => Ok(()),
-            false => Err(differences.join("\n")),
+        if differences.is_empty() {
+            Ok(())
+        } else {
+            Err(differences.join("\n"))
         }
     })
 }

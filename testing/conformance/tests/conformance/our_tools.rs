@@ -415,9 +415,10 @@ fn etcdutl_defragments_and_migrates_data_of_etcd(tools: &Tools) -> Result<(), St
 }
 
 fn equal<T: PartialEq + std::fmt::Debug>(what: &str, left: &T, right: &T) -> Result<(), String> {
-    match left == right {
-        true => Ok(()),
-        false => Err(format!("{what}: {left:?} and {right:?}")),
+    if left == right {
+        Ok(())
+    } else {
+        Err(format!("{what}: {left:?} and {right:?}"))
     }
 }
 
@@ -429,10 +430,7 @@ fn compare_tools(script: &Script, tools: &Tools) -> Result<(), String> {
         on.map(|on| on.join().map_err(|_| "a session panicked"))
     });
     let reports = reports.into_iter().collect::<Result<String, _>>()?;
-    match reports.is_empty() {
-        true => Ok(()),
-        false => Err(reports),
-    }
+    if reports.is_empty() { Ok(()) } else { Err(reports) }
 }
 
 /// Runs a script with the real tool and with ours on one server. Returns the differences.
@@ -446,9 +444,10 @@ fn compare_on_server(name: &str, server: &Path, script: &Script, tools: &Tools) 
     let mut expected = real.steps;
     for (expected, ours) in expected.iter_mut().zip(&mut ours.steps) {
         ours.response = tool_differences::in_common(&ours.call, &ours.response);
-        expected.response = match tool_differences::is_newer(&ours.call) {
-            true => ours.response.clone(),
-            false => tool_differences::in_common(&expected.call, &expected.response),
+        expected.response = if tool_differences::is_newer(&ours.call) {
+            ours.response.clone()
+        } else {
+            tool_differences::in_common(&expected.call, &expected.response)
         };
     }
     let mut report = compare(&expected, &ours.steps, &[]);

@@ -314,9 +314,10 @@ impl RandomRequests<'_> {
     async fn compare_role(&self, name: &str, after: &str) -> Result<(), String> {
         let real = role(self.cluster, ETCD, name).await?;
         let ours = role(self.cluster, OURS, name).await?;
-        match real == ours {
-            true => Ok(()),
-            false => Err(format!("{after}\n  - {real:?}\n  + {ours:?}")),
+        if real == ours {
+            Ok(())
+        } else {
+            Err(format!("{after}\n  - {real:?}\n  + {ours:?}"))
         }
     }
 
@@ -342,11 +343,12 @@ impl RandomRequests<'_> {
                     .map_err(|status| status.code()),
             );
         }
-        match responses[ETCD] == responses[OURS] {
-            true => Ok(()),
-            false => Err(self
+        if responses[ETCD] == responses[OURS] {
+            Ok(())
+        } else {
+            Err(self
                 .describe_difference(user, &format!("{read:?}: {responses:?}"))
-                .await),
+                .await)
         }
     }
 
@@ -363,17 +365,18 @@ impl RandomRequests<'_> {
             });
         }
         let (key, end) = self.range();
-        let other = match self.random.random() {
-            true => request_op::Request::RequestRange(RangeRequest {
+        let other = if self.random.random() {
+            request_op::Request::RequestRange(RangeRequest {
                 key: key.into(),
                 range_end: end.into(),
                 ..RangeRequest::default()
-            }),
-            false => request_op::Request::RequestDeleteRange(DeleteRangeRequest {
+            })
+        } else {
+            request_op::Request::RequestDeleteRange(DeleteRangeRequest {
                 key: key.into(),
                 range_end: end.into(),
                 prev_kv: self.random.random(),
-            }),
+            })
         };
         let put = request_op::Request::RequestPut(PutRequest {
             key: SHARED_KEY.into(),
@@ -394,11 +397,12 @@ impl RandomRequests<'_> {
             .map_err(|status| status.code());
         let real = self.revision(ETCD).await?;
         let ours = self.revision(OURS).await?;
-        match real == ours {
-            true => Ok(()),
-            false => Err(self
+        if real == ours {
+            Ok(())
+        } else {
+            Err(self
                 .describe_difference(user, &format!("{txn:?}: {outcome:?}"))
-                .await),
+                .await)
         }
     }
 

@@ -29,8 +29,9 @@ async fn each_interval_gets_its_file(tools: &Tools) -> Result<(), String> {
     indexes.sort_unstable();
     // The member's own entries may be applied together with a put.
     let is_regular = indexes.is_sorted_by(|a, b| (11..=13).contains(&(b - a)));
-    match indexes.len() >= 4 && is_regular {
-        true => Ok(()),
-        false => Err(format!("there are snapshots at {indexes:?}")),
+    if indexes.len() >= 4 && is_regular {
+        Ok(())
+    } else {
+        Err(format!("there are snapshots at {indexes:?}"))
     }
 }

@@ -266,9 +266,10 @@ async fn wait_for_equal_state(cluster: &Cluster) -> Result<(), String> {
             ids.sort_unstable();
             ids
         });
-        match ids.iter().all(|list| *list == ids[OURS]) {
-            true => Ok(()),
-            false => Err(format!("leases: {ids:?}")),
+        if ids.iter().all(|list| *list == ids[OURS]) {
+            Ok(())
+        } else {
+            Err(format!("leases: {ids:?}"))
         }
     })
     .await

@@ -111,9 +111,10 @@ fn secrets(tools: &Tools) -> Result<(), String> {
             searched += bytes.len();
         }
         // The log, the store, the raft log, the snapshot and the metrics together are larger than that.
-        match searched > 100_000 {
-            true => Ok(()),
-            false => Err(format!("only {searched} bytes were found to search")),
+        if searched > 100_000 {
+            Ok(())
+        } else {
+            Err(format!("only {searched} bytes were found to search"))
         }
     })
 }
@@ -246,12 +247,13 @@ fn login_limit(tools: &Tools) -> Result<(), String> {
         etcdctl(tools, &server, &["--user=root:new", "get", "k"])?;
         let limit = "the limit of 5 wrong passwords for this user from this address is reached";
         let errors = login_errors(&auth, (0..20).map(|guess| format!("guess{guess}"))).await;
-        match errors.iter().any(|error| error.contains(limit)) && server.has_logged(limit) {
-            true => Ok(()),
-            false => Err(format!(
+        if errors.iter().any(|error| error.contains(limit)) && server.has_logged(limit) {
+            Ok(())
+        } else {
+            Err(format!(
                 "guesses get {errors:?}; the log ends with\n{}",
                 server.log_end()
-            )),
+            ))
         }
     })
 }
@@ -280,9 +282,10 @@ fn change_password(tools: &Tools, server: &Server, by_root: &str, password: &str
     let mut stdin = child.stdin.take().ok_or("no standard input")?;
     writeln!(stdin, "{password}").map_err(text)?;
     drop(stdin);
-    match child.wait().map_err(text)?.success() {
-        true => Ok(()),
-        false => Err("the password was not changed".into()),
+    if child.wait().map_err(text)?.success() {
+        Ok(())
+    } else {
+        Err("the password was not changed".into())
     }
 }
 
@@ -291,9 +294,10 @@ fn files(directory: &Path) -> Result<Vec<PathBuf>, String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).map_err(text)? {
         let path = entry.map_err(text)?.path();
-        match path.is_dir() {
-            true => found.extend(files(&path)?),
-            false => found.push(path),
+        if path.is_dir() {
+            found.extend(files(&path)?)
+        } else {
+            found.push(path)
         }
     }
     Ok(found)
@@ -328,9 +332,10 @@ fn path_without_slash(tools: &Tools) -> Result<(), String> {
         }
         let mut kv = KvClient::new(channel(&server).await?);
         let found = kv.range(range()).await.map_err(text)?.into_inner();
-        match found.kvs.is_empty() {
-            true => Ok(()),
-            false => Err("a path without a slash was carried out".into()),
+        if found.kvs.is_empty() {
+            Ok(())
+        } else {
+            Err("a path without a slash was carried out".into())
         }
     })
 }
@@ -448,9 +453,10 @@ fn etcdctl(tools: &Tools, server: &Server, words: &[&str]) -> Result<String, Str
         .args(words)
         .output()
         .map_err(text)?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(format!("{words:?}: {}", String::from_utf8_lossy(&output.stderr))),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(format!("{words:?}: {}", String::from_utf8_lossy(&output.stderr)))
     }
 }
 

@@ -238,9 +238,10 @@ fn etcdctl_at(tools: &Tools, endpoint: &str, tls: &[String], words: &[&str]) -> 
         .args(words)
         .output()
         .map_err(text)?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 }
 

@@ -109,9 +109,10 @@ fn unpack(archive: &Path, to: &PathBuf) -> Result<(), String> {
         .args(["--strip-components=1", "-xzf"])
         .args([archive, Path::new("-C"), to])
         .status();
-    match tar.map_err(text)?.success() {
-        true => Ok(()),
-        false => Err(format!("cannot unpack {}", archive.display())),
+    if tar.map_err(text)?.success() {
+        Ok(())
+    } else {
+        Err(format!("cannot unpack {}", archive.display()))
     }
 }
 
@@ -121,9 +122,10 @@ fn compare_keys(found: &str, expected: &str) -> Result<(), String> {
         response["kvs"].as_array().cloned().ok_or("no keys".to_owned())
     };
     let (found, expected) = (pairs(found)?, pairs(expected)?);
-    match found == expected && !expected.is_empty() {
-        true => Ok(()),
-        false => Err(format!("{} keys, of {}, or others", found.len(), expected.len())),
+    if found == expected && !expected.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("{} keys, of {}, or others", found.len(), expected.len()))
     }
 }
 

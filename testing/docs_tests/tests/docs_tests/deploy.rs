@@ -107,9 +107,10 @@ pub fn trials(programs: &'static Result<Programs, String>, lacks: &Option<String
 fn ends_well(command: &mut Command) -> Result<String, Failed> {
     let output = command.output().map_err(|error| error.to_string())?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    match output.status.success() {
-        true => Ok(text(&output.stdout)),
-        false => Err(format!("{command:?}\n{}{}", text(&output.stdout), text(&output.stderr)).into()),
+    if output.status.success() {
+        Ok(text(&output.stdout))
+    } else {
+        Err(format!("{command:?}\n{}{}", text(&output.stdout), text(&output.stderr)).into())
     }
 }
 
@@ -259,9 +260,10 @@ fn declared() -> Result<String, String> {
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).map_err(|error| error.to_string())? {
             let path = entry.map_err(|error| error.to_string())?.path();
-            match path.is_dir() {
-                true => folders.push(path),
-                false => text += &fs::read_to_string(&path).unwrap_or_default(),
+            if path.is_dir() {
+                folders.push(path)
+            } else {
+                text += &fs::read_to_string(&path).unwrap_or_default()
             }
         }
     }
@@ -358,9 +360,10 @@ fn ways(value: &Value, way: &str, found: &mut BTreeSet<String>) {
     match value {
         Value::Object(fields) => {
             for (name, field) in fields {
-                let name = match ["spec.services.spec.env", "localization"].contains(&way) {
-                    true => "*",
-                    false => name,
+                let name = if ["spec.services.spec.env", "localization"].contains(&way) {
+                    "*"
+                } else {
+                    name
                 };
                 let longer = if way.is_empty() {
                     name.to_owned()

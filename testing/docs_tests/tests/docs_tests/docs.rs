@@ -51,9 +51,10 @@ pub fn trials(
         }
         let starts_etcds = read(&shown(&page)).is_ok_and(|text| text.contains("\ngo-etcd "));
         let run = move || run(programs.as_ref().map_err(Failed::from)?, &page);
-        trials.push(match starts_etcds {
-            true => needs::trial_with_etcd(&name, run),
-            false => needs::trial(&name, lacks.clone(), run),
+        trials.push(if starts_etcds {
+            needs::trial_with_etcd(&name, run)
+        } else {
+            needs::trial(&name, lacks.clone(), run)
         });
     }
     Ok(trials)
@@ -120,11 +121,12 @@ fn run(programs: &Programs, page: &Path) -> Told {
         return Ok(());
     }
     // The page about ports is about the members of Compose.
-    let prelude = match page.ends_with("ports.md") {
-        true => start(&Member::of_compose(&yaml(&read(
+    let prelude = if page.ends_with("ports.md") {
+        start(&Member::of_compose(&yaml(&read(
             "deploy/compose/docker-compose.yml",
-        )?)?)),
-        false => String::new(),
+        )?)?))
+    } else {
+        String::new()
     };
     Ok(sandbox::run(programs, &prelude, &blocks)?)
 }

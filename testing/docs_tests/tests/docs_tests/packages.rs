@@ -64,9 +64,12 @@ const SCRIPTS: [Script; 6] = [
 pub fn trials(programs: &'static Result<Programs, String>, lacks: &Option<String>) -> [Trial; SCRIPTS.len()] {
     let lacks = lacks.clone().or_else(not_root);
     SCRIPTS.map(|script| {
-        let no_static = || match script.static_programs {
-            true => no_static_programs(),
-            false => None,
+        let no_static = || {
+            if script.static_programs {
+                no_static_programs()
+            } else {
+                None
+            }
         };
         let lacks = lacks
             .clone()
@@ -112,14 +115,15 @@ fn run(programs: &Programs, file: &str) -> Result<(), Failed> {
         .env("PROGRAMS", programs.path());
     let output = command.output().map_err(|error| error.to_string())?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!(
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!(
             "{file}: {}\n{}\n{}",
             output.status,
             text(&output.stdout),
             text(&output.stderr)
         )
-        .into()),
+        .into())
     }
 }

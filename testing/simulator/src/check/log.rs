@@ -102,9 +102,10 @@ impl Mirror {
 
     /// The term of the entry at this index, if the log contains it.
     fn term(&self, index: u64) -> Option<u64> {
-        match index == self.snapshot.0 {
-            true => Some(self.snapshot.1),
-            false => self.entries.get(&index).map(|entry| entry.0),
+        if index == self.snapshot.0 {
+            Some(self.snapshot.1)
+        } else {
+            self.entries.get(&index).map(|entry| entry.0)
         }
     }
 

@@ -92,21 +92,20 @@ impl Model {
     pub fn apply(&mut self, entry: &Entry) -> Option<u64> {
         let data = entry.data.as_deref().unwrap_or_default();
         let mut carried_out = None;
-        let result = match entry.r#type == 0 && !data.is_empty() {
-            true => {
-                let request = InternalRaftRequest::decode(data).expect("only requests are proposed");
-                let id = request.header.as_ref().map_or(0, |header| header.id);
-                let twice = self.requests.insert(id, entry.index);
-                assert!(
-                    twice.is_none() || id == 0,
-                    "request {id} is in the log at {twice:?} and {}",
-                    entry.index
-                );
-                let result = self.execute(entry.index, request);
-                carried_out = (result != EntryResult::Refused).then_some(id);
-                result
-            }
-            false => EntryResult::Done,
+        let result = if entry.r#type == 0 && !data.is_empty() {
+            let request = InternalRaftRequest::decode(data).expect("only requests are proposed");
+            let id = request.header.as_ref().map_or(0, |header| header.id);
+            let twice = self.requests.insert(id, entry.index);
+            assert!(
+                twice.is_none() || id == 0,
+                "request {id} is in the log at {twice:?} and {}",
+                entry.index
+            );
+            let result = self.execute(entry.index, request);
+            carried_out = (result != EntryResult::Refused).then_some(id);
+            result
+        } else {
+            EntryResult::Done
         };
         self.expected.push(Expected {
             result,
@@ -126,17 +125,21 @@ impl Model {
             InternalRaftRequest {
                 alarm: Some(alarm), ..
             } => {
-                match alarm.action == AlarmAction::Activate as i32 {
-                    true => self.full.insert(alarm.member_id),
-                    false => self.full.remove(&alarm.member_id),
+                if alarm.action == AlarmAction::Activate as i32 {
+                    self.full.insert(alarm.member_id)
+                } else {
+                    self.full.remove(&alarm.member_id)
                 };
                 EntryResult::Done
             }
             request if self.is_full() && takes_space(&request) => EntryResult::Refused,
-            InternalRaftRequest { put: Some(put), .. } => match self.put(&mut txn, &put) {
-                true => EntryResult::Done,
-                false => EntryResult::Refused,
-            },
+            InternalRaftRequest { put: Some(put), .. } => {
+                if self.put(&mut txn, &put) {
+                    EntryResult::Done
+                } else {
+                    EntryResult::Refused
+                }
+            }
             InternalRaftRequest {
                 delete_range: Some(delete),
                 ..
@@ -162,24 +165,26 @@ impl Model {
             InternalRaftRequest {
                 compaction: Some(compaction),
                 ..
-            } => match compaction.revision > self.compacted && compaction.revision <= self.revision {
-                true => {
+            } => {
+                if compaction.revision > self.compacted && compaction.revision <= self.revision {
                     self.compacted = compaction.revision;
                     self.compactions.insert(compaction.revision);
                     EntryResult::Done
+                } else {
+                    EntryResult::Refused
                 }
-                false => EntryResult::Refused,
-            },
+            }
             InternalRaftRequest {
                 lease_grant: Some(grant),
                 ..
-            } => match self.leases.contains_key(&grant.id) {
-                true => EntryResult::Refused,
-                false => {
+            } => {
+                if self.leases.contains_key(&grant.id) {
+                    EntryResult::Refused
+                } else {
                     self.leases.insert(grant.id, grant.ttl);
                     EntryResult::Done
                 }
-            },
+            }
             InternalRaftRequest {
                 lease_revoke: Some(revoke),
                 ..
@@ -218,9 +223,12 @@ impl Model {
 
     fn delete(&self, txn: &mut Changes, key: &[u8], range_end: &[u8]) -> i64 {
         let before = txn.len();
-        let is_in = |it: &Vec<u8>| match range_end.is_empty() {
-            true => it == key,
-            false => it.as_slice() >= key && it.as_slice() < range_end,
+        let is_in = |it: &Vec<u8>| {
+            if range_end.is_empty() {
+                it == key
+            } else {
+                it.as_slice() >= key && it.as_slice() < range_end
+            }
         };
         let live = |versions: &Vec<Version>| versions.last().is_some_and(|last| !last.is_end());
         let keys = self
@@ -284,9 +292,12 @@ impl Model {
 
     /// The keys from `key` to before `range_end` as of a revision, or only `key` if `range_end` is empty.
     pub fn range(&self, key: &[u8], range_end: &[u8], revision: i64) -> Vec<(&[u8], &Version)> {
-        let is_in = |it: &[u8]| match range_end.is_empty() {
-            true => it == key,
-            false => it >= key && (range_end == b"\0" || it < range_end),
+        let is_in = |it: &[u8]| {
+            if range_end.is_empty() {
+                it == key
+            } else {
+                it >= key && (range_end == b"\0" || it < range_end)
+            }
         };
         let keys = self.keys.keys().filter(|key| is_in(key));
         keys.filter_map(|key| Some((key.as_slice(), self.at(key, revision)?)))

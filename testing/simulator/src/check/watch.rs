@@ -27,9 +27,10 @@ pub struct Watched {
 
 impl Watched {
     fn wants(&self, model: &Model, revision: i64, key: &[u8]) -> bool {
-        let is_in = match self.range_end.is_empty() {
-            true => key == self.key,
-            false => key >= &self.key[..] && key < &self.range_end[..],
+        let is_in = if self.range_end.is_empty() {
+            key == self.key
+        } else {
+            key >= &self.key[..] && key < &self.range_end[..]
         };
         is_in && !(self.no_delete && model.version(key, revision).is_end())
     }

@@ -164,9 +164,12 @@ impl Cluster {
             data.applied = entry.index;
             let applied = data.machine.apply(&mut data.head, &data.lessor, &entry, now_ms);
             // The server first waits for the repair. Here no time passes within an entry.
-            let applied = applied.map_err(|error| match data.store.has_known_damage() {
-                true => ProcessError::UnusableStore(format!("{error:?}")),
-                false => failed("applying")(error),
+            let applied = applied.map_err(|error| {
+                if data.store.has_known_damage() {
+                    ProcessError::UnusableStore(format!("{error:?}"))
+                } else {
+                    failed("applying")(error)
+                }
             })?;
             let result = entry_result(&applied.outcome);
             let expected = self.model.expected(entry.index);

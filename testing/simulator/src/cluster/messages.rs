@@ -109,20 +109,19 @@ impl Cluster {
         self.counts.sent += 1;
         let took = self.rng.within(1_000, self.plan.transfer_us);
         let is_lost = !self.network.is_open(id, to) || self.rng.permille(self.plan.loss);
-        match is_lost || !self.hosts.contains_key(&to) {
-            true => self.snapshot_sent(id, to, false),
-            false => {
-                let task = Task::Image(message, image);
-                self.after(
-                    took,
-                    Event::Task {
-                        host: to,
-                        process_number: 0,
-                        source: id,
-                        task,
-                    },
-                );
-            }
+        if is_lost || !self.hosts.contains_key(&to) {
+            self.snapshot_sent(id, to, false)
+        } else {
+            let task = Task::Image(message, image);
+            self.after(
+                took,
+                Event::Task {
+                    host: to,
+                    process_number: 0,
+                    source: id,
+                    task,
+                },
+            );
         }
         Ok(())
     }

@@ -5,11 +5,11 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use disk::{Disk};
-use sim_disk::{SimDisk};
+use disk::Disk;
 use mvcc::{Cursor, Head, Mvcc, Table};
 use proto::raftpb::{Entry, HardState};
 use proto::walpb;
+use sim_disk::SimDisk;
 use snapshot_db::{Export, LogPosition};
 use store::{Rewriting, Store};
 use types::{KeyRange, LeaseId};
@@ -66,9 +66,10 @@ fn edited(files: &Files, mut edits: &[u8]) -> Arc<dyn Disk> {
         let number = usize::from(*file) % files.len();
         let content = &mut files[number].1;
         let offset = usize::from(u16::from_le_bytes([*low, *high])) % (content.len() + 1);
-        match bytes.is_empty() {
-            true => content.truncate(offset),
-            false => drop(content.splice(offset..content.len().min(offset + bytes.len()), bytes.to_vec())),
+        if bytes.is_empty() {
+            content.truncate(offset)
+        } else {
+            content.splice(offset..content.len().min(offset + bytes.len()), bytes.to_vec());
         }
     }
     let disk = SimDisk::new();

@@ -106,9 +106,10 @@ impl Consensus {
     /// is, because a forced start discards the log from the first change that is not known to be committed.
     fn defer_commit(&mut self, append: &mut Append) {
         let hard_state = append.hard_state.take().or(self.unwritten_commit.take());
-        match mem::take(&mut self.is_commit_due) || append.must_sync || self.conf_pending != 0 {
-            true => append.hard_state = hard_state,
-            false => self.unwritten_commit = hard_state,
+        if mem::take(&mut self.is_commit_due) || append.must_sync || self.conf_pending != 0 {
+            append.hard_state = hard_state
+        } else {
+            self.unwritten_commit = hard_state
         }
     }
 

@@ -219,18 +219,12 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
         ),
         Problem::QuotaNearlyFull { used, in_use, quota } => (
             format!("{member} 已使用 {}，配額為 {}", size(*used), size(*quota)),
-            match is_fragmented(*used, *in_use) {
-                true => format!(
-                    "實際使用 {}，其餘是資料庫內的可用空間。達到配額後叢集不再接受寫入。",
-                    size(*in_use)
-                ),
-                false => "達到配額後叢集不再接受寫入。".to_owned(),
-            },
-            match is_fragmented(*used, *in_use) {
-                true => "逐一對成員釋放空間：etcdctl defrag".to_owned(),
-                false => {
-                    "查看佔用空間的鍵（etcdctl du），刪除或壓縮，或提高 --quota-backend-bytes。".to_owned()
-                }
+            if is_fragmented(*used, *in_use) { format!(
+                "實際使用 {}，其餘是資料庫內的可用空間。達到配額後叢集不再接受寫入。",
+                size(*in_use)
+            ) } else { "達到配額後叢集不再接受寫入。".to_owned() },
+            if is_fragmented(*used, *in_use) { "逐一對成員釋放空間：etcdctl defrag".to_owned() } else {
+                "查看佔用空間的鍵（etcdctl du），刪除或壓縮，或提高 --quota-backend-bytes。".to_owned()
             },
         ),
         Problem::NoCompaction { revisions } => (

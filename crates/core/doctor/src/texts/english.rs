@@ -259,20 +259,14 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
         ),
         Problem::QuotaNearlyFull { used, in_use, quota } => (
             format!("{member} uses {} of its quota of {}", size(*used), size(*quota)),
-            match is_fragmented(*used, *in_use) {
-                true => format!(
-                    "Only {} are in use, the rest is free space inside the \
-                 database. At the quota, the cluster accepts no more writes.",
-                    size(*in_use)
-                ),
-                false => "At the quota, the cluster accepts no more writes.".to_owned(),
-            },
-            match is_fragmented(*used, *in_use) {
-                true => "Free the space, one member after the other: etcdctl defrag".to_owned(),
-                false => "See what fills it (etcdctl du), delete or compact, or raise \
-                 --quota-backend-bytes."
-                    .to_owned(),
-            },
+            if is_fragmented(*used, *in_use) { format!(
+                "Only {} are in use, the rest is free space inside the \
+             database. At the quota, the cluster accepts no more writes.",
+                size(*in_use)
+            ) } else { "At the quota, the cluster accepts no more writes.".to_owned() },
+            if is_fragmented(*used, *in_use) { "Free the space, one member after the other: etcdctl defrag".to_owned() } else { "See what fills it (etcdctl du), delete or compact, or raise \
+            --quota-backend-bytes."
+               .to_owned() },
         ),
         Problem::NoCompaction { revisions } => (
             format!("The history has {revisions} revisions and is not compacted"),

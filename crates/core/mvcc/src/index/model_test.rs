@@ -263,9 +263,10 @@ impl Pair {
                 key.write_to(&mut whole);
                 assert_eq!(whole.len(), key.len());
                 walked.push((whole, meta));
-                match walked.len() - before < budget {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
+                if walked.len() - before < budget {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
                 }
             });
         }

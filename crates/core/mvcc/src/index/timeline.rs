@@ -174,14 +174,16 @@ impl Slot {
 
     /// A key with these changes. The versions of the later ones are counted from the first.
     pub fn of_changes(first: &Restored, later: &[Restored], pool: &mut OlderRevisionsPool) -> Self {
-        let mut slot = match first.tombstone {
-            true => Slot::first(first.rev, first.rev.main, 0, pool),
-            false => Slot::first(first.rev, first.create_rev, first.version.max(1), pool),
+        let mut slot = if first.tombstone {
+            Slot::first(first.rev, first.rev.main, 0, pool)
+        } else {
+            Slot::first(first.rev, first.create_rev, first.version.max(1), pool)
         };
         for change in later {
-            match change.tombstone {
-                true => drop(slot.tombstone(change.rev, pool)),
-                false => drop(slot.put(change.rev, pool)),
+            if change.tombstone {
+                slot.tombstone(change.rev, pool);
+            } else {
+                slot.put(change.rev, pool);
             }
         }
         slot
@@ -213,9 +215,10 @@ impl Slot {
     /// The key's state at main revision `at`.
     #[inline(always)]
     pub fn live_at(&self, at: i64, pool: &OlderRevisionsPool) -> Option<KeyMeta> {
-        match self.newest.main <= at {
-            true => self.live(pool),
-            false => self.older_at(at, pool),
+        if self.newest.main <= at {
+            self.live(pool)
+        } else {
+            self.older_at(at, pool)
         }
     }
 

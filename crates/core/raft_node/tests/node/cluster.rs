@@ -75,8 +75,8 @@ impl Cluster {
             })
             .collect();
         let host = |id: u64| {
-            let restored = match id <= voters {
-                true => Restored {
+            let restored = if id <= voters {
+                Restored {
                     hard_state: HardState {
                         term: 1,
                         vote: 0,
@@ -84,8 +84,9 @@ impl Cluster {
                     },
                     entries: entries.clone(),
                     ..Restored::default()
-                },
-                false => Restored::default(),
+                }
+            } else {
+                Restored::default()
             };
             let raft = consensus::Config::new(MemberId(id), 10, id);
             Host {
@@ -223,9 +224,10 @@ impl Cluster {
         if let Some(append) = effects.append {
             host.append_count += 1;
             host.appends.push(append.number);
-            match host.disk_stopped {
-                true => host.held.extend(append.send_after),
-                false => self.network.extend(append.send_after),
+            if host.disk_stopped {
+                host.held.extend(append.send_after)
+            } else {
+                self.network.extend(append.send_after)
             }
         }
         if let Some(snapshot) = effects.restore {

@@ -223,9 +223,10 @@ impl Attempt<'_> {
 
     /// Whether the compares hold, and the branch that they select.
     fn branch<'r>(&self, request: &'r TxnRequest) -> (bool, &'r [RequestOp]) {
-        match request.compare.iter().all(|compare| self.holds(compare)) {
-            true => (true, &request.success),
-            false => (false, &request.failure),
+        if request.compare.iter().all(|compare| self.holds(compare)) {
+            (true, &request.success)
+        } else {
+            (false, &request.failure)
         }
     }
 

@@ -215,9 +215,10 @@ impl Key {
         let (public, private) = (read(&options.public_key)?, read(&options.private_key)?);
         if let Method::Hmac(algorithm) = method {
             let (_, secret) = private.ok_or(JwtError::NoKey)?;
-            return match secret.is_empty() {
-                true => Err(JwtError::NoKey),
-                false => Ok(Key::Secret(Box::new(hmac::Key::new(algorithm, &secret)))),
+            return if secret.is_empty() {
+                Err(JwtError::NoKey)
+            } else {
+                Ok(Key::Secret(Box::new(hmac::Key::new(algorithm, &secret))))
             };
         }
         let signer = private.map(|(file, content)| {
@@ -237,9 +238,10 @@ impl Key {
         let is_pair = signer.is_some() && public.is_some();
         let verifier = public.or(derived.and_then(parse)).ok_or(JwtError::NoKey)?;
         let key = Key::Pair { signer, verifier };
-        match is_pair && !key.is_matching_pair() {
-            true => Err(JwtError::Mismatch),
-            false => Ok(key),
+        if is_pair && !key.is_matching_pair() {
+            Err(JwtError::Mismatch)
+        } else {
+            Ok(key)
         }
     }
 

@@ -79,9 +79,10 @@ impl Line {
 }
 
 fn shortened(bytes: &[u8], max: usize) -> String {
-    match bytes.len() > max {
-        true => printable(&bytes[..max]) + CUT,
-        false => printable(bytes),
+    if bytes.len() > max {
+        printable(&bytes[..max]) + CUT
+    } else {
+        printable(bytes)
     }
 }
 
@@ -93,9 +94,12 @@ fn json(value: &impl Serialize) -> String {
     if !json.contains(is_special) {
         return json;
     }
-    let escape = |c: char| match is_special(c) {
-        true => format!("\\u{:04x}", u32::from(c)),
-        false => c.to_string(),
+    let escape = |c: char| {
+        if is_special(c) {
+            format!("\\u{:04x}", u32::from(c))
+        } else {
+            c.to_string()
+        }
     };
     json.chars().map(escape).collect()
 }

@@ -140,9 +140,10 @@ impl Details {
 
     /// Sorts the writes of a transaction into executed and skipped ones. Returns whether keys were changed.
     fn add_branches(&mut self, request: &TxnRequest, response: &raw::TxnResponse) -> bool {
-        let (taken, skipped) = match response.succeeded {
-            true => (&request.success, &request.failure),
-            false => (&request.failure, &request.success),
+        let (taken, skipped) = if response.succeeded {
+            (&request.success, &request.failure)
+        } else {
+            (&request.failure, &request.success)
         };
         let mut has_changed_keys = false;
         for (op, result) in taken.iter().zip(&response.responses) {

@@ -128,9 +128,12 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredBody<B> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = &mut *self;
-        let reserve = |data: Bytes| match data.len() as u64 > UNCOUNTED_BYTES_MAX {
-            true => release_when_sent(data, this.reservation.clone()),
-            false => data,
+        let reserve = |data: Bytes| {
+            if data.len() as u64 > UNCOUNTED_BYTES_MAX {
+                release_when_sent(data, this.reservation.clone())
+            } else {
+                data
+            }
         };
         let frame = Pin::new(&mut this.body).poll_frame(cx);
         let frame = ready!(frame.map_ok(|frame| frame.map_data(reserve)));

@@ -197,13 +197,14 @@ async fn read_store(
     };
     let mut max_bytes = options.max_bytes;
     let is_large = max_bytes > INLINE_BYTES_MAX;
-    let found = match is_large {
-        false => replica.mvcc.range_reserving(options, Wait::No, &mut |bytes| {
+    let found = if !is_large {
+        replica.mvcc.range_reserving(options, Wait::No, &mut |bytes| {
             let more = (bytes <= INLINE_BYTES_MAX).then(|| reserve_more(bytes)).flatten();
             more.map(|more| (*reservation, max_bytes) = (more, bytes))
                 .is_some()
-        }),
-        true => Err(RangeError::Read(ReadError::WouldBlock)),
+        })
+    } else {
+        Err(RangeError::Read(ReadError::WouldBlock))
     };
     options.max_bytes = max_bytes;
     let large = reservation.as_ref().filter(|_| is_large);
@@ -236,8 +237,9 @@ async fn read_elsewhere<T: Send + 'static>(
 
 /// Learners serve only serializable reads.
 fn admit_read(access: &Access, head: &Head, serializable: bool) -> Result<(), Status> {
-    match serializable {
-        true => access.admit_on_learner(head),
-        false => access.admit(head),
+    if serializable {
+        access.admit_on_learner(head)
+    } else {
+        access.admit(head)
     }
 }

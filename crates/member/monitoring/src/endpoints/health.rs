@@ -240,9 +240,10 @@ impl Inner {
 
     fn check_corruption(&self) -> Result<(), String> {
         let corrupt = i32::from(AlarmType::Corrupt);
-        match self.member.alarms().iter().any(|alarm| alarm.alarm == corrupt) {
-            true => Err("alarm activated: CORRUPT".into()),
-            false => Ok(()),
+        if self.member.alarms().iter().any(|alarm| alarm.alarm == corrupt) {
+            Err("alarm activated: CORRUPT".into())
+        } else {
+            Ok(())
         }
     }
 }

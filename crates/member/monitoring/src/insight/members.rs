@@ -46,12 +46,13 @@ pub async fn member_reports(insight: &Insight) -> Statuses {
     let client = MemberClient::of(&insight.replica);
     let members = insight.replica.status.replicated().members.clone();
     let requests = members.iter().map(async |member| {
-        let status = match member.id == insight.replica.id.0 {
-            true => MemberStatus {
+        let status = if member.id == insight.replica.id.0 {
+            MemberStatus {
                 report: Some(member_report(insight)),
                 ..MemberStatus::default()
-            },
-            false => request_report(&client, &member.peer_ur_ls).await,
+            }
+        } else {
+            request_report(&client, &member.peer_ur_ls).await
         };
         (member.id, status)
     });

@@ -144,9 +144,10 @@ impl Http2Client {
 }
 
 pub fn request_body(path: &str, bytes: usize) -> Vec<u8> {
-    match is_gateway_path(path) {
-        true => format!("{{{}}}", " ".repeat(bytes)).into(),
-        false => framed(&vec![0; bytes]),
+    if is_gateway_path(path) {
+        format!("{{{}}}", " ".repeat(bytes)).into()
+    } else {
+        framed(&vec![0; bytes])
     }
 }
 

@@ -167,9 +167,10 @@ impl MaintenanceLoop {
             self.pause_for_disk();
             self.measure_disk();
             // Small steps would keep tasks waiting for seconds.
-            match self.queue.is_empty() {
-                true => self.disk.pace().step_bytes(),
-                false => DiskPace::Normal.step_bytes(),
+            if self.queue.is_empty() {
+                self.disk.pace().step_bytes()
+            } else {
+                DiskPace::Normal.step_bytes()
             }
         });
         if let Err(error) = prepared {
@@ -341,9 +342,10 @@ impl MaintenanceLoop {
             return;
         }
         self.log.push(LogWrite::Snapshot(metadata.clone()));
-        self.raft.send(match drops_all_entries {
-            true => Command::SnapshotReplacesLog(metadata.clone()),
-            false => Command::SnapshotDone(metadata.clone()),
+        self.raft.send(if drops_all_entries {
+            Command::SnapshotReplacesLog(metadata.clone())
+        } else {
+            Command::SnapshotDone(metadata.clone())
         });
         tracing::info!(
             "snapshot-index" = metadata.index,

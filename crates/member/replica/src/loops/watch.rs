@@ -348,10 +348,11 @@ impl WatchLoop {
             count.by_prefix[prefix_of(&count.prefixes, key, range_end)] += 1;
         }
         count.visited = end;
-        match end < self.hub.watcher_slots() {
-            true => self.shared.queue.push_unbounded(Request::Count(count)),
+        if end < self.hub.watcher_slots() {
+            self.shared.queue.push_unbounded(Request::Count(count))
+        } else {
             // The result is not needed if the receiver no longer exists.
-            false => drop(count.reply.send(count.by_prefix)),
+            drop(count.reply.send(count.by_prefix))
         }
     }
 
@@ -398,9 +399,10 @@ fn join_published(requests: &mut Vec<Request>) {
 /// The time to collect further changes after this many revisions have led to this many responses. A response costs the
 /// server and its client far more than one more event in it. Single writes and few watchers never cause a pause.
 fn pause_after(revisions: i64, bytes: usize, responses: usize) -> Duration {
-    match revisions >= BUSY_REVISIONS && responses >= BUSY_RESPONSES && bytes <= PAUSE_BYTES_MAX {
-        true => PAUSE_PER_RESPONSE.saturating_mul(responses as u32).min(PAUSE_MAX),
-        false => Duration::ZERO,
+    if revisions >= BUSY_REVISIONS && responses >= BUSY_RESPONSES && bytes <= PAUSE_BYTES_MAX {
+        PAUSE_PER_RESPONSE.saturating_mul(responses as u32).min(PAUSE_MAX)
+    } else {
+        Duration::ZERO
     }
 }
 

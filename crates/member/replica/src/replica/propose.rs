@@ -200,20 +200,20 @@ impl Replica {
             // The check may have waited for a new leader. With the earlier time, the proposal could count as lost.
             submitted_at = Instant::now();
         }
-        let backlog_max = match proposal.urgent {
-            false => raft_node::BACKLOG_MAX,
-            true => raft_node::URGENT_BACKLOG_MAX,
+        let backlog_max = if !proposal.urgent {
+            raft_node::BACKLOG_MAX
+        } else {
+            raft_node::URGENT_BACKLOG_MAX
         };
         if self.status.raft().committed > self.status.applied() + backlog_max {
             return Err(super::backlog_is_full());
         }
         let (kind, data) = (proposal.kind, &proposal.data);
-        let submitted = match data.len() > proposal.bytes_max {
-            true => Err(ErrorKind::RequestTooLarge),
-            false => {
-                let payload = Payload::Request(data.clone());
-                self.submit_proposal(proposal.id, payload, proposal.urgent, only_in, submitted_at)
-            }
+        let submitted = if data.len() > proposal.bytes_max {
+            Err(ErrorKind::RequestTooLarge)
+        } else {
+            let payload = Payload::Request(data.clone());
+            self.submit_proposal(proposal.id, payload, proposal.urgent, only_in, submitted_at)
         };
         let result = match submitted {
             Ok(mut pending) => {

@@ -127,12 +127,13 @@ impl Facts<'_> {
 
     /// The origin of a log with only the founders. `etcdutl snapshot restore` adds a snapshot after them.
     fn origin(&self) -> Origin {
-        match self.restored.snapshot.index == 0 && self.revision <= Revision::FIRST {
-            true => Origin::Nothing,
-            false => Origin::Backup {
+        if self.restored.snapshot.index == 0 && self.revision <= Revision::FIRST {
+            Origin::Nothing
+        } else {
+            Origin::Backup {
                 revision: self.revision,
                 keys: self.keys,
-            },
+            }
         }
     }
 

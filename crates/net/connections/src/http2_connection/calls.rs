@@ -309,23 +309,23 @@ impl Calls {
         };
         let bytes_max = handlers.message_bytes_max();
         // Usually, the whole body arrives in one frame.
-        let body = match is_end && received.is_empty() {
-            true => data,
-            false => {
-                received.extend_from_slice(data);
-                received.truncate(PREFIX_BYTES.saturating_add(bytes_max));
-                &received[..]
-            }
+        let body = if is_end && received.is_empty() {
+            data
+        } else {
+            received.extend_from_slice(data);
+            received.truncate(PREFIX_BYTES.saturating_add(bytes_max));
+            &received[..]
         };
         let Some(message) = find_message(body, is_end, bytes_max) else {
             return;
         };
         let message = message.map(<[u8]>::len).map(|length| {
             let range = PREFIX_BYTES..PREFIX_BYTES + length;
-            match received.is_empty() {
-                true => MESSAGES
-                    .with_borrow_mut(|arena| arena.write(length, |out| out.extend_from_slice(&data[range]))),
-                false => Bytes::from(std::mem::take(received)).slice(range),
+            if received.is_empty() {
+                MESSAGES
+                    .with_borrow_mut(|arena| arena.write(length, |out| out.extend_from_slice(&data[range])))
+            } else {
+                Bytes::from(std::mem::take(received)).slice(range)
             }
         });
         if let Some(since) = slot.uploading_since.take() {

@@ -32,9 +32,10 @@ impl WokenCalls {
     /// Wakes the task as soon as there is a woken call, which may be now.
     pub fn wake_later(&self, task: &Waker) {
         let mut list = self.0.lock();
-        match list.calls.is_empty() {
-            true => list.task = Some(task.clone()),
-            false => task.wake_by_ref(),
+        if list.calls.is_empty() {
+            list.task = Some(task.clone())
+        } else {
+            task.wake_by_ref()
         }
     }
 

@@ -92,12 +92,13 @@ impl Dns {
             results.extend(join_all(queries).await);
         }
         let records: Vec<_> = results.iter().flatten().flatten().cloned().collect();
-        match records.is_empty() {
-            false => Ok(records),
-            true => Err(results
+        if !records.is_empty() {
+            Ok(records)
+        } else {
+            Err(results
                 .into_iter()
                 .find_map(Result::err)
-                .unwrap_or(Problem::NoSuchHost)),
+                .unwrap_or(Problem::NoSuchHost))
         }
     }
 

@@ -121,9 +121,10 @@ fn verdict(scenario: &Scenario) -> (char, String) {
     let (Ok(trusted), Ok(presented)) = (read(&scenario.trusted), read(&scenario.presented)) else {
         return ('m', "malformed".into());
     };
-    let purpose = match scenario.is_server {
-        true => Purpose::Server(HOST),
-        false => Purpose::Client,
+    let purpose = if scenario.is_server {
+        Purpose::Server(HOST)
+    } else {
+        Purpose::Client
     };
     let algorithms = default_provider().signature_verification_algorithms;
     let checked = Authorities::new(trusted).check(&presented[0], &presented[1..], purpose, NOW, &algorithms);

@@ -237,9 +237,10 @@ impl Node {
     }
 
     pub fn set_row(&mut self, table: Table, key: &[u8], is_present: bool) {
-        match is_present {
-            true => self.head.table_put(table, key, b""),
-            false => self.head.table_delete(table, key),
+        if is_present {
+            self.head.table_put(table, key, b"")
+        } else {
+            self.head.table_delete(table, key)
         }
         self.commit();
     }
@@ -345,9 +346,10 @@ impl State {
         let mut keys = BTreeMap::new();
         for change in snapshot.changes().map(Result::unwrap) {
             let key = KvFields::parse(&change.kv).unwrap().key.to_vec();
-            match change.tombstone {
-                true => keys.remove(&key),
-                false => keys.insert(key, change.kv),
+            if change.tombstone {
+                keys.remove(&key)
+            } else {
+                keys.insert(key, change.kv)
             };
         }
         let tables = [Table::Lease, Table::AuthUsers].map(|table| snapshot.tables().get(&table));

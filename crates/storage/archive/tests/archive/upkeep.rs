@@ -96,9 +96,10 @@ fn check_names_a_missing_or_damaged_object_and_a_base_follows() {
             .into_iter()
             .find(|name| name.ends_with(part))
             .unwrap();
-        match is_removed {
-            true => drop(bucket.objects.lock().remove(&name)),
-            false => flip_bit(&bucket, &name),
+        if is_removed {
+            bucket.objects.lock().remove(&name);
+        } else {
+            flip_bit(&bucket, &name)
         }
         let history = node.history();
         assert!(restore(&history, Target::Latest).is_err());

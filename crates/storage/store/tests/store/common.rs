@@ -112,9 +112,10 @@ impl Model {
     pub fn range_at(&self, main: i64) -> Vec<Bytes> {
         let mut keys = BTreeMap::new();
         for change in self.changes.iter().filter(|change| change.rev.main <= main) {
-            match change.tombstone {
-                true => drop(keys.remove(&key_of(change))),
-                false => drop(keys.insert(key_of(change), change.kv.clone())),
+            if change.tombstone {
+                keys.remove(&key_of(change));
+            } else {
+                keys.insert(key_of(change), change.kv.clone());
             }
         }
         keys.into_values().collect()

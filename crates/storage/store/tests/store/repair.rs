@@ -185,9 +185,10 @@ fn repair_accepts_only_verified_copies() {
         ),
     ] {
         let (disk, fixture, victim, path, range) = member_with_victim();
-        match is_wiped {
-            true => disk.damage(&path, range.start, &vec![0; range.len()]),
-            false => disk.flip_bit(&path, range.end - 1, 0),
+        if is_wiped {
+            disk.damage(&path, range.start, &vec![0; range.len()])
+        } else {
+            disk.flip_bit(&path, range.end - 1, 0)
         }
         assert!(read(&fixture.store, victim.rev).is_err());
         let mut repair = fixture.store.begin_repair(&path).unwrap();

@@ -268,9 +268,10 @@ fn wal_creation_is_atomic() {
         disk,
         |disk| Wal::create(Arc::new(disk.clone()), dir(), METADATA, OPTIONS).is_ok(),
         |created, disk| {
-            match Wal::exists(&disk, dir()).unwrap() {
-                true => assert_eq!(recover(&disk).unwrap().2.metadata, METADATA),
-                false => assert!(!created),
+            if Wal::exists(&disk, dir()).unwrap() {
+                assert_eq!(recover(&disk).unwrap().2.metadata, METADATA)
+            } else {
+                assert!(!created)
             }
             drop(Wal::create(Arc::new(disk.clone()), dir(), METADATA, OPTIONS));
             recover(&disk).unwrap();

@@ -20,9 +20,10 @@ pub fn explain_value(flag: &Flag, value: &str, problem: &str) -> String {
         _ if flag.field == "initial_cluster_state" => Some("write new or existing"),
         _ => None,
     };
-    match value.ends_with('\r') {
-        true => join(problem, Some(CARRIAGE_RETURN)),
-        false => join(problem, for_unit(flag, value).as_deref().or_else(hint)),
+    if value.ends_with('\r') {
+        join(problem, Some(CARRIAGE_RETURN))
+    } else {
+        join(problem, for_unit(flag, value).as_deref().or_else(hint))
     }
 }
 

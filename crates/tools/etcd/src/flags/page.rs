@@ -53,8 +53,9 @@ fn row(flag: &Flag) -> String {
 /// A word of a help text in Markdown. The name of a flag becomes code.
 fn markdown(word: &str) -> String {
     let (name, punctuation) = word.split_at(word.trim_end_matches(['.', ',', ';']).len());
-    match name.starts_with("--") {
-        true => format!("`{name}`{punctuation}"),
-        false => word.replace('*', r"\*").replace('|', r"\|").replace('<', r"\<"),
+    if name.starts_with("--") {
+        format!("`{name}`{punctuation}")
+    } else {
+        word.replace('*', r"\*").replace('|', r"\|").replace('<', r"\<")
     }
 }

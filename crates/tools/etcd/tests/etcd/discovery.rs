@@ -38,9 +38,10 @@ async fn set_size(service: &Server, token: &str, size: &str) {
 async fn registered(service: &Server, token: &str, count: usize) {
     eventually("members register", async || {
         let members = values(service.ports.client, &format!("/_etcd/registry/{token}/members")).await?;
-        match members.len() == count {
-            true => Ok(()),
-            false => Err(format!("{members:?}")),
+        if members.len() == count {
+            Ok(())
+        } else {
+            Err(format!("{members:?}"))
         }
     })
     .await
@@ -48,9 +49,12 @@ async fn registered(service: &Server, token: &str, count: usize) {
 }
 
 async fn logs(server: &Server, text: &str) {
-    let look = async || match server.has_logged(text) {
-        true => Ok(()),
-        false => Err(server.log_end()),
+    let look = async || {
+        if server.has_logged(text) {
+            Ok(())
+        } else {
+            Err(server.log_end())
+        }
     };
     eventually(text, look).await.expect("it is logged");
 }
@@ -91,9 +95,10 @@ async fn discovery_forms_a_cluster_although_members_and_service_restart() {
 
     let all = eventually("all have told their names", async || {
         let names = member_names(second.ports.client).await?;
-        match names == ["m1", "m2", "m3"] {
-            true => Ok(()),
-            false => Err(format!("{names:?}")),
+        if names == ["m1", "m2", "m3"] {
+            Ok(())
+        } else {
+            Err(format!("{names:?}"))
         }
     });
     all.await.expect("they have");

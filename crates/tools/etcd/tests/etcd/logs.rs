@@ -185,9 +185,12 @@ async fn log_has_the_messages_that_tools_search_for() {
     let answer = http::request(server.address(), "POST", "/v3/kv/compaction", compaction).await;
     assert_eq!(answer.expect("an answer").status, "200 OK");
     let has = |server: &Server, text: &str| server.has_logged(&format!("\"msg\":\"{text}\""));
-    let snapshot = async || match has(&server, "saved snapshot to disk") {
-        true => Ok(()),
-        false => Err(server.log_end()),
+    let snapshot = async || {
+        if has(&server, "saved snapshot to disk") {
+            Ok(())
+        } else {
+            Err(server.log_end())
+        }
     };
     eventually("there is a snapshot", snapshot)
         .await

@@ -155,12 +155,11 @@ impl Member {
         };
         let socket = TcpStream::connect(at).await.unwrap();
         socket.set_nodelay(true).unwrap();
-        let response = match caller.has_tls {
-            true => {
-                let socket = self.client.connect("127.0.0.1", socket).await.unwrap();
-                http::exchange(socket, at, method, target, &headers, body).await
-            }
-            false => http::exchange(socket, at, method, target, &headers, body).await,
+        let response = if caller.has_tls {
+            let socket = self.client.connect("127.0.0.1", socket).await.unwrap();
+            http::exchange(socket, at, method, target, &headers, body).await
+        } else {
+            http::exchange(socket, at, method, target, &headers, body).await
         };
         response.unwrap_or_else(|error| panic!("{target} for {caller:?}: {error}"))
     }

@@ -137,16 +137,18 @@ impl Out {
     }
 
     fn id(&mut self, name: &str, id: u64) {
-        match self.hex {
-            true => self.line(name, format_args!("{id:x}")),
-            false => self.line(name, id),
+        if self.hex {
+            self.line(name, format_args!("{id:x}"))
+        } else {
+            self.line(name, id)
         }
     }
 
     fn lease(&mut self, name: &str, id: i64) {
-        match self.hex {
-            true => self.line(name, format_args!("{id:016x}")),
-            false => self.line(name, id),
+        if self.hex {
+            self.line(name, format_args!("{id:016x}"))
+        } else {
+            self.line(name, id)
         }
     }
 

@@ -120,9 +120,10 @@ impl Out {
 
     /// Writes a key or a value on a line of its own.
     fn raw(&mut self, bytes: &[u8]) {
-        match self.style.hex {
-            true => self.text(&hex(bytes)),
-            false => self.bytes.extend_from_slice(bytes),
+        if self.style.hex {
+            self.text(&hex(bytes))
+        } else {
+            self.bytes.extend_from_slice(bytes)
         }
         self.bytes.push(b'\n');
     }
@@ -174,16 +175,17 @@ impl Out {
         if m.granted_ttl == 0 && m.ttl == -1 {
             return line!(self, "lease {:016x} already expired", m.id);
         }
-        let keys = match keys {
-            true => format!(
+        let keys = if keys {
+            format!(
                 ", attached keys([{}])",
                 m.keys
                     .iter()
                     .map(|key| String::from_utf8_lossy(key))
                     .collect::<Vec<_>>()
                     .join(" ")
-            ),
-            false => String::new(),
+            )
+        } else {
+            String::new()
         };
         let (id, granted, ttl) = (m.id, m.granted_ttl, m.ttl);
         line!(

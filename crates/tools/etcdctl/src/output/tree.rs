@@ -146,9 +146,10 @@ fn watch(m: &pb::WatchResponse) -> Value {
     let header = m
         .header
         .map_or(Value::Null, |header| message("ResponseHeader", &header));
-    let events = match m.events.is_empty() {
-        true => Value::Null,
-        false => list(m.events.iter().map(|event| named("mvccpb.Event", event))),
+    let events = if m.events.is_empty() {
+        Value::Null
+    } else {
+        list(m.events.iter().map(|event| named("mvccpb.Event", event)))
     };
     map([
         ("Header".to_owned(), header),
@@ -161,9 +162,10 @@ fn watch(m: &pb::WatchResponse) -> Value {
 }
 
 fn time_to_live(m: &pb::LeaseTimeToLiveResponse) -> Value {
-    let keys = match m.keys.is_empty() {
-        true => Value::Null,
-        false => list(m.keys.iter().map(|key| Value::Bytes(key.clone()))),
+    let keys = if m.keys.is_empty() {
+        Value::Null
+    } else {
+        list(m.keys.iter().map(|key| Value::Bytes(key.clone())))
     };
     let times = [int("ttl", m.ttl), int("granted-ttl", m.granted_ttl)];
     let [ttl, granted] = times;

@@ -81,9 +81,10 @@ fn plain(text: &str) -> String {
     let safe = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '/');
     let begins = text.starts_with(|c: char| c.is_ascii_alphabetic() || matches!(c, '_' | '/'));
     let lower = text.to_ascii_lowercase();
-    match begins && text.chars().all(safe) && lower != "n" && !WORDS.contains(&lower.as_str()) {
-        true => text.to_owned(),
-        false => in_quotes(text),
+    if begins && text.chars().all(safe) && lower != "n" && !WORDS.contains(&lower.as_str()) {
+        text.to_owned()
+    } else {
+        in_quotes(text)
     }
 }
 

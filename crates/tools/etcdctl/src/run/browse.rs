@@ -29,24 +29,24 @@ pub async fn ls(context: &Context, ls: &Ls) -> Result<(), Failure> {
             whole.kvs.extend(page.kvs);
         }
     }
-    match context.is_simple() {
-        true => Ok(()),
-        false => context.show(&Output::Get(whole)),
+    if context.is_simple() {
+        Ok(())
+    } else {
+        context.show(&Output::Get(whole))
     }
 }
 
 fn line(pair: &KeyValue, long: bool, in_hex: bool) -> String {
     let key = printable(&pair.key, in_hex);
-    match long {
-        false => format!("{key}\n"),
-        true => {
-            let lease = match pair.lease {
-                0 => "-".to_owned(),
-                lease => format!("{lease:016x}"),
-            };
-            let (revision, version, size) = (pair.mod_revision, pair.version, size(pair.value.len() as u64));
-            format!("{revision:>10} {version:>8} {size:>8} {lease:>16}  {key}\n")
-        }
+    if !long {
+        format!("{key}\n")
+    } else {
+        let lease = match pair.lease {
+            0 => "-".to_owned(),
+            lease => format!("{lease:016x}"),
+        };
+        let (revision, version, size) = (pair.mod_revision, pair.version, size(pair.value.len() as u64));
+        format!("{revision:>10} {version:>8} {size:>8} {lease:>16}  {key}\n")
     }
 }
 

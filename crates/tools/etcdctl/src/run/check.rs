@@ -73,12 +73,11 @@ async fn perf(context: &Context, options: &CheckOptions, prefix: &str) -> Result
         while began.elapsed() < Duration::from_secs(PERF_SECONDS) {
             progress.set_done(began.elapsed().as_secs());
             let due = (began.elapsed().as_secs_f64() * load.rate as f64) as u64;
-            match queued < due {
-                true => {
-                    queued += 1;
-                    writers.enqueue(put(prefix, PERF_BYTES)).await;
-                }
-                false => drop(tick.tick().await),
+            if queued < due {
+                queued += 1;
+                writers.enqueue(put(prefix, PERF_BYTES)).await;
+            } else {
+                tick.tick().await;
             }
         }
     };
@@ -91,9 +90,10 @@ async fn perf(context: &Context, options: &CheckOptions, prefix: &str) -> Result
     let (client, times) = writers.end().await;
     let took = began.elapsed();
     clean(&client, &range, options).await?;
-    match interrupted {
-        true => Err(Failure::new(Status::Interrupted, "interrupted")),
-        false => print_results(&times, took, load.rate),
+    if interrupted {
+        Err(Failure::new(Status::Interrupted, "interrupted"))
+    } else {
+        print_results(&times, took, load.rate)
     }
 }
 
@@ -109,20 +109,23 @@ fn print_results(times: &Measured, took: Duration, rate: u64) -> Result<(), Fail
         lines.extend(errors.map(|(error, count)| (false, format!("FAIL: ERROR({error}) -> {count}"))));
     }
     let writes = throughput as u64 + 1;
-    lines.push(match throughput / rate as f64 > 0.9 {
-        true => (true, format!("PASS: Throughput is {writes} writes/s")),
-        false => (false, format!("FAIL: Throughput too low: {writes} writes/s")),
+    lines.push(if throughput / rate as f64 > 0.9 {
+        (true, format!("PASS: Throughput is {writes} writes/s"))
+    } else {
+        (false, format!("FAIL: Throughput too low: {writes} writes/s"))
     });
-    lines.push(match slowest > SLOWEST_MAX {
-        true => (
+    lines.push(if slowest > SLOWEST_MAX {
+        (
             false,
             format!("Slowest request took too long: {}", seconds(slowest)),
-        ),
-        false => (true, format!("PASS: Slowest request took {}", seconds(slowest))),
+        )
+    } else {
+        (true, format!("PASS: Slowest request took {}", seconds(slowest)))
     });
-    lines.push(match deviation > DEVIATION_MAX {
-        true => (false, format!("Stddev too high: {}", seconds(deviation))),
-        false => (true, format!("PASS: Stddev is {}", seconds(deviation))),
+    lines.push(if deviation > DEVIATION_MAX {
+        (false, format!("Stddev too high: {}", seconds(deviation)))
+    } else {
+        (true, format!("PASS: Stddev is {}", seconds(deviation)))
     });
     let passed = lines.iter().all(|(passed, _)| *passed);
     lines.push((passed, if passed { "PASS" } else { "FAIL" }.into()));
@@ -237,12 +240,13 @@ impl Writers {
             limit: 1,
             ..range.clone().into()
         };
-        match self.client.range(request).await?.kvs.is_empty() {
-            true => Ok(()),
-            false => Err(Failure::new(
+        if self.client.range(request).await?.kvs.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::new(
                 Status::Input,
                 format!("prefix {prefix:?} has keys. Delete with 'etcdctl del --prefix {prefix}' first"),
-            )),
+            ))
         }
     }
 

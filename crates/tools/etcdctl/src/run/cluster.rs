@@ -124,9 +124,10 @@ pub async fn member(context: &Context, member: Member) -> Result<(), Failure> {
         }
         Member::List { consistency } => {
             let linearizable = !is_serializable(&consistency)?;
-            let client = match linearizable {
-                true => context.connect().await?,
-                false => context.connect_without_leader().await?,
+            let client = if linearizable {
+                context.connect().await?
+            } else {
+                context.connect_without_leader().await?
             };
             let response = client.member_list(MemberListRequest { linearizable }).await?;
             context.show(&Output::MemberList(response))
@@ -337,9 +338,10 @@ fn show_health(context: &Context, all: Vec<Health>) -> Result<(), Failure> {
             health.endpoint
         );
     }
-    match unhealthy.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(Status::Error, "unhealthy cluster")),
+    if unhealthy.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(Status::Error, "unhealthy cluster"))
     }
 }
 

@@ -208,12 +208,13 @@ impl Context {
         if !found.is_empty() {
             return Ok(found);
         }
-        match self.global.endpoints.is_empty() {
-            true => Err(Failure::new(
+        if self.global.endpoints.is_empty() {
+            Err(Failure::new(
                 Status::Connection,
                 "etcdclient: no available endpoints",
-            )),
-            false => Ok(self.global.endpoints.clone()),
+            ))
+        } else {
+            Ok(self.global.endpoints.clone())
         }
     }
 

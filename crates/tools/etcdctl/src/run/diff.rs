@@ -26,9 +26,10 @@ pub async fn run(context: &Context, arguments: &Diff) -> Result<(), Failure> {
     let moment = moments::moment("to-", arguments.to_at.as_deref(), arguments.to_rev)?;
     let mut document = Document::new(context.style, "changes")?;
     let (before, source, first) = moments::earlier_state(context, &selection, past, arguments.rev).await?;
-    let source = match to.is_none() && (moment.is_some() || matches!(source, Source::Cluster(_))) {
-        true => source,
-        false => moments::source(context, to, past).await?,
+    let source = if to.is_none() && (moment.is_some() || matches!(source, Source::Cluster(_))) {
+        source
+    } else {
+        moments::source(context, to, past).await?
     };
     let moment = moment.unwrap_or_default();
     let after = moments::open(&source, &selection, moment).await?;

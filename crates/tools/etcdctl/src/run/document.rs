@@ -16,9 +16,10 @@ pub struct Buffered(Vec<u8>);
 impl Buffered {
     pub fn write(&mut self, text: impl AsRef<[u8]>) -> Result<(), Failure> {
         self.0.extend(text.as_ref());
-        match self.0.len() >= BUFFER_BYTES {
-            true => self.flush(),
-            false => Ok(()),
+        if self.0.len() >= BUFFER_BYTES {
+            self.flush()
+        } else {
+            Ok(())
         }
     }
 

@@ -21,13 +21,12 @@ const DELETE_DELAY: Duration = Duration::from_secs(2);
 pub async fn get(context: &Context, get: &Get) -> Result<(), Failure> {
     split_time::refuse(&[("at", &get.past.at)], &get.words, true)?;
     let request = get_request(get)?;
-    let response = match get.past.is_given() {
-        true => {
-            let selection = past::Selection::range(request.key.clone(), request.range_end.clone());
-            let state = moments::state(context, &selection, &get.past, get.rev).await?;
-            state.range(request).await?
-        }
-        false => read(context, request, get.stream).await?,
+    let response = if get.past.is_given() {
+        let selection = past::Selection::range(request.key.clone(), request.range_end.clone());
+        let state = moments::state(context, &selection, &get.past, get.rev).await?;
+        state.range(request).await?
+    } else {
+        read(context, request, get.stream).await?
     };
     if get.count_only && context.style.format != Format::Fields {
         return Err(Failure::arguments(
@@ -47,13 +46,15 @@ pub async fn get(context: &Context, get: &Get) -> Result<(), Failure> {
 }
 
 async fn read(context: &Context, request: RangeRequest, is_streamed: bool) -> Result<RangeResponse, Failure> {
-    let client = match request.serializable {
-        true => context.connect_without_leader().await?,
-        false => context.connect().await?,
+    let client = if request.serializable {
+        context.connect_without_leader().await?
+    } else {
+        context.connect().await?
     };
-    match is_streamed {
-        true => stream_range(&client, request).await,
-        false => Ok(client.range(request).await?),
+    if is_streamed {
+        stream_range(&client, request).await
+    } else {
+        Ok(client.range(request).await?)
     }
 }
 
@@ -250,9 +251,10 @@ pub async fn compaction(context: &Context, compaction: &Compaction) -> Result<()
             format!("bad revision {revision:?}, expecting a number"),
         )
     })?;
-    let client = match compaction.physical {
-        true => context.connect_for_long_job_within(Duration::ZERO).await?,
-        false => context.connect().await?,
+    let client = if compaction.physical {
+        context.connect_for_long_job_within(Duration::ZERO).await?
+    } else {
+        context.connect().await?
     };
     let request = CompactionRequest {
         revision,

@@ -87,8 +87,9 @@ async fn keep_alive(context: &Context, words: &[OsString], once: bool) -> Result
             Some(Err(error)) => return Err(connection_failure(error)),
         }
     }
-    match context.is_simple() {
-        true => context::print(format!("lease {id:016x} expired or revoked.\n").as_bytes()),
-        false => Ok(()),
+    if context.is_simple() {
+        context::print(format!("lease {id:016x} expired or revoked.\n").as_bytes())
+    } else {
+        Ok(())
     }
 }

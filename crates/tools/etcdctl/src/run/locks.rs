@@ -140,9 +140,10 @@ async fn show_key(context: &Context, client: &Client, key: &Bytes, lost: &str) -
         ..Default::default()
     };
     let response = client.range(request).await?;
-    match response.kvs.is_empty() {
-        true => Err(Failure::new(Status::Error, lost)),
-        false => context.show(&Output::Get(response)),
+    if response.kvs.is_empty() {
+        Err(Failure::new(Status::Error, lost))
+    } else {
+        context.show(&Output::Get(response))
     }
 }
 

@@ -107,11 +107,12 @@ fn is_url(place: &str) -> bool {
 /// Refuses the flags for an archive if none of the places is one.
 pub fn check_archive_flags(past: &Past, other_place: Option<&str>) -> Result<(), Failure> {
     let has_archive = past.from.as_deref().into_iter().chain(other_place).any(is_url);
-    match !has_archive && (past.archive_key_file.is_some() || past.history.is_some()) {
-        true => Err(Failure::arguments(
+    if !has_archive && (past.archive_key_file.is_some() || past.history.is_some()) {
+        Err(Failure::arguments(
             "--archive-key-file and --history need --from with the URL of an archive",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -13,9 +13,10 @@ const LINE_MAX: usize = 4096;
 
 /// Prompts for a password. At a terminal the input is not shown. From a pipe exactly one line is read.
 pub fn password(prompt: &str) -> io::Result<String> {
-    let line = match io::stdin().is_terminal() {
-        true => read_from_terminal(prompt),
-        false => read_from_pipe(prompt),
+    let line = if io::stdin().is_terminal() {
+        read_from_terminal(prompt)
+    } else {
+        read_from_pipe(prompt)
     };
     line.map(|line| line.trim().to_owned())
 }

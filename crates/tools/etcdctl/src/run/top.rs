@@ -44,9 +44,10 @@ pub async fn run(context: &Context, arguments: &Top) -> Result<(), Failure> {
     let sort = Sort::parse(&arguments.sort)
         .ok_or_else(|| unknown_value("sort", format!("unknown sort key {}", arguments.sort)))?;
     let sampler = Sampler::new(context, arguments.interval).await?;
-    match !arguments.once && context.is_simple() && terminal::is_interactive() {
-        true => draw(sampler, sort, &arguments.filter).await,
-        false => print(context, sampler, sort, arguments).await,
+    if !arguments.once && context.is_simple() && terminal::is_interactive() {
+        draw(sampler, sort, &arguments.filter).await
+    } else {
+        print(context, sampler, sort, arguments).await
     }
 }
 

@@ -32,14 +32,15 @@ pub async fn run(context: &Context, txn: &Txn) -> Result<(), Failure> {
     drop(input);
     let is_serializable =
         |op: &RequestOp| matches!(&op.request, Some(Request::RequestRange(get)) if get.serializable);
-    let client = match request
+    let client = if request
         .success
         .iter()
         .chain(&request.failure)
         .all(is_serializable)
     {
-        true => client,
-        false => client.requiring_leader(),
+        client
+    } else {
+        client.requiring_leader()
     };
     let response = client.txn(request).await?;
     context.show(&Output::Txn(response))

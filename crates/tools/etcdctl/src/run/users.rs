@@ -179,9 +179,10 @@ fn password(name: &str, interactive: bool) -> Result<String, Failure> {
     if first.is_empty() {
         return Err(Failure::arguments("empty password"));
     }
-    match read(format!("Type password of {name} again for confirmation: "))? == first {
-        true => Ok(first),
-        false => Err(Failure::arguments("given passwords are different")),
+    if read(format!("Type password of {name} again for confirmation: "))? == first {
+        Ok(first)
+    } else {
+        Err(Failure::arguments("given passwords are different"))
     }
 }
 

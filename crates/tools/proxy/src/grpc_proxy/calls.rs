@@ -8,9 +8,10 @@ pub fn for_call<T>(client: &Client, request: &Request<T>) -> Client {
     let metadata = request.metadata();
     let token = metadata.get("token").or_else(|| metadata.get("authorization"));
     let client = client.on_behalf_of(token.cloned());
-    match requires_leader(request) {
-        true => client.requiring_leader(),
-        false => client,
+    if requires_leader(request) {
+        client.requiring_leader()
+    } else {
+        client
     }
 }
 

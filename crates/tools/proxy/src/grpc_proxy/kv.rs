@@ -29,12 +29,13 @@ impl Kv for KvService {
         let client = for_call(&self.client, &request);
         let token = client.token().map(|token| token.as_bytes().to_vec());
         let range = request.into_inner();
-        let changes = match range.serializable {
-            false => self.cache.changes(),
-            true => match self.cache.get(token.as_deref(), &range) {
+        let changes = if !range.serializable {
+            self.cache.changes()
+        } else {
+            match self.cache.get(token.as_deref(), &range) {
                 Ok(known) => return Ok(Response::new(known)),
                 Err(changes) => changes,
-            },
+            }
         };
         let keys = self.upstream(&client);
         let read = || keys.range(range.clone());

@@ -64,9 +64,10 @@ impl Cluster for ClusterService {
             Some(register) => self.registered(register).await.map_err(super::calls::status)?,
             None => vec![],
         };
-        let members = match registered.is_empty() {
-            true => vec![member(host_name(), advertised.clone())],
-            false => registered,
+        let members = if registered.is_empty() {
+            vec![member(host_name(), advertised.clone())]
+        } else {
+            registered
         };
         Ok(Response::new(MemberListResponse {
             header: None,

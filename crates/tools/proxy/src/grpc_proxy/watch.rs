@@ -254,9 +254,10 @@ impl Watchers {
         };
         let mut header = self.client.range(read).await?.header.unwrap_or_default();
         let is_from_now = create.start_revision == 0;
-        let mut next = match is_from_now {
-            true => header.revision + 1,
-            false => create.start_revision,
+        let mut next = if is_from_now {
+            header.revision + 1
+        } else {
+            create.start_revision
         };
         let (reports, latest_progress) = watch::channel(Progress::default());
         let progress_requested = Arc::new(Notify::new());
@@ -271,16 +272,15 @@ impl Watchers {
             create,
         };
         let is_in_the_future = next > header.revision;
-        let subscription = match is_in_the_future {
-            true => {
-                let key = SourceKey {
-                    key: follower.create.key.clone(),
-                    range_end: follower.create.range_end.clone(),
-                    requires_leader: self.requires_leader,
-                };
-                Some(self.sources.follow(&self.client, key, header.revision).await?)
-            }
-            false => None,
+        let subscription = if is_in_the_future {
+            let key = SourceKey {
+                key: follower.create.key.clone(),
+                range_end: follower.create.range_end.clone(),
+                requires_leader: self.requires_leader,
+            };
+            Some(self.sources.follow(&self.client, key, header.revision).await?)
+        } else {
+            None
         };
         let feed = match subscription {
             Some(subscription) if is_from_now || subscription.seen < next => {
@@ -590,9 +590,10 @@ impl Follower {
         if !self.create.prev_kv {
             response.events.iter_mut().for_each(|event| event.prev_kv = None);
         }
-        let is_wanted = match is_progress {
-            true => self.create.progress_notify && seen + 1 >= self.next,
-            false => !response.events.is_empty(),
+        let is_wanted = if is_progress {
+            self.create.progress_notify && seen + 1 >= self.next
+        } else {
+            !response.events.is_empty()
         };
         if is_wanted {
             response.watch_id = self.id;

@@ -906,13 +906,12 @@ async fn grpc_proxy_leasing_caches_stay_consistent(program: &Path) {
         ..config(&server)
     };
     let (one, two) = (start(leasing()).await, start(leasing()).await);
-    let (_etcds, three) = match program == ours() {
-        true => (None, start(leasing()).await),
-        false => {
-            let flag = format!("--experimental-leasing-prefix={PREFIX}");
-            let (etcds, theirs) = EtcdProxy::start(&server, &[&flag]).await;
-            (Some(etcds), theirs)
-        }
+    let (_etcds, three) = if program == ours() {
+        (None, start(leasing()).await)
+    } else {
+        let flag = format!("--experimental-leasing-prefix={PREFIX}");
+        let (etcds, theirs) = EtcdProxy::start(&server, &[&flag]).await;
+        (Some(etcds), theirs)
     };
     let direct = Client::connect(Config::new([server.endpoint()])).await.unwrap();
     let read = async |client: &Client, key: &str| {

@@ -108,19 +108,20 @@ impl Writer {
                 ..Default::default()
             };
             let deletes = self.rng.random_ratio(1, 5);
-            let header = eventually("a write succeeds", async || match deletes {
-                true => self
-                    .next_member()
-                    .delete_range(delete.clone())
-                    .await
-                    .map(|it| it.into_inner().header)
-                    .map_err(text),
-                false => self
-                    .next_member()
-                    .put(put.clone())
-                    .await
-                    .map(|it| it.into_inner().header)
-                    .map_err(text),
+            let header = eventually("a write succeeds", async || {
+                if deletes {
+                    self.next_member()
+                        .delete_range(delete.clone())
+                        .await
+                        .map(|it| it.into_inner().header)
+                        .map_err(text)
+                } else {
+                    self.next_member()
+                        .put(put.clone())
+                        .await
+                        .map(|it| it.into_inner().header)
+                        .map_err(text)
+                }
             });
             self.revision = header.await?.unwrap_or_default().revision;
         }

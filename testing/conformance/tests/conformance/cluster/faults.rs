@@ -183,9 +183,10 @@ async fn run_on(
     let binaries = tools.member_binaries(members.ours);
     let cluster = Cluster::start(network, &binaries, &flags()).await?;
     cluster.leader().await?;
-    let kept_data = match members.has_auth {
-        true => Some(KeptData::create(tools, &cluster).await?),
-        false => None,
+    let kept_data = if members.has_auth {
+        Some(KeptData::create(tools, &cluster).await?)
+    } else {
+        None
     };
     let load = Load::start(&cluster.addresses(), seed);
     let mut run = Run {
@@ -378,26 +379,27 @@ impl Run<'_> {
         self.cluster.kill(number);
         self.cluster.server(number).remove_data()?;
         self.check_progress(number).await?;
-        match self.binaries[number] == self.tools.ours {
-            true => {
-                let server = self.cluster.server_mut(number);
-                server.add_flag("--auto-replace-delay=1ms".to_owned());
-                self.cluster.launch(number).await?;
-            }
-            false => self.replace_by_command(number).await?,
+        if self.binaries[number] == self.tools.ours {
+            let server = self.cluster.server_mut(number);
+            server.add_flag("--auto-replace-delay=1ms".to_owned());
+            self.cluster.launch(number).await?;
+        } else {
+            self.replace_by_command(number).await?
         }
         let voters = eventually("all members vote", async || {
             let mut members = self.cluster.member_list().await?;
             members.retain(|member| !member.is_learner);
-            match members.len() == self.cluster.running().len() {
-                true => Ok(members),
-                false => Err(format!("the voters are {members:?}")),
+            if members.len() == self.cluster.running().len() {
+                Ok(members)
+            } else {
+                Err(format!("the voters are {members:?}"))
             }
         });
         let ids: Vec<u64> = voters.await?.iter().map(|member| member.id).collect();
-        match ids.contains(&self.cluster.id(number)) && !ids.contains(&lost_id) {
-            true => self.load.wait_for_writes(WRITES_AFTER_FAULT).await,
-            false => Err(format!("{lost_id:x} lost its data, and the voters are {ids:x?}")),
+        if ids.contains(&self.cluster.id(number)) && !ids.contains(&lost_id) {
+            self.load.wait_for_writes(WRITES_AFTER_FAULT).await
+        } else {
+            Err(format!("{lost_id:x} lost its data, and the voters are {ids:x?}"))
         }
     }
 
@@ -413,9 +415,10 @@ impl Run<'_> {
             tokio::spawn(async move { etcdctl(&tools, endpoint, &["member", "replace", &name]).await });
         let added = eventually("a learner is added", async || {
             let members = self.cluster.member_list().await?;
-            match members.iter().any(|member| member.is_learner) {
-                true => Ok(()),
-                false => Err(format!("the members are {members:?}")),
+            if members.iter().any(|member| member.is_learner) {
+                Ok(())
+            } else {
+                Err(format!("the members are {members:?}"))
             }
         });
         tokio::select! {

@@ -48,9 +48,10 @@ pub async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Result<(), S
         .collect();
     if !etcd_members.is_empty() {
         eventually("the leader names the full member", async || {
-            match cluster.server(0).has_logged(BLOCKED) {
-                true => Ok(()),
-                false => Err("not yet".to_owned()),
+            if cluster.server(0).has_logged(BLOCKED) {
+                Ok(())
+            } else {
+                Err("not yet".to_owned())
             }
         })
         .await?;
@@ -133,9 +134,10 @@ async fn defragment(cluster: &Cluster, number: usize) -> Result<(), String> {
             .await
             .map_err(|status| status.to_string())?;
         // It still contains the deleted keys until they are compacted.
-        match status.db_size < 1_000_000 {
-            true => Ok(()),
-            false => Err(format!("{} bytes", status.db_size)),
+        if status.db_size < 1_000_000 {
+            Ok(())
+        } else {
+            Err(format!("{} bytes", status.db_size))
         }
     })
     .await

@@ -79,9 +79,10 @@ async fn hang_disks(tools: &Tools, working: usize, hanging: usize) -> Result<(),
         _ => ("no quorum writes the raft log", "no quorum of the members"),
     };
     eventually("the leader warns", async || {
-        match cluster.server(0).has_logged(warning) {
-            true => Ok(()),
-            false => Err(cluster.server(0).log_end()),
+        if cluster.server(0).has_logged(warning) {
+            Ok(())
+        } else {
+            Err(cluster.server(0).log_end())
         }
     })
     .await?;

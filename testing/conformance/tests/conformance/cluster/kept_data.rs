@@ -127,9 +127,10 @@ async fn check_lease(cluster: &Cluster, number: usize) -> Result<(), String> {
             LeaseClient::new(at).lease_time_to_live(request).await
         });
         let response = response.await.map_err(|status| status.to_string())?;
-        match response.ttl > 0 && response.keys == [LEASED.as_bytes()] {
-            true => Ok(()),
-            false => Err(format!("{response:?}")),
+        if response.ttl > 0 && response.keys == [LEASED.as_bytes()] {
+            Ok(())
+        } else {
+            Err(format!("{response:?}"))
         }
     })
     .await

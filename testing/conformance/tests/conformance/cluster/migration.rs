@@ -86,9 +86,10 @@ async fn downgrade(cluster: &Cluster) -> Result<(), String> {
         .await?;
         eventually("all members act at the version", async || {
             let versions = versions(cluster).await?;
-            match versions.iter().all(|at| at == version) {
-                true => Ok(()),
-                false => Err(format!("{versions:?}, not {version}")),
+            if versions.iter().all(|at| at == version) {
+                Ok(())
+            } else {
+                Err(format!("{versions:?}, not {version}"))
             }
         })
         .await?;

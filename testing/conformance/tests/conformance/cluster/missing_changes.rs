@@ -59,9 +59,10 @@ pub async fn send_to_ours(tools: &Tools) -> Result<(), String> {
     // At least one part, a sixth, had arrived before the interruption. It must not be sent again.
     let sent = sent_bytes(&cluster, stopped).await? - sent_before;
     let missing = (MISSING * VALUE_BYTES) as f64;
-    match (0.9 * missing..1.1 * missing).contains(&sent) {
-        true => Ok(()),
-        false => Err(format!("{sent} bytes were sent, and {missing} were missing")),
+    if (0.9 * missing..1.1 * missing).contains(&sent) {
+        Ok(())
+    } else {
+        Err(format!("{sent} bytes were sent, and {missing} were missing"))
     }
 }
 
@@ -134,11 +135,12 @@ pub async fn send_compressed(tools: &Tools) -> Result<(), String> {
         sent_bytes(&cluster, added).await? as usize,
         status.db_size as usize,
     );
-    match sent < bytes / 3 && stored < bytes / 3 {
-        true => Ok(()),
-        false => Err(format!(
+    if sent < bytes / 3 && stored < bytes / 3 {
+        Ok(())
+    } else {
+        Err(format!(
             "of {bytes} bytes, {sent} were sent and {stored} are stored"
-        )),
+        ))
     }
 }
 
@@ -150,12 +152,13 @@ pub async fn send_to_etcd(tools: &Tools) -> Result<(), String> {
     cluster.launch(stopped).await?;
     cluster.wait_for_equal_hashes().await?;
     let leader = cluster.server(0);
-    match leader.has_logged(SENDING_DATABASE) && !leader.has_logged(SENDING_CHANGES) {
-        true => Ok(()),
-        false => Err(format!(
+    if leader.has_logged(SENDING_DATABASE) && !leader.has_logged(SENDING_CHANGES) {
+        Ok(())
+    } else {
+        Err(format!(
             "no database was sent; the log ends with\n{}",
             leader.log_end()
-        )),
+        ))
     }
 }
 

@@ -30,9 +30,10 @@ pub async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String
     eventually("the leader hands over", async || {
         written.set(written.get() + 1);
         put(&cluster, written.get()).await?;
-        match cluster.server(0).has_logged(HANDED_OVER) {
-            true => Ok(()),
-            false => Err(format!("{} writes were not enough", written.get())),
+        if cluster.server(0).has_logged(HANDED_OVER) {
+            Ok(())
+        } else {
+            Err(format!("{} writes were not enough", written.get()))
         }
     })
     .await?;
@@ -52,11 +53,12 @@ pub async fn hand_over(tools: &Tools, binaries: [&Path; 3]) -> Result<(), String
         found.await.map_err(|status| status.to_string())?.count,
         written.get(),
     );
-    match found == written {
-        true => Ok(()),
-        false => Err(format!(
+    if found == written {
+        Ok(())
+    } else {
+        Err(format!(
             "{written} keys were written, and the cluster has {found}"
-        )),
+        ))
     }
 }
 

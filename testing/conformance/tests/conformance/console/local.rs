@@ -87,9 +87,10 @@ async fn send(address: SocketAddr, method: &str, path: &str, headers: &str) -> R
 }
 
 pub fn expect(text: &str, part: &str) -> Result<(), TrialError> {
-    match text.contains(part) {
-        true => Ok(()),
-        false => Err(format!("{text:?} lacks {part:?}").into()),
+    if text.contains(part) {
+        Ok(())
+    } else {
+        Err(format!("{text:?} lacks {part:?}").into())
     }
 }
 

@@ -39,9 +39,10 @@ async fn expect(server: &Server, path: &str, login: &str, text: &str) -> Result<
     };
     let response = http::exchange(stream, at, "GET", path, &headers, "").await;
     let response = response.map_err(|error| error.to_string())?;
-    match String::from_utf8_lossy(&response.body).contains(text) {
-        true => Ok(()),
-        false => Err(format!("{path} ({}) lacks {text:?}", response.status)),
+    if String::from_utf8_lossy(&response.body).contains(text) {
+        Ok(())
+    } else {
+        Err(format!("{path} ({}) lacks {text:?}", response.status))
     }
 }
 

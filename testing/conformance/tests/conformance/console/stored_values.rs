@@ -104,9 +104,10 @@ pub fn exact_json(tools: &Tools) -> Result<(), TrialError> {
         let shown = browser
             .run("return document.querySelector('.detail pre').textContent")
             .await?;
-        match shown == indented {
-            true => Ok(()),
-            false => Err(format!("the page shows {shown}").into()),
+        if shown == indented {
+            Ok(())
+        } else {
+            Err(format!("the page shows {shown}").into())
         }
     })
 }

@@ -214,9 +214,10 @@ impl TestCluster {
         let is_expected = printed.contains(expected)
             && printed.replace(".:", ":").contains(&ignored) == ignores
             && output.status.success() != (case.outcome == Outcome::Nothing);
-        match is_expected {
-            true => Ok(()),
-            false => Err(format!("{} {:?}: {printed}", etcdctl.display(), case.flags)),
+        if is_expected {
+            Ok(())
+        } else {
+            Err(format!("{} {:?}: {printed}", etcdctl.display(), case.flags))
         }
     }
 
@@ -233,9 +234,10 @@ impl TestCluster {
         ]);
         let output = command.kill_on_drop(true).output().await;
         let output = output.map_err(|error| error.to_string())?;
-        match output.status.success() {
-            true => Err(format!("{} believes in other.test", etcdctl.display())),
-            false => Ok(()),
+        if output.status.success() {
+            Err(format!("{} believes in other.test", etcdctl.display()))
+        } else {
+            Ok(())
         }
     }
 
@@ -282,9 +284,10 @@ impl TestCluster {
                 return Err(failure(format!("it ends with {status}: {text}")));
             }
         };
-        let scheme = match case.outcome == Outcome::Secure && kind.forwards_tls() {
-            true => "https",
-            false => "http",
+        let scheme = if case.outcome == Outcome::Secure && kind.forwards_tls() {
+            "https"
+        } else {
+            "http"
         };
         let mut command = Command::new(etcdctl);
         if scheme == "https" {
@@ -294,9 +297,10 @@ impl TestCluster {
         let output = command.kill_on_drop(true).output().await;
         let output = output.map_err(|error| error.to_string())?;
         drop(child);
-        match output.status.success() {
-            true => Ok(()),
-            false => Err(failure(String::from_utf8_lossy(&output.stderr).into_owned())),
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(failure(String::from_utf8_lossy(&output.stderr).into_owned()))
         }
     }
 

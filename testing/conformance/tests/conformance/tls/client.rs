@@ -34,9 +34,10 @@ impl TlsClient {
         stream.write_all(request.as_bytes()).await?;
         let mut begin = [0; 12];
         stream.read_exact(&mut begin).await?;
-        match &begin == b"HTTP/1.1 200" {
-            true => Ok(certificates),
-            false => Err(io::Error::other(String::from_utf8_lossy(&begin).into_owned())),
+        if &begin == b"HTTP/1.1 200" {
+            Ok(certificates)
+        } else {
+            Err(io::Error::other(String::from_utf8_lossy(&begin).into_owned()))
         }
     }
 }

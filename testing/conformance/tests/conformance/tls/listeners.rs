@@ -253,9 +253,10 @@ pub fn check(tools: &Tools, binary: &Path, variant: Variant) -> Result<(), Trial
     for row in TABLE.iter().filter(|row| row.0 == variant) {
         servers.check_row(dir.path(), row, real, &mut report);
     }
-    match report.is_empty() {
-        true => Ok(()),
-        false => Err(report.into()),
+    if report.is_empty() {
+        Ok(())
+    } else {
+        Err(report.into())
     }
 }
 
@@ -351,12 +352,13 @@ impl Servers {
         if !matches!(client, WithoutTls) {
             results.push(("openssl", s_client(dir, at, port, client)?));
         }
-        match [&self.combined, &self.split]
+        if [&self.combined, &self.split]
             .iter()
             .all(|server| server.pid().is_some())
         {
-            true => Ok(results),
-            false => Err("a server has ended".into()),
+            Ok(results)
+        } else {
+            Err("a server has ended".into())
         }
     }
 }
@@ -616,9 +618,10 @@ fn s_client(dir: &Path, at: Listener, port: u16, client: ClientKind) -> Result<b
     let _ = child.kill();
     let output = child.wait_with_output().map_err(|error| error.to_string())?;
     // The real etcd checks the revocation list after the handshake, and then closes the connection.
-    match !String::from_utf8_lossy(&output.stderr).contains("connect:errno") {
-        true => Ok(accepted),
-        false => Err(unexpected_end("openssl", at, client, &output)),
+    if !String::from_utf8_lossy(&output.stderr).contains("connect:errno") {
+        Ok(accepted)
+    } else {
+        Err(unexpected_end("openssl", at, client, &output))
     }
 }
 

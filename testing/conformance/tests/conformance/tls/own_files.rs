@@ -193,9 +193,10 @@ impl Secret {
             .await
             .map_err(text)?;
         let newest = fs::read_to_string(self.directory().join("tls.crt")).map_err(text)?;
-        match certificate == certificates::first_der(&newest) {
-            true => Ok(()),
-            false => Err("the server shows an old certificate".into()),
+        if certificate == certificates::first_der(&newest) {
+            Ok(())
+        } else {
+            Err("the server shows an old certificate".into())
         }
     }
 }
@@ -215,9 +216,10 @@ fn check_file_modes(data: &Path) -> Result<(), String> {
             errors.push(format!("there is no {needed}"));
         }
     }
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(errors.join("\n")),
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(errors.join("\n"))
     }
 }
 

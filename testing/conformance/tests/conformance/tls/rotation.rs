@@ -231,13 +231,14 @@ impl Clients {
         self.shared.stopping.send_replace(true);
         while self.clients.join_next().await.is_some() {}
         let errors = self.shared.errors.lock().unwrap_or_else(PoisonError::into_inner);
-        match errors.is_empty() {
-            true => Ok(()),
-            false => Err(format!(
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(format!(
                 "{} times: {}",
                 errors.len(),
                 errors[..errors.len().min(10)].join("\n")
-            )),
+            ))
         }
     }
 }
@@ -367,9 +368,10 @@ async fn wait_for_equal_hashes(members: &[SocketAddr]) -> Result<(), String> {
                 .map_err(text)?;
             hashes.push((response.header.unwrap_or_default().revision, response.hash));
         }
-        match hashes.iter().all(|hash| *hash == hashes[0]) {
-            true => Ok(()),
-            false => Err(format!("{hashes:?}")),
+        if hashes.iter().all(|hash| *hash == hashes[0]) {
+            Ok(())
+        } else {
+            Err(format!("{hashes:?}"))
         }
     })
     .await

@@ -245,9 +245,10 @@ impl Applier {
             index: last.index,
             conf_changes,
         };
-        match is_urgent {
-            true => self.raft.send_via_clock(applied),
-            false => self.raft.send_later(applied),
+        if is_urgent {
+            self.raft.send_via_clock(applied)
+        } else {
+            self.raft.send_later(applied)
         }
         if is_compared {
             self.request_comparison(last.index);

@@ -69,9 +69,10 @@ impl GroupCommit {
 
     fn wait(&self, group: u32) -> Duration {
         let wait = WAIT_MAX.min(WAIT_PER_PROPOSAL * group);
-        match self.is_replicated {
-            true => wait.max(REPLICATED_WAIT_PER_PROPOSAL * group),
-            false => wait,
+        if self.is_replicated {
+            wait.max(REPLICATED_WAIT_PER_PROPOSAL * group)
+        } else {
+            wait
         }
     }
 

@@ -209,12 +209,13 @@ async fn server_that_does_not_recurse_is_skipped() {
 async fn slow_first_server_is_believed_rather_than_a_later_one_without_the_name() {
     // The private server responds only after the public one has, and after the query was sent again.
     let seen = Mutex::new(BTreeSet::new());
-    let private = name_server(
-        move |_, query| match seen.lock().unwrap().insert(query[2..].to_vec()) {
-            true => vec![],
-            false => vec![response(query, RESPONSE, &[host("m.example.", HERE)]).unwrap()],
-        },
-    );
+    let private = name_server(move |_, query| {
+        if seen.lock().unwrap().insert(query[2..].to_vec()) {
+            vec![]
+        } else {
+            vec![response(query, RESPONSE, &[host("m.example.", HERE)]).unwrap()]
+        }
+    });
     let private = private.await;
     let dns = Dns {
         servers: vec![private, server_with(RESPONSE | 3, vec![]).await],

@@ -55,9 +55,10 @@ impl Entrance {
         }
         let mut parts = request.uri.path().splitn(3, '/').skip(1);
         let secret = parts.next().unwrap_or_default();
-        match bool::from(secret.as_bytes().ct_eq(self.secret.as_bytes())) {
-            true => Ok(parts.next()),
-            false => Err(WRONG_SECRET),
+        if bool::from(secret.as_bytes().ct_eq(self.secret.as_bytes())) {
+            Ok(parts.next())
+        } else {
+            Err(WRONG_SECRET)
         }
     }
 }

@@ -99,9 +99,12 @@ impl Insight {
         let runtime = label("etcd_server_go_version", "server_go_version");
         Self {
             member: MemberInsight {
-                server: runtime.map(|runtime| match runtime.contains("Keelson") {
-                    true => Server::Keelson,
-                    false => Server::Go,
+                server: runtime.map(|runtime| {
+                    if runtime.contains("Keelson") {
+                        Server::Keelson
+                    } else {
+                        Server::Go
+                    }
                 }),
                 keelson_version: label("keelson_build_info", "version").map(str::to_owned),
                 id: format!("{:x}", header.member_id),

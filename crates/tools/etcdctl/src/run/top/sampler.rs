@@ -70,9 +70,10 @@ impl<'a> Sampler<'a> {
         }
         self.due = Some(Instant::now() + self.interval);
         let report = self.sample().await?;
-        match is_first && !self.readings.is_empty() {
-            true => Box::pin(self.next()).await,
-            false => Ok(report),
+        if is_first && !self.readings.is_empty() {
+            Box::pin(self.next()).await
+        } else {
+            Ok(report)
         }
     }
 

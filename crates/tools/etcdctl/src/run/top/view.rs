@@ -314,9 +314,10 @@ fn slow(report: &Report) -> Table {
 
 /// The name of a certificate is in parentheses, unless it is the user's.
 fn who(user: &str, certificate: &str, address: &str) -> String {
-    let certificate = match certificate.is_empty() || certificate == user {
-        true => String::new(),
-        false => format!("({certificate})"),
+    let certificate = if certificate.is_empty() || certificate == user {
+        String::new()
+    } else {
+        format!("({certificate})")
     };
     let parts = [user, &certificate, address].into_iter();
     parts
@@ -370,9 +371,10 @@ fn header(columns: &[Column], first: usize) -> Line {
 
 /// A text that is cut if it is too long for its column.
 fn pad_short(text: &str, width: usize) -> String {
-    match terminal::display_width(text) > width {
-        true => pad(text, width),
-        false => text.to_owned(),
+    if terminal::display_width(text) > width {
+        pad(text, width)
+    } else {
+        text.to_owned()
     }
 }
 
