@@ -6,9 +6,11 @@
 
 use std::collections::HashMap;
 use std::path::Path;
+use std::sync::Once;
 use std::time::{Duration, UNIX_EPOCH};
 
 use ::pprof::{ProfilerGuardBuilder, Report};
+use nix::sys::signal::{Signal, raise};
 use prost::Message;
 use proto::perftools::profiles::{Function, Label, Line, Location, Profile, Sample, ValueType};
 use thiserror::Error;
@@ -40,11 +42,20 @@ pub fn set_profiler_directory(directory: &Path) {
 /// Fails if another profile is being taken.
 pub async fn cpu(duration: Duration) -> Result<Vec<u8>, ProfileError> {
     let guard = ProfilerGuardBuilder::default().frequency(FREQUENCY).build()?;
+    prepare_unwinder();
     tokio::time::sleep(duration).await;
     // Function names are read from the binary, which blocks.
     let report = tokio::task::spawn_blocking(move || guard.report().build()).await;
     let report = report.map_err(|_| ProfileError::Stopping)??;
     Ok(encode(&report).encode_to_vec())
+}
+
+/// Crate `pprof` allocates its unwinder in the signal handler of the first sample. If that signal interrupts `malloc`, the
+/// thread waits for itself forever. So the first sample is taken here, before the timer has counted a period.
+fn prepare_unwinder() {
+    static FIRST_SAMPLE: Once = Once::new();
+    // This fails only for an invalid signal.
+    FIRST_SAMPLE.call_once(|| raise(Signal::SIGPROF).unwrap_or_default());
 }
 
 /// A profile under construction. The maps ensure that each text, function and location is stored once.
