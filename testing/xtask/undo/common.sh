@@ -11,11 +11,12 @@ export HOME=$directory XDG_STATE_HOME=$directory/state ETCDCTL_DIAL_TIMEOUT=20s 
 pids=()
 
 clean_up() {
-    kill -KILL "${pids[@]}" 2>/dev/null || true
+    exec 2>/dev/null
+    kill -KILL "${pids[@]}" || true
     for file in postgres/*/postmaster.pid; do
         if [ -f "$file" ]; then kill -QUIT "$(head -1 "$file")" || true; fi
     done
-    wait 2>/dev/null
+    wait
     rm -rf "$directory"
 }
 trap clean_up EXIT

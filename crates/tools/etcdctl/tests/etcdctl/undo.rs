@@ -571,7 +571,7 @@ fn undo_takes_no_list_and_no_stray_word_for_a_range() {
             ("/app/ /app0", "Wrote 1 key"),
             ("/b --temp-dir /tmp /e", "Wrote 1 key"),
             ("orders users", "ends before the key \"users\""),
-            ("--range /app/mode users", "Wrote 1 key"),
+            ("--range /app/mode users", "update  /queue/1\n"),
         ] {
             let output = cluster.stdout(&undo(line));
             assert!(output.contains(text), "{line}: {output}");
