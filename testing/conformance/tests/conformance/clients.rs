@@ -122,7 +122,7 @@ async fn gateway_watch_can_resume_after_every_header(tools: &Tools) -> Outcome {
         let request = format!(r#"{{"create_request": {{"key": "aw==", "start_revision": {next}}}}}"#);
         let mut lines = http::Lines::open(server.address(), "/v3/watch", "", request.as_bytes()).await?;
         let created: Value = serde_json::from_str(&lines.next().await?.ok_or("the watch ends")?)?;
-        assert_eq!(number(&created["result"]["header"]["revision"]), Some(next - 1));
+        assert_eq!(number(&created["result"]["header"]["revision"]), Some(LAST));
         let response: Value = serde_json::from_str(&lines.next().await?.ok_or("the watch ends")?)?;
         let events = response["result"]["events"].as_array().ok_or("no events")?;
         seen.extend(

@@ -1,7 +1,7 @@
 //! A very simple store: a list of all changes ever made, with a second implementation of what requests do. It
 //! gets each committed entry once, and returns the result that every member must have.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use prost::Message;
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -177,14 +177,13 @@ impl Model {
             InternalRaftRequest {
                 lease_grant: Some(grant),
                 ..
-            } => {
-                if self.leases.contains_key(&grant.id) {
-                    EntryResult::Refused
-                } else {
-                    self.leases.insert(grant.id, grant.ttl);
+            } => match self.leases.entry(grant.id) {
+                btree_map::Entry::Occupied(_) => EntryResult::Refused,
+                btree_map::Entry::Vacant(lease) => {
+                    lease.insert(grant.ttl);
                     EntryResult::Done
                 }
-            }
+            },
             InternalRaftRequest {
                 lease_revoke: Some(revoke),
                 ..
