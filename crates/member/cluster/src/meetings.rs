@@ -1,5 +1,6 @@
 //! Reacts to callers of another lineage or cluster. [`cluster_policy::meeting`] has the rule.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::PeerReport;
@@ -30,11 +31,22 @@ const CHOICES: &str = "Choose one history. Stop the members of the other, move t
 
 /// Lets the only founder of a cluster meet those that count on it, before it serves.
 pub async fn listen_for_callers(replica: &Replica) {
-    if replica.lineages.is_founding_alone() {
-        tokio::time::sleep(LONE_FOUNDER_DELAY).await;
-        // `wait_to_yield` ends the member meanwhile.
-        while judge_callers(replica).await.is_some() {
+    if !replica.lineages.is_founding_alone() {
+        return;
+    }
+    tokio::time::sleep(LONE_FOUNDER_DELAY).await;
+    let callers = || {
+        let callers = replica.lineages.callers().into_iter();
+        BTreeSet::from_iter(callers.map(|it| (it.id, it.is_of_other_cluster)))
+    };
+    loop {
+        // Judging can take seconds, in which others may begin to call.
+        let judged = callers();
+        if judge_callers(replica).await.is_some() {
+            // `wait_to_yield` ends the member meanwhile.
             tokio::time::sleep(CHECK_INTERVAL).await;
+        } else if callers().is_subset(&judged) {
+            return;
         }
     }
 }

@@ -6,8 +6,8 @@ use conformance::mistakes;
 use conformance::trial::{Trial, number};
 
 /// The seeds of an ordinary test run. They have a restored cluster, wiped members, a damaged log, a late mount, a partial
-/// restore and a new token. None needs `faketime`.
-const SEEDS: &str = "1,10,13,16";
+/// restore, a new token, and a member that returns during a founding. None needs `faketime`.
+const SEEDS: &str = "1,10,13,16,122";
 /// These have a forced start beside Go's etcd, a forgotten member, and a restore by Go's `etcdutl` with more members.
 const SEEDS_WITH_GO: &str = "8,27,69";
 
