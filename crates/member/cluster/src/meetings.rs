@@ -1,6 +1,5 @@
 //! Reacts to callers of another lineage or cluster. [`cluster_policy::meeting`] has the rule.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::PeerReport;
@@ -22,6 +21,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The intervals at which a meeting is judged again, and at which it is logged.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// The interval at which a judgement in progress looks for new callers.
+const NEW_CALLER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Crate `doctor` recognizes its beginning.
 const CHOICES: &str = "Choose one history. Stop the members of the other, move their data directories away and start \
@@ -31,22 +32,11 @@ const CHOICES: &str = "Choose one history. Stop the members of the other, move t
 
 /// Lets the only founder of a cluster meet those that count on it, before it serves.
 pub async fn listen_for_callers(replica: &Replica) {
-    if !replica.lineages.is_founding_alone() {
-        return;
-    }
-    tokio::time::sleep(LONE_FOUNDER_DELAY).await;
-    let callers = || {
-        let callers = replica.lineages.callers().into_iter();
-        BTreeSet::from_iter(callers.map(|it| (it.id, it.is_of_other_cluster)))
-    };
-    loop {
-        // Judging can take seconds, in which others may begin to call.
-        let judged = callers();
-        if judge_callers(replica).await.is_some() {
-            // `wait_to_yield` ends the member meanwhile.
+    if replica.lineages.is_founding_alone() {
+        tokio::time::sleep(LONE_FOUNDER_DELAY).await;
+        // `wait_to_yield` ends the member meanwhile.
+        while judge_callers(replica).await.is_some() {
             tokio::time::sleep(CHECK_INTERVAL).await;
-        } else if callers().is_subset(&judged) {
-            return;
         }
     }
 }
@@ -79,8 +69,14 @@ pub fn wait_to_yield(replica: &Replica) -> LocalBoxFuture<'_, PeerReport> {
 
 /// Asks each caller for its members, and halts or resumes. Returns the report of a cluster to yield to.
 async fn judge_callers(replica: &Replica) -> Option<PeerReport> {
-    let callers = replica.lineages.callers().into_iter();
-    let judged = join_all(callers.map(|caller| judge(replica, caller))).await;
+    // A caller without a quorum takes seconds to respond. Those that begin to call meanwhile must not wait for it.
+    let judged = loop {
+        let callers = replica.lineages.callers();
+        tokio::select! {
+            judged = join_all(callers.iter().map(|caller| judge(replica, caller.clone()))) => break judged,
+            () = wait_for_new_caller(replica, &callers) => {}
+        }
+    };
     let (meetings, reports): (Vec<Meeting>, Vec<_>) = judged.into_iter().flatten().unzip();
     let yields_to = meetings
         .iter()
@@ -89,6 +85,14 @@ async fn judge_callers(replica: &Replica) -> Option<PeerReport> {
     let yields_to = yields_to.and_then(|(_, report)| report);
     set_meetings(replica, meetings);
     yields_to
+}
+
+async fn wait_for_new_caller(replica: &Replica, known: &[Contact]) {
+    let key = |it: &Contact| (it.id, it.is_of_other_cluster);
+    let is_known = |caller: &Contact| known.iter().any(|it| key(it) == key(caller));
+    while replica.lineages.callers().iter().all(is_known) {
+        tokio::time::sleep(NEW_CALLER_INTERVAL).await;
+    }
 }
 
 /// `None` for a member of another cluster that only has an outdated address.
@@ -114,6 +118,9 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
         member.id != replica.id && (member.id == other.id || has_url)
     });
     let reaction = called.reaction(claim, is_member);
+    if reaction != Reaction::Report {
+        replica.status.set_halted(true);
+    }
     if let Some(report) = report.as_ref().filter(|_| reaction == Reaction::Halt) {
         // A sole voter calls no member, so the other side would not learn of it.
         replica
