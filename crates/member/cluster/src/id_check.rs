@@ -18,7 +18,8 @@ use crate::waiting::{CATCHING_UP, Reminder, Waiting};
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
 const UNCONFIRMED_FOUNDER: &str = "no other member has confirmed the ID of this one; start the others, and open the \
-    peer ports between them. The log has each address and error";
+    peer ports between them. The log has each address and error. If all members have lost their data, begin with an \
+    empty cluster: give each a new --data-dir and the same --initial-cluster";
 const UNCONFIRMED_URLS: &str = "the peer URLs of this member have changed, and no other member has confirmed its ID; \
     start the others and run `etcdctl member update`. If all members have new addresses, stop them and run \
     `etcdutl recover DIRECTORY... --data-dir=NEW`. The log has each address and error";
