@@ -1,7 +1,7 @@
 //! The audit log (`--audit-log`): one line for each write and each administrative call that this member receives.
 //!
 //! A [`Record`] begins where a request arrives, before anything can refuse it, so a call has a line even if no handler
-//! runs. [`methods`] says which calls get one. The record is an extension of the request, and collects:
+//! runs. Module `methods` says which calls get one. The record is an extension of the request, and collects:
 //!
 //! * from the connection: address, certificate and token;
 //! * from the handler: the user, and what the request is about ([`Subject`]);

@@ -29,7 +29,7 @@ pub struct Caller {
     pub distance: Distance,
     /// Whether the caller has completed a TLS handshake, and so has a valid certificate if the port requires one.
     pub has_tls: bool,
-    /// Whether the host name in the request is this server's: see [`crate::known_hosts`].
+    /// Whether the host name in the request is this server's: see module `known_hosts`.
     pub is_host_known: bool,
     pub login: Login,
 }

@@ -64,7 +64,7 @@ pub fn stalled(client: Option<IpAddr>) -> Status {
     Status::deadline_exceeded("the rest of the request did not arrive in time")
 }
 
-/// The body of a request. It ends with the error [`stalled`] if the client stops sending it.
+/// The body of a request. It ends with the error `stalled` if the client stops sending it.
 pub struct RequestBody {
     pub body: NetworkBody,
     /// Whether the client may be silent for any time.

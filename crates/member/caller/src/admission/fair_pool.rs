@@ -131,7 +131,7 @@ impl FairPool {
         }
     }
 
-    /// Waits for units. See [`FairQueue::request`].
+    /// Waits for units. See `FairQueue::request`.
     ///
     /// # Errors
     /// `TooManyRequests` after the timeout, or if the caller has its share of the places.
