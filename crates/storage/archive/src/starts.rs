@@ -54,12 +54,6 @@ impl Catalog {
         member.run != 0 && self.last_start(member.id).is_some_and(|it| !is_known(it.run))
     }
 
-    /// Whether another member that is connected has announced itself.
-    pub fn has_start_of_a_peer(&self, member: &Member<'_>) -> bool {
-        let is_peer = |it: &StartName| it.member != member.id && (member.is_connected)(it.member);
-        self.starts.iter().any(is_peer)
-    }
-
     /// Whether `run` has written section `sequence` after the next start of its member, so that both ran at once.
     pub fn has_overlap(&self, run: u64, sequence: u64) -> bool {
         let mut own = self.starts.iter().filter(|it| it.run == run);

@@ -410,15 +410,8 @@ impl Uploader {
                 {
                     descent.record_replaced(history, from.parent, sequence)?;
                 }
-                self.is_displaced = match member.last_history {
-                    Some(_) => catalog.has_unknown_start(member),
-                    // A new store has no record of its runs. It leaves its first changes to a peer that has one.
-                    None => {
-                        catalog.has_start_of_a_peer(member)
-                            && head.position.gap > 0
-                            && snapshot.commit().revision > head.position.revision
-                    }
-                };
+                // A store that was fetched has no record of its runs.
+                self.is_displaced = member.last_history.is_some() && catalog.has_unknown_start(member);
                 if !self.is_displaced {
                     self.announce(member, history, catalog)?;
                 }

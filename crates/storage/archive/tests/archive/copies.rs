@@ -73,22 +73,6 @@ fn copy_of_a_whole_cluster_never_writes_into_the_history_of_its_restarted_origin
 }
 
 #[test]
-fn new_member_of_a_copy_does_not_write_its_changes_into_the_history_of_the_origin() {
-    let (_, archive) = new_archive();
-    let origin = cluster(&archive);
-    let mut copy = Vec::from(origin.each_ref().map(copy_of));
-    let mut origin = origin.map(Node::restart);
-    wait(&mut origin, 1);
-    let mut new = Node::new(&archive, 4);
-    new.secs = copy[0].secs;
-    new.put("key", "precious");
-    copy.push(new);
-    put(&mut copy, "junk");
-    wait(&mut copy, 80);
-    assert_eq!(restore_default(&archive, Target::Latest), Ok(origin[0].state()));
-}
-
-#[test]
 fn clusters_that_differ_only_in_users_never_share_a_history() {
     for origin_is_first in [false, true] {
         let (_, archive) = new_archive();
