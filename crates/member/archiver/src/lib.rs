@@ -1,4 +1,4 @@
-//! What a member keeps about its past: the [`times`] of its revisions, and the [`Archiver`] that sends the revisions to
+//! Records the [`times`] of a member's revisions, and runs the [`Archiver`] that sends the revisions to
 //! object storage. Crate [`archive`] has the format and the steps; this crate runs them for a [`replica`].
 
 // This crate does I/O, so it needs threads, clocks and files.

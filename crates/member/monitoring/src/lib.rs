@@ -1,4 +1,4 @@
-//! What a member shows over plain HTTP: version, health, metrics, diagnostics, its load and the console.
+//! A member's HTTP endpoints: version, health, metrics, diagnostics, load and the console.
 //!
 //! [`ROUTES`] lists all paths, and [`decide`] says which ports have them and who gets what. Handlers are given that
 //! decision and make none of their own.

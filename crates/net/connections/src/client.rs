@@ -1,4 +1,4 @@
-//! What a connection knows about its client.
+//! The properties of a connection's client.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;

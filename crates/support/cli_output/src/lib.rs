@@ -1,4 +1,4 @@
-//! What `etcdctl` and `etcdutl` print alike: output formats, tables, and the [`progress`] of long jobs.
+//! Output shared by `etcdctl` and `etcdutl`: formats, tables, and the [`progress`] of long jobs.
 
 // Progress is shown at intervals of real time.
 #![allow(clippy::disallowed_methods)]

@@ -125,7 +125,7 @@ impl Steps {
 fn show_total(bar: &ProgressBar, unit: Unit, total: Option<u64>) {
     bar.set_style(style(unit));
     bar.set_length(total.unwrap_or_default());
-    // What was done before the first report took an unknown time, so it must not count for the speed.
+    // The work before the first report took an unknown time, so it must not count for the speed.
     bar.reset_eta();
 }
 

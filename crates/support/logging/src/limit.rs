@@ -20,7 +20,7 @@ pub struct Limit {
 
 struct State {
     logged_at: Option<Instant>,
-    /// How often the limit was reached since the last warning.
+    /// The number of times that the limit was reached since the last warning.
     times: u64,
 }
 

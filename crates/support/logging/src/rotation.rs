@@ -202,7 +202,7 @@ impl Rotated {
         let (path, rotation, turn) = (self.path.clone(), self.rotation.clone(), self.cleanup.clone());
         let work = move || {
             if let Ok(_turn) = turn.try_lock() {
-                // What fails now is tried again after the next rotation.
+                // A step that fails is tried again after the next rotation.
                 let _ = clean_up(&path, &rotation, SystemTime::now());
             }
         };

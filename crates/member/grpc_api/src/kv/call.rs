@@ -1,4 +1,4 @@
-//! What all calls for keys share.
+//! The state and the steps that the handlers of the KV service share.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

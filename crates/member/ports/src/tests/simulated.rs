@@ -37,7 +37,7 @@ pub const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub const JSON_RANGE: &str = "/v3/kv/range";
 pub const JSON_PUT: &str = "/v3/kv/put";
 
-/// What a port serves.
+/// The protocols that a port serves.
 #[derive(Clone, Copy, Debug)]
 pub enum PortKind {
     /// gRPC, the gateway and HTTP endpoints.
