@@ -391,11 +391,9 @@ fn find_by_own_urls(reports: &[PeerReport]) -> Option<Bootstrap> {
 /// Checks that this member can join a running cluster.
 async fn check_versions(context: &Context, bootstrap: &Bootstrap) -> Result<(), BootstrapError> {
     let client = MemberClient::new(bootstrap.cluster_id, context.client.clone());
-    let others = bootstrap
-        .members
-        .iter()
-        .filter(|member| member.id != bootstrap.id);
-    let may_join = versions::may_join(&client, &others.map(Into::into).collect::<Vec<_>>()).await;
+    let mut others = bootstrap.members.clone();
+    others.retain(|member| member.id != bootstrap.id);
+    let may_join = versions::may_join(&client, &others).await;
     may_join.then_some(()).ok_or(BootstrapError::Incompatible)
 }
 

@@ -266,20 +266,14 @@ async fn request_digests(replica: &Replica, client: &MemberClient, member: &Memb
 
 /// Serves [`CONTENTS_PATH`]. The body is the index of the entry, as decimal text.
 pub fn contents(replica: &Replica, body: &[u8]) -> HttpResponse {
-    let Some(index) = std::str::from_utf8(body).ok().and_then(|text| text.parse().ok()) else {
-        return response::text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
+    let Ok(index) = serde_json::from_slice(body) else {
+        return response::malformed_request();
     };
     let may_follow = replica.status.applied() < index;
-    let mut response = match replica.comparisons.digest(index) {
-        Digest::Done(contents) => {
-            let body = serde_json::to_vec(&to_digests(contents)).expect("numbers are JSON");
-            response::typed(StatusCode::OK, "application/json", body)
-        }
+    let response = match replica.comparisons.digest(index) {
+        Digest::Done(contents) => response::json(replica, &to_digests(contents)),
         Digest::Unavailable if !may_follow => response::text(StatusCode::GONE, "no digest at this entry\n"),
         Digest::Unavailable | Digest::Pending => response::text(StatusCode::ACCEPTED, "not yet\n"),
     };
-    if let Some(lineage) = replica.lineages.header() {
-        response.headers_mut().insert(LINEAGE_HEADER, lineage);
-    }
-    response::with_cluster_id(response, replica.cluster_id)
+    response::with_lineage(replica, response)
 }

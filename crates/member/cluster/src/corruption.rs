@@ -24,14 +24,15 @@ use http::header::USER_AGENT;
 use http::{HeaderMap, Response, StatusCode};
 use mvcc::{HashKv, RangeError};
 use proto::etcdserverpb::alarm_request::AlarmAction;
-use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Member};
-use replica::Replica;
+use proto::etcdserverpb::{AlarmMember, AlarmType};
+use replica::{Replica, alarm_request};
 use serde::{Deserialize, Serialize};
 use settings::Gate;
+use state_machine::Member;
 use tasks::join_all;
 use types::{ErrorKind, Index, MemberId};
 
-use crate::member_client::MemberClient;
+use crate::member_client::{MemberClient, Unanswered};
 use crate::response;
 
 /// Returns marks of the rolling hash. Members in Go respond with 404.
@@ -88,7 +89,7 @@ pub async fn hash_kv(replica: &Replica, headers: &HeaderMap, body: &[u8]) -> Res
         return response::text(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch\n");
     }
     let Ok(request) = serde_json::from_slice::<HashRequest>(body) else {
-        return response::text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
+        return response::malformed_request();
     };
     match own_hash(replica, request.revision).await {
         Ok(hash) => {
@@ -104,11 +105,7 @@ pub async fn hash_kv(replica: &Replica, headers: &HeaderMap, body: &[u8]) -> Res
                 compact_revision: hash.compact_revision,
                 hash_revision: hash.revision,
             };
-            let body = serde_json::to_vec(&response).expect("numbers are JSON");
-            response::with_cluster_id(
-                response::typed(StatusCode::OK, "application/json", body),
-                replica.cluster_id,
-            )
+            response::json(replica, &response)
         }
         Err(error) => response::text(StatusCode::BAD_REQUEST, format!("{}\n", hash_error(&error))),
     }
@@ -145,26 +142,20 @@ async fn peer_hashes(
 ) -> Vec<(MemberId, Option<HashResponse>)> {
     let request = serde_json::to_vec(&HashRequest { revision }).expect("a number is JSON");
     let request = Bytes::from(request);
-    let members = other_members(replica);
+    let members = replica.other_members();
     let requests = members.iter().map(async |member| {
-        let response = client.get(&member.peer_ur_ls, HASH_KV_PATH, request.clone()).await;
+        let response = client.get(&member.peer_urls, HASH_KV_PATH, request.clone()).await;
         let response = response.and_then(|(status, body)| match status {
             StatusCode::OK => serde_json::from_slice(&body).map_err(|error| error.to_string()),
             _ => Err(String::from_utf8_lossy(&body).trim().to_owned()),
         });
-        let id = MemberId(member.id);
+        let id = member.id;
         let response = response.inspect_err(|error| {
             tracing::warn!("remote-peer-id" = %id, "requested-revision" = revision, error, "failed hash kv request");
         });
         (id, response.ok())
     });
     join_all(requests).await
-}
-
-fn other_members(replica: &Replica) -> Vec<Member> {
-    let mut members = replica.status.replicated().members.clone();
-    members.retain(|member| member.id != replica.id.0);
-    members
 }
 
 /// The hashes that cover the same history as this member's. An equivalent hash is replaced by this member's
@@ -262,25 +253,11 @@ async fn compare_with_peers(
     // After this barrier, this member has applied everything that the others had when they responded.
     replica.read_barrier().await.map_err(|error| error.to_string())?;
     let (revision, compacted) = (replica.mvcc.current(), replica.mvcc.compacted());
-    let ahead = peers.iter().filter(|(_, response)| {
-        let beyond = |response: &HashResponse| {
-            response.header.revision > revision || response.compact_revision > compacted
-        };
-        response.as_ref().is_some_and(beyond)
-    });
-    let mut positions = vec![(replica.id, false)];
-    positions.extend(
-        peers
-            .iter()
-            .filter(|(_, response)| response.is_some())
-            .map(|(id, _)| (*id, false)),
-    );
-    for (id, _) in ahead {
-        positions
-            .iter_mut()
-            .filter(|(member, _)| member == id)
-            .for_each(|(_, ahead)| *ahead = true);
-    }
+    let is_ahead = |it: &HashResponse| it.header.revision > revision || it.compact_revision > compacted;
+    let theirs = peers
+        .iter()
+        .filter_map(|(id, it)| Some((*id, is_ahead(it.as_ref()?))));
+    let positions: Vec<_> = theirs.chain([(replica.id, false)]).collect();
     let hashes = comparable_hashes((replica.id, own), &peers);
     let members = peers.len() + 1;
     let (ahead, differ) = (
@@ -352,10 +329,9 @@ async fn raise_alarm(replica: &Replica, what: &str, verdict: Verdict) {
         ),
     };
     for member in wrong {
-        let alarm = AlarmType::Corrupt.into();
         let raised = AlarmMember {
             member_id: member.0,
-            alarm,
+            alarm: AlarmType::Corrupt.into(),
         };
         if replica.alarms().contains(&raised) {
             continue;
@@ -365,16 +341,10 @@ async fn raise_alarm(replica: &Replica, what: &str, verdict: Verdict) {
             cure,
             "{what}; raising alarm CORRUPT"
         );
-        let request = AlarmRequest {
-            action: AlarmAction::Activate.into(),
-            member_id: member.0,
-            alarm,
-        };
-        let request = InternalRaftRequest {
-            alarm: Some(request),
-            ..Default::default()
-        };
-        if let Err(error) = replica.propose(request).await {
+        if let Err(error) = replica
+            .propose(alarm_request(AlarmAction::Activate, raised))
+            .await
+        {
             tracing::warn!(error = %error, "failed to raise alarm CORRUPT");
         }
     }
@@ -390,15 +360,11 @@ fn list(members: &[MemberId]) -> String {
 
 /// Serves [`STATE_HASH_PATH`]. The body is the first index to return, as decimal text.
 pub fn state_hash(replica: &Replica, body: &[u8]) -> Response<Bytes> {
-    let Some(from) = std::str::from_utf8(body).ok().and_then(|text| text.parse().ok()) else {
-        return response::text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
+    let Ok(from) = serde_json::from_slice(body) else {
+        return response::malformed_request();
     };
     let marks = replica.state_hashes.lock().marks(from);
-    let body = serde_json::to_vec(&marks).expect("numbers are JSON");
-    response::with_cluster_id(
-        response::typed(StatusCode::OK, "application/json", body),
-        replica.cluster_id,
-    )
+    response::json(replica, &marks)
 }
 
 /// The leader's state of the rolling check of another member.
@@ -455,47 +421,38 @@ pub async fn check_state_hashes(replica: Replica, client: MemberClient) {
 type Marks = Vec<(MemberId, Vec<PartialSum>)>;
 
 async fn peer_marks(replica: &Replica, client: &MemberClient, peers: &mut HashMap<MemberId, Peer>) -> Marks {
-    let members = other_members(replica);
-    peers.retain(|id, _| members.iter().any(|member| member.id == id.0));
+    let members = replica.other_members();
+    peers.retain(|id, _| members.iter().any(|member| member.id == *id));
     let mut due = Vec::new();
     for member in &members {
-        let peer = peers.entry(MemberId(member.id)).or_default();
+        let peer = peers.entry(member.id).or_default();
         match peer.skip_rounds {
             0 => due.push((member, peer.compared)),
             _ => peer.skip_rounds -= 1,
         }
     }
-    let requests = due.into_iter().map(async |(member, from)| {
-        let marks = fetch_marks(client, member, from).await;
-        (MemberId(member.id), marks)
-    });
+    let requests = due
+        .into_iter()
+        .map(async |(member, from)| (member.id, fetch_marks(client, member, from).await));
     let mut marks = Vec::new();
     for (id, response) in join_all(requests).await {
         match response {
-            MarksResponse::Marks(theirs) => marks.push((id, theirs)),
-            MarksResponse::NoSuchPath => peers.entry(id).or_default().skip_rounds = SKIPPED_ROUNDS,
-            MarksResponse::Failed => {}
+            Ok(theirs) => marks.push((id, theirs)),
+            Err(Unanswered::NoSuchPath) => peers.entry(id).or_default().skip_rounds = SKIPPED_ROUNDS,
+            Err(Unanswered::Failed | Unanswered::Unreachable) => {}
         }
     }
     marks
 }
 
-/// The response to a request for [`STATE_HASH_PATH`].
-enum MarksResponse {
-    Marks(Vec<PartialSum>),
-    NoSuchPath,
-    Failed,
-}
-
-async fn fetch_marks(client: &MemberClient, member: &Member, from: Index) -> MarksResponse {
-    let body = Bytes::from(from.to_string());
-    match client.get(&member.peer_ur_ls, STATE_HASH_PATH, body).await {
-        Ok((StatusCode::OK, body)) => {
-            serde_json::from_slice(&body).map_or(MarksResponse::Failed, MarksResponse::Marks)
-        }
-        Ok((StatusCode::NOT_FOUND, _)) => MarksResponse::NoSuchPath,
-        _ => MarksResponse::Failed,
-    }
+async fn fetch_marks(
+    client: &MemberClient,
+    member: &Member,
+    from: Index,
+) -> Result<Vec<PartialSum>, Unanswered> {
+    client
+        .get_json(member, STATE_HASH_PATH, from.to_string().into())
+        .await
 }
 
 fn first_difference(replica: &Replica, marks: &Marks) -> Option<Window> {
@@ -509,14 +466,14 @@ fn first_difference(replica: &Replica, marks: &Marks) -> Option<Window> {
 /// The hashes of the entries in a window, from all members that still have the marks at both ends. The marks
 /// are requested again, because the responses in `peer_marks` may contain marks at different indexes.
 async fn window_sums(replica: &Replica, client: &MemberClient, window: Window) -> Vec<(MemberId, u64)> {
-    let members = other_members(replica);
+    let members = replica.other_members();
     let requests = members.iter().map(async |member| {
-        let at = async |index| match fetch_marks(client, member, index).await {
-            MarksResponse::Marks(marks) => marks.into_iter().find(|mark| mark.index == index),
-            MarksResponse::NoSuchPath | MarksResponse::Failed => None,
+        let at = async |index| {
+            let marks = fetch_marks(client, member, index).await.ok()?;
+            marks.into_iter().find(|mark| mark.index == index)
         };
         let sum = sum_between(at(window.after).await, at(window.upto).await)?;
-        Some((MemberId(member.id), sum))
+        Some((member.id, sum))
     });
     let theirs = join_all(requests).await;
     let own = {

@@ -88,22 +88,17 @@ async fn respond(
         });
         read.await.map_err(failed)?
     };
-    let response = match body.await {
+    match body.await {
         Ok(body) => {
             tracing::info!(
                 "remote-peer-id" = peer::sender(headers).map(tracing::field::display),
                 bytes = body.len(),
                 "sent data of the store to a member that has requested it"
             );
-            let mut response = Response::new(body);
-            if let Some(lineage) = replica.lineages.header() {
-                response.headers_mut().insert(LINEAGE_HEADER, lineage);
-            }
-            response
+            response::with_lineage(replica, Response::new(body))
         }
-        Err((status, reason)) => response::text(status, format!("{reason}\n")),
-    };
-    response::with_cluster_id(response, replica.cluster_id)
+        Err((status, reason)) => response::with_cluster_id(replica, response::text(status, reason + "\n")),
+    }
 }
 
 fn admit(replica: &Replica, headers: &HeaderMap) -> Result<(), Refusal> {

@@ -9,11 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_policy::full_disk::{DiskSpace, FullDiskDetector, QuorumSpace, quorum_space};
 use cluster_policy::quota::StoreSize;
-use http::StatusCode;
 use proto::etcdserverpb::AlarmType;
 use tasks::{join_all, run_blocking};
 
-use crate::member_client::MemberClient;
+use crate::member_client::{MemberClient, Unanswered};
 use replica::Replica;
 
 /// Returns the size of a member's store. Members in Go respond with 404.
@@ -65,25 +64,22 @@ async fn raise_alarm(replica: &Replica, space: DiskSpace) {
 
 /// Asks all voters whether their disks have space.
 pub async fn ask_voters(replica: &Replica, client: &MemberClient) -> QuorumSpace {
-    let replicated = replica.status.replicated();
-    let voters = replicated.members.iter().filter(|member| !member.is_learner);
-    let spaces = voters.map(async |member| {
-        if member.id == replica.id.0 {
-            Some(!replica.status.is_disk_full())
-        } else {
-            let response = client.get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new());
-            has_space(response.await.ok())
+    let members = replica.members();
+    let spaces = members.iter().filter(|it| !it.is_learner).map(async |member| {
+        if member.id == replica.id {
+            return Some(!replica.status.is_disk_full());
         }
+        has_space(client.get_json(member, STORE_SIZE_PATH, Bytes::new()).await)
     });
     quorum_space(&join_all(spaces).await)
 }
 
 /// `None` if the member does not respond. Members in Go do not report their disk, and count as having space.
-fn has_space(response: Option<(StatusCode, Bytes)>) -> Option<bool> {
-    match response? {
-        (StatusCode::OK, body) => Some(!serde_json::from_slice::<StoreSize>(&body).ok()?.is_disk_full),
-        (StatusCode::NOT_FOUND, _) => Some(true),
-        _ => None,
+fn has_space(response: Result<StoreSize, Unanswered>) -> Option<bool> {
+    match response {
+        Ok(size) => Some(!size.is_disk_full),
+        Err(Unanswered::NoSuchPath) => Some(true),
+        Err(Unanswered::Failed | Unanswered::Unreachable) => None,
     }
 }
 
@@ -93,10 +89,8 @@ mod tests {
 
     #[test]
     fn disk_of_a_silent_member_is_not_taken_for_full() {
-        let empty = |status| Some((status, Bytes::new()));
-        assert_eq!(has_space(None), None);
-        assert_eq!(has_space(empty(StatusCode::SERVICE_UNAVAILABLE)), None);
-        assert_eq!(has_space(empty(StatusCode::OK)), None);
-        assert_eq!(has_space(empty(StatusCode::NOT_FOUND)), Some(true));
+        assert_eq!(has_space(Err(Unanswered::Unreachable)), None);
+        assert_eq!(has_space(Err(Unanswered::Failed)), None);
+        assert_eq!(has_space(Err(Unanswered::NoSuchPath)), Some(true));
     }
 }

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_policy::promotion::{is_ready, learner_to_promote};
+use cluster_policy::quota::StoreSize;
 use futures_util::future::BoxFuture;
-use http::StatusCode;
 use proto::etcdserverpb;
 use replica::Replica;
 use state_machine::{MemberChange, Outcome};
 use types::{ErrorKind, MemberId};
 
 use crate::full_disk::STORE_SIZE_PATH;
-use crate::member_client::MemberClient;
+use crate::member_client::{MemberClient, Unanswered};
 use crate::{Context, leader_requests};
 
 /// Pause between two looks at the learners.
@@ -35,14 +35,14 @@ pub async fn promote_when_ready(replica: Replica, client: MemberClient, context:
         let Some(learner) = learners.next().map(|learner| learner.id) else {
             continue;
         };
-        let promoted = match replica.status.raft().leads {
-            true => promote_next(&replica).await,
-            false if is_led_by_go(&replica, &client).await => {
-                let promoted = leader_requests::promote(&replica, None, learner).await;
-                tokio::time::sleep(GO_LEADER_INTERVAL).await;
-                promoted.map(|_| Some(learner))
-            }
-            false => Ok(None),
+        let promoted = if replica.status.raft().leads {
+            promote_next(&replica).await
+        } else if is_led_by_go(&replica, &client).await {
+            let promoted = leader_requests::promote(&replica, None, learner).await;
+            tokio::time::sleep(GO_LEADER_INTERVAL).await;
+            promoted.map(|_| Some(learner))
+        } else {
+            continue;
         };
         match promoted {
             Ok(Some(learner)) => {
@@ -79,8 +79,10 @@ async fn is_led_by_go(replica: &Replica, client: &MemberClient) -> bool {
     let Some(leader) = replica.leader().and_then(|id| replicated.membership.get(id)) else {
         return false;
     };
-    let response = client.get(&leader.peer_urls, STORE_SIZE_PATH, Bytes::new()).await;
-    matches!(response, Ok((StatusCode::NOT_FOUND, _)))
+    client
+        .get_json::<StoreSize>(leader, STORE_SIZE_PATH, Bytes::new())
+        .await
+        == Err(Unanswered::NoSuchPath)
 }
 
 /// Promotes a learner. Works only on the leader.

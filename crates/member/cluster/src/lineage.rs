@@ -33,8 +33,7 @@ async fn ask_members(replica: &Replica) {
         return;
     }
     let began = replica.lineages.begin_asking();
-    let mut others = replica.members();
-    others.retain(|member| member.id != replica.id);
+    let others = replica.other_members();
     let urls: Vec<String> = others
         .iter()
         .flat_map(|member| member.peer_urls.clone())

@@ -7,6 +7,8 @@ use cluster_policy::lineage::{Lineage, LineageIdentity, Summary};
 use http::{HeaderMap, Request, Response, StatusCode};
 use peer::{Client, LINEAGE_HEADER, LINEAGE_MISMATCH, SERVER_FROM};
 use replica::Replica;
+use serde::de::DeserializeOwned;
+use state_machine::Member;
 use types::{ClusterId, MemberId};
 
 use crate::response::CLUSTER_ID;
@@ -28,11 +30,20 @@ pub struct MemberClient {
     sender: Sender,
 }
 
+/// Why a request for a private path has no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unanswered {
+    /// The member runs etcd, or a release that lacks the path.
+    NoSuchPath,
+    Failed,
+    Unreachable,
+}
+
 #[derive(Clone)]
 enum Sender {
     WithoutData,
     Running(Replica),
-    Stopped(MemberId, Lineage),
+    Stopped(MemberId, Summary),
 }
 
 impl MemberClient {
@@ -54,8 +65,15 @@ impl MemberClient {
 
     /// The client of a member that has a log, but cannot start.
     pub fn of_stopped(cluster_id: ClusterId, id: MemberId, lineage: Lineage, client: Client) -> Self {
+        // Only the identity is known without a store.
+        let summary = Summary {
+            identity: LineageIdentity::Known(lineage),
+            revision: 0,
+            keys: 0,
+            is_written: true,
+        };
         MemberClient {
-            sender: Sender::Stopped(id, lineage),
+            sender: Sender::Stopped(id, summary),
             ..MemberClient::new(cluster_id, client)
         }
     }
@@ -70,6 +88,21 @@ impl MemberClient {
         response
             .await
             .map(|response| (response.status(), response.into_body()))
+    }
+
+    /// Like [`get`](Self::get), for a path that only Keelson has and that returns JSON.
+    pub async fn get_json<T: DeserializeOwned>(
+        &self,
+        member: &Member,
+        path: &str,
+        body: Bytes,
+    ) -> Result<T, Unanswered> {
+        match self.get(&member.peer_urls, path, body).await {
+            Ok((StatusCode::OK, body)) => serde_json::from_slice(&body).map_err(|_| Unanswered::Failed),
+            Ok((StatusCode::NOT_FOUND, _)) => Err(Unanswered::NoSuchPath),
+            Ok(_) => Err(Unanswered::Failed),
+            Err(_) => Err(Unanswered::Unreachable),
+        }
     }
 
     /// Like [`get`](Self::get), for a response that is large or takes long.
@@ -98,11 +131,7 @@ impl MemberClient {
                 .header(CLUSTER_ID, self.cluster_id.to_string())
                 .body(body.clone())
                 .map_err(|error| error.to_string())?;
-            match &self.sender {
-                Sender::WithoutData => {}
-                Sender::Running(sender) => identify(sender, request.headers_mut()),
-                Sender::Stopped(id, lineage) => identify_stopped(*id, *lineage, request.headers_mut()),
-            }
+            self.sender.identify(request.headers_mut());
             match self.client.call(url, request, timeout, bytes_max).await {
                 Ok(response) if self.is_of_other_cluster(&response) => {
                     failure = format!("the server at {url} belongs to another cluster");
@@ -124,27 +153,25 @@ impl MemberClient {
     }
 }
 
-/// Adds the headers by which a member recognizes a request from another lineage.
-pub fn identify(sender: &Replica, headers: &mut HeaderMap) {
-    if let (Some(lineage), Ok(id)) = (sender.lineages.header(), sender.id.to_string().try_into()) {
-        headers.insert(LINEAGE_HEADER, lineage);
-        headers.insert(SERVER_FROM, id);
+impl Sender {
+    /// Adds the headers by which a member recognizes a request from another lineage.
+    fn identify(&self, headers: &mut HeaderMap) {
+        let (id, summary) = match self {
+            Sender::WithoutData => return,
+            Sender::Running(replica) => (replica.id, replica.lineages.summary()),
+            Sender::Stopped(id, summary) => (*id, *summary),
+        };
+        let summary = serde_json::to_string(&summary).unwrap_or_default();
+        if let (Ok(lineage), Ok(id)) = (summary.try_into(), id.to_string().try_into()) {
+            headers.insert(LINEAGE_HEADER, lineage);
+            headers.insert(SERVER_FROM, id);
+        }
     }
 }
 
-/// Like [`identify`]. Only the identity is known without a store.
-fn identify_stopped(id: MemberId, lineage: Lineage, headers: &mut HeaderMap) {
-    let summary = Summary {
-        identity: LineageIdentity::Known(lineage),
-        revision: 0,
-        keys: 0,
-        is_written: true,
-    };
-    let summary = serde_json::to_string(&summary).unwrap_or_default();
-    if let (Ok(lineage), Ok(id)) = (summary.try_into(), id.to_string().try_into()) {
-        headers.insert(LINEAGE_HEADER, lineage);
-        headers.insert(SERVER_FROM, id);
-    }
+/// Adds the ID and the lineage of the sender to a request.
+pub fn identify(sender: &Replica, headers: &mut HeaderMap) {
+    Sender::Running(sender.clone()).identify(headers);
 }
 
 /// Whether a request comes from another lineage. That can have the same identity: after `--force-new-cluster`, the removed

@@ -11,13 +11,14 @@ use cluster_policy::full_disk::QuorumSpace;
 use cluster_policy::quota::{RoomTimer, StoreSize};
 use http::{Response, StatusCode};
 use proto::etcdserverpb::alarm_request::AlarmAction;
-use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest, Member};
-use replica::{Proposer, Replica};
+use proto::etcdserverpb::{AlarmMember, AlarmType};
+use replica::{Proposer, Replica, alarm_request};
+use state_machine::Member;
 use tasks::join_all;
 use types::{ErrorKind, MemberId, Term};
 
 use crate::full_disk::{STORE_SIZE_PATH, ask_voters};
-use crate::member_client::MemberClient;
+use crate::member_client::{MemberClient, Unanswered};
 use crate::response;
 
 /// Interval between two observations, at most. A shorter `--nospace-clear-delay` has ten in its time.
@@ -76,16 +77,8 @@ pub async fn clear_when_all_have_room(replica: Replica, client: MemberClient) {
 }
 
 async fn clear(replica: &Replica, term: Term, alarms: Vec<AlarmMember>) -> Result<(), ErrorKind> {
-    for AlarmMember { member_id, alarm } in alarms {
-        let request = AlarmRequest {
-            action: AlarmAction::Deactivate.into(),
-            member_id,
-            alarm,
-        };
-        let request = InternalRaftRequest {
-            alarm: Some(request),
-            ..Default::default()
-        };
+    for alarm in alarms {
+        let request = alarm_request(AlarmAction::Deactivate, alarm);
         replica.propose_as(Proposer::Leader(term), request).await?;
     }
     Ok(())
@@ -125,28 +118,21 @@ async fn store_sizes(
     client: &MemberClient,
     alarms: &[AlarmMember],
 ) -> Vec<(MemberId, Option<StoreSize>)> {
-    let replicated = replica.status.replicated();
-    let sizes = replicated.members.iter().map(async |member| {
-        let id = MemberId(member.id);
-        if id == replica.id {
-            return Some((id, Some(replica.store_size())));
-        }
-        let has_raised = alarms.iter().any(|alarm| alarm.member_id == member.id);
-        match client
-            .get(&member.peer_ur_ls, STORE_SIZE_PATH, Bytes::new())
-            .await
-        {
-            Ok((StatusCode::OK, body)) => Some((id, serde_json::from_slice(&body).ok())),
-            Ok((StatusCode::NOT_FOUND, _)) => Some((id, size_from_metrics(client, member).await)),
-            Ok(_) => Some((id, None)),
-            Err(_) => has_raised.then_some((id, None)),
+    let others = replica.other_members();
+    let sizes = others.iter().map(async |member| {
+        let has_raised = alarms.iter().any(|alarm| alarm.member_id == member.id.0);
+        match client.get_json(member, STORE_SIZE_PATH, Bytes::new()).await {
+            Err(Unanswered::Unreachable) if !has_raised => None,
+            Err(Unanswered::NoSuchPath) => Some((member.id, size_from_metrics(client, member).await)),
+            size => Some((member.id, size.ok())),
         }
     });
-    join_all(sizes).await.into_iter().flatten().collect()
+    let own = (replica.id, Some(replica.store_size()));
+    join_all(sizes).await.into_iter().flatten().chain([own]).collect()
 }
 
 async fn size_from_metrics(client: &MemberClient, member: &Member) -> Option<StoreSize> {
-    let metrics = client.get(&member.client_ur_ls, "/metrics", Bytes::new()).await;
+    let metrics = client.get(&member.client_urls, "/metrics", Bytes::new()).await;
     let (_, metrics) = metrics.ok().filter(|(status, _)| *status == StatusCode::OK)?;
     parse_metrics(std::str::from_utf8(&metrics).ok()?)
 }
@@ -170,11 +156,7 @@ fn parse_metrics(text: &str) -> Option<StoreSize> {
 
 /// Serves [`STORE_SIZE_PATH`].
 pub fn store_size(replica: &Replica) -> Response<Bytes> {
-    let body = serde_json::to_vec(&replica.store_size()).expect("numbers are JSON");
-    response::with_cluster_id(
-        response::typed(StatusCode::OK, "application/json", body),
-        replica.cluster_id,
-    )
+    response::json(replica, &replica.store_size())
 }
 
 #[cfg(test)]

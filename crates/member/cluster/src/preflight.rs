@@ -60,7 +60,7 @@ async fn check_force(context: &Context, logged: &LoggedCluster) -> Result<(), St
 async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(), String> {
     let config = &context.config;
     let client = MemberClient::new(logged.cluster_id, context.client.clone());
-    versions::check_none_is_too_old(&client, logged.others().map(Into::into)).await?;
+    versions::check_none_is_too_old(&client, &logged.others()).await?;
     let own = logged.members.iter().find(|member| member.id == logged.id);
     let moved = own.filter(|own| !has_peer_urls(own, &config.initial_advertise_peer_urls));
     let (data, recorded_urls) = match moved {

@@ -99,8 +99,7 @@ async fn attempt(
 
 /// Sends a request to all other members. One that fails offers nothing.
 async fn fetch_copies(replica: &Replica, client: &MemberClient, request: Bytes) -> Vec<Copies> {
-    let mut others = replica.members();
-    others.retain(|member| member.id != replica.id);
+    let others = replica.other_members();
     let requests = others.iter().map(async |member| {
         let response = client.fetch(&member.peer_urls, RECORDS_PATH, request.clone(), RECORDS_TIMEOUT);
         let response = response.await.ok().filter(|it| it.status() == StatusCode::OK)?;

@@ -15,7 +15,7 @@ use cluster_policy::id_check::PeerReport;
 use cluster_policy::lineage::LineageIdentity;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use http::{Method, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use initial_cluster::{Url, has_peer_urls, peer_urls};
 use replica::Replica;
 use serde::{Deserialize, Serialize};
@@ -96,12 +96,6 @@ pub enum ReportError {
 impl From<String> for ReportError {
     fn from(text: String) -> Self {
         Self::Other(text)
-    }
-}
-
-impl From<&str> for ReportError {
-    fn from(text: &str) -> Self {
-        Self::Other(text.to_owned())
     }
 }
 
@@ -200,10 +194,7 @@ impl<'a> ReportQuery<'a> {
     }
 
     async fn get(&self, url: &str, path: &str, timeout: Duration) -> Result<Response<Bytes>, String> {
-        let request = Request::builder()
-            .method(Method::GET)
-            .uri(path)
-            .body(Bytes::new());
+        let request = Request::get(path).body(Bytes::new());
         let request = request.map_err(|error| error.to_string())?;
         let response = self.client.call(url, request, timeout, RESPONSE_BYTES_MAX).await;
         response.map_err(|error| error.to_string())
@@ -230,11 +221,7 @@ pub fn contacts(replica: &Replica) -> Response<Bytes> {
         lineage: Some(replica.lineages.identity()),
         has_replayed: Some(replica.status.applied() >= replica.commit_at_start),
     };
-    let body = serde_json::to_vec(&contacts).expect("numbers are JSON");
-    response::with_cluster_id(
-        response::typed(StatusCode::OK, "application/json", body),
-        replica.cluster_id,
-    )
+    response::json(replica, &contacts)
 }
 
 fn read_members(response: &Response<Bytes>) -> Result<(ClusterId, Vec<Member>), ReportError> {
@@ -246,10 +233,10 @@ fn read_members(response: &Response<Bytes>) -> Result<(ClusterId, Vec<Member>), 
     }
     let id = response.headers().get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-    let id = id.ok_or("the response has no cluster ID")?;
+    let id = id.ok_or("the response has no cluster ID".to_owned())?;
     let members: Vec<Member> = serde_json::from_slice(response.body()).map_err(|error| error.to_string())?;
     if members.is_empty() {
-        Err("it does not know the members yet".into())
+        Err("it does not know the members yet".to_owned().into())
     } else {
         Ok((ClusterId(id), members))
     }

@@ -18,15 +18,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::{Response, StatusCode};
+use proto::etcdserverpb::InternalRaftRequest;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
-use proto::etcdserverpb::{InternalRaftRequest, Member};
 use proto::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use replica::{Proposer, Replica};
 use serde::Deserialize;
 use settings::VERSION;
-use state_machine::Version;
+use state_machine::{Member, Version};
 use tasks::join_all;
-use types::{ErrorKind, MemberId, Term};
+use types::{ErrorKind, Term};
 
 use crate::member_client::MemberClient;
 use crate::response;
@@ -155,16 +155,16 @@ pub async fn end_downgrade(replica: Replica, client: MemberClient) {
 /// The release of each member. `None` if a member does not respond.
 async fn server_versions(replica: &Replica, client: &MemberClient) -> Vec<Option<Version>> {
     let own = Version::parse(VERSION);
-    let replicated = replica.status.replicated();
-    let versions = replicated.members.iter().map(async |member| {
-        if member.id == replica.id.0 {
+    let members = replica.members();
+    let versions = members.iter().map(async |member| {
+        if member.id == replica.id {
             return own;
         }
         let server = Version::parse(&fetch_versions(client, member).await?.etcdserver);
         if server > own {
             tracing::warn!(
                 "local-member-version" = VERSION,
-                "remote-member-id" = %MemberId(member.id),
+                "remote-member-id" = %member.id,
                 "remote-member-version" = server.map(|server| server.to_string()),
                 "leader found higher-versioned member"
             );
@@ -175,13 +175,13 @@ async fn server_versions(replica: &Replica, client: &MemberClient) -> Vec<Option
 }
 
 async fn fetch_versions(client: &MemberClient, member: &Member) -> Option<MemberVersions> {
-    let response = client.get(&member.peer_ur_ls, "/version", Bytes::new()).await;
+    let response = client.get(&member.peer_urls, "/version", Bytes::new()).await;
     let versions =
         response.and_then(|(_, body)| serde_json::from_slice(&body).map_err(|error| error.to_string()));
     versions
         .inspect_err(|error| {
-            let id = MemberId(member.id);
-            let address = member.peer_ur_ls.join(",");
+            let id = member.id;
+            let address = member.peer_urls.join(",");
             tracing::warn!(address, "remote-member-id" = %id, error, "failed to reach the peer URL");
             tracing::warn!("remote-member-id" = %id, error, "failed to get version");
         })
@@ -205,19 +205,14 @@ pub fn check_other_members<'a>(
         if replicated.versions.version() >= Some(state_machine::OLDEST) {
             return Ok(());
         }
-        let others = replicated
-            .members
-            .iter()
-            .filter(|member| member.id != replica.id.0);
-        check_none_is_too_old(client, others.cloned()).await
+        check_none_is_too_old(client, &replica.other_members()).await
     })
 }
 
-pub(crate) async fn check_none_is_too_old(
-    client: &MemberClient,
-    others: impl Iterator<Item = Member>,
-) -> Result<(), String> {
-    let versions = others.map(async |member| (MemberId(member.id), fetch_versions(client, &member).await));
+pub(crate) async fn check_none_is_too_old(client: &MemberClient, others: &[Member]) -> Result<(), String> {
+    let versions = others
+        .iter()
+        .map(async |member| (member.id, fetch_versions(client, member).await));
     for (id, versions) in join_all(versions).await {
         if let Some(versions) = versions.filter(MemberVersions::is_too_old) {
             return Err(format!(
@@ -235,12 +230,7 @@ pub(crate) async fn check_none_is_too_old(
 /// reported versions must be supported, and no member may be too old. While the cluster is being downgraded,
 /// it may be one version above the newest supported one.
 pub async fn may_join(client: &MemberClient, others: &[Member]) -> bool {
-    let clusters = join_all(
-        others
-            .iter()
-            .map(async |member| fetch_versions(client, member).await),
-    )
-    .await;
+    let clusters = join_all(others.iter().map(|member| fetch_versions(client, member))).await;
     let versions: Vec<&MemberVersions> = clusters.iter().flatten().collect();
     if versions.iter().any(|versions| versions.is_too_old()) {
         return false;
@@ -276,7 +266,7 @@ fn are_supported(clusters: &[Version], downgrading: bool) -> bool {
 async fn is_downgrading(client: &MemberClient, members: &[Member]) -> bool {
     for member in members {
         match client
-            .get(&member.peer_ur_ls, DOWNGRADE_ENABLED, Bytes::new())
+            .get(&member.peer_urls, DOWNGRADE_ENABLED, Bytes::new())
             .await
         {
             Ok((StatusCode::OK, body)) if body == "true" => return true,
@@ -299,31 +289,26 @@ pub async fn downgrade_enabled(replica: &Replica) -> Response<Bytes> {
             format!("failed linearized read: {}\n", error.text()),
         ),
     };
-    response::with_cluster_id(answer, replica.cluster_id)
+    response::with_cluster_id(replica, answer)
 }
 
 /// Serves [`OLDEST_PATH`].
 pub fn oldest(replica: &Replica) -> Response<Bytes> {
     let answer = response::typed(StatusCode::OK, "text/plain", state_machine::OLDEST.to_string());
-    response::with_cluster_id(answer, replica.cluster_id)
+    response::with_cluster_id(replica, answer)
 }
 
 /// Whether all members support the cluster version `target`. Members in Go support their own version and the
 /// one below it.
 async fn all_support(replica: &Replica, target: Version) -> bool {
-    let client = MemberClient::of(replica);
-    let replicated = replica.status.replicated();
-    let others = replicated
-        .members
-        .iter()
-        .filter(|member| member.id != replica.id.0);
-    let oldest = others.map(|member| oldest_supported(&client, member));
+    let (client, others) = (MemberClient::of(replica), replica.other_members());
+    let oldest = others.iter().map(|member| oldest_supported(&client, member));
     let supports = |oldest: Option<Version>| oldest.is_some_and(|oldest| oldest <= target);
     join_all(oldest).await.into_iter().all(supports)
 }
 
 async fn oldest_supported(client: &MemberClient, member: &Member) -> Option<Version> {
-    match client.get(&member.peer_ur_ls, OLDEST_PATH, Bytes::new()).await {
+    match client.get(&member.peer_urls, OLDEST_PATH, Bytes::new()).await {
         Ok((StatusCode::OK, body)) => Version::parse(std::str::from_utf8(&body).ok()?),
         Ok((StatusCode::NOT_FOUND, _)) => {
             let server = Version::parse(&fetch_versions(client, member).await?.etcdserver)?;

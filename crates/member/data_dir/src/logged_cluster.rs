@@ -38,14 +38,16 @@ impl LoggedCluster {
         }
     }
 
-    pub fn others(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|member| member.id != self.id)
+    pub fn others(&self) -> Vec<Member> {
+        self.members
+            .iter()
+            .filter(|it| it.id != self.id)
+            .cloned()
+            .collect()
     }
 
     pub fn other_peer_urls(&self) -> Vec<String> {
-        self.others()
-            .flat_map(|member| member.peer_urls.clone())
-            .collect()
+        self.others().into_iter().flat_map(|it| it.peer_urls).collect()
     }
 }
 

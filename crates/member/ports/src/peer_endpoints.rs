@@ -108,7 +108,7 @@ impl PeerEndpoints {
     }
 
     fn with_cluster(&self, response: HttpResponse) -> HttpResponse {
-        with_cluster_id(response, self.replica.cluster_id)
+        with_cluster_id(&self.replica, response)
     }
 
     fn members(&self) -> HttpResponse {

@@ -43,5 +43,5 @@ pub mod snapshot_sender;
 pub mod snapshot_stream;
 mod start;
 
-pub use replica::{Proposer, Replica, Witness};
+pub use replica::{Proposer, Replica, Witness, alarm_request};
 pub use start::{Running, StartError, StartOptions, data_dir_of, start, unconfirmed_member};

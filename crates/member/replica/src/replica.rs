@@ -37,7 +37,7 @@ use crate::queue::Refused;
 use crate::request_ids::RequestIds;
 use crate::shared_status::SharedStatus;
 
-pub use propose::{Proposer, Witness};
+pub use propose::{Proposer, Witness, alarm_request};
 
 /// This member, for request handlers and background tasks. Cheap to clone.
 #[derive(Clone)]
@@ -186,6 +186,12 @@ impl Replica {
         } else {
             self.joined_members.clone()
         }
+    }
+
+    pub fn other_members(&self) -> Vec<Member> {
+        let mut members = self.members();
+        members.retain(|member| member.id != self.id);
+        members
     }
 
     /// The current leader, which may be this member.

@@ -72,6 +72,22 @@ impl<'a> Proposer<'a> {
     }
 }
 
+/// The entry that raises or clears an alarm.
+pub fn alarm_request(
+    action: AlarmAction,
+    AlarmMember { member_id, alarm }: AlarmMember,
+) -> InternalRaftRequest {
+    let action = action.into();
+    InternalRaftRequest {
+        alarm: Some(AlarmRequest {
+            action,
+            member_id,
+            alarm,
+        }),
+        ..Default::default()
+    }
+}
+
 impl Replica {
     /// Proposes a request of this member itself, and waits until it is applied.
     pub fn propose<R: Proposable>(
@@ -137,23 +153,19 @@ impl Replica {
 
     /// Whether alarm NOSPACE is active in the name of this member.
     fn has_nospace_alarm(&self) -> bool {
-        self.alarms().contains(&AlarmMember {
+        self.alarms().contains(&self.nospace_alarm())
+    }
+
+    fn nospace_alarm(&self) -> AlarmMember {
+        AlarmMember {
             member_id: self.id.0,
             alarm: AlarmType::Nospace.into(),
-        })
+        }
     }
 
     pub async fn raise_nospace_alarm(&self) -> ProposalResult {
-        let alarm = AlarmRequest {
-            action: AlarmAction::Activate.into(),
-            member_id: self.id.0,
-            alarm: AlarmType::Nospace.into(),
-        };
-        let request = InternalRaftRequest {
-            alarm: Some(alarm),
-            ..Default::default()
-        };
-        self.propose(request).await
+        self.propose(alarm_request(AlarmAction::Activate, self.nospace_alarm()))
+            .await
     }
 
     /// While an alarm is active, refuses a request that apply would refuse because of the alarm or for lack
