@@ -1,4 +1,4 @@
-//! When a member requests the next [comparison of contents](crate::comparison). Times count from the start of the member.
+//! The time at which a member requests the next [comparison of contents](crate::comparison). Times count from the start of the member.
 
 use std::time::Duration;
 

@@ -124,31 +124,17 @@ pub struct Refusal {
 /// Checks an ID against the reports of other members. Returns whether one of them confirms it. If none does,
 /// more reports are needed.
 pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<bool, Refusal> {
-    let confirmations: Result<Vec<bool>, Reason> = match member.data {
-        LocalData::Empty | LocalData::New | LocalData::Restored => {
-            reports.iter().map(|it| it.confirm_first_start(member)).collect()
-        }
-        LocalData::UrlsChanged => {
-            let duplicate = reports.iter().find_map(|it| it.find_duplicate(member));
-            let most_current = most_current(reports);
-            duplicate.map_or_else(
-                || {
-                    most_current
-                        .iter()
-                        .map(|it| it.confirm_new_urls(member))
-                        .collect()
-                },
-                Err,
-            )
-        }
+    let confirmations: Result<Vec<bool>, Reason> = if member.data != LocalData::UrlsChanged {
+        reports.iter().map(|it| it.confirm_first_start(member)).collect()
+    } else if let Some(duplicate) = reports.iter().find_map(|it| it.find_duplicate(member)) {
+        Err(duplicate)
+    } else {
+        let current = most_current(reports);
+        current.iter().map(|it| it.confirm_new_urls(member)).collect()
     };
-    match confirmations {
-        Ok(confirmations) => Ok(confirmations.contains(&true)),
-        Err(reason) => Err(Refusal {
-            member: member.clone(),
-            reason,
-        }),
-    }
+    let member = member.clone();
+    let confirmations = confirmations.map_err(|reason| Refusal { member, reason })?;
+    Ok(confirmations.contains(&true))
 }
 
 impl PeerReport {

@@ -1,4 +1,4 @@
-//! What members decide by themselves about their cluster. Each decision is a function of facts that crate `cluster` or
+//! The decisions that members make by themselves about their cluster. Each decision is a function of facts that crate `cluster` or
 //! crate `replica` has collected, so tests can try all cases.
 //!
 //! | module | decides |

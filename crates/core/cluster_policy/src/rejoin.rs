@@ -12,7 +12,7 @@ use types::{ClusterId, MemberId};
 use crate::id_check::{PeerReport, has_published, most_current};
 use crate::replacement::Replacement;
 
-/// What a member without data knows about its cluster. Release 0.3.0 stored this only with a replacement.
+/// The knowledge of a member without data about its cluster. Release 0.3.0 stored this only with a replacement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Affiliation {

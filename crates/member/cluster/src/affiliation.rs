@@ -1,12 +1,22 @@
 //! The file in which a member without data remembers its cluster: see [`Affiliation`].
 
 use std::io::{self, ErrorKind, IoSlice};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use cluster_policy::rejoin::Affiliation;
 use disk::{Disk, RealDisk};
 use serde::{Deserialize, Serialize};
 use settings::{Config, show_cluster};
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot use {}, in which this member remembers its cluster: {error}. If the file is damaged, remove it, and start \
+     the member again while the others run", path.display()
+)]
+pub struct FileError {
+    path: PathBuf,
+    error: io::Error,
+}
 
 #[derive(Serialize, Deserialize)]
 struct File {
@@ -27,38 +37,35 @@ fn flags(config: &Config) -> String {
     format!("{state:?} {token} {}", listed.unwrap_or_default())
 }
 
-pub fn path(config: &Config) -> PathBuf {
-    config.member_dir().join("replacement.json")
+fn with_file<T>(config: &Config, work: impl FnOnce(&Path) -> io::Result<T>) -> Result<T, FileError> {
+    let path = config.member_dir().join("replacement.json");
+    work(&path).map_err(|error| FileError { path, error })
 }
 
-/// `None` if there is no file for these flags.
-///
-/// # Errors
-/// If the file exists and can't be read. The member must not found a cluster then.
-pub fn load(config: &Config) -> io::Result<Option<Affiliation>> {
-    let json: Vec<u8> = match RealDisk.open(&path(config)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        file => disk::read_file(&*file?)?,
-    };
-    let file: File = serde_json::from_slice(&json)?;
-    Ok(file
-        .flags
-        .is_none_or(|it| it == flags(config))
-        .then_some(file.affiliation))
+/// `None` if there is no file for these flags. After an error, the member must not found a cluster.
+pub fn load(config: &Config) -> Result<Option<Affiliation>, FileError> {
+    with_file(config, |path| {
+        let file: File = match RealDisk.open(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            file => serde_json::from_slice(&disk::read_file(&*file?)?)?,
+        };
+        let applies = file.flags.is_none_or(|it| it == flags(config));
+        Ok(applies.then_some(file.affiliation))
+    })
 }
 
-pub fn save(config: &Config, affiliation: &Affiliation) -> io::Result<()> {
-    let json = serde_json::to_vec(&File {
-        flags: Some(flags(config)),
-        affiliation: affiliation.clone(),
-    })?;
-    RealDisk.create_dir_all(&config.member_dir())?;
-    disk::replace_file(&RealDisk, &path(config), &[IoSlice::new(&json)])
+pub fn save(config: &Config, affiliation: &Affiliation) -> Result<(), FileError> {
+    let (flags, affiliation) = (Some(flags(config)), affiliation.clone());
+    with_file(config, |path| {
+        let json = serde_json::to_vec(&File { flags, affiliation })?;
+        RealDisk.create_dir_all(&config.member_dir())?;
+        disk::replace_file(&RealDisk, path, &[IoSlice::new(&json)])
+    })
 }
 
-pub fn remove(config: &Config) -> io::Result<()> {
-    match RealDisk.remove(&path(config)) {
+pub fn remove(config: &Config) -> Result<(), FileError> {
+    with_file(config, |path| match RealDisk.remove(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
-    }
+    })
 }

@@ -81,10 +81,8 @@ pub enum BootstrapError {
          members that `etcdctl member list` shows, and start it again"
     )]
     NoMatch(String),
-    #[error(
-        "cannot use {path}, in which this member remembers its cluster: {error}. If the file is damaged, remove it, and start the member again while the others run"
-    )]
-    Affiliation { path: String, error: std::io::Error },
+    #[error(transparent)]
+    Affiliation(#[from] affiliation::FileError),
     #[error(transparent)]
     DataDir(#[from] StartError),
     #[error(transparent)]
@@ -107,21 +105,12 @@ impl From<Refusal> for BootstrapError {
     }
 }
 
-impl BootstrapError {
-    /// For `map_err`.
-    pub(crate) fn of_affiliation(config: &Config) -> impl FnOnce(std::io::Error) -> Self {
-        let path = affiliation::path(config).display().to_string();
-        |error| BootstrapError::Affiliation { path, error }
-    }
-}
-
 /// Removes the members' names. Each founder that uses DNS assigns other names to the others, but all must
 /// begin with the same log entries. Members publish their names once they run.
 fn without_names(mut bootstrap: Bootstrap) -> Bootstrap {
-    bootstrap
-        .members
-        .iter_mut()
-        .for_each(|member| member.name.clear());
+    for member in &mut bootstrap.members {
+        member.name.clear();
+    }
     bootstrap
 }
 
@@ -148,7 +137,7 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
         }
         let (context, config) = (&context, &*context.config);
         config.check_initial_cluster()?;
-        let mut stored = affiliation::load(config).map_err(BootstrapError::of_affiliation(config))?;
+        let mut stored = affiliation::load(config)?;
         let bootstrap = loop {
             let contact = match (stored.take(), founder(config)) {
                 (Some(affiliation), _) => Contact::Rejoin(affiliation),
@@ -158,12 +147,11 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
             match contact {
                 Contact::Start(bootstrap) => break bootstrap,
                 Contact::Rejoin(affiliation) => {
-                    affiliation::save(config, &affiliation)
-                        .map_err(BootstrapError::of_affiliation(config))?;
+                    affiliation::save(config, &affiliation)?;
                     if let Some(bootstrap) = rejoin(context, affiliation).await? {
                         break bootstrap;
                     }
-                    affiliation::remove(config).map_err(BootstrapError::of_affiliation(config))?;
+                    affiliation::remove(config)?;
                 }
             }
         };
@@ -174,7 +162,11 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
     })
 }
 
-fn affiliate(cluster_id: ClusterId, urls: Vec<String>, lost: Option<MemberId>) -> Affiliation {
+fn affiliate(
+    cluster_id: ClusterId,
+    urls: impl IntoIterator<Item = String>,
+    lost: Option<MemberId>,
+) -> Affiliation {
     Affiliation {
         cluster_id: cluster_id.0,
         urls: urls.into_iter().collect(),
@@ -183,7 +175,7 @@ fn affiliate(cluster_id: ClusterId, urls: Vec<String>, lost: Option<MemberId>) -
     }
 }
 
-/// What a member knows that the members at `urls` have refused.
+/// The affiliation of a member that the members at `urls` have refused.
 pub fn affiliate_refused(refusal: &Refusal, urls: Vec<String>) -> Affiliation {
     let lost = match refusal.reason {
         Reason::DataLost(id) => id,
@@ -192,12 +184,12 @@ pub fn affiliate_refused(refusal: &Refusal, urls: Vec<String>) -> Affiliation {
     affiliate(refusal.member.cluster_id, urls, Some(lost))
 }
 
-/// What a member knows that yields to the cluster of this report.
+/// The affiliation of a member that yields to the cluster of this report.
 pub fn affiliate_reported(report: &PeerReport) -> Affiliation {
     let lost = report.at_own_urls().filter(|own| report.has_taken_part(own));
     affiliate(
         report.cluster_id,
-        report.other_urls().cloned().collect(),
+        report.other_urls().cloned(),
         lost.map(|own| own.id),
     )
 }

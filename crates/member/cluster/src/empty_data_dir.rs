@@ -55,7 +55,7 @@ pub fn leave(replica: &Replica, affiliation: &Affiliation) -> Result<(), Bootstr
         removal::check_unused(&disk, &dir)
     };
     checked.map_err(StartError::from)?;
-    affiliation::save(config, affiliation).map_err(BootstrapError::of_affiliation(config))?;
+    affiliation::save(config, affiliation)?;
     let emptied = if may_be_used {
         removal::give_up(&disk, &dir, identity.lineage(), now)
     } else {

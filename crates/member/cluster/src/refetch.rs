@@ -11,11 +11,9 @@ use data_dir::{Fetched, Fetching, Refetch, StorageError, removal};
 use disk::RealDisk;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::StatusCode;
-use parking_lot::Mutex;
 use replica::{Replica, data_dir_of};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use settings::Config;
-use tokio::sync::Notify;
 use types::MemberId;
 
 use crate::Context;
@@ -35,6 +33,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const FETCHING: &str = "this member fetches the state of another member";
 
 /// The reason to replace the store.
+#[derive(Clone)]
 pub enum FetchStore {
     /// The store can't be used because of this fault. Any member may provide the state.
     Unusable(String),
@@ -43,27 +42,7 @@ pub enum FetchStore {
 }
 
 /// Passes an operator's order from its handler to the code that restarts the member.
-#[derive(Default)]
-pub struct OrderSlot {
-    order: Mutex<Option<FetchStore>>,
-    given: Notify,
-}
-
-impl OrderSlot {
-    pub fn give(&self, order: FetchStore) {
-        *self.order.lock() = Some(order);
-        self.given.notify_one();
-    }
-
-    pub async fn wait(&self) -> FetchStore {
-        loop {
-            self.given.notified().await;
-            if let Some(order) = self.order.lock().take() {
-                return order;
-            }
-        }
-    }
-}
+pub type OrderSlot = tokio::sync::SetOnce<FetchStore>;
 
 /// Checks that this member can fetch the state of `donor` while the cluster goes on. The error says why not.
 pub fn order(replica: &Replica, donor: MemberId) -> BoxFuture<'_, Result<FetchStore, String>> {

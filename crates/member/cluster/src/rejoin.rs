@@ -221,7 +221,7 @@ impl Driver<'_> {
         Ok(step)
     }
 
-    /// Stores what a report shows. What was stored about another cluster or another lost ID no longer holds.
+    /// Stores what a report shows. A replacement in another cluster or of another lost ID no longer holds.
     fn learn(&mut self, report: &PeerReport, lost: Option<MemberId>) -> Result<(), BootstrapError> {
         let mut known = self.affiliation.clone();
         let is_outdated = |it: &mut Replacement| {
@@ -247,7 +247,7 @@ impl Driver<'_> {
         let config = &self.context.config;
         // This precedes each change of the membership, after which the real data would be of no use.
         empty_data_dir::check(config)?;
-        affiliation::save(config, &affiliation).map_err(BootstrapError::of_affiliation(config))?;
+        affiliation::save(config, &affiliation)?;
         self.affiliation = affiliation;
         Ok(())
     }

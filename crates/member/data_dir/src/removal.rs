@@ -41,7 +41,7 @@ pub struct SetAside {
     pub bytes: u64,
 }
 
-/// Lists what was moved aside in a data directory. What can't be read is left out.
+/// Lists the data that was moved aside in a data directory, as far as it can be read.
 pub fn list_set_aside(disk: &dyn Disk, dir: &DataDir) -> Vec<SetAside> {
     let mut found = Vec::new();
     for parent in [dir.member(), dir.store(), dir.snapshots(), dir.wal()] {
@@ -160,16 +160,11 @@ pub(crate) fn keep_original(
 /// [`StorageError::DataAppeared`] if the directory has anything but the entries that add the founders. An operator may
 /// have moved or mounted the real data there since the member started.
 pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> Result<(), StorageError> {
-    let appeared = || StorageError::DataAppeared(dir.path.clone());
-    let check = |log: &Path, store: &Path| {
-        let locked = lock_if_unused(disk, log, store, &dir.database());
-        locked.map_err(StorageError::unchecked(dir))?.ok_or_else(appeared)
-    };
-    let locked = check(&dir.wal(), &dir.store())?;
+    let locked = lock_unused(disk, dir, &dir.wal(), &dir.store())?;
     let [moved_store, moved_log] = move_store_and_log(&**disk, dir, now)?;
     drop(locked);
     // The directories may have been exchanged since the first check. Under the new names, no other data can appear.
-    drop(check(&moved_log, &moved_store)?);
+    drop(lock_unused(disk, dir, &moved_log, &moved_store)?);
     for moved in [moved_store, moved_log] {
         disk::remove_dir_if_exists(&**disk, &moved).map_err(StorageError::at(&moved))?;
         disk.sync_dir(disk::parent(&moved))
@@ -180,11 +175,7 @@ pub fn discard_unused(disk: &Arc<dyn Disk>, dir: &DataDir, now: SystemTime) -> R
 
 /// Returns the error that [`discard_unused`] would.
 pub fn check_unused(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<(), StorageError> {
-    let locked = lock_if_unused(disk, &dir.wal(), &dir.store(), &dir.database());
-    let locked = locked.map_err(StorageError::unchecked(dir))?;
-    locked
-        .map(drop)
-        .ok_or_else(|| StorageError::DataAppeared(dir.path.clone()))
+    lock_unused(disk, dir, &dir.wal(), &dir.store()).map(drop)
 }
 
 /// Returns [`StorageError::DataAppeared`] if the directory has keys, or is not of this `lineage`.
@@ -276,25 +267,26 @@ pub(crate) fn clear_for_new_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime)
     Ok(())
 }
 
-/// Locks a log if it and the store have nothing but what the flags of a founder determine.
-fn lock_if_unused(
+/// Locks a log. It and the store must have nothing but what the flags of a founder determine.
+fn lock_unused(
     disk: &Arc<dyn Disk>,
+    dir: &DataDir,
     log: &Path,
     store: &Path,
-    database: &Path,
-) -> Result<Option<UnopenedWal>, StorageError> {
-    let has_snapshot = Wal::snapshots(&**disk, log)?
-        .iter()
-        .any(|record| record.index > 0);
-    if has_snapshot || exists(&**disk, database)? {
-        return Ok(None);
-    }
-    let wal = Wal::read(disk.clone(), log, &walpb::Snapshot::default())?;
-    if wal.replay.entries.iter().any(|entry| entry.term > BOOTSTRAP_TERM) {
-        return Ok(None);
-    }
-    let commit = Store::last_commit(&**disk, store)?.unwrap_or_default();
-    Ok((commit.term <= BOOTSTRAP_TERM && commit.revision <= Revision::FIRST).then_some(wal))
+) -> Result<UnopenedWal, StorageError> {
+    let lock = || -> Result<Option<UnopenedWal>, StorageError> {
+        if Wal::snapshots(&**disk, log)?.iter().any(|it| it.index > 0) || exists(&**disk, &dir.database())? {
+            return Ok(None);
+        }
+        let wal = Wal::read(disk.clone(), log, &walpb::Snapshot::default())?;
+        if wal.replay.entries.iter().any(|entry| entry.term > BOOTSTRAP_TERM) {
+            return Ok(None);
+        }
+        let commit = Store::last_commit(&**disk, store)?.unwrap_or_default();
+        Ok((commit.term <= BOOTSTRAP_TERM && commit.revision <= Revision::FIRST).then_some(wal))
+    };
+    let locked = lock().map_err(StorageError::unchecked(dir))?;
+    locked.ok_or_else(|| StorageError::DataAppeared(dir.path.clone()))
 }
 
 /// A directory that this process has created. Unless it is kept, it is removed with its content when this is dropped.

@@ -26,7 +26,9 @@ impl repair_server::Repair for Repair {
         self.access.require_root(&head).await.map_err(status)?;
         let order = refetch::order(&self.replica, MemberId(request.donor)).await;
         let order = order.map_err(|reason| Status::failed_precondition(format!("keelson: {reason}")))?;
-        self.refetch_order.give(order);
+        let is_busy =
+            |_| Status::failed_precondition("keelson: this member is about to fetch a state already");
+        self.refetch_order.set(order).map_err(is_busy)?;
         Ok(Response::new(RefetchResponse {}))
     }
 

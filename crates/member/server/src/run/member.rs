@@ -383,7 +383,7 @@ async fn wait_for_end(running: &Running, parts: &Parts, id_check: Option<IdCheck
         reason = running.failure.wait() => End::Failed(reason),
         end = refused => end,
         report = meetings::wait_to_yield(&parts.replica) => End::Yielded(report),
-        order = parts.refetch_order.wait() => End::Ordered(order),
+        order = parts.refetch_order.wait() => End::Ordered(order.clone()),
         () = wait_for_stalled_founding(&parts.replica) => End::FoundingStalled,
     }
 }
