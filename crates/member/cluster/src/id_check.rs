@@ -215,3 +215,49 @@ fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Report
         ),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proto::raftpb::{Message, MessageType};
+    use replica::background;
+    use replica::loops::raft::Command;
+    use settings::{Config, parse_initial_cluster};
+
+    use super::*;
+
+    /// The leader drops the proposal, as it does until it has confirmed the sender. No task expires proposals here, so a
+    /// founder that waited for the request timeout would never repeat it.
+    #[tokio::test]
+    async fn founder_repeats_a_dropped_publication_before_the_request_timeout() {
+        let dir = tempfile::tempdir().unwrap();
+        let founders = "default=http://localhost:2380,leader=http://127.0.0.1:1";
+        let running = crate::test_member::start(Config {
+            data_dir: dir.path().join("data"),
+            initial_cluster: parse_initial_cluster(founders).unwrap(),
+            ..Config::default()
+        });
+        let replica = &running.replica;
+        let founders = crate::bootstrap::founder_bootstrap(&replica.config).members;
+        let leader = founders.iter().find(|member| member.id != replica.id).unwrap();
+        let heartbeat = Message {
+            r#type: MessageType::MsgHeartbeat.into(),
+            from: leader.id.0,
+            to: replica.id.0,
+            term: 2,
+            ..Message::default()
+        };
+        replica.take_part();
+        tokio::spawn(background::publish(replica.clone()));
+        let mut proposed_at = BTreeSet::new();
+        let repeated = async {
+            while proposed_at.len() < 2 {
+                replica.raft.send(Command::Message(Box::new(heartbeat.clone())));
+                proposed_at.extend(replica.pending.oldest_ms());
+                tokio::time::sleep(ROUND_PAUSE).await;
+            }
+        };
+        let hang_guard = Duration::from_secs(60);
+        tokio::time::timeout(hang_guard, repeated).await.unwrap();
+        running.stop();
+    }
+}

@@ -291,12 +291,9 @@ async fn post_to_leader(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use metrics::Metrics;
     use proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest};
+    use replica::Running;
     use replica::background::checkpoint_all;
-    use replica::{Running, StartOptions, start};
     use settings::Config;
 
     use super::*;
@@ -309,19 +306,8 @@ mod tests {
             data_dir: dir.join("data"),
             ..Config::default()
         };
-        let client = peer::Client::new(None, Duration::from_secs(1));
-        let options = StartOptions {
-            metrics: Arc::new(Metrics::new(&config)),
-            runtimes: 1,
-            peer_runtime: tokio::runtime::Handle::current(),
-            client,
-            tls: None,
-            tokens: None,
-            bootstrap: crate::bootstrap::founder(&config),
-        };
-        let running = start(Arc::new(config), options).unwrap();
+        let running = crate::test_member::start(config);
         let replica = &running.replica;
-        tokio::spawn(replica.pending.clone().deliver_results(0));
         replica.status.wait_leader().await;
         let lease_grant = Some(LeaseGrantRequest {
             ttl: 600,

@@ -46,6 +46,8 @@ pub mod rejoin;
 pub mod repair;
 pub mod reports;
 pub mod response;
+#[cfg(test)]
+mod test_member;
 pub mod versions;
 pub mod waiting;
 

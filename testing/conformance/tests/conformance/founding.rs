@@ -5,6 +5,7 @@ use std::fs;
 use conformance::command::etcdctl;
 use conformance::trial::{self, Trial};
 use testkit::eventually;
+use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use tokio::net::TcpStream;
@@ -37,6 +38,10 @@ pub fn trials() -> Vec<Trial> {
         Trial::new(
             "new_flags_overrule_the_cluster_that_a_member_remembers",
             |tools| trial::runtime()?.block_on(join_another_cluster_after_waiting(tools)),
+        ),
+        Trial::new(
+            "moved_member_is_confirmed_by_members_that_only_its_flags_list",
+            |tools| trial::runtime()?.block_on(move_all_while_one_is_down(tools)),
         ),
         Trial::new("force_new_cluster_is_refused_beside_a_quorum", |tools| {
             trial::runtime()?.block_on(force_beside_a_quorum(tools))
@@ -159,6 +164,26 @@ async fn join_another_cluster_after_waiting(tools: &Tools) -> Result<(), String>
     });
     last.launch().await?;
     has_keys(tools, &members, LAST, "other\n1\n").await
+}
+
+/// While the last member is down, the others move to new peer URLs. So its log has no address at which a member runs.
+async fn move_all_while_one_is_down(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    members.0[LAST].stop().await?;
+    for number in 0..=LAST {
+        let id = members.id_of(tools, number).await?;
+        let server = &mut members.0[number];
+        server.ports.peer = Ports::next();
+        server.set_member(MemberConfig::discovered(server.name(), server.ports));
+        let urls = format!("--peer-urls={}", server.peer_url());
+        let update = async || members.etcdctl(tools, 0, &["member", "update", &id, &urls]).await;
+        eventually("the peer URL is updated", update).await?;
+        members.0[number].kill();
+        members.join_existing_as(number);
+        members.0[number].launch().await?;
+    }
+    has_keys(tools, &members, LAST, "before\nkept\n").await
 }
 
 async fn force_beside_a_quorum(tools: &Tools) -> Result<(), String> {

@@ -1,0 +1,23 @@
+//! A founder that runs within a test, without ports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metrics::Metrics;
+use replica::{Running, StartOptions};
+use settings::Config;
+
+pub fn start(config: Config) -> Running {
+    let options = StartOptions {
+        metrics: Arc::new(Metrics::new(&config)),
+        runtimes: 1,
+        peer_runtime: tokio::runtime::Handle::current(),
+        client: peer::Client::new(None, Duration::from_secs(1)),
+        tls: None,
+        tokens: None,
+        bootstrap: crate::bootstrap::founder(&config),
+    };
+    let running = replica::start(Arc::new(config), options).unwrap();
+    tokio::spawn(running.replica.pending.clone().deliver_results(0));
+    running
+}
