@@ -123,7 +123,7 @@ struct Union(Vec<Interval>);
 impl Union {
     fn new(intervals: impl Iterator<Item = Interval>) -> Self {
         let mut intervals: Vec<_> = intervals.collect();
-        intervals.sort_by(|a, b| a.start.cmp(&b.start));
+        intervals.sort_unstable_by(|a, b| a.start.cmp(&b.start));
         let mut merged: Vec<Interval> = Vec::with_capacity(intervals.len());
         for interval in intervals {
             match merged.last_mut() {

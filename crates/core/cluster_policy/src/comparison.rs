@@ -24,9 +24,16 @@ pub fn request() -> InternalRaftRequest {
     }
 }
 
+/// The only field of an `InternalRaftRequest` that [`is_request`] reads.
+#[derive(Clone, PartialEq, Message)]
+struct AlarmField {
+    #[prost(message, optional, tag = "10")]
+    alarm: Option<AlarmRequest>,
+}
+
 /// Whether an entry has a [`request`].
 pub fn is_request(data: Bytes) -> bool {
-    InternalRaftRequest::decode(data).is_ok_and(|request| request.alarm == Some(MARK))
+    AlarmField::decode(data).is_ok_and(|request| request.alarm == Some(MARK))
 }
 
 /// The digests of a member's contents.

@@ -64,10 +64,9 @@ impl Affiliation {
         if lineages().any(|one| lineages().any(|other| one.differs_from(other))) {
             return Standing::TwoLineages;
         }
-        let mut usable = most_current(&reports);
+        let usable = most_current(&reports).into_iter();
         // A member that lags may not have applied an addition yet.
-        usable.sort_by_key(|report| report.owner_of_urls.is_some());
-        let Some(report) = usable.pop() else {
+        let Some(report) = usable.max_by_key(|report| report.owner_of_urls.is_some()) else {
             return Standing::Unknown;
         };
         let Some(listed) = report.at_own_urls().cloned() else {

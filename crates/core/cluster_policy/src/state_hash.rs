@@ -115,7 +115,7 @@ impl StateHashes {
             .chain([self.oldest_recent(), self.newest()]);
         let mut marks: Vec<PartialSum> = self.mark(from).into_iter().chain(later).collect();
         marks.retain(|mark| mark.index >= from);
-        marks.sort_by_key(|mark| mark.index);
+        marks.sort_unstable_by_key(|mark| mark.index);
         marks.dedup();
         marks
     }

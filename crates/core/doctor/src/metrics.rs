@@ -55,7 +55,7 @@ impl Metrics {
                 None => histogram.buckets.push((bound, sample.value)),
             }
         }
-        histogram.buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
+        histogram.buckets.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
         histogram
     }
 }

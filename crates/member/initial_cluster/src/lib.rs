@@ -105,7 +105,7 @@ pub fn parse_initial_cluster(text: &str) -> Result<InitialCluster, UrlError> {
             .push(Url::parse(url)?);
     }
     for urls in cluster.values_mut() {
-        urls.sort();
+        urls.sort_unstable();
     }
     Ok(cluster)
 }
@@ -121,7 +121,7 @@ pub fn show_cluster(cluster: &InitialCluster) -> String {
 /// Whether a URL is listed more than once.
 pub fn has_duplicate_url(cluster: &InitialCluster) -> bool {
     let mut all: Vec<_> = cluster.values().flatten().collect();
-    all.sort();
+    all.sort_unstable();
     all.windows(2).any(|pair| pair[0] == pair[1])
 }
 

@@ -98,7 +98,7 @@ impl Url {
             return Ok(Vec::new());
         }
         let mut urls = text.split(',').map(Url::parse).collect::<Result<Vec<_>, _>>()?;
-        urls.sort();
+        urls.sort_unstable();
         urls.dedup();
         Ok(urls)
     }

@@ -307,7 +307,7 @@ impl<M: Metric> Family<M> {
     /// Calls `visit` for each metric, in the order of the label values.
     pub fn for_each(&self, mut visit: impl FnMut(&[String], &M)) {
         let mut series = self.series.read().clone();
-        series.sort_by(|(a, _), (b, _)| a.cmp(b));
+        series.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         for (values, metric) in series {
             visit(&values, &metric);
         }

@@ -16,7 +16,7 @@ impl NameSet {
         if names.is_empty() {
             names.push("*".into());
         }
-        names.sort();
+        names.sort_unstable();
         names.dedup();
         NameSet(names)
     }

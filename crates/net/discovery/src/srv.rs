@@ -146,7 +146,7 @@ async fn list(
         }
     };
     // The priority is the first field that is compared.
-    targets.sort();
+    targets.sort_unstable();
     let resolved = targets.into_iter().map(|target| async {
         let addresses = dns.addresses(&target.host, target.port).await;
         (target, addresses)

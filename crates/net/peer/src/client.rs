@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{Request, Response, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
@@ -110,14 +111,14 @@ impl Client {
 
     /// Sends a request, whose URL is only a path, to the member at `base_url`. `timeout` is for everything
     /// from connecting to the last byte of the response, whose body may have `body_limit` bytes.
-    pub async fn call(
-        &self,
-        base_url: &str,
+    pub fn call<'a>(
+        &'a self,
+        base_url: &'a str,
         request: Request<Bytes>,
         timeout: Duration,
         body_limit: usize,
-    ) -> Result<Response<Bytes>, CallError> {
-        let work = async {
+    ) -> BoxFuture<'a, Result<Response<Bytes>, CallError>> {
+        let work = async move {
             let response = self.send(base_url, request.map(full_body)).await?;
             let (head, body) = response.into_parts();
             let body = Limited::new(body, body_limit).collect().await;
@@ -130,9 +131,12 @@ impl Client {
             })?;
             Ok(Response::from_parts(head, body.to_bytes()))
         };
-        tokio::time::timeout(timeout, work)
-            .await
-            .unwrap_or(Err(CallError::TimedOut))
+        // An `async fn` would be compiled again in each crate that awaits it.
+        Box::pin(async move {
+            tokio::time::timeout(timeout, work)
+                .await
+                .unwrap_or(Err(CallError::TimedOut))
+        })
     }
 
     /// Sends a request and returns as soon as the head of the response has arrived.

@@ -64,7 +64,7 @@ impl Disk for RealDisk {
         let mut names = fs::read_dir(dir)?
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
             .collect::<io::Result<Vec<_>>>()?;
-        names.sort();
+        names.sort_unstable();
         Ok(names)
     }
 

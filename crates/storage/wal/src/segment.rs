@@ -55,7 +55,7 @@ impl Name {
 /// before a gap are leftovers of a removal.
 pub(crate) fn newest_segments(files: &[String]) -> Vec<Name> {
     let mut names: Vec<Name> = files.iter().filter_map(|file| Name::parse(file)).collect();
-    names.sort();
+    names.sort_unstable();
     let follows = |pair: &[Name]| pair[0].sequence.checked_add(1) == Some(pair[1].sequence);
     let connected = names.windows(2).rev().take_while(|pair| follows(pair)).count();
     names.split_off(names.len().saturating_sub(connected + 1))

@@ -148,7 +148,7 @@ pub fn ranges_under(prefix: &[u8], ranges: &[KeyRange]) -> Vec<KeyRange> {
             .then_some((start, end))
     };
     let mut parts: Vec<_> = ranges.iter().filter_map(part).collect();
-    parts.sort();
+    parts.sort_unstable();
     parts.dedup_by(|(start, end), (_, earlier_end)| {
         let overlaps = earlier_end
             .as_ref()

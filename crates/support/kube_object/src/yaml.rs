@@ -15,7 +15,7 @@ fn write(value: &Value, indent: usize, out: &mut String) {
     match value {
         Value::Object(entries) if !entries.is_empty() => {
             let mut entries = Vec::from_iter(entries);
-            entries.sort_by_key(|(name, _)| *name);
+            entries.sort_unstable_by_key(|(name, _)| *name);
             for (number, (name, value)) in entries.into_iter().enumerate() {
                 *out += &format!("{}{}:", if number > 0 { &margin } else { "" }, scalar(name));
                 let (separator, indent) = match value {

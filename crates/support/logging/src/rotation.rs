@@ -258,7 +258,7 @@ fn old_files(path: &Path) -> io::Result<Vec<OldFile>> {
             });
         }
     }
-    files.sort_by(|a, b| b.time.cmp(&a.time).then(b.name.cmp(&a.name)));
+    files.sort_unstable_by(|a, b| b.time.cmp(&a.time).then(b.name.cmp(&a.name)));
     Ok(files)
 }
 
