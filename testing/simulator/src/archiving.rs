@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Archive, Error, Fault, Member, Now, Restore, Settings, Target, Upkeep, Uploader};
+use archive::{Archive, Error, Fault, Member, Now, PeerRecord, Restore, Settings, Target, Upkeep, Uploader};
 use moment::timeline::{Mark, Timeline};
 use mvcc::Table;
 use parking_lot::Mutex;
@@ -87,6 +87,7 @@ impl Cluster {
             timeline: &archiver.timeline,
             catch_up: &|| is_current,
             is_connected: &|other| self.hosts.get(&other).is_some_and(|host| host.process.is_some()),
+            ask: &|_| PeerRecord::Absent,
             proceed: &|| true,
             clock: &|| now,
         };

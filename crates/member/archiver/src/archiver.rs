@@ -4,6 +4,7 @@
 //! [`limit_hold`] ends before it does harm. All work runs on threads named `archive-…`, in which a panic does not end the
 //! process.
 
+mod peers;
 mod record;
 mod report;
 
@@ -30,6 +31,7 @@ use types::MemberId;
 use crate::times::Times;
 use record::Record;
 
+pub use peers::RUNS_PATH;
 pub use report::write_metrics;
 
 /// Compacted changes that a member keeps while they are not archived.
@@ -464,6 +466,7 @@ impl Archiver {
                 !is_stopping() && replica.leader().is_some() && runtime.block_on(barrier()) == Ok(Ok(()))
             },
             is_connected: &|id| replica.peers.active_since(MemberId(id)).is_some(),
+            ask: &|id| self.ask(replica, runtime, id),
             proceed: &proceed,
             clock: &|| Now {
                 secs: moment::secs(SystemTime::now()),

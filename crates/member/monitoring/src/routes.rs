@@ -4,6 +4,7 @@
 //! and who gets what there. A test of crate `etcd` requests every path of the table, and fails for one that it does not
 //! know.
 
+use archiver::RUNS_PATH;
 use cluster::comparison::CONTENTS_PATH;
 use cluster::corruption::{HASH_KV_PATH, STATE_HASH_PATH};
 use cluster::donor::{RECORDS_PATH, STATE_PATH};
@@ -95,6 +96,7 @@ pub const ROUTES: &[(&str, Route)] = &[
     (STORE_SIZE_PATH, Route::Members),
     (RECORDS_PATH, Route::Members),
     (STATE_PATH, Route::Members),
+    (RUNS_PATH, Route::Members),
 ];
 
 const fn keys(route: KeysRoute) -> Route {

@@ -15,6 +15,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use archiver::{Archiver, RUNS_PATH};
 use bytes::Bytes;
 use caller::access::Access;
 use caller::audit::{Audit, MEMBER_PROMOTE, Record, Via};
@@ -51,6 +52,7 @@ pub struct PeerEndpoints {
     pub replica: Replica,
     pub access: Arc<Access>,
     pub audit: Audit,
+    pub archiver: Option<Arc<Archiver>>,
 }
 
 impl PeerEndpoints {
@@ -86,9 +88,10 @@ impl PeerEndpoints {
             (OLDEST_PATH, &Method::GET) => versions::oldest(&self.replica),
             (CONTACTS_PATH, &Method::GET) => reports::contacts(&self.replica),
             (STORE_SIZE_PATH, &Method::GET) => nospace::store_size(&self.replica),
+            (RUNS_PATH, &Method::GET) => self.with_cluster(self.runs()),
             (
                 OLDEST_PATH | CONTACTS_PATH | HASH_KV_PATH | STATE_HASH_PATH | CONTENTS_PATH
-                | STORE_SIZE_PATH | RECORDS_PATH | STATE_PATH,
+                | STORE_SIZE_PATH | RECORDS_PATH | STATE_PATH | RUNS_PATH,
                 _,
             ) => method_not_allowed(Some("GET")),
             (DOWNGRADE_ENABLED, &Method::GET) => versions::downgrade_enabled(&self.replica).await,
@@ -115,6 +118,17 @@ impl PeerEndpoints {
         let mut body = serde_json::to_vec(&self.replica.members()).unwrap_or_default();
         body.push(b'\n');
         typed(StatusCode::OK, "application/json", body)
+    }
+
+    fn runs(&self) -> HttpResponse {
+        match self.archiver.as_deref().map(Archiver::runs_json) {
+            Some(Some(body)) => typed(StatusCode::OK, "application/json", body),
+            Some(None) => text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the archive has not started yet\n",
+            ),
+            None => text(StatusCode::NO_CONTENT, ""),
+        }
     }
 
     async fn promote(&self, request: &Parts, id: &str) -> HttpResponse {

@@ -93,6 +93,7 @@ impl Parts {
                 replica: replica.clone(),
                 access,
                 audit: audit.clone(),
+                archiver: archiver.clone(),
             },
             replica,
             audit,

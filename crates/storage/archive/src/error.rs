@@ -44,9 +44,13 @@ pub enum Error {
     #[error("a copy of this cluster has taken over history {0}; stop the copy, or give it another URL")]
     Diverged(String),
     #[error(
-        "another copy of this member's data directory has run since this one, so it does not write to history {0}. If this cluster is a copy, give it another URL; if only this member has old data, the next put ends this"
+        "another copy of a member's data directory has run since the one in this cluster, so this member does not write to history {0}. If this cluster is a copy, give it another URL; if only one member has old data, the next put ends this"
     )]
     Displaced(String),
+    #[error(
+        "only member {0:x} can confirm that the archive is this cluster's and not a copy's, and it does not respond; start it, or remove it"
+    )]
+    Unconfirmed(u64),
     #[error("the archive lacks the changes of the last {secs} s")]
     Behind { secs: i64 },
     #[error("{error}; use --history for one that has it: {names}")]

@@ -49,7 +49,7 @@ pub use envelope::{Keys, generate_key, is_secret_key};
 pub use error::Error;
 pub use history_directory::{HistoryDirectory, Span, Summary};
 pub use history_name::HistoryName;
-pub use member::{EarlierRun, Member, Now, Settings};
+pub use member::{EarlierRun, Member, Now, PeerRecord, Settings};
 pub use replay::{Report, Target};
 pub use restore::{Restore, Restored};
 pub use status::Status;

@@ -32,6 +32,8 @@ pub struct Member<'a> {
     pub catch_up: &'a dyn Fn() -> bool,
     /// Whether this member has a connection to another one.
     pub is_connected: &'a dyn Fn(u64) -> bool,
+    /// Asks another member for its record.
+    pub ask: &'a dyn Fn(u64) -> PeerRecord,
     /// Called between the steps of long work. It may pause, and returns false to end the work.
     pub proceed: &'a dyn Fn() -> bool,
     pub clock: &'a dyn Fn() -> Now,
@@ -42,6 +44,20 @@ pub struct EarlierRun {
     pub run: u64,
     /// The last entry that the run has left in this directory. If the run has archived a later one, this directory is a copy.
     pub last_index: Index,
+}
+
+/// The response of another member about the starts from its data directory.
+#[derive(Clone, Debug)]
+pub enum PeerRecord {
+    Runs {
+        run: u64,
+        earlier_runs: Vec<EarlierRun>,
+        /// Whether it has continued a history with this directory. If not, its earlier starts are unknown to it.
+        has_history: bool,
+    },
+    /// It keeps no record, as Go and release 0.3.0, or is no member.
+    Absent,
+    NoResponse,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -2,11 +2,14 @@
 //!
 //! Each start of a member has a random number, its *run*. The member saves it in its data directory, and announces it in
 //! the history before it writes there. An announced run that the directory does not know is that of another copy.
+//! A new member has no runs that could tell, so it relies on those of the other members.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::catalog::Catalog;
-use crate::{Error, HistoryDirectory, Member};
+use crate::format::Position;
+use crate::{EarlierRun, Error, HistoryDirectory, Member, PeerRecord};
 
 /// The announcements of each member that the retention keeps.
 const KEPT_STARTS: u64 = 8;
@@ -34,6 +37,17 @@ impl StartName {
             run: u64::from_str_radix(run, 16).ok()?,
         })
     }
+
+    fn is_among(&self, run: u64, earlier_runs: &[EarlierRun]) -> bool {
+        self.run == run || earlier_runs.iter().any(|it| it.run == self.run)
+    }
+}
+
+/// Whether a directory with these runs can have written a section of `run` that ends at `end`.
+pub(crate) fn has_written(earlier_runs: &[EarlierRun], run: u64, end: &Position) -> bool {
+    earlier_runs
+        .iter()
+        .any(|it| it.run == run && end.index <= it.last_index)
 }
 
 impl fmt::Display for StartName {
@@ -50,15 +64,52 @@ impl Catalog {
 
     /// Whether the last start of this member was from another copy of its data directory.
     pub fn has_unknown_start(&self, member: &Member<'_>) -> bool {
-        let is_known = |run| run == member.run || member.earlier_runs.iter().any(|it| it.run == run);
-        member.run != 0 && self.last_start(member.id).is_some_and(|it| !is_known(it.run))
+        let is_unknown = |it: &StartName| !it.is_among(member.run, member.earlier_runs);
+        member.run != 0 && self.last_start(member.id).is_some_and(is_unknown)
     }
 
-    /// Whether `run` has written section `sequence` after the next start of its member, so that both ran at once.
-    pub fn has_overlap(&self, run: u64, sequence: u64) -> bool {
-        let mut own = self.starts.iter().filter(|it| it.run == run);
-        let last = own.find_map(|it| self.last_start(it.member));
-        last.is_some_and(|it| it.run != run && it.sequence < sequence)
+    /// Whether the records of the member's cluster show that another copy of it has started here last. `None` if no
+    /// member has a record that could tell.
+    pub fn is_of_other_copy(&self, member: &Member<'_>) -> Result<Option<bool>, Error> {
+        let own = self.last_start(member.id);
+        if own.is_some_and(|it| it.is_among(member.run, member.earlier_runs)) {
+            return Ok(Some(false));
+        }
+        let mut peers: BTreeSet<u64> = self.starts.iter().map(|it| it.member).collect();
+        peers.remove(&member.id);
+        let (mut is_denied, mut silent) = (false, None);
+        for start in peers.into_iter().filter_map(|id| self.last_start(id)) {
+            match (member.ask)(start.member) {
+                PeerRecord::Runs {
+                    run, earlier_runs, ..
+                } if start.is_among(run, &earlier_runs) => return Ok(Some(false)),
+                PeerRecord::Runs { has_history, .. } => is_denied |= has_history,
+                PeerRecord::Absent => {}
+                PeerRecord::NoResponse => silent = Some(start.member),
+            }
+        }
+        match silent {
+            Some(id) if !is_denied => Err(Error::Unconfirmed(id)),
+            _ => Ok(is_denied.then_some(true)),
+        }
+    }
+
+    /// Whether `run` has written the section that ends at `end` while the next start of its member ran too. The last
+    /// upload of a killed process may also arrive after the next start, but the record of that start then covers it.
+    pub fn has_overlap(&self, member: &Member<'_>, run: u64, end: &Position) -> Result<bool, Error> {
+        let mut starts = self.starts.iter().filter(|it| it.run == run);
+        let last = starts.find_map(|it| self.last_start(it.member));
+        let Some(next) = last.filter(|it| it.run != run && it.sequence < end.sequence) else {
+            return Ok(false);
+        };
+        if next.member == member.id {
+            return Ok(!has_written(member.earlier_runs, run, end));
+        }
+        match (member.ask)(next.member) {
+            PeerRecord::Runs { earlier_runs, .. } => Ok(!has_written(&earlier_runs, run, end)),
+            PeerRecord::Absent => Ok(true),
+            PeerRecord::NoResponse => Err(Error::Unconfirmed(next.member)),
+        }
     }
 
     pub fn outdated_starts(&self) -> impl Iterator<Item = &StartName> {

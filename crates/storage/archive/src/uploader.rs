@@ -8,6 +8,7 @@
 //! its place to another copy begins a new history. One of several members first waits, because it may only have returned
 //! with an old directory to the cluster that writes the history.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use crate::format::{LastChange, Position};
 use crate::history_directory::{Head, note_unreadable};
 use crate::inspection::Inspection;
 use crate::section::{QUIET_MARK_SECS, has_news, next_section, unmarked_secs};
-use crate::{Archive, EarlierRun, Error, Fork, HistoryDirectory, HistoryName, Member, Settings};
+use crate::starts::has_written;
+use crate::{Archive, Error, Fork, HistoryDirectory, HistoryName, Member, Settings};
 
 /// The number of intervals for which an unreadable section must be the last, before a gap follows it.
 const UNREADABLE_INTERVALS: u32 = 5;
@@ -53,6 +55,8 @@ pub struct Uploader {
     pub(crate) key_changes: u64,
     /// Histories that the store does not continue. It could seem to later, once it has passed their revision.
     diverged: Vec<HistoryName>,
+    /// Histories that the records of other members have shown to be those of another copy.
+    denied: BTreeSet<HistoryName>,
     /// The history in which this run is announced.
     announced: Option<HistoryName>,
     /// Whether another copy of this member has started in the history since this one last ran. It then only reads.
@@ -101,6 +105,7 @@ impl Uploader {
             key: String::new(),
             key_changes: 0,
             diverged: Vec::new(),
+            denied: BTreeSet::new(),
             announced: None,
             is_displaced: false,
             inspection: Arc::default(),
@@ -383,6 +388,7 @@ impl Uploader {
         let restored =
             Fork::of_restored(snapshot.tables()).filter(|(it, _)| descent.catalog(it.parent).is_some());
         let (mut fork, mut is_descendant) = (None, origin.is_some() || restored.is_some());
+        let mut of_other_copy = None;
         let mut own: Vec<_> = histories.iter().enumerate().rev().collect();
         own.retain(|(at, (it, _))| may_be_own(*at, it.name));
         own.sort_by_key(|(_, (it, _))| descent.is_replaced(it.name));
@@ -402,6 +408,21 @@ impl Uploader {
                 Ok::<_, Error>(has_last_change(member, &head.position)? && !head.contradicts_tables(member)?)
             };
             if is_own || !is_of_lone_copy && !has_lost_its_end && has_same_end()? {
+                if last_name != Some(name) {
+                    match catalog.is_of_other_copy(member)? {
+                        Some(true) => {
+                            self.denied.insert(name);
+                            (of_other_copy, is_descendant) = (Some(name), true);
+                            continue;
+                        }
+                        // The members that have denied it were removed before they began a history.
+                        None if self.denied.contains(&name) => {
+                            self.diverged.push(name);
+                            return self.find_end(member);
+                        }
+                        _ => {}
+                    }
+                }
                 // The storage may have failed between the two objects of `record_parent`.
                 if let Some((from, Some(sequence))) = restored
                     && catalog.parent.is_some_and(|it| it.fork.parent == from.parent)
@@ -419,6 +440,10 @@ impl Uploader {
                 return Ok(self.remember(member, history.clone(), position, head.run));
             }
             is_descendant = true;
+        }
+        // The members with a record decide whether the cluster begins a history.
+        if let (None, Some(name)) = (last_name, of_other_copy) {
+            return Err(Error::Displaced(name.to_string()));
         }
         let is_lost = |name: &HistoryName| descent.catalog(*name).is_none();
         let has_own = histories.iter().any(|(it, _)| it.name.is_of(member));
@@ -542,10 +567,10 @@ impl End {
     /// Whether a member can take over here. The previous uploader may have written a base for a section that was then
     /// lost, or belong to a copy of the cluster.
     fn is_open_to(&self, member: &Member<'_>) -> Result<bool, Error> {
-        let (catalog, sequence) = (self.history.catalog()?, self.position.sequence);
-        Ok(catalog.last_number() <= sequence
+        let catalog = self.history.catalog()?;
+        Ok(catalog.last_number() <= self.position.sequence
             && !catalog.has_unknown_start(member)
-            && !catalog.has_overlap(self.run, sequence))
+            && !catalog.has_overlap(member, self.run, &self.position)?)
     }
 
     /// Whether the archive still has this very section. If it was lost, another member may have used its number again,
@@ -596,9 +621,7 @@ pub(crate) fn continues(
     seen: Option<u64>,
 ) -> Result<bool, Error> {
     let position = &head.position;
-    let has_written = |it: &EarlierRun| it.run == head.run && position.index <= it.last_index;
-    // The last upload of an earlier run may arrive after the next start.
-    let is_of_earlier_run = member.earlier_runs.iter().any(has_written);
+    let is_of_earlier_run = has_written(member.earlier_runs, head.run, position);
     // Release 0.3.0 records no runs.
     let is_unknown_run = head.run != 0 && head.run != member.run && !is_of_earlier_run;
     // One member of several may return with an old copy of its directory, and catch up with the others.
@@ -607,7 +630,7 @@ pub(crate) fn continues(
     let has_left_its_cluster = member.is_forced && member.is_alone && !head.is_alone;
     if is_unknown_run && should_be_own
         || has_left_its_cluster
-        || !is_of_earlier_run && catalog.has_overlap(head.run, position.sequence)
+        || catalog.has_overlap(member, head.run, position)?
         || !includes(member, position)?
     {
         return Ok(false);

@@ -1,5 +1,6 @@
 //! The archive, with real processes: `--archive-url`, `etcdctl archive` and `etcdutl archive`.
 
+mod copy;
 mod load;
 mod restore;
 mod s3;
@@ -65,6 +66,10 @@ pub fn trials() -> Vec<Trial> {
         Trial::new(
             "if_empty_needs_a_flag_only_if_a_variable_differs",
             |tools: &Tools| trial::runtime()?.block_on(restore::with_variables(&tools.with_our_tools())),
+        ),
+        Trial::new(
+            "new_member_of_a_copy_does_not_write_to_the_origin",
+            |tools: &Tools| trial::runtime()?.block_on(copy::add_member(&tools.with_our_tools())),
         ),
         Trial::new("archive_in_the_data_directory_is_noted", |tools: &Tools| {
             trial::runtime()?.block_on(archive_in_data_dir(&tools.with_our_tools()))

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use archive::{
-    Archive, EarlierRun, Error, HistoryDirectory, HistoryName, Member, MemoryBucket, Now, Repair, Restore,
-    Restored, Settings, Status, Target, Upkeep, Uploader,
+    Archive, EarlierRun, Error, HistoryDirectory, HistoryName, Member, MemoryBucket, Now, PeerRecord, Repair,
+    Restore, Restored, Settings, Status, Target, Upkeep, Uploader,
 };
 use bytes::Bytes;
 use moment::timeline::{Mark, Timeline};
@@ -45,6 +45,8 @@ pub struct Node {
     pub has_peers: bool,
     /// Members that are not connected even then.
     pub unreachable: Vec<u64>,
+    /// The responses of the other members. Those that are not here keep no record.
+    pub peer_records: BTreeMap<u64, PeerRecord>,
     pub is_alone: bool,
     pub is_forced: bool,
     /// Whether it can confirm that it is up to date.
@@ -158,6 +160,7 @@ impl Node {
             archive: archive.clone(),
             has_peers: true,
             unreachable: Vec::new(),
+            peer_records: BTreeMap::new(),
             is_alone: false,
             is_forced: false,
             has_quorum: true,
@@ -200,6 +203,24 @@ impl Node {
         self.earlier_runs = other.runs();
         (self.last_history, self.history_id) = (other.last_history, other.history_id);
         (self.is_alone, self.secs) = (other.is_alone, other.secs);
+    }
+
+    /// Makes this a member that was started from a copy of the files of a running one.
+    pub fn forget_runs(&mut self) {
+        self.earlier_runs.clear();
+    }
+
+    /// Its ID, and its response to other members.
+    pub fn record(&self) -> (u64, PeerRecord) {
+        if !self.has_quorum {
+            return (self.id, PeerRecord::NoResponse);
+        }
+        let record = PeerRecord::Runs {
+            run: self.run,
+            earlier_runs: self.earlier_runs.clone(),
+            has_history: self.last_history.is_some(),
+        };
+        (self.id, record)
     }
 
     /// The last upload before a stop.
@@ -320,6 +341,7 @@ impl Node {
             timeline: &self.timeline,
             catch_up: &|| self.has_quorum,
             is_connected: &|id| id != 0 && self.has_peers && !self.unreachable.contains(&id),
+            ask: &|id| self.peer_records.get(&id).cloned().unwrap_or(PeerRecord::Absent),
             proceed: &|| true,
             clock: &|| Now {
                 secs: self.secs + self.clock_error,

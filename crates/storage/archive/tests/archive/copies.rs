@@ -1,5 +1,7 @@
 //! Copies of all members of a cluster, and members that only look like one.
 
+use std::collections::BTreeMap;
+
 use archive::{Error, Fault, Target};
 use mvcc::Table;
 
@@ -20,6 +22,14 @@ fn copy_of(origin: &Node) -> Node {
     copy
 }
 
+/// A member without a record, which has caught up with `peer`.
+fn new_member(peer: &Node, id: u64) -> Node {
+    let mut node = Node::new(&peer.archive, id);
+    node.secs = peer.secs;
+    node.put("key", "precious");
+    node
+}
+
 fn put(nodes: &mut [Node], value: &str) {
     nodes.iter_mut().for_each(|node| node.put("key", value));
 }
@@ -32,7 +42,9 @@ fn add_user(nodes: &mut [Node], name: &str) {
 
 fn wait(nodes: &mut [Node], secs: usize) {
     for _ in 0..secs {
+        let records: BTreeMap<_, _> = nodes.iter().map(Node::record).collect();
         for node in &mut *nodes {
+            node.peer_records.clone_from(&records);
             let _ = (node.tick(), node.status());
         }
     }
@@ -73,14 +85,87 @@ fn copy_of_a_whole_cluster_never_writes_into_the_history_of_its_restarted_origin
 }
 
 #[test]
-fn clusters_that_differ_only_in_users_never_share_a_history() {
-    for origin_is_first in [false, true] {
+fn new_or_emptied_member_of_a_copy_never_writes_into_the_history_of_the_origin() {
+    for id in [3, 4] {
+        let (bucket, archive) = new_archive();
+        let origin = cluster(&archive);
+        let history = format!("{}/", origin[0].history().name);
+        let objects = names(&bucket, &history);
+        let mut copy = vec![
+            copy_of(&origin[0]),
+            copy_of(&origin[1]),
+            new_member(&origin[0], id),
+        ];
+        copy.iter_mut().for_each(Node::forget_runs);
+        put(&mut copy, "junk");
+        wait(&mut copy, 40);
+        assert!(matches!(copy[2].tick(), Err(Error::Displaced(_))));
+
+        // The new member starts again while the others are away.
+        let new = copy.remove(2).restart();
+        copy.push(new);
+        copy[..2].iter_mut().for_each(|it| it.has_quorum = false);
+        wait(&mut copy, 5);
+        assert!(matches!(copy[2].tick(), Err(Error::Unconfirmed(_))));
+        assert_eq!(restore_default(&archive, Target::Latest), Ok(origin[0].state()));
+
+        copy[..2].iter_mut().for_each(|it| it.has_quorum = true);
+        wait(&mut copy, 100);
+        assert_apart(&origin, &copy);
+
+        // The origin's history now comes first, and the store has its last change.
+        archive.choose(&origin[0].history().name.to_string()).unwrap();
+        let new = copy.remove(2).restart();
+        copy.push(new);
+        wait(&mut copy, 2);
+        assert_eq!(copy[2].history().name, copy[0].history().name);
+        let sections = |names: Vec<String>| names.iter().filter(|it| it.contains("changes/")).count();
+        assert_eq!(sections(names(&bucket, &history)), sections(objects));
+    }
+}
+
+#[test]
+fn new_member_of_a_copy_begins_a_history_if_the_others_are_removed() {
+    let (_, archive) = new_archive();
+    let origin = cluster(&archive);
+    let mut copy = [copy_of(&origin[0]), new_member(&origin[0], 4)];
+    copy[0].forget_runs();
+    put(&mut copy, "junk");
+    wait(&mut copy, 2);
+    wait(&mut copy[1..], 3);
+    assert_apart(&origin, &copy[1..]);
+}
+
+#[test]
+fn members_that_are_killed_before_they_record_their_history_stay_in_it() {
+    for killed in [&[0][..], &[1], &[1, 2], &[0, 1, 2]] {
+        let (_, archive) = new_archive();
+        let mut nodes = Vec::from(cluster(&archive));
+        put(&mut nodes, "not archived yet");
+        for &number in killed {
+            let mut node = nodes.remove(number).restart();
+            node.last_history = None;
+            nodes.insert(number, node);
+        }
+        let mut new = new_member(&nodes[0], 4);
+        new.put("key", "not archived yet");
+        nodes.insert(0, new);
+        wait(&mut nodes, 100);
+        assert_eq!(archive.histories().unwrap().len(), 1);
+        assert!(nodes.iter().all(|it| it.problem().is_none()), "{killed:?}");
+    }
+}
+
+#[test]
+fn copy_that_was_made_block_by_block_parts_from_its_origin_once_both_write() {
+    let changes: [fn(&mut [Node], &str); 2] = [add_user, put];
+    for (change, origin_is_first) in changes.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         let (_, archive) = new_archive();
         let mut origin = cluster(&archive);
         // Nothing tells this copy from a restart after a loss of power.
         let mut copy = origin.each_ref().map(copy_of);
-        add_user(&mut origin, "of the origin");
-        add_user(&mut copy, "of the copy");
+        change(&mut origin, "of the origin");
+        change(&mut copy, "of the copy");
         if origin_is_first {
             wait(&mut origin, 2);
         }
@@ -153,6 +238,27 @@ fn upload_that_arrives_after_the_next_start_is_no_sign_of_a_copy() {
     assert_eq!(node.problem(), None);
     node.wait(2);
     assert_eq!(restore_default(&archive, Target::Latest), Ok(node.state()));
+}
+
+#[test]
+fn other_members_accept_an_upload_that_arrives_after_the_next_start() {
+    let (bucket, archive) = new_archive();
+    let mut nodes = cluster(&archive);
+    put(&mut nodes, "late");
+    wait(&mut nodes, 1);
+    let [first, second, third] = nodes;
+    let mut nodes = [first.restart(), second, third];
+    wait(&mut nodes, 1);
+    // The announcement names an earlier section than the last one of the run before.
+    let name = format!("{}/starts/1-3-1-{:x}", nodes[0].history().name, nodes[0].run);
+    bucket.objects.lock().insert(name, Default::default());
+    wait(&mut nodes, 2);
+    assert_eq!(nodes.each_ref().map(Node::problem), [None, None, None]);
+    // Another member takes over after that section.
+    put(&mut nodes, "later");
+    nodes[1].unreachable = vec![1];
+    nodes[1].wait(2);
+    assert_eq!(restore_default(&archive, Target::Latest), Ok(nodes[1].state()));
 }
 
 #[test]

@@ -291,7 +291,9 @@ impl World {
             for cluster in self.clusters.iter_mut().filter(|it| it.is_running) {
                 let cut_off = cluster.members.iter().filter(|it| !it.node.has_quorum);
                 let cut_off: Vec<u64> = cut_off.map(|it| it.node.id).collect();
+                let records: BTreeMap<_, _> = cluster.members.iter().map(|it| it.node.record()).collect();
                 for Process { node, .. } in &mut cluster.members {
+                    node.peer_records.clone_from(&records);
                     (node.secs, node.has_peers, node.unreachable) =
                         (self.secs, node.has_quorum, cut_off.clone());
                     let _ = node.tick();
@@ -357,6 +359,7 @@ impl World {
                 self.note(format!("{faults:?}"));
                 *self.bucket.inner.faults.lock() = faults.into();
             }
+            37 if self.clusters[at].members.len() > 1 => self.empty(at, member),
             _ => {}
         }
         let secs = [0, 1, 1, 1, 1, 2, 3, 70][self.below(8)];
@@ -373,6 +376,18 @@ impl World {
             .members
             .insert(member, Process { node, applied });
         self.note(format!("cluster {at}, member {member}: restart"));
+    }
+
+    /// Removes the data of a member, which gets that of the others without their records.
+    fn empty(&mut self, at: usize, member: usize) {
+        let cluster = &self.clusters[at];
+        let old = &cluster.members[member].node;
+        let mut new = self.process(cluster.origin.as_deref(), old.id, 0);
+        new.catch_up(&cluster.log);
+        (new.node.history_id, new.node.secs) = (old.history_id, old.secs);
+        new.node.peer_records.clone_from(&old.peer_records);
+        self.clusters[at].members[member] = new;
+        self.note(format!("cluster {at}, member {member}: is emptied"));
     }
 
     /// Connects all members, and cuts off one if none was.
