@@ -81,6 +81,12 @@ pub enum Error {
     NoResponse,
     #[error("the archive has not been compared with this member's store yet")]
     NotCompared,
+    #[error(
+        "the key has changed, and the base that makes the earlier key unnecessary is not written yet; keep that key, and try again"
+    )]
+    KeyChanged,
+    #[error("{0} objects have changed in the storage, and were not read since; try again")]
+    Unread(usize),
     #[error("a defect has stopped work on the archive; report the panic in the log, and restart the member")]
     Panicked,
     #[error("it was interrupted")]

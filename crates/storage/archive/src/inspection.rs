@@ -35,8 +35,13 @@ struct Needed {
 
 impl Inspection {
     /// Reads the objects of `plan` whose tags have changed. If it `reads_new`, those that were only listed follow.
+    /// It fails while changed ones are left for the next call.
     pub fn run(&self, history: &HistoryDirectory, plan: &Plan, reads_new: bool) -> Result<(), Error> {
-        let (mut reads, mut bytes) = (self.suspects(history, plan, reads_new), 0);
+        let (mut reads, new) = self.suspects(history, plan);
+        let (changed, mut bytes) = (reads.len(), 0);
+        if reads_new {
+            reads.extend(new);
+        }
         reads.truncate(READS_MAX);
         reads.retain(|it| {
             let fits = bytes < READ_BYTES_MAX;
@@ -61,11 +66,14 @@ impl Inspection {
                     .insert(history.path(name), Known { tag, is_intact });
             }
         }
+        if changed > reads.len() {
+            return Err(Error::Unread(changed - reads.len()));
+        }
         Ok(())
     }
 
-    /// The objects to read, the changed ones first. Objects that the plan does not need are forgotten.
-    fn suspects(&self, history: &HistoryDirectory, plan: &Plan, reads_new: bool) -> Vec<Needed> {
+    /// The changed objects, and those that were only listed. Objects that the plan does not need are forgotten.
+    fn suspects(&self, history: &HistoryDirectory, plan: &Plan) -> (Vec<Needed>, Vec<Needed>) {
         let mut known = self.known.lock();
         let mut before = std::mem::take(&mut *known);
         let written = history.archive.bucket.take_written().into_iter();
@@ -80,12 +88,11 @@ impl Inspection {
             known.insert(path, state);
             if state.tag != tag {
                 changed.push(object);
-            } else if reads_new && !state.is_intact {
+            } else if !state.is_intact {
                 new.push(object);
             }
         }
-        changed.extend(new);
-        changed
+        (changed, new)
     }
 }
 

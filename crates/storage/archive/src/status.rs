@@ -29,7 +29,7 @@ impl Status {
     /// The work with which the member can end the problem.
     pub fn repair(&self) -> Repair {
         match self.problem {
-            None | Some(Error::Lagging) => Repair::None,
+            None | Some(Error::Lagging | Error::Unread(_)) => Repair::None,
             Some(Error::Differs { .. }) => Repair::Compare,
             Some(Error::Damaged { .. }) => Repair::Check,
             Some(_) => Repair::Review,
@@ -81,6 +81,13 @@ impl Archived {
             }
             if lag_secs > UPLOAD_SECS_MAX.saturating_add_unsigned(settings.interval.as_secs()) {
                 return Err(Error::Behind { secs: lag_secs });
+            }
+            if plan
+                .bases
+                .last()
+                .is_some_and(|it| it.name.sequence < self.old_key_end)
+            {
+                return Err(Error::KeyChanged);
             }
             self.inspection.run(history, &plan, summary.uploader == member.id)
         };

@@ -35,8 +35,6 @@ pub struct Upkeep {
     compared_at: Option<Duration>,
     /// The repair that was requested, and is not done yet.
     repair: Repair,
-    /// The uploader's count before the last base. A key that came and went may have written the sections since.
-    key_changes: u64,
 }
 
 /// Work that can't wait for the next round. Each includes the one before it.
@@ -57,6 +55,7 @@ struct Round {
     at: Duration,
     sequence: u64,
     gap: u64,
+    old_key_end: u64,
     is_uploader: bool,
     /// Whether work is left even if no section is added.
     is_unfinished: bool,
@@ -74,7 +73,6 @@ impl Upkeep {
             rechecked_at: None,
             compared_at: None,
             repair: Repair::None,
-            key_changes: 0,
         }
     }
 
@@ -95,6 +93,7 @@ impl Upkeep {
             at: member.now().uptime,
             sequence: end.position.sequence,
             gap: end.position.gap,
+            old_key_end: end.old_key_end,
             is_uploader: end.position.uploader == member.id,
             is_unfinished: !self.covered.is_empty() || result.as_ref().is_ok_and(has_failed_check),
             has_failed: result.is_err(),
@@ -112,6 +111,7 @@ impl Upkeep {
         let pause = if last.has_failed {
             self.settings.intervals(RETRY_INTERVALS)
         } else if self.repair != Repair::None
+            || end.old_key_end != last.old_key_end
             || is_uploader && (end.position.gap != last.gap || !last.is_uploader)
         {
             Duration::ZERO
@@ -159,7 +159,9 @@ impl Upkeep {
         let compares = (self.repair == Repair::Check || self.repair == Repair::Compare && may_compare)
             && catalog.complete_bases().next().is_some();
         let stands_in = self.repair != Repair::None && !(member.is_connected)(end.position.uploader);
-        if end.position.uploader != member.id && !(is_overdue || compares || stands_in) {
+        let newest_base = catalog.complete_bases().next_back();
+        let needs_old_key = newest_base.is_some_and(|it| it.name.sequence < end.old_key_end);
+        if end.position.uploader != member.id && !(is_overdue || compares || stands_in || needs_old_key) {
             self.covered.clear();
             return Ok(catalog);
         }
@@ -170,12 +172,8 @@ impl Upkeep {
         let is_check_due = since_check.is_none_or(|secs| secs >= CHECK_PERIOD_SECS);
         let may_recheck = self.rechecked_at.is_none_or(|at| member.since(at) >= HOUR);
         let rechecks = may_recheck && catalog.checks.last().is_some_and(|check| check.has_failed);
-        let key_changes = uploader.lock().key_changes;
-        if key_changes != self.key_changes
-            || base::is_due(member, history, &catalog, &end.position, &self.settings)?
-        {
+        if needs_old_key || base::is_due(member, history, &catalog, &end.position, &self.settings)? {
             base::write(member, uploader, &catalog, &self.settings)?;
-            self.key_changes = key_changes;
             catalog = history.catalog()?;
         }
         if is_check_due || rechecks || compares {

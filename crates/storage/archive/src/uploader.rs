@@ -51,8 +51,9 @@ pub struct Uploader {
     has_skipped_other_key: bool,
     /// The public key that the key file had at the last read.
     key: String,
-    /// Counts the keys that have followed the first.
-    pub(crate) key_changes: u64,
+    /// The last section that this member has written, and the last one that it has written with an earlier key.
+    written: Option<(HistoryName, u64)>,
+    written_with_old_key: Option<(HistoryName, u64)>,
     /// Histories that the store does not continue. It could seem to later, once it has passed their revision.
     diverged: Vec<HistoryName>,
     /// Histories that the records of other members have shown to be those of another copy.
@@ -72,6 +73,7 @@ pub struct Archived {
     pub secs: i64,
     pub uploader: u64,
     pub(crate) sequence: u64,
+    pub(crate) old_key_end: u64,
     pub(crate) inspection: Arc<Inspection>,
 }
 
@@ -79,6 +81,9 @@ pub struct Archived {
 pub(crate) struct End {
     pub history: HistoryDirectory,
     pub position: Position,
+    /// The last section that this member has written with an earlier key, or 0. That key may be removed at any time, so a
+    /// base has to follow.
+    pub old_key_end: u64,
     run: u64,
     seen_at: Duration,
 }
@@ -103,7 +108,8 @@ impl Uploader {
             unreadable: None,
             has_skipped_other_key: false,
             key: String::new(),
-            key_changes: 0,
+            written: None,
+            written_with_old_key: None,
             diverged: Vec::new(),
             denied: BTreeSet::new(),
             announced: None,
@@ -115,7 +121,10 @@ impl Uploader {
     /// `None` until this member has found its history.
     pub fn archived(&self) -> Option<Archived> {
         let End {
-            history, position, ..
+            history,
+            position,
+            old_key_end,
+            ..
         } = self.end()?;
         Some(Archived {
             history,
@@ -123,6 +132,7 @@ impl Uploader {
             secs: position.secs,
             uploader: position.uploader,
             sequence: position.sequence,
+            old_key_end,
             inspection: self.inspection.clone(),
         })
     }
@@ -294,6 +304,7 @@ impl Uploader {
             } else if from.uploader != member.id {
                 tracing::info!(history = %end.history.name, revision = to.revision, "this member uploads the archive");
             }
+            self.written = Some((end.history.name, to.sequence));
             end = self.remember(member, end.history, to, member.run);
             if (to.revision, to.index) == (snapshot.commit().revision, snapshot.commit().applied_index) {
                 return Ok(Some(Aligned { snapshot, secs, end }));
@@ -310,9 +321,13 @@ impl Uploader {
         run: u64,
     ) -> End {
         member.store.hold(position.revision, position.index);
+        let old_key_section = self
+            .written_with_old_key
+            .filter(|(name, _)| *name == history.name);
         let end = End {
             history,
             position,
+            old_key_end: old_key_section.map_or(0, |(_, sequence)| sequence),
             run,
             seen_at: member.now().uptime,
         };
@@ -354,7 +369,7 @@ impl Uploader {
         // Another key counts like a restart: it continues only a section that the present keys open.
         let key = self.archive.keys()?.public_key();
         if key != self.key {
-            self.key_changes += u64::from(!self.key.is_empty());
+            self.written_with_old_key = self.written;
             (self.key, self.end, self.has_skipped_other_key) = (key, None, false);
         }
         if let Some(end) = self.end.clone() {

@@ -1,8 +1,11 @@
 //! Status passes only if a restore would give the cluster's data, and sets off the repair otherwise.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use archive::{Error, Repair, Settings, Target};
+use archive::{Archive, Bucket, Error, Listed, MemoryBucket, Repair, Settings, Target};
+use bytes::Bytes;
 
 use crate::common::{Node, flip_bit, names, new_archive, remove_all, restore_default};
 
@@ -59,6 +62,48 @@ fn damage_in_the_middle_fails_the_status_until_a_new_base_is_checked() {
         assert!(node.status().unwrap().passes());
         assert_eq!(restore_default(&archive, Target::Latest), Ok(node.state()));
     }
+}
+
+/// A storage that can give all objects new tags, as after a move.
+struct Retagged(Arc<MemoryBucket>, AtomicU64);
+
+impl Bucket for Retagged {
+    fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
+        self.0.create(name, content)
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
+        self.0.get(name)
+    }
+
+    fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {
+        let mut listed = self.0.list(dir, after)?;
+        for object in &mut listed {
+            object.tag ^= self.1.load(Ordering::Relaxed);
+        }
+        Ok(listed)
+    }
+
+    fn top_level(&self) -> Result<Vec<String>, Error> {
+        self.0.top_level()
+    }
+
+    fn remove(&self, names: &[String]) -> Result<(), Error> {
+        self.0.remove(names)
+    }
+}
+
+#[test]
+fn status_does_not_pass_while_changed_objects_are_unread() {
+    let (bucket, mut archive) = new_archive();
+    let retagged = Arc::new(Retagged(bucket, AtomicU64::new(0)));
+    archive.archive = Archive::new(retagged.clone(), None);
+    let mut node = Node::start(&archive);
+    write(&mut node, 40);
+    assert_eq!(node.problem(), None);
+    retagged.1.store(1, Ordering::Relaxed);
+    assert!(matches!(node.problem(), Some(Error::Unread(_))));
+    assert_eq!(node.problem(), None);
 }
 
 #[test]

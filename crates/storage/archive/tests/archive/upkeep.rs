@@ -236,9 +236,11 @@ fn key_of_a_replacement_that_was_given_up_is_not_needed_for_the_latest_revision(
     for keys in [format!("{new}{old}"), format!("{old}{new}"), old] {
         std::fs::write(&path, keys).unwrap();
         node.put("key", "value");
-        node.wait(2);
+        node.flush().unwrap();
     }
-    node.wait(61);
+    assert_eq!(node.problem(), Some(Error::KeyChanged));
+    node.wait(1);
+    assert_eq!(node.problem(), None);
     assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
 }
 
