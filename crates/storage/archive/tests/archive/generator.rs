@@ -242,12 +242,15 @@ impl World {
         });
     }
 
-    /// Starts copies of the disks of all members.
+    /// Starts copies of all members: of their disks, or with odd seeds of their files.
     fn copy_cluster(&mut self, at: usize) {
         let origin = &self.clusters[at];
         let copy = |it: &Process| {
             let mut process = self.process(origin.origin.as_deref(), it.node.id, 0);
             process.node.copy_record_of(&it.node);
+            if self.seed % 2 == 1 {
+                process.node.forget_runs();
+            }
             process.catch_up(&origin.log);
             process
         };
