@@ -155,12 +155,12 @@ impl Archiver {
     }
 
     /// Starts the threads. The member must have caught up.
-    pub fn start(self: &Arc<Self>, replica: &Replica, runtime: &Handle) {
+    pub fn start(self: &Arc<Self>, replica: &Arc<Replica>, runtime: &Handle) {
         self.state.lock().is_starting = true;
         if self.is_in_data_dir(replica) {
             tracing::warn!("the archive is in the data directory, and would be lost with it");
         }
-        type Work = fn(&Archiver, &Replica, &Handle);
+        type Work = fn(&Archiver, &Arc<Replica>, &Handle);
         for (name, work) in [
             ("archive-upload", Self::upload as Work),
             ("archive-upkeep", Self::keep_up),
@@ -245,7 +245,7 @@ impl Archiver {
     }
 
     /// Compares the archive with the store now. Blocks until that is done.
-    pub fn check(&self, replica: &Replica, runtime: &Handle) -> Result<ArchiveCheck, Error> {
+    pub fn check(&self, replica: &Arc<Replica>, runtime: &Handle) -> Result<ArchiveCheck, Error> {
         contained(|| {
             let (_, opened) = (self.archived()?, self.open()?);
             let mut upkeep = opened.upkeep.lock();
@@ -272,7 +272,7 @@ impl Archiver {
     }
 
     /// Plans a restore, and compares it with the cluster. The result also counts for the metrics, and sets off a repair.
-    fn compute_status(&self, replica: &Replica, runtime: &Handle) -> Status {
+    fn compute_status(&self, replica: &Arc<Replica>, runtime: &Handle) -> Status {
         let compute = |member: &Member<'_>| self.archived()?.status(member, &self.settings());
         let computed = self.as_member(replica, runtime, false, compute);
         let (period, mut state) = (self.settings().upkeep_period(), self.state.lock());
@@ -323,7 +323,7 @@ impl Archiver {
         }))
     }
 
-    fn upload(&self, replica: &Replica, runtime: &Handle) {
+    fn upload(&self, replica: &Arc<Replica>, runtime: &Handle) {
         let mut is_last = false;
         loop {
             self.state.lock().behind_since.get_or_insert_with(Instant::now);
@@ -365,7 +365,7 @@ impl Archiver {
         self.upload_ended.notify_all();
     }
 
-    fn keep_up(&self, replica: &Replica, runtime: &Handle) {
+    fn keep_up(&self, replica: &Arc<Replica>, runtime: &Handle) {
         // A first base is due soon, even if uploads are rare.
         while self.wait(self.config.interval.min(Duration::from_secs(1))) {
             let Some(opened) = self.opened.get() else {
@@ -421,7 +421,7 @@ impl Archiver {
     /// Long work gives way to writes, and ends when the member stops.
     fn as_member<T>(
         &self,
-        replica: &Replica,
+        replica: &Arc<Replica>,
         runtime: &Handle,
         is_long: bool,
         work: impl FnOnce(&Member<'_>) -> Result<T, Error>,
@@ -515,7 +515,7 @@ impl State {
 
 /// Lets the store drop compacted changes that are not archived, if they take too much space. The archive then gets a gap,
 /// unless another member has them. The next upload that succeeds restores the hold.
-pub async fn limit_hold(replica: Replica, archiver: Arc<Archiver>) {
+pub async fn limit_hold(replica: Arc<Replica>, archiver: Arc<Archiver>) {
     let mut full_since = None;
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;

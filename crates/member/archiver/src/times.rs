@@ -92,7 +92,7 @@ impl Times {
 /// The parts of a member that its marks depend on.
 #[derive(Clone)]
 pub struct Timekeeper {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub times: Arc<Times>,
     /// Marks are kept until it has archived their revisions.
     pub archiver: Option<Arc<Archiver>>,

@@ -159,13 +159,13 @@ fn unix_time() -> Duration {
 
 /// Identifies the callers of this member, and checks their calls.
 pub struct Access {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub tokens: TokenProvider,
     pub passwords: Passwords,
 }
 
 impl Access {
-    pub fn new(replica: Replica, tokens: TokenProvider) -> Self {
+    pub fn new(replica: Arc<Replica>, tokens: TokenProvider) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let passwords = Passwords::new(replica.config.bcrypt_cost, cores);
         Access {

@@ -33,7 +33,7 @@ const AUTH_CHANGES: u64 = 3;
 
 /// The parts of a member that create the first user.
 pub struct FirstUser {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub audit: Audit,
     /// Whether this member started before it had seen its cluster founded, and without a backup.

@@ -64,7 +64,7 @@ enum Reply {
 }
 
 /// Requests and does comparisons, as long as the member runs.
-pub async fn run(replica: Replica, client: MemberClient) {
+pub async fn run(replica: Arc<Replica>, client: MemberClient) {
     let now = || replica.started.elapsed();
     let mut schedule = Schedule::new(now(), random_seed());
     let stored = RealDisk
@@ -102,7 +102,7 @@ pub async fn run(replica: Replica, client: MemberClient) {
 }
 
 /// Returns whether an early repetition would be of no use.
-async fn compare(replica: &Replica, client: &MemberClient, requested: Requested) -> bool {
+async fn compare(replica: &Arc<Replica>, client: &MemberClient, requested: Requested) -> bool {
     let index = requested.index;
     let read = read_contents(replica, requested).await;
     let digest = read.as_ref().map_or(Digest::Unavailable, |it| Digest::Done(*it));
@@ -228,7 +228,7 @@ fn publish(replica: &Replica, difference: Option<String>) {
     replica.comparisons.set_difference(difference);
 }
 
-async fn read_contents(replica: &Replica, requested: Requested) -> Result<Contents, ContentsError> {
+async fn read_contents(replica: &Arc<Replica>, requested: Requested) -> Result<Contents, ContentsError> {
     let snapshot = requested.snapshot.ok_or(ContentsError::Compacted)?;
     let (replica, is_awaited) = (replica.clone(), Arc::new(()));
     let awaited = Arc::downgrade(&is_awaited);

@@ -15,6 +15,7 @@
 //! from the membership, not from their responses.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -208,7 +209,7 @@ pub fn check_at_start<'a>(
 }
 
 /// Runs the periodic check, if it is enabled.
-pub async fn check_periodically(replica: Replica, client: MemberClient) {
+pub async fn check_periodically(replica: Arc<Replica>, client: MemberClient) {
     let Some(interval) = replica
         .config
         .corrupt_check_time
@@ -279,7 +280,7 @@ async fn compare_with_peers(
 }
 
 /// Runs the compaction check, if its gate is enabled.
-pub async fn check_compactions(replica: Replica, client: MemberClient) {
+pub async fn check_compactions(replica: Arc<Replica>, client: MemberClient) {
     if !replica.config.feature_gates.enabled(Gate::CompactHashCheck) {
         return;
     }
@@ -377,7 +378,7 @@ struct Peer {
 }
 
 /// Runs the rolling check.
-pub async fn check_state_hashes(replica: Replica, client: MemberClient) {
+pub async fn check_state_hashes(replica: Arc<Replica>, client: MemberClient) {
     let mut peers: HashMap<MemberId, Peer> = HashMap::new();
     let mut undecided = 0;
     loop {

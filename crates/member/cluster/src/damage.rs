@@ -3,6 +3,7 @@
 //! A leader sends its state to members that lag. With one damaged record it can't, and none of them catches up.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use consensus::Progress;
@@ -25,7 +26,7 @@ pub fn notice(replica: &Replica) -> Option<String> {
 }
 
 /// Keeps the metric up to date, and transfers the leadership while the store is damaged.
-pub async fn monitor(replica: Replica) {
+pub async fn monitor(replica: Arc<Replica>) {
     let (mut transfer_at, mut pause) = (Instant::now(), CHECK_INTERVAL);
     let mut was_damaged = false;
     loop {

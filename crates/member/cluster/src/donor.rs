@@ -2,6 +2,7 @@
 //!
 //! Like a raft stream, they are served only to a caller that names this cluster and one of its members.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,7 +32,7 @@ static READERS: Semaphore = Semaphore::const_new(2);
 type Refusal = (StatusCode, String);
 
 /// Serves [`RECORDS_PATH`].
-pub async fn records(replica: &Replica, headers: &HeaderMap, body: Bytes) -> HttpResponse {
+pub async fn records(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> HttpResponse {
     respond(replica, headers, |replica| {
         read_records(&replica.store, body).map_err(invalid)
     })
@@ -41,7 +42,7 @@ pub async fn records(replica: &Replica, headers: &HeaderMap, body: Bytes) -> Htt
 /// Serves [`STATE_PATH`].
 ///
 /// The state has every acknowledged write. The caller's log may have lost its end too, and its store can no longer show that.
-pub async fn state(replica: &Replica, headers: &HeaderMap, body: Bytes) -> HttpResponse {
+pub async fn state(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> HttpResponse {
     let is_same_lineage = replica.lineages.is_same(headers.get(LINEAGE_HEADER));
     let is_current = is_same_lineage && replica.read_barrier().await.is_ok();
     respond(replica, headers, move |replica| {
@@ -74,7 +75,7 @@ pub async fn state(replica: &Replica, headers: &HeaderMap, body: Bytes) -> HttpR
 }
 
 async fn respond(
-    replica: &Replica,
+    replica: &Arc<Replica>,
     headers: &HeaderMap,
     read: impl FnOnce(&Replica) -> Result<Bytes, Refusal> + Send + 'static,
 ) -> HttpResponse {

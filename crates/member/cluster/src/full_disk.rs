@@ -4,6 +4,7 @@
 //! entry as for the quota, so members in Go understand it. [`cluster_policy::full_disk`] decides, and
 //! [`nospace`](super::nospace) clears the alarm.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +24,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The next measurement comes before writes at this rate can fill the disk.
 const FILL_BYTES_PER_SECOND: f64 = 2e9;
 
-pub async fn raise_alarm_in_time(replica: Replica, client: MemberClient) {
+pub async fn raise_alarm_in_time(replica: Arc<Replica>, client: MemberClient) {
     if !replica.config.full_disk_alarm {
         return;
     }

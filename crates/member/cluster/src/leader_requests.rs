@@ -275,7 +275,7 @@ async fn post_to_leader(
             request = request.header(http::header::AUTHORIZATION, token);
         }
         let mut request = request.body(body.clone()).map_err(|_| AttemptError::Temporary)?;
-        super::member_client::identify(node, request.headers_mut());
+        super::member_client::identify(node.id, node.lineages.summary(), request.headers_mut());
         let client = node.peers.client();
         match client
             .call(url, request, node.request_timeout(), RESPONSE_BYTES_MAX)

@@ -4,6 +4,7 @@
 //! when the leader changes. Members in Go drop it. While one of these leads, the others ask it to promote the
 //! learner, as they do for `etcdctl member promote`; with authentication enabled, it refuses.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two requests to a leader in Go.
 const GO_LEADER_INTERVAL: Duration = Duration::from_secs(5);
 
-pub async fn promote_when_ready(replica: Replica, client: MemberClient, context: Context) {
+pub async fn promote_when_ready(replica: Arc<Replica>, client: MemberClient, context: Context) {
     loop {
         tasks::next_period(INTERVAL).await;
         let replicated = replica.status.replicated();

@@ -1,5 +1,6 @@
 //! Learns the identity of this member's lineage from the others. [`cluster_policy::lineage`] has the rules.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_policy::id_check::PeerReport;
@@ -14,7 +15,7 @@ const LEARN_PAUSE_MIN: Duration = Duration::from_millis(500);
 const LEARN_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Runs until this member knows the identity of its lineage. It must have caught up.
-pub fn learn_identity(replica: &Replica) -> LocalBoxFuture<'_, ()> {
+pub fn learn_identity(replica: &Arc<Replica>) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
         let mut pause = LEARN_PAUSE_MIN;
         while replica.lineages.identity() == LineageIdentity::Unknown {
@@ -28,7 +29,7 @@ pub fn learn_identity(replica: &Replica) -> LocalBoxFuture<'_, ()> {
 }
 
 /// Adopts the identity that the other members have, or proposes one if none of them has any.
-async fn ask_members(replica: &Replica) {
+async fn ask_members(replica: &Arc<Replica>) {
     if replica.read_barrier().await.is_err() {
         return;
     }

@@ -1,5 +1,6 @@
 //! Small requests to the peer ports of other members.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,7 +43,7 @@ pub enum Unanswered {
 #[derive(Clone)]
 enum Sender {
     WithoutData,
-    Running(Replica),
+    Running(Arc<Replica>),
     Stopped(MemberId, Summary),
 }
 
@@ -56,7 +57,7 @@ impl MemberClient {
     }
 
     /// The client of a running member. Members of another lineage refuse its requests.
-    pub fn of(replica: &Replica) -> Self {
+    pub fn of(replica: &Arc<Replica>) -> Self {
         MemberClient {
             sender: Sender::Running(replica.clone()),
             ..MemberClient::new(replica.cluster_id, replica.peers.client().clone())
@@ -131,7 +132,11 @@ impl MemberClient {
                 .header(CLUSTER_ID, self.cluster_id.to_string())
                 .body(body.clone())
                 .map_err(|error| error.to_string())?;
-            self.sender.identify(request.headers_mut());
+            match &self.sender {
+                Sender::WithoutData => {}
+                Sender::Running(own) => identify(own.id, own.lineages.summary(), request.headers_mut()),
+                Sender::Stopped(id, summary) => identify(*id, *summary, request.headers_mut()),
+            }
             match self.client.call(url, request, timeout, bytes_max).await {
                 Ok(response) if self.is_of_other_cluster(&response) => {
                     failure = format!("the server at {url} belongs to another cluster");
@@ -153,25 +158,13 @@ impl MemberClient {
     }
 }
 
-impl Sender {
-    /// Adds the headers by which a member recognizes a request from another lineage.
-    fn identify(&self, headers: &mut HeaderMap) {
-        let (id, summary) = match self {
-            Sender::WithoutData => return,
-            Sender::Running(replica) => (replica.id, replica.lineages.summary()),
-            Sender::Stopped(id, summary) => (*id, *summary),
-        };
-        let summary = serde_json::to_string(&summary).unwrap_or_default();
-        if let (Ok(lineage), Ok(id)) = (summary.try_into(), id.to_string().try_into()) {
-            headers.insert(LINEAGE_HEADER, lineage);
-            headers.insert(SERVER_FROM, id);
-        }
+/// Adds the headers by which a member recognizes a request from another lineage.
+pub fn identify(sender: MemberId, summary: Summary, headers: &mut HeaderMap) {
+    let summary = serde_json::to_string(&summary).unwrap_or_default();
+    if let (Ok(lineage), Ok(id)) = (summary.try_into(), sender.to_string().try_into()) {
+        headers.insert(LINEAGE_HEADER, lineage);
+        headers.insert(SERVER_FROM, id);
     }
-}
-
-/// Adds the ID and the lineage of the sender to a request.
-pub fn identify(sender: &Replica, headers: &mut HeaderMap) {
-    Sender::Running(sender.clone()).identify(headers);
 }
 
 /// Whether a request comes from another lineage. That can have the same identity: after `--force-new-cluster`, the removed

@@ -4,6 +4,7 @@
 //! report the size of their store and its quota only as metrics on their client port. If a running member's size
 //! is not known, or no quorum has [disk space](super::full_disk), the alarm stays. [`RoomTimer`] decides.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +31,7 @@ const SIZE_METRIC: &str = "etcd_mvcc_db_total_size_in_bytes";
 const QUOTA_METRIC: &str = "etcd_server_quota_backend_bytes";
 
 /// As the leader, clears the alarm as soon as that is possible.
-pub async fn clear_when_all_have_room(replica: Replica, client: MemberClient) {
+pub async fn clear_when_all_have_room(replica: Arc<Replica>, client: MemberClient) {
     let Some(delay) = replica.config.nospace_clear_delay else {
         return;
     };

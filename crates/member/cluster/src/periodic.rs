@@ -1,5 +1,7 @@
 //! The tasks that run for as long as the member.
 
+use std::sync::Arc;
+
 use replica::Replica;
 use tasks::spawn;
 
@@ -7,7 +9,7 @@ use crate::member_client::MemberClient;
 use crate::{Context, comparison, corruption, damage, full_disk, learners, nospace, repair, versions};
 
 /// Spawns them on the current runtime.
-pub fn spawn_tasks(replica: &Replica, context: &Context) {
+pub fn spawn_tasks(replica: &Arc<Replica>, context: &Context) {
     let (replica, client) = (|| replica.clone(), || MemberClient::of(replica));
     spawn(versions::maintain_cluster_version(replica(), client()));
     spawn(versions::end_downgrade(replica(), client()));

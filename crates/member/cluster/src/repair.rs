@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -34,7 +35,7 @@ struct Attempts {
 }
 
 /// Runs as long as the member does.
-pub async fn run(replica: Replica, client: MemberClient) {
+pub async fn run(replica: Arc<Replica>, client: MemberClient) {
     let mut files: HashMap<PathBuf, Attempts> = HashMap::new();
     loop {
         tasks::next_period(CHECK_INTERVAL).await;
@@ -59,7 +60,7 @@ pub async fn run(replica: Replica, client: MemberClient) {
 }
 
 async fn attempt(
-    replica: &Replica,
+    replica: &Arc<Replica>,
     client: &MemberClient,
     path: &Path,
     logged_missing: &mut usize,
@@ -133,7 +134,7 @@ fn log_lost(replica: &Replica, repair: &Repair, path: &Path) {
 }
 
 async fn blocking<T: Send + 'static>(
-    replica: &Replica,
+    replica: &Arc<Replica>,
     work: impl FnOnce(&Replica) -> T + Send + 'static,
 ) -> Result<T, String> {
     let replica = replica.clone();

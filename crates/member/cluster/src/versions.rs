@@ -13,6 +13,7 @@
 //! cluster version then stays low until all members are replaced, or until the operator cancels the
 //! downgrade.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,7 +57,7 @@ impl MemberVersions {
 }
 
 /// While this member is the leader, updates the cluster version.
-pub async fn maintain_cluster_version(replica: Replica, client: MemberClient) {
+pub async fn maintain_cluster_version(replica: Arc<Replica>, client: MemberClient) {
     loop {
         let (raft, known) = (replica.status.raft(), replica.status.replicated());
         if raft.leads
@@ -125,7 +126,7 @@ async fn update_cluster_version(
 }
 
 /// While this member is the leader, ends a downgrade when all members run the target's release.
-pub async fn end_downgrade(replica: Replica, client: MemberClient) {
+pub async fn end_downgrade(replica: Arc<Replica>, client: MemberClient) {
     let interval = replica.config.downgrade_check_time;
     if interval.is_zero() {
         return;
@@ -300,7 +301,7 @@ pub fn oldest(replica: &Replica) -> Response<Bytes> {
 
 /// Whether all members support the cluster version `target`. Members in Go support their own version and the
 /// one below it.
-async fn all_support(replica: &Replica, target: Version) -> bool {
+async fn all_support(replica: &Arc<Replica>, target: Version) -> bool {
     let (client, others) = (MemberClient::of(replica), replica.other_members());
     let oldest = others.iter().map(|member| oldest_supported(&client, member));
     let supports = |oldest: Option<Version>| oldest.is_some_and(|oldest| oldest <= target);
@@ -321,7 +322,7 @@ async fn oldest_supported(client: &MemberClient, member: &Member) -> Option<Vers
 /// Carries out a `Downgrade` request. Returns the cluster version from before the request, because the leader
 /// may change it before the response is sent.
 pub fn downgrade<'a>(
-    replica: &'a Replica,
+    replica: &'a Arc<Replica>,
     action: i32,
     version: &'a str,
 ) -> BoxFuture<'a, Result<String, ErrorKind>> {
@@ -350,7 +351,7 @@ pub fn downgrade<'a>(
     })
 }
 
-async fn check_downgrade(replica: &Replica, version: &str) -> Result<Version, ErrorKind> {
+async fn check_downgrade(replica: &Arc<Replica>, version: &str) -> Result<Version, ErrorKind> {
     let target = parse_target(version).ok_or(ErrorKind::WrongDowngradeVersionFormat)?;
     if replica.status.replicated().versions.version().is_none() {
         return Err(ErrorKind::ClusterVersionUnavailable);

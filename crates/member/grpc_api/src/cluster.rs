@@ -32,7 +32,7 @@ use crate::responses::unexpected_outcome;
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
 pub struct Cluster {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub access: Arc<Access>,
 }
 

@@ -28,7 +28,7 @@ use crate::require_leader::RequireLeader;
 use crate::responses::{count_failure, unexpected_outcome};
 
 pub struct Leases {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,
 }

@@ -44,7 +44,7 @@ const LEAVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The services that carry out the steps of locks and elections.
 pub struct LockSteps {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub kv: Arc<Kv>,
     pub leases: Arc<Leases>,
@@ -246,7 +246,7 @@ pub async fn acquire<T: Send + 'static>(
 
 /// A call in the queue, which has to be removed if it gives up.
 struct QueueEntry {
-    replica: Replica,
+    replica: Arc<Replica>,
     contender: Contender,
     /// The lease that was created for this call.
     own_lease: Option<i64>,

@@ -35,7 +35,7 @@ const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 const NOTICE_KEY: &str = "keelson-notice";
 
 pub struct Maintenance {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub access: Arc<Access>,
 }
 

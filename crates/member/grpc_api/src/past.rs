@@ -32,7 +32,7 @@ const READ_STALL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub struct Past {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub times: Arc<Times>,
     pub archiver: Option<Arc<Archiver>>,

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use types::MemberId;
 
 pub struct Repair {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub refetch_order: Arc<OrderSlot>,
 }

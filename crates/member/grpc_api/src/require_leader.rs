@@ -4,6 +4,7 @@
 //! Source: etcd's `server/etcdserver/api/v3rpc/interceptor.go`.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use caller::access::{Head, requires_leader};
@@ -28,7 +29,7 @@ pub struct RequireLeader<S> {
 }
 
 impl<S> RequireLeader<S> {
-    pub fn new(replica: &Replica, head: &Head, responses: S) -> Self {
+    pub fn new(replica: &Arc<Replica>, head: &Head, responses: S) -> Self {
         let lost = requires_leader(head).then(|| -> Lost {
             let replica = replica.clone();
             Box::pin(async move {

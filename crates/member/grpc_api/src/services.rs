@@ -61,7 +61,7 @@ use crate::watch::Watches;
 
 /// The parts of a member that the handlers use.
 pub struct Parts {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,
     pub slow_requests: Arc<Mutex<SlowRequests>>,

@@ -33,7 +33,7 @@ static WATCHERS: Limit = Limit::new(
 );
 
 pub struct Watches {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub access: Arc<Access>,
 }
 
@@ -122,7 +122,7 @@ fn is_in_future(replica: &Replica, start_revision: i64) -> bool {
 }
 
 /// Logs a watcher that skips the next changes, unless this member only lags behind the revision that its client has seen.
-async fn warn_of_future_start(replica: Replica, start_revision: i64, address: Option<IpAddr>) {
+async fn warn_of_future_start(replica: Arc<Replica>, start_revision: i64, address: Option<IpAddr>) {
     if replica.read_barrier().await.is_ok() && is_in_future(&replica, start_revision) {
         tracing::warn!(
             "start-revision" = start_revision,

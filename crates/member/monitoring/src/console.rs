@@ -39,7 +39,7 @@ pub struct ReceivedValue(pub Bytes);
 
 /// The parts of a member that the console uses.
 pub struct Console {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub audit: Audit,
     pub insight: Arc<Insight>,

@@ -47,7 +47,7 @@ pub use report::{Report, member_report, with_details};
 
 /// The collected statistics.
 pub struct Insight {
-    pub(crate) replica: Replica,
+    pub(crate) replica: Arc<Replica>,
     audit: Audit,
     archiver: Option<Arc<Archiver>>,
     waiting: Waiting,
@@ -63,7 +63,12 @@ pub struct Insight {
 }
 
 impl Insight {
-    pub fn new(replica: Replica, audit: Audit, archiver: Option<Arc<Archiver>>, waiting: Waiting) -> Self {
+    pub fn new(
+        replica: Arc<Replica>,
+        audit: Audit,
+        archiver: Option<Arc<Archiver>>,
+        waiting: Waiting,
+    ) -> Self {
         Insight {
             replica,
             audit,

@@ -26,7 +26,7 @@ use crate::routes::{ConsoleRoute, Route};
 use crate::{insight, login};
 
 pub struct RunningMember {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub waiting: Waiting,
     pub archiver: Option<Arc<Archiver>>,
     pub console: Console,

@@ -5,6 +5,7 @@ mod compaction;
 mod leases;
 mod quota;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -28,7 +29,7 @@ const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// Spawns the tasks that run for as long as the member, on the current runtime. `on_expiry` gets each lease that this
 /// member has revoked as the leader, with the result.
-pub fn spawn_periodic_tasks(replica: &Replica, on_expiry: OnExpiry) {
+pub fn spawn_periodic_tasks(replica: &Arc<Replica>, on_expiry: OnExpiry) {
     tasks::spawn(census::count_prefixes(replica.clone()));
     tasks::spawn(leases::expire_leases(replica.clone(), on_expiry));
     tasks::spawn(leases::checkpoint_leases(replica.clone()));
@@ -41,7 +42,7 @@ pub type OnExpiry = Box<dyn Fn(LeaseId, &ProposalResult) + Send + Sync>;
 
 /// Publishes the name and the client URLs of this member, unless the cluster knows them. Returns when this member
 /// has applied everything that was committed before.
-pub async fn publish(replica: Replica) {
+pub async fn publish(replica: Arc<Replica>) {
     failpoint::hit_async("beforePublishing").await;
     replica.status.wait_leader().await;
     let own = attributes(&replica);
@@ -134,7 +135,7 @@ pub async fn wait_for_conflict(replica: &Replica) {
 }
 
 /// Logs the way out of a lost quorum, once for each time without a leader.
-async fn warn_without_leader(replica: Replica) {
+async fn warn_without_leader(replica: Arc<Replica>) {
     loop {
         replica.status.wait_leaderless(LEADERLESS_WARNING_DELAY).await;
         tracing::warn!(
@@ -148,7 +149,7 @@ async fn warn_without_leader(replica: Replica) {
 
 /// Waits until this member is removed from its cluster, and then a little longer, so that the other members
 /// learn that it has applied the removal.
-pub async fn wait_for_removal(replica: Replica) {
+pub async fn wait_for_removal(replica: Arc<Replica>) {
     replica.status.wait_removed().await;
     tracing::warn!(
         "local-member-id" = %replica.id,

@@ -4,7 +4,6 @@ mod propose;
 mod raft_group;
 mod read;
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -39,11 +38,8 @@ use crate::shared_status::SharedStatus;
 
 pub use propose::{Proposer, Witness, alarm_request};
 
-/// This member, for request handlers and background tasks. Cheap to clone.
-#[derive(Clone)]
-pub struct Replica(Arc<Inner>);
-
-pub struct Inner {
+/// This member, for request handlers and background tasks.
+pub struct Replica {
     pub config: Arc<Config>,
     pub id: MemberId,
     pub cluster_id: ClusterId,
@@ -91,19 +87,7 @@ pub struct Inner {
     pub started: Instant,
 }
 
-impl Deref for Replica {
-    type Target = Inner;
-
-    fn deref(&self) -> &Inner {
-        &self.0
-    }
-}
-
 impl Replica {
-    pub fn new(inner: Inner) -> Self {
-        Replica(Arc::new(inner))
-    }
-
     /// Makes this member take part in raft: it receives the messages of other members, and may campaign.
     pub fn take_part(&self) {
         let raft = Arc::downgrade(&self.raft);

@@ -20,7 +20,7 @@ use ports::PeerEndpoints;
 use replica::Replica;
 
 pub struct Parts {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub audit: Audit,
     pub insight: Arc<Insight>,
     pub archiver: Option<Arc<Archiver>>,
@@ -34,7 +34,7 @@ pub struct Parts {
 
 impl Parts {
     pub fn new(
-        replica: Replica,
+        replica: Arc<Replica>,
         tokens: TokenProvider,
         large_reads: LargeReads,
         waiting: Waiting,

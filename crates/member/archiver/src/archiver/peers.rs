@@ -1,5 +1,6 @@
 //! Exchanges the runs in the members' records. `docs/formats/peer.md` describes the request.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use archive::{EarlierRun, PeerRecord};
@@ -39,7 +40,7 @@ impl Archiver {
         serde_json::to_vec(&runs).ok()
     }
 
-    pub(super) fn ask(&self, replica: &Replica, runtime: &Handle, id: u64) -> PeerRecord {
+    pub(super) fn ask(&self, replica: &Arc<Replica>, runtime: &Handle, id: u64) -> PeerRecord {
         let members = replica.members();
         let Some(member) = members.iter().find(|it| it.id.0 == id) else {
             return PeerRecord::Absent;

@@ -66,7 +66,7 @@ impl Archiver {
     }
 
     /// Lists the archive, which blocks.
-    pub fn status(self: &Arc<Self>, replica: &Replica, runtime: &Handle) -> ArchiveStatusResponse {
+    pub fn status(self: &Arc<Self>, replica: &Arc<Replica>, runtime: &Handle) -> ArchiveStatusResponse {
         let history = self.history();
         let status = match &history {
             Ok(_) => self.status_in_time(replica, runtime),
@@ -132,7 +132,7 @@ impl Archiver {
     }
 
     /// If the storage can't be listed, the lag is that against the last known end.
-    fn status_in_time(self: &Arc<Self>, replica: &Replica, runtime: &Handle) -> Status {
+    fn status_in_time(self: &Arc<Self>, replica: &Arc<Replica>, runtime: &Handle) -> Status {
         let is_failing = self.lag_secs() > 0;
         let is_pending = |_: &mut State| !is_failing && !self.is_compared();
         self.upload_ended

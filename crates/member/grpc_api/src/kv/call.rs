@@ -16,7 +16,7 @@ use replica::Replica;
 use tonic::Status;
 
 pub struct Kv {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,
     pub slow_requests: Arc<Mutex<SlowRequests>>,

@@ -1,6 +1,7 @@
 //! Automatic compaction, which is the job of the leader.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
@@ -17,7 +18,7 @@ const PERIODIC_COMPACTION_MAX: Duration = Duration::from_secs(60 * 60);
 const SAMPLES_PER_COMPACTION: u32 = 10;
 
 /// As the leader, compacts as configured.
-pub async fn compact(replica: Replica) {
+pub async fn compact(replica: Arc<Replica>) {
     match replica.config.auto_compaction {
         AutoCompaction::Off => {}
         AutoCompaction::Revision(keep) => compact_by_revision(replica, keep).await,
@@ -25,7 +26,7 @@ pub async fn compact(replica: Replica) {
     }
 }
 
-async fn compact_by_revision(replica: Replica, keep: u64) {
+async fn compact_by_revision(replica: Arc<Replica>, keep: u64) {
     loop {
         tokio::time::sleep(REVISION_COMPACTION_INTERVAL).await;
         let target = replica.mvcc.current() - i64::try_from(keep).unwrap_or(i64::MAX);
@@ -36,7 +37,7 @@ async fn compact_by_revision(replica: Replica, keep: u64) {
 }
 
 /// Samples the revision, and compacts to the one that was current a period ago.
-async fn compact_by_period(replica: Replica, period: Duration) {
+async fn compact_by_period(replica: Arc<Replica>, period: Duration) {
     let sample_interval = period.min(PERIODIC_COMPACTION_MAX) / SAMPLES_PER_COMPACTION;
     let mut samples = Samples::new(period, replica.mvcc.current());
     loop {

@@ -1,5 +1,6 @@
 //! Warnings before the store is full.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_policy::quota::QuotaWarnings;
@@ -10,7 +11,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Warns when this member's store approaches its quota, and names the key prefix that has grown
 /// most in the last hour.
-pub async fn warn_before_full(replica: Replica) {
+pub async fn warn_before_full(replica: Arc<Replica>) {
     let mut warnings = QuotaWarnings::default();
     loop {
         let store = replica.store_size();

@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -283,7 +284,7 @@ impl Replica {
     }
 
     /// Fails the proposals that get no result in time, and never returns. One timer for all costs less than one for each.
-    pub async fn expire_proposals(self) {
+    pub async fn expire_proposals(self: Arc<Self>) {
         loop {
             let timeout = match self.leader() {
                 Some(_) => self.request_timeout(),

@@ -24,7 +24,7 @@ use crate::outgoing_transfers::OutgoingTransfers;
 use crate::peer_receiver::PeerReceiver;
 use crate::peers::Peers;
 use crate::pending::PendingRequests;
-use crate::replica::{Inner, Replica};
+use crate::replica::Replica;
 use crate::request_ids::{RequestIds, random_seed};
 use crate::snapshot_sender::SnapshotSender;
 
@@ -39,7 +39,7 @@ pub fn create(
     lineages: Arc<Lineages>,
     channels: &Channels,
     started: Instant,
-) -> Result<(Replica, WatchLoop), StartError> {
+) -> Result<(Arc<Replica>, WatchLoop), StartError> {
     let (id, metrics, ids) = (data.id, options.metrics.clone(), RequestIds::new(random_seed()));
     let pending = PendingRequests::new(options.runtimes);
     let header = watch::HeaderFields {
@@ -90,7 +90,7 @@ pub fn create(
     data.status.set_auth(for_loops.machine.auth().clone());
 
     let joined = options.bootstrap.as_ref().filter(|it| !it.is_new_cluster);
-    let replica = Replica::new(Inner {
+    let replica = Arc::new(Replica {
         config,
         id,
         cluster_id: data.cluster_id,

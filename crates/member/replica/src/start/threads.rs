@@ -153,7 +153,7 @@ impl Loops {
 
     pub fn run(
         self,
-        replica: Replica,
+        replica: Arc<Replica>,
         channels: Channels,
         unconfirmed: Option<UnconfirmedMember>,
     ) -> Result<Running, StartError> {
@@ -191,7 +191,7 @@ impl Loops {
 
 /// A started member.
 pub struct Running {
-    pub replica: Replica,
+    pub replica: Arc<Replica>,
     /// Reports when a loop has failed.
     pub failure: Failure,
     /// Set if another member has to confirm the ID of this one first. Until [`Replica::take_part`] is called,

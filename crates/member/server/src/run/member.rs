@@ -313,7 +313,7 @@ async fn serve(
 }
 
 /// Asks the other members whether the data of an earlier start may be served.
-async fn check_data(replica: &Replica, id_check: Option<&mut IdCheck<'_>>) -> Result<(), End> {
+async fn check_data(replica: &Arc<Replica>, id_check: Option<&mut IdCheck<'_>>) -> Result<(), End> {
     if let Some(check) = id_check.filter(|check| check.is_of_founder())
         && let Err(refusal) = check.run_once(STARTING_TIMEOUT).await
     {
