@@ -4,10 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Archive, Error, Fault, Member, Now, PeerRecord, Restore, Settings, Target, Upkeep, Uploader};
-use moment::timeline::{Mark, Timeline};
+use archive::{Archive, Error, Fault, Member, Now, PeerRecord, Restore, Target};
+use moment::timeline::Mark;
 use mvcc::Table;
-use parking_lot::Mutex;
 use prost::Message;
 use proto::mvccpb::KeyValue;
 use sim_disk::SimDisk;
@@ -20,25 +19,6 @@ const SECOND_US: u64 = 20_000;
 
 /// Random revisions that are restored at the end of a run, besides the latest.
 const RESTORES: usize = 3;
-
-/// The archive's part of a process.
-pub struct Archiver {
-    timeline: Mutex<Timeline>,
-    uploader: Mutex<Uploader>,
-    upkeep: Upkeep,
-    marked_secs: i64,
-}
-
-impl Archiver {
-    pub fn new(archive: Archive, settings: Settings) -> Self {
-        Archiver {
-            timeline: Mutex::default(),
-            uploader: Mutex::new(Uploader::new(archive, settings)),
-            upkeep: Upkeep::new(settings),
-            marked_secs: 0,
-        }
-    }
-}
 
 impl Cluster {
     pub fn archive(&self) -> Archive {

@@ -20,6 +20,7 @@
 //! The checkers ([`check`]) share no code with what they check. They check every step, and compare all data
 //! whenever the cluster has recovered from its faults.
 
+mod archiver;
 mod archiving;
 pub mod check;
 mod clients;

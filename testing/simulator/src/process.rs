@@ -28,7 +28,7 @@ use types::{ClusterId, MemberId};
 use wal::{Preparer, SnapDir, Wal};
 use watch::{HeaderFields, Hub, Opener};
 
-use crate::archiving::Archiver;
+use crate::archiver::Archiver;
 use crate::check::log::Mirror;
 use crate::check::storage::Backup;
 use crate::plan::Plan;

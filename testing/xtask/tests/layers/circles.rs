@@ -1,5 +1,5 @@
-//! The files of a crate below `crates` must not import each other in a large circle: none of them could be read
-//! without all others.
+//! The files of a crate must not import each other in a large circle: none of them could be read without all
+//! others.
 
 #![allow(clippy::disallowed_methods, reason = "it reads the sources")]
 
@@ -18,13 +18,6 @@ fn files_of_a_crate_form_no_large_circle() {
     let mut found = Vec::new();
     for package in super::packages() {
         let manifest = Path::new(package["manifest_path"].as_str().expect("a path"));
-        if manifest
-            .ancestors()
-            .nth(2)
-            .is_some_and(|folder| folder.ends_with("testing"))
-        {
-            continue;
-        }
         let mut sources = BTreeMap::new();
         read_modules(&manifest.with_file_name("src"), &[], &mut sources);
         assert!(!sources.is_empty(), "{manifest:?} has no sources");
