@@ -54,10 +54,21 @@ pub const CODE_NAMES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// The errors, named as in etcd.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
-pub enum ErrorKind {
+/// Declares [`ErrorKind`] together with the list of its variants, so that none is missing there.
+macro_rules! error_kinds {
+    ($($(#[$doc:meta])* $kind:ident,)*) => {
+        /// The errors, named as in etcd.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        #[allow(missing_docs)]
+        pub enum ErrorKind {
+            $($(#[$doc])* $kind,)*
+        }
+
+        const KINDS: &[ErrorKind] = &[$(ErrorKind::$kind,)*];
+    };
+}
+
+error_kinds! {
     EmptyKey,
     KeyNotFound,
     ValueProvided,
@@ -370,6 +381,15 @@ impl ErrorKind {
     pub fn text(self) -> &'static str {
         self.parts().1
     }
+
+    /// The error that a text on the wire stands for. Only [`ErrorKind::TooManyRequests`] may be followed by details.
+    pub fn from_text(text: &str) -> Option<Self> {
+        let details = text.strip_prefix(ErrorKind::TooManyRequests.text());
+        if details.is_some_and(|details| details.starts_with(": ")) {
+            return Some(ErrorKind::TooManyRequests);
+        }
+        KINDS.iter().copied().find(|kind| kind.text() == text)
+    }
 }
 
 impl fmt::Display for ErrorKind {
@@ -383,6 +403,18 @@ impl std::error::Error for ErrorKind {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_text_stands_for_its_own_error() {
+        for &kind in KINDS {
+            assert_eq!(ErrorKind::from_text(kind.text()), Some(kind));
+        }
+        let detailed = ErrorKind::from_text("etcdserver: too many requests: wrong passwords");
+        assert_eq!(detailed, Some(ErrorKind::TooManyRequests));
+        for unknown in ["", "etcdserver: no leader today", "key etcdserver: no leader"] {
+            assert_eq!(ErrorKind::from_text(unknown), None);
+        }
+    }
 
     /// Clients repeat a write after `DeadlineExceeded`, `Canceled` and errors about their token, but not after
     /// `Unavailable`.

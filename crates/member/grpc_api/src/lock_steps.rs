@@ -341,16 +341,15 @@ fn decoded<T: Message + Default>(answer: &impl Message) -> Result<T, Status> {
 /// The error of an internal call as etcd returns it. etcd's lock service uses a client, which keeps only the
 /// text of server errors and loses the code.
 fn as_client_error(error: Status) -> Status {
-    if error.message().starts_with("etcdserver: ") {
-        Status::new(Code::Unknown, error.message())
-    } else {
-        error
+    match ErrorKind::from_text(error.message()) {
+        None | Some(ErrorKind::ContextCanceled | ErrorKind::ContextDeadlineExceeded) => error,
+        Some(_) => Status::new(Code::Unknown, error.message()),
     }
 }
 
 /// Whether an internal call failed because its revision is compacted.
 pub fn is_compacted(error: &Status) -> bool {
-    error.message() == ErrorKind::Compacted.text()
+    ErrorKind::from_text(error.message()) == Some(ErrorKind::Compacted)
 }
 
 #[cfg(test)]

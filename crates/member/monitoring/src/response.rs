@@ -20,14 +20,11 @@ pub fn refused_with(error: ErrorKind) -> HttpResponse {
 /// An error response, in the form of the JSON gateway.
 pub fn refused(status: &Status) -> HttpResponse {
     let refusal = Refusal::new(status.code() as i32, status.message());
-    let no_login = [ErrorKind::UserEmpty, ErrorKind::AuthFailed].map(|error| error.text());
-    let code = match no_login.contains(&status.message()) {
+    let code = match ErrorKind::from_text(status.message()) {
         // The gateway responds with 400, but here the request is valid and only lacks a login.
-        true => StatusCode::UNAUTHORIZED,
-        false if status.message().starts_with(ErrorKind::TooManyRequests.text()) => {
-            StatusCode::TOO_MANY_REQUESTS
-        }
-        false => StatusCode::from_u16(refusal.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+        Some(ErrorKind::UserEmpty | ErrorKind::AuthFailed) => StatusCode::UNAUTHORIZED,
+        Some(ErrorKind::TooManyRequests) => StatusCode::TOO_MANY_REQUESTS,
+        _ => StatusCode::from_u16(refusal.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
     };
     let mut response = typed(code, "application/json", refusal.body());
     let headers = response.headers_mut();

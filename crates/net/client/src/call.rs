@@ -27,6 +27,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, IntoStreamingRequest, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 use tracing::warn;
+use types::ErrorKind;
 
 use crate::channel::Channel;
 use crate::error::{Failure, Lost};
@@ -41,15 +42,9 @@ pub enum Retry {
     IfUnsent,
 }
 
-/// The error of a learner for a call that only voters serve. Another member may serve it.
-const LEARNER: &str = "etcdserver: rpc not supported for learner";
-
 /// How often a read is tried at a learner if the client has no other endpoint. This takes a fraction of a
 /// second.
 const LEARNER_ATTEMPTS_MAX: u32 = 10;
-
-/// The error of a member that knows no leader, for a client that requires one.
-pub const NO_LEADER: &str = "etcdserver: no leader";
 
 /// The version of etcd's API that the client supports. It is sent with every call.
 const API_VERSION: &str = "3.7";
@@ -169,15 +164,18 @@ impl Client {
     }
 
     fn next(&self, failure: &Failure, retry: Retry, attempt: u32) -> Next {
+        let kind = |status: &tonic::Status| ErrorKind::from_text(status.message());
         let retry_if = |may| if may { Next::Retry } else { Next::GiveUp };
         match failure {
             Failure::Lost(lost) if lost.is_not_etcd && self.core.channel.len() == 1 => Next::GiveUp,
             Failure::Lost(Lost { is_unprocessed, .. }) => retry_if(*is_unprocessed || retry == Retry::Always),
-            Failure::Status(status) if self.may_renew(status.message()) => Next::RenewToken,
+            Failure::Status(status) if self.may_renew(kind(status)) => Next::RenewToken,
             // The call has not begun. Another member may know a leader, or this one may know one soon.
-            Failure::Status(status) if self.requires_leader && status.message() == NO_LEADER => Next::Retry,
+            Failure::Status(status) if self.requires_leader && kind(status) == Some(ErrorKind::NoLeader) => {
+                Next::Retry
+            }
             // A learner that was just promoted may not know it yet.
-            Failure::Status(status) if status.message() == LEARNER => retry_if(
+            Failure::Status(status) if kind(status) == Some(ErrorKind::NotSupportedForLearner) => retry_if(
                 self.core.channel.len() > 1 || retry == Retry::Always && attempt < LEARNER_ATTEMPTS_MAX,
             ),
             Failure::Status(status) => {
@@ -198,8 +196,8 @@ impl Client {
 
     /// Whether a call that failed with this message may be repeated with a new token. A token from
     /// [`Client::on_behalf_of`] can't be renewed here.
-    pub(crate) fn may_renew(&self, message: &str) -> bool {
-        self.token.is_none() && self.core.login.may_renew(message)
+    pub(crate) fn may_renew(&self, error: Option<ErrorKind>) -> bool {
+        self.token.is_none() && self.core.login.may_renew(error)
     }
 
     /// Identifies the token that calls are made with.

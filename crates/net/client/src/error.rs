@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 use tonic::{Code, Status};
+use types::ErrorKind;
 
 /// Why a call failed, or why a watcher, a lease or a session has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -246,6 +247,20 @@ impl Error {
         match self {
             Error::Server { message, .. } => Some(message),
             _ => None,
+        }
+    }
+
+    /// Which of etcd's errors the server has responded with, if any.
+    pub fn kind(&self) -> Option<ErrorKind> {
+        self.server_message().and_then(ErrorKind::from_text)
+    }
+
+    /// Whether a request or a response was above gRPC's size limit, in the client or in the server.
+    pub fn is_message_too_large(&self) -> bool {
+        match self {
+            Error::TooLarge { .. } => true,
+            Error::Server { message, .. } => message.contains("larger than max"),
+            _ => false,
         }
     }
 

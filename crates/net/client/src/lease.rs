@@ -317,8 +317,7 @@ impl Keeper {
     fn recover(&mut self, error: &Error) {
         info!(%error, leases = self.leases.len(), "keep-alive stream lost");
         self.reopen.wait = PAUSE;
-        let message = error.server_message().unwrap_or_default();
-        if self.client.may_renew(message) {
+        if self.client.may_renew(error.kind()) {
             self.reopen.renew_token = true;
             return;
         }

@@ -80,6 +80,7 @@ pub use lock::Lock;
 pub use session::Session;
 pub use stm::{Isolation, Stm};
 pub use tunnel::HttpProxy;
+pub use types::ErrorKind;
 pub use watch::Watcher;
 
 use crate::channel::Channel;

@@ -7,16 +7,10 @@ use tonic::Code;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use types::ErrorKind;
 
 use crate::Error;
 use crate::config::User;
-
-// etcd's errors after which a call may succeed with a new token.
-const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
-const OLD_REVISION: &str = "etcdserver: revision of auth store is old";
-const NO_NAME: &str = "etcdserver: user name is empty";
-/// The error of a login while authentication is disabled.
-const NO_USERS: &str = "etcdserver: authentication is not enabled";
 
 /// The user and the current token.
 pub struct Login {
@@ -55,14 +49,17 @@ impl Login {
         matches!(self.user, Some(User::Password { .. }))
     }
 
-    /// Whether a call that failed with this message may be repeated after [`Login::renew`].
-    pub fn may_renew(&self, message: &str) -> bool {
+    /// Whether a call that failed with this error may be repeated after [`Login::renew`].
+    pub fn may_renew(&self, error: Option<ErrorKind>) -> bool {
         match &self.user {
             Some(User::Token(_)) => false,
-            Some(User::Password { .. }) => matches!(message, INVALID_TOKEN | OLD_REVISION | NO_NAME),
+            Some(User::Password { .. }) => matches!(
+                error,
+                Some(ErrorKind::InvalidAuthToken | ErrorKind::AuthOldRevision | ErrorKind::UserEmpty)
+            ),
             // A user with a certificate has no token that could be old. Users or roles were changed during
             // the call, and another attempt is enough.
-            None => message == OLD_REVISION,
+            None => error == Some(ErrorKind::AuthOldRevision),
         }
     }
 
@@ -89,7 +86,7 @@ impl Login {
             Err(Error::Server {
                 code: Code::FailedPrecondition,
                 message,
-            }) if message == NO_USERS => None,
+            }) if ErrorKind::from_text(&message) == Some(ErrorKind::AuthNotEnabled) => None,
             Err(error) => return Err(error),
         };
         *self.token.write() = token;

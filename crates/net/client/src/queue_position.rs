@@ -6,12 +6,10 @@ use lock_queue::{Contender, Grant, Queue, Step, resign};
 use proto::etcdserverpb::TxnRequest;
 use tokio::sync::oneshot;
 use tracing::warn;
+use types::ErrorKind;
 
 use crate::session::Session;
 use crate::{Client, Error};
-
-/// The server's error when a request names a compacted revision.
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// A position in a queue. Dropping it leaves the queue.
 #[derive(Debug)]
@@ -76,7 +74,7 @@ impl QueuePosition {
             match contender.step() {
                 Step::Txn(txn) => match self.client.repeatable_txn(*txn).await {
                     Ok(response) => contender.responded(response),
-                    Err(error) if error.server_message() == Some(COMPACTED) => contender.compacted(),
+                    Err(error) if error.kind() == Some(ErrorKind::Compacted) => contender.compacted(),
                     Err(error) => return Err(error),
                 },
                 Step::Wait { .. } if if_locked == IfLocked::Fail => return Err(Error::Locked),

@@ -14,13 +14,11 @@ use proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
 use proto::mvccpb::KeyValue;
+use types::ErrorKind;
 
 use crate::keys::{compare_mod_revision, get, op, put};
 use crate::session::ranges;
 use crate::{Client, Error};
-
-/// The error of a member that does not have the requested revision yet.
-const FUTURE_REVISION: &str = "etcdserver: mvcc: required revision is a future revision";
 
 /// What other clients may change during a transaction, from the strictest level to the weakest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -168,7 +166,7 @@ impl Stm {
         let response = match self.client.range(request.clone()).await {
             // The member lags behind the one that served the first read. It serves a linearizable read when it
             // has the revision.
-            Err(error) if error.server_message() == Some(FUTURE_REVISION) => {
+            Err(error) if error.kind() == Some(ErrorKind::FutureRev) => {
                 let linearizable = RangeRequest {
                     serializable: false,
                     ..request

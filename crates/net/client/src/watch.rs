@@ -29,7 +29,7 @@ use tonic::Streaming;
 use tracing::info;
 use types::ErrorKind;
 
-use crate::call::{NO_LEADER, Reopen, jittered, next_message};
+use crate::call::{Reopen, jittered, next_message};
 use crate::namespace::{AddPrefix, RemovePrefix};
 use crate::{Client, Error, next_or_close};
 
@@ -394,8 +394,7 @@ impl Hub {
     }
 
     fn may_renew(&self, error: &Error) -> bool {
-        let message = error.server_message().unwrap_or_default();
-        self.failures < RENEWALS_MAX && self.client.may_renew(message)
+        self.failures < RENEWALS_MAX && self.client.may_renew(error.kind())
     }
 
     fn canceled(&mut self, id: u64, watch_id: i64, response: WatchResponse) {
@@ -451,8 +450,8 @@ impl Hub {
         info!(%error, watchers = self.watchers.len(), "watch stream lost");
         match &error {
             error if self.may_renew(error) => self.reopen.renew_token = true,
-            error if error.server_message() == Some(NO_LEADER) => return self.end(error),
-            error if error.server_message() == Some(ErrorKind::HistoryUnreadable.text()) => {
+            error if error.kind() == Some(ErrorKind::NoLeader) => return self.end(error),
+            error if error.kind() == Some(ErrorKind::HistoryUnreadable) => {
                 let recent = self
                     .unreadable
                     .take()

@@ -151,7 +151,7 @@ pub fn put(name: &str, value: Vec<u8>) -> PutRequest {
 }
 
 fn is_full(error: &Error) -> bool {
-    matches!(error, Error::Server { message, .. } if message == ErrorKind::NoSpace.text())
+    error.kind() == Some(ErrorKind::NoSpace)
 }
 
 /// A value that can't be compressed.

@@ -5,6 +5,7 @@
 //! cause as well.
 
 use client::{Cause, Error, Unreachable};
+use types::ErrorKind;
 
 use crate::failure::{Failure, Status};
 
@@ -21,7 +22,7 @@ impl From<Error> for Failure {
                  cause; --command-timeout sets a longer time.",
             ),
             // Calls are repeated while there is no leader, so the timeout has ended this one.
-            Error::Server { message, .. } if message == "etcdserver: no leader" => {
+            Error::Server { message, .. } if ErrorKind::from_text(&message) == Some(ErrorKind::NoLeader) => {
                 Failure::new(Status::Error, format!("{message} (context deadline exceeded)"))
                     .advice(NO_LEADER)
             }
@@ -156,8 +157,10 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
 
 /// Advice for an error message, if there is any.
 fn advice_for(message: &str) -> Option<&'static str> {
-    match message.strip_prefix("etcdserver: ") {
-        Some(message) => advice_for_server_error(message),
+    match ErrorKind::from_text(message) {
+        // A text with details has its own advice.
+        Some(kind) if kind.text() != message => None,
+        Some(kind) => advice_for_server_error(kind),
         None if message.starts_with("invalid endpoint ") => {
             Some("An endpoint is host:port, http://host:port, https://host:port, or unix:path.")
         }
@@ -172,48 +175,44 @@ fn advice_for(message: &str) -> Option<&'static str> {
     }
 }
 
-/// Advice for an error of the server. `message` comes without the prefix `etcdserver: `.
-fn advice_for_server_error(message: &str) -> Option<&'static str> {
-    Some(match message {
-        "mvcc: database space exceeded" => {
+/// Advice for an error of the server.
+fn advice_for_server_error(kind: ErrorKind) -> Option<&'static str> {
+    Some(match kind {
+        ErrorKind::NoSpace => {
             "Compact old revisions (`etcdctl compaction`), free their space (`etcdctl defrag`; not needed if \
              the server is Keelson), and clear the alarm with `etcdctl alarm disarm`; or raise the server's \
              --quota-backend-bytes."
         }
-        "mvcc: required revision has been compacted" => {
+        ErrorKind::Compacted => {
             "Revisions before the last compaction are no longer available. Omit --rev to read the newest one. `get`, \
              `diff` and `undo` read older ones with --from: a backup, a data directory, or the URL of the archive."
         }
-        "mvcc: required revision is a future revision" => {
-            "`etcdctl endpoint status -w fields` shows the newest revision."
-        }
-        "corrupt cluster" | "corrupt alarm" => {
+        ErrorKind::FutureRev => "`etcdctl endpoint status -w fields` shows the newest revision.",
+        ErrorKind::Corrupt => {
             "A member's data differs from the others'. `etcdctl alarm list` shows which one: remove it with \
              `etcdctl member remove`, add it again with `etcdctl member add` and an empty data directory, \
              and then clear the alarm with `etcdctl alarm disarm`. Until then, writes are refused. Without an alarm, a record \
              of this member is damaged: use another member, and see this one's log."
         }
-        "the log of this member contradicts that of its leader" => {
+        ErrorKind::LogsContradict => {
             "One of the two has lost acknowledged writes; see the member's log for details. Use other \
              members with --endpoints. Save this member's data with `etcdctl get --prefix '' \
              --consistency=s`, then replace it."
         }
-        "not leader" | "leader changed" => NO_LEADER,
-        "user name is empty" => "Authentication is enabled: log in with --user=name:password.",
-        "authentication failed, invalid user ID or password" => "Are --user and --password right?",
-        "permission denied" => {
+        ErrorKind::NotLeader | ErrorKind::LeaderChanged => NO_LEADER,
+        ErrorKind::UserEmpty => "Authentication is enabled: log in with --user=name:password.",
+        ErrorKind::AuthFailed => "Are --user and --password right?",
+        ErrorKind::PermissionDenied => {
             "The user's roles do not permit this: `etcdctl user get <name> --detail`, run as root, shows \
              their permissions."
         }
-        "request is too large" => "The server's --max-request-bytes sets the maximum size of a request.",
-        "too many requests" => "The server is overloaded; try again later.",
-        "re-configuration failed due to not enough started members" | "unhealthy cluster" => {
+        ErrorKind::RequestTooLarge => "The server's --max-request-bytes sets the maximum size of a request.",
+        ErrorKind::TooManyRequests => "The server is overloaded; try again later.",
+        ErrorKind::NotEnoughStarted | ErrorKind::Unhealthy => {
             "`etcdctl endpoint status --cluster` shows which members can be reached."
         }
-        "can only promote a learner member which is in sync with leader" => {
-            "The learner is still catching up; try again later."
-        }
-        "invalid auth token" => "Use a token that has not expired, or log in with --user.",
+        ErrorKind::LearnerNotReady => "The learner is still catching up; try again later.",
+        ErrorKind::InvalidAuthToken => "Use a token that has not expired, or log in with --user.",
         _ => return None,
     })
 }

@@ -122,5 +122,5 @@ impl From<prost::DecodeError> for Error {
 
 /// Whether the server has responded with this error of etcd's.
 pub fn is_kind(error: &client::Error, kind: ErrorKind) -> bool {
-    error.server_message() == Some(kind.text())
+    error.kind() == Some(kind)
 }

@@ -359,8 +359,8 @@ async fn ended_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Reas
 fn is_too_large(error: &client::Error) -> bool {
     match error {
         client::Error::TooLarge { .. } => true,
-        client::Error::Server { code, message } if *code == Code::ResourceExhausted => {
-            message.contains("larger than max")
+        client::Error::Server { code, .. } if *code == Code::ResourceExhausted => {
+            error.is_message_too_large()
         }
         _ => is_kind(error, ErrorKind::RequestTooLarge),
     }

@@ -56,9 +56,11 @@ fn is_not_ready(error: &client::Error) -> bool {
         Timeout,
         TimeoutDueToLeaderFail,
         TimeoutDueToConnectionLost,
+        TimeoutWaitAppliedIndex,
+        LeaderTransferTimeout,
     ];
     match error {
-        client::Error::Server { message, .. } => temporary.iter().any(|kind| message.contains(kind.text())),
+        client::Error::Server { .. } => error.kind().is_some_and(|kind| temporary.contains(&kind)),
         client::Error::Lost { .. } | client::Error::Unreachable(_) | client::Error::Deadline(_) => true,
         _ => false,
     }
@@ -284,7 +286,6 @@ async fn endpoints(context: &Context, all_members: bool) -> Result<Vec<String>, 
 /// Checks an endpoint with a linearizable read and a request for alarms. "Permission denied" for the read
 /// also shows that the endpoint is healthy.
 async fn health(context: &Context, endpoint: String) -> Health {
-    const DENIED: &str = "etcdserver: permission denied";
     let client = match context.connect_to(vec![endpoint.clone()], true).await {
         Ok(client) => client.requiring_leader(),
         Err(failure) => {
@@ -303,7 +304,7 @@ async fn health(context: &Context, endpoint: String) -> Health {
     let read = client.range(read).await;
     let took = began.elapsed();
     let error = match read {
-        Err(error) if error.server_message() != Some(DENIED) => Some(Failure::from(error).text),
+        Err(error) if error.kind() != Some(ErrorKind::PermissionDenied) => Some(Failure::from(error).text),
         _ => match client.alarm(AlarmRequest::default()).await {
             Ok(alarms) if alarms.alarms.is_empty() => None,
             Ok(alarms) => {

@@ -10,6 +10,7 @@ use client::{Client, Session};
 use proto::etcdserverpb::RangeRequest;
 use tokio::process::Command;
 use tokio::time::sleep;
+use types::ErrorKind;
 
 use super::context::{Context, bytes, wrong_argument_count};
 use super::interrupt::Signals;
@@ -46,7 +47,6 @@ async fn release(
     held: Result<(), Failure>,
     lost: impl FnOnce() -> Failure,
 ) -> Result<(), Failure> {
-    const GONE: &str = "etcdserver: requested lease not found";
     let deadline = async {
         signals.first().await;
         sleep(context.global.command_timeout).await;
@@ -61,7 +61,7 @@ async fn release(
     };
     held?;
     match closed {
-        Err(error) if error.server_message() == Some(GONE) => Err(lost()),
+        Err(error) if error.kind() == Some(ErrorKind::LeaseNotFound) => Err(lost()),
         closed => Ok(closed?),
     }
 }

@@ -14,6 +14,7 @@ use proto::etcdserverpb::{
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{Event, KeyValue};
 use tokio::time::{Instant, interval_at};
+use types::ErrorKind;
 
 use super::context::{self, Context, Credentials, one_argument, text};
 use super::pages::Pages;
@@ -199,13 +200,11 @@ fn destination_failure(error: client::Error) -> Failure {
 
 /// Whether a transaction was refused for its size or its number of operations.
 fn is_too_large(error: &client::Error) -> bool {
-    let text = error.to_string();
-    let refusals = [
-        "too many operations in txn request",
-        "request is too large",
-        "message larger than max",
-    ];
-    refusals.iter().any(|refusal| text.contains(refusal))
+    error.is_message_too_large()
+        || matches!(
+            error.kind(),
+            Some(ErrorKind::TooManyOps | ErrorKind::RequestTooLarge)
+        )
 }
 
 /// The last event of each key, in reverse order. A transaction of ours may change a key only once, but the

@@ -14,6 +14,7 @@ use proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
 };
 use tokio::time::{Instant, sleep};
+use types::ErrorKind;
 
 use super::context::{Context, one_argument};
 use super::members::{self, Responding};
@@ -27,11 +28,6 @@ const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Attempts to add the member. The cluster may count connections as unhealthy until they are 5 s old.
 const ADD_ATTEMPTS: u32 = 60;
-
-const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
-const NOT_READY: &str = "etcdserver: can only promote a learner member which is in sync with leader";
-const NOT_FOUND: &str = "etcdserver: member not found";
-const NOT_LEARNER: &str = "etcdserver: can only promote a learner member";
 
 pub async fn replace(context: &Context, words: &[OsString]) -> Result<(), Failure> {
     let word = one_argument(words, "member name is not provided")?;
@@ -256,7 +252,7 @@ async fn add(client: &Client, lost: &Member) -> Result<MemberAddResponse, Failur
         };
         attempts += 1;
         match client.member_add(request).await {
-            Err(error) if error.server_message() == Some(UNHEALTHY) && attempts < ADD_ATTEMPTS => {
+            Err(error) if error.kind() == Some(ErrorKind::Unhealthy) && attempts < ADD_ATTEMPTS => {
                 sleep(RETRY_PAUSE).await;
             }
             Err(error) => {
@@ -276,12 +272,12 @@ async fn promote(context: &Context, client: &Client, id: u64) -> Result<(), Fail
     loop {
         match client.member_promote(MemberPromoteRequest { id }).await {
             Ok(response) => return context.show(&Output::MemberPromote(id, response)),
-            Err(error) => match error.server_message() {
-                Some(NOT_READY | UNHEALTHY) => sleep(RETRY_PAUSE).await,
+            Err(error) => match error.kind() {
+                Some(ErrorKind::LearnerNotReady | ErrorKind::Unhealthy) => sleep(RETRY_PAUSE).await,
                 // A leader in Go or of an older release may not have applied the addition yet.
-                Some(NOT_FOUND) if is_member(client, id).await? => sleep(RETRY_PAUSE).await,
+                Some(ErrorKind::MemberNotFound) if is_member(client, id).await? => sleep(RETRY_PAUSE).await,
                 // An earlier attempt succeeded, but its response was lost.
-                Some(NOT_LEARNER) => return Ok(()),
+                Some(ErrorKind::MemberNotLearner) => return Ok(()),
                 _ => return Err(error.into()),
             },
         }

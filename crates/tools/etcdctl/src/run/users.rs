@@ -4,6 +4,7 @@ use std::io::BufRead;
 
 use proto::authpb::{Permission as Granted, UserAddOptions, permission};
 use proto::etcdserverpb::*;
+use types::ErrorKind;
 
 use super::context::{self, Context, bytes, no_arguments, one_argument, text, wrong_argument_count};
 use super::prompt;
@@ -48,9 +49,8 @@ pub async fn auth(context: &Context, auth: Auth) -> Result<(), Failure> {
 
 /// Enables authentication. If the user `root` lacks the role `root`, creates and grants it first.
 async fn enable(client: &client::Client) -> Result<(), Failure> {
-    const NO_ROLE: &str = "etcdserver: root user does not have root role";
     match client.auth_enable(AuthEnableRequest {}).await {
-        Err(error) if error.server_message() == Some(NO_ROLE) => {
+        Err(error) if error.kind() == Some(ErrorKind::RootRoleNotExist) => {
             let name = || "root".to_owned();
             client.role_add(AuthRoleAddRequest { name: name() }).await?;
             let request = AuthUserGrantRoleRequest {

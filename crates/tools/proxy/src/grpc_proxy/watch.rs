@@ -669,8 +669,7 @@ fn needs_new_token(error: &Error) -> bool {
         ErrorKind::AuthOldRevision,
         ErrorKind::UserEmpty,
     ];
-    let is_meant = |message| kinds.iter().any(|kind| kind.to_string() == message);
-    error.server_message().is_some_and(is_meant)
+    error.kind().is_some_and(|kind| kinds.contains(&kind))
 }
 
 /// An error's text as etcd's servers write it into responses.

@@ -98,7 +98,7 @@ pub async fn versions(client: &Client, query: &Query) -> Result<Vec<Version>, Fa
     let mut versions = Vec::new();
     while versions.len() < VERSIONS_MAX {
         let pair = match client.range(request.clone()).await {
-            Err(error) if error.server_message() == Some(ErrorKind::Compacted.text()) => None,
+            Err(error) if error.kind() == Some(ErrorKind::Compacted) => None,
             response => response?.kvs.pop(),
         };
         let Some(pair) = pair else { break };

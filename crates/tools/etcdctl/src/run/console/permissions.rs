@@ -33,7 +33,7 @@ pub async fn readable(client: &Client, user: Option<&str>, prefix: &[u8]) -> Res
         ..ranges::under(prefix).into()
     };
     let denied = match client.range(probe).await {
-        Err(error) if error.server_message() == Some(ErrorKind::PermissionDenied.text()) => error,
+        Err(error) if error.kind() == Some(ErrorKind::PermissionDenied) => error,
         _ => return Ok(vec![KeyRange::All]),
     };
     let Some(name) = user else {
