@@ -114,7 +114,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         initial_cluster_token,
         force_new_cluster: flags.force_new_cluster,
         max_learners: usize::try_from(flags.max_learners)
-            .map_err(|_| Invalid::NotNegative("max-learners", flags.max_learners))?,
+            .map_err(|_| Invalid::MaxLearnersNegative(flags.max_learners))?,
         auto_replace_delay: positive(flags.auto_replace_delay),
         auto_replace_interval: auto_replace_interval(settings),
         strict_reconfig_check: flags.strict_reconfig_check,
@@ -251,7 +251,7 @@ fn check(settings: &Settings) -> Result<(), Invalid> {
         return Err(Invalid::CheckpointPersist);
     }
     if flags.compact_hash_check_time.is_zero() {
-        return Err(Invalid::NotPositive("compact-hash-check-time", "0s".into()));
+        return Err(Invalid::HashCheckZero);
     }
     check_tls(flags)
 }
@@ -293,10 +293,10 @@ fn sampling_rate(flags: &Flags) -> Result<u32, Invalid> {
 fn check_timing(flags: &Flags) -> Result<(), Invalid> {
     let (heartbeat, election) = (flags.heartbeat_interval, flags.election_timeout);
     if heartbeat == 0 {
-        return Err(Invalid::NotPositive("heartbeat-interval", "0ms".into()));
+        return Err(Invalid::HeartbeatZero);
     }
     if election == 0 {
-        return Err(Invalid::NotPositive("election-timeout", "0ms".into()));
+        return Err(Invalid::ElectionZero);
     }
     if heartbeat.saturating_mul(ELECTION_HEARTBEATS_MIN) > election {
         return Err(Invalid::ElectionTooShort { election, heartbeat });

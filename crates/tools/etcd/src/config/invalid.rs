@@ -35,10 +35,14 @@ pub enum Invalid {
         "KeyFile and CertFile must both be present[key: {key}, cert: {cert}] (--discovery-key, --discovery-cert)"
     )]
     DiscoveryKeyPair { key: String, cert: String },
-    #[error("--{0} must be >=0 (set to {1})")]
-    NotNegative(&'static str, i64),
-    #[error("--{0} must be >0 (set to {1})")]
-    NotPositive(&'static str, String),
+    #[error("--max-learners must be >=0 (set to {0})")]
+    MaxLearnersNegative(i64),
+    #[error("--compact-hash-check-time must be >0 (set to 0s)")]
+    HashCheckZero,
+    #[error("--heartbeat-interval must be >0 (set to 0ms)")]
+    HeartbeatZero,
+    #[error("--election-timeout must be >0 (set to 0ms)")]
+    ElectionZero,
     #[error(
         "--election-timeout[{election}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat}ms]"
     )]
@@ -95,10 +99,10 @@ impl Invalid {
             Invalid::DiscoveryHalf => &["discovery_token", "discovery_endpoints"],
             Invalid::DiscoveryEndpointEmpty => &["discovery_endpoints"],
             Invalid::DiscoveryKeyPair { .. } => &["discovery_key", "discovery_cert"],
-            Invalid::NotNegative(..) => &["max_learners"],
-            Invalid::NotPositive("heartbeat-interval", _) => &["heartbeat_interval"],
-            Invalid::NotPositive("compact-hash-check-time", _) => &["compact_hash_check_time"],
-            Invalid::NotPositive(..) | Invalid::ElectionTooLong(_) => &["election_timeout"],
+            Invalid::MaxLearnersNegative(_) => &["max_learners"],
+            Invalid::HeartbeatZero => &["heartbeat_interval"],
+            Invalid::HashCheckZero => &["compact_hash_check_time"],
+            Invalid::ElectionZero | Invalid::ElectionTooLong(_) => &["election_timeout"],
             Invalid::ElectionTooShort { .. } => &["election_timeout", "heartbeat_interval"],
             Invalid::AdvertiseClientMissing => &["listen_client_urls"],
             Invalid::CompactionModeMissing | Invalid::CompactionMode(_) => &["auto_compaction_mode"],
