@@ -22,7 +22,8 @@ use client::Client;
 use client::leasing::Leasing;
 use client::srv::Target;
 use connections::{
-    AnySocket, ConnectionGuard, Keepalive, Limits, RequestBody, ResponseBody, ResponseFuture, TlsClient,
+    AnySocket, ConnectionGuard, DrainOnDrop, Keepalive, Limits, RequestBody, ResponseBody, ResponseFuture,
+    TlsClient,
 };
 use grpc::etcdserverpb::cluster_server::ClusterServer;
 use grpc::etcdserverpb::kv_server::KvServer;
@@ -330,7 +331,9 @@ impl Proxy {
         let content = request.headers().get(http::header::CONTENT_TYPE);
         let is_call = content.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if !is_call || listener_kind == ListenerKind::Pages {
-            let page = self.pages.handle(request.into_parts().0, listener_kind).await;
+            // The body is discarded, so that a client that is still sending it gets the response.
+            let (head, _body) = request.map(DrainOnDrop::new).into_parts();
+            let page = self.pages.handle(head, listener_kind).await;
             return page.map(ResponseBody::http);
         }
         let path = request.uri().path().to_owned();
