@@ -1,5 +1,6 @@
 //! Code that the tests of several crates share. Each module has a cargo feature of the same name, so that a
-//! test builds only what it needs; `server` also has `http`, `metrics`, `ports`, `relay` and `eventually`.
+//! test builds only what it needs; `server` also has `http`, `metrics`, `ports`, `relay` and `eventually`,
+//! and `raw_http2` has `limits`.
 
 // Tests use processes, files and clocks.
 #![allow(clippy::disallowed_methods)]
@@ -12,6 +13,8 @@ pub mod certificates;
 pub mod dns;
 #[cfg(feature = "server")]
 pub mod http;
+#[cfg(feature = "raw_http2")]
+pub mod limits;
 #[cfg(feature = "messages")]
 pub mod messages;
 #[cfg(feature = "server")]
@@ -22,6 +25,8 @@ pub mod pods;
 pub mod ports;
 #[cfg(feature = "raw_grpc")]
 pub mod raw_grpc;
+#[cfg(feature = "raw_http2")]
+pub mod raw_http2;
 #[cfg(feature = "server")]
 pub mod relay;
 #[cfg(feature = "server")]

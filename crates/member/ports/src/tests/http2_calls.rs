@@ -9,11 +9,12 @@ use bytes::Bytes;
 use caller::access::Head;
 use connections::direct::{DirectCall, DirectMethod, Message, MessageStream};
 use http_body::Body;
-
-use super::limits::{
-    DATA, END_HEADERS, END_STREAM, GO_AWAY, HEADERS, PING, PUT, RST_STREAM, RawClient, ReadingServices,
-    WINDOW_UPDATE, frame, frames, request,
+use testkit::raw_http2::{
+    DATA, END_HEADERS, END_STREAM, GO_AWAY, HEADERS, PING, PUT, RST_STREAM, RawClient, WINDOW_UPDATE, frame,
+    frames, request,
 };
+
+use super::limits::ReadingServices;
 use super::*;
 
 const NO_ERROR: [u8; 4] = [0; 4];

@@ -1,6 +1,7 @@
 //! Clients that stop in the middle of a request or a response. Only that call ends, if the protocol allows it.
 
 use h2::Reason;
+use testkit::raw_http2::{HEADERS, WINDOW_UPDATE, frame};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
@@ -113,9 +114,9 @@ async fn socket_that_is_not_read_is_closed() {
     let websocket = [websocket.as_bytes(), b"\x81\x82\0\0\0\0{}"].concat();
     let http2 = [
         &http2::PREFACE[..],
-        &limits::frame(4, 0, 0, &[0, 4, 0x7f, 0, 0, 0]),
-        &limits::frame(limits::WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0]),
-        &limits::frame(limits::HEADERS, 5, 1, b"\x83\x86\x01\x01h\x04\x0c/v3/kv/range"),
+        &frame(4, 0, 0, &[0, 4, 0x7f, 0, 0, 0]),
+        &frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0]),
+        &frame(HEADERS, 5, 1, b"\x83\x86\x01\x01h\x04\x0c/v3/kv/range"),
     ];
     for request in [http1, websocket, http2.concat()] {
         for port in [PortKind::Grpc, PortKind::HttpOnly] {

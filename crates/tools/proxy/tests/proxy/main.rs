@@ -3,4 +3,5 @@
 mod authority;
 mod gateway;
 mod grpc_proxy;
+mod limits;
 mod watch_end;
