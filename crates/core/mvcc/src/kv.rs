@@ -16,8 +16,6 @@
 //! assert_eq!((kv.key(), kv.value(), kv.mod_rev()), (&b"a"[..], &b"1"[..], 5));
 //! ```
 
-use std::ops::Deref;
-
 use bytes::{Bytes, BytesMut};
 
 /// The fields of a `KeyValue`, borrowed.
@@ -125,7 +123,7 @@ pub struct Malformed;
 #[derive(Clone, Copy, Debug)]
 pub struct KvRef<'a> {
     raw: &'a Bytes,
-    fields: KvFields<'a>,
+    pub fields: KvFields<'a>,
 }
 
 impl<'a> KvRef<'a> {
@@ -158,15 +156,6 @@ impl<'a> KvRef<'a> {
     /// The value as a slice of the stored bytes.
     pub fn value_bytes(&self) -> Bytes {
         self.raw.slice_ref(self.fields.value)
-    }
-}
-
-/// Gives access to all fields.
-impl<'a> Deref for KvRef<'a> {
-    type Target = KvFields<'a>;
-
-    fn deref(&self) -> &KvFields<'a> {
-        &self.fields
     }
 }
 

@@ -563,7 +563,7 @@ pub fn sort_piece(kvs: &mut [Bytes], target: SortTarget, keys_only: bool) -> Res
     for kv in kvs.iter() {
         parse(kv)?;
     }
-    kvs.sort_by_cached_key(|kv| KvRef::parse(kv).map(|kv| by(&kv)).unwrap_or_default());
+    kvs.sort_by_cached_key(|kv| KvRef::parse(kv).map(|kv| by(&kv.fields)).unwrap_or_default());
     Ok(())
 }
 
@@ -571,7 +571,7 @@ fn strip_values(kvs: &mut [Bytes]) -> Result<(), ReadError> {
     for kv in kvs {
         let fields = KvFields {
             value: &[],
-            ..*parse(kv)?
+            ..parse(kv)?.fields
         };
         let mut out = BytesMut::with_capacity(fields.encoded_len());
         fields.encode(&mut out);

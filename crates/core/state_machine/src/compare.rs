@@ -45,7 +45,7 @@ fn holds(state: &impl State, compare: &Compare) -> Result<bool, RangeError> {
     }
     for kv in &found.kvs {
         let kv = KvRef::parse(kv).map_err(|error| ReadError::Damaged(error.to_string()))?;
-        if !holds_for(compare, &kv) {
+        if !holds_for(compare, &kv.fields) {
             return Ok(false);
         }
     }

@@ -122,7 +122,7 @@ fn attach_keys(
         let kv = kv.map_err(|error| RangeError::Read(ReadError::Damaged(error.to_string())))?;
         // The key may have been put or deleted again.
         if view.get(kv.key())?.is_some_and(|key| key.mod_rev == change.rev) {
-            state_machine::attach(lessor, kv.key(), LeaseId(kv.lease));
+            state_machine::attach(lessor, kv.key(), LeaseId(kv.fields.lease));
         }
     }
     Ok(())

@@ -52,7 +52,7 @@ pub(crate) struct PendingWrite {
 
 /// Whether the `KeyValue` of a change names a lease.
 pub(crate) fn has_lease(change: &Change) -> bool {
-    KvRef::parse(&change.kv).is_ok_and(|kv| kv.lease != 0)
+    KvRef::parse(&change.kv).is_ok_and(|kv| kv.fields.lease != 0)
 }
 
 impl State {

@@ -206,7 +206,7 @@ impl Replica {
             .unwrap();
         for kv in &all.kvs {
             let kv = KvRef::parse(kv).unwrap();
-            state_machine::attach(&mut lessor, kv.key(), LeaseId(kv.lease));
+            state_machine::attach(&mut lessor, kv.key(), LeaseId(kv.fields.lease));
         }
         (machine, lessor)
     }

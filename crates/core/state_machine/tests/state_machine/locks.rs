@@ -144,7 +144,10 @@ impl World {
     fn created(&self, key: Bytes) -> Option<i64> {
         let get = RangeOptions::new(KeyRange::One(key));
         let found = self.replica.mvcc.view().range(&get, Wait::Yes).unwrap();
-        found.kvs.first().map(|kv| KvRef::parse(kv).unwrap().create_rev)
+        found
+            .kvs
+            .first()
+            .map(|kv| KvRef::parse(kv).unwrap().fields.create_rev)
     }
 
     /// Checks that all callers that were granted the lock still hold it.

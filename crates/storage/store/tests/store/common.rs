@@ -148,7 +148,7 @@ impl Model {
                     .map(|meta| (meta.create_rev, meta.version));
                 assert_eq!(
                     indexed,
-                    Some((kv.create_rev, kv.version)),
+                    Some((kv.fields.create_rev, kv.fields.version)),
                     "at {at} of {commit:?}"
                 );
             }
@@ -184,7 +184,7 @@ impl Model {
             .map(|change| change.expect("no damage").rev);
         let expected = changes
             .iter()
-            .filter(|change| KvRef::parse(&change.kv).is_ok_and(|kv| kv.lease != 0));
+            .filter(|change| KvRef::parse(&change.kv).is_ok_and(|kv| kv.fields.lease != 0));
         assert!(with_lease.eq(expected.map(|change| change.rev)));
         let contains = |change: &&&Change| changes.iter().any(|found| parts(found) == parts(change));
         assert_eq!(

@@ -76,7 +76,9 @@ impl Applier {
                 metrics.debugging_mvcc_keys_total.add(-1);
             } else {
                 metrics.mvcc_put_total.inc();
-                metrics.debugging_mvcc_keys_total.add((kv.version == 1).into());
+                metrics
+                    .debugging_mvcc_keys_total
+                    .add((kv.fields.version == 1).into());
                 let size = kv.key().len() + kv.value().len();
                 metrics.debugging_mvcc_total_put_size_in_bytes.add(size as i64);
             }
