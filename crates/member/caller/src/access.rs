@@ -102,7 +102,7 @@ impl TokenProvider {
         Ok(match &config.auth_token {
             AuthToken::Simple => TokenProvider::simple(config),
             AuthToken::Jwt(options) => match Jwt::new(options) {
-                // etcd starts with such a key, and fails only when it uses it.
+                // etcd starts with a key of another curve, and fails only when it uses it.
                 Err(error @ JwtError::OtherCurve(_)) => {
                     tracing::warn!(%error, "nobody can log in, because the JWT key does not fit its method");
                     TokenProvider::None

@@ -85,7 +85,7 @@ impl Tracer {
     pub async fn flush(&self) {
         let (done, wait) = tokio::sync::oneshot::channel();
         if self.queue.send(Item::Flush(done)).await.is_ok() {
-            // This fails if the exporter ends first.
+            // The wait fails if the exporter ends first.
             let _ = wait.await;
         }
     }

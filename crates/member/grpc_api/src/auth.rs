@@ -133,7 +133,7 @@ impl Auth {
                 auth_role_revoke_permission: Some(revocation),
                 ..Default::default()
             };
-            // Its result is not that of the call, so the audit log does not get it.
+            // The result of the revocation is not that of the call, so the audit log does not get it.
             let identity = self.access.identify(head).await.map_err(status)?;
             match self
                 .replica

@@ -194,7 +194,7 @@ fn may_remove(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
     let replicated = replica.status.replicated();
     let membership = &replicated.membership;
     match membership.get(id) {
-        // The state machine returns the error.
+        // The state machine returns the error for an unknown member.
         None => return Ok(()),
         Some(member) if member.is_learner => return Ok(()),
         Some(_) => membership.may_remove(id)?,

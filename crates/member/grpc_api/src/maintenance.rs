@@ -91,7 +91,7 @@ impl maintenance_server::Maintenance for Maintenance {
         self.access.require_user(&head).await.map_err(status)?;
         let (raft, replicated) = (self.replica.status.raft(), self.replica.status.replicated());
         let downgrade = replicated.versions.downgrade();
-        // k3s and other operators take a member with any entry here for unhealthy.
+        // k3s and other operators take a member with any entry in `errors` for unhealthy.
         let mut errors = Vec::new();
         if raft.leader.is_none() {
             errors.push(ErrorKind::NoLeader.text().to_owned());
@@ -146,7 +146,7 @@ impl maintenance_server::Maintenance for Maintenance {
         self.access.admit_on_learner(&head)?;
         self.access.require_root(&head).await.map_err(status)?;
         let turn = replica.defragmentation_lock.clone().lock_owned().await;
-        // This continues even if the client disconnects.
+        // The work continues even if the client disconnects.
         let outcome = blocking(move || {
             let injected =
                 failpoint::error("defragOpenFileError").or_else(|| failpoint::error("defragdbFail"));

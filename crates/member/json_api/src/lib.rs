@@ -138,7 +138,8 @@ impl Gateway {
             Ok(deadline) => deadline,
             Err(refusal) => return error_response(&refusal),
         };
-        // All other calls end soon, and a client that has closed its side may still want the response.
+        // Only long calls end when the client closes its side. Other calls end soon, and a client that has closed
+        // its side may still want the response.
         let is_long =
             method.client_streaming || method.server_streaming || LONG_CALLS.contains(&&*method.rpc);
         let limits = CallLimits {

@@ -56,7 +56,7 @@ impl EarlyEndpoints {
         let reason = health::starting(self.waiting.reason().unwrap_or(CATCHING_UP));
         match Route::of(path) {
             Some(Route::Health) => health::unhealthy(&reason),
-            // A restart would only begin the wait again.
+            // A waiting member counts as alive, because a restart would only begin the wait again.
             Some(Route::Checks) if path.starts_with("/livez") => text(StatusCode::OK, "ok\n"),
             Some(Route::Metrics) => typed(
                 StatusCode::OK,

@@ -96,7 +96,7 @@ impl HttpEndpoints {
             Method::OPTIONS => Response::default(),
             _ => endpoints.route(request).await,
         };
-        // These have names of keys, which a web page can't get otherwise while the gateway is off.
+        // These routes show names of keys, which a web page can't get otherwise while the gateway is off.
         if !matches!(route, Some(Route::Insight | Route::Overview)) {
             self.allow_origin(request.headers.get(ORIGIN), response.headers_mut());
         }
@@ -152,7 +152,7 @@ impl Inner {
             Route::Insight | Route::Overview | Route::Report | Route::Console(_) => {
                 self.member.respond_as_keelson(route, request, grant).await
             }
-            // The router has their handlers, unless they are turned off.
+            // The router has the handlers of these routes, unless they are turned off.
             Route::Gateway | Route::Members => not_found(),
         }
     }

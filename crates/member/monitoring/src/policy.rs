@@ -94,7 +94,7 @@ pub fn decide(config: &Config, route: Route, caller: Caller) -> Decision {
         (Route::Metrics, Port::Client | Port::Metrics) if config.public_prefix_metrics => Decision::Serve,
         (Route::Metrics, Port::Client | Port::Metrics) | (Route::Insight, Port::Metrics) => figures,
         (Route::Insight | Route::Overview, Port::Client) => all_or_nothing(details),
-        // These need no login in etcd either.
+        // The routes for debugging need no login in etcd either.
         (Route::Debug, Port::Client) => all_or_nothing(client),
         (Route::Console(route), Port::Metrics) if config.console => match route {
             ConsoleRoute::Page => Decision::Serve,
@@ -160,7 +160,7 @@ pub fn warn_about_open_peer_port(config: &Config) {
     }
 }
 
-/// Warns if other machines can avoid the login of users in the same way.
+/// Warns if other machines can avoid the login of users by acting as a member.
 pub fn warn_about_peer_port_beside_users(config: &Config) {
     if let Some(url) = open_peer_url(config).filter(|_| !requires_client_certificates(config)) {
         tracing::warn!(

@@ -12,7 +12,7 @@ use cluster::full_disk::STORE_SIZE_PATH;
 use cluster::reports::CONTACTS_PATH;
 use cluster::versions::{DOWNGRADE_ENABLED, OLDEST_PATH};
 
-/// The path on the peer port.
+/// The path of [`Route::Report`] on the peer port.
 pub const REPORT_PATH: &str = "/keelson/report";
 
 /// The handler of a path.

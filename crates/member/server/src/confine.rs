@@ -76,7 +76,7 @@ const KERNEL_STATISTICS: [&str; 2] = ["/proc", "/sys/fs/cgroup"];
 /// `dialer` resolves names without any.
 const LIBRARIES: [&str; 5] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64", "/usr/local/lib"];
 
-/// These are often links to directories of the software that manages the network.
+/// Files of the resolver, which are often links to directories of the software that manages the network.
 const RESOLVER_FILES: [&str; 3] = ["/etc/resolv.conf", "/etc/hosts", "/etc/nsswitch.conf"];
 
 /// Environment variables with further paths of trusted authorities.
@@ -104,7 +104,7 @@ const PROBE_REFUSED: u8 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Confined {
     Fully,
-    /// As far as this kernel supports it.
+    /// The process is restricted as far as this kernel supports it.
     Partly,
     /// This kernel has no Landlock, or it is disabled.
     NotAtAll,

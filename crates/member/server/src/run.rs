@@ -107,7 +107,7 @@ fn run_boxed<'a>(
                 Next::Restart => None,
                 Next::Fetch(why) => Some(why),
             };
-            // The flag was for the start of the process. Members may have been added since.
+            // `--force-new-cluster` was for the start of the process. Members may have been added since.
             Arc::make_mut(&mut process.config).force_new_cluster = false;
         }
     })
@@ -134,7 +134,7 @@ struct Process<'a> {
     /// For connections to other members.
     tls: Option<tls::Client>,
     client: peer::Client,
-    /// `None` after it has been called.
+    /// Announces that the member serves clients. `None` after it has been called.
     ready: Option<Box<dyn FnOnce() + 'a>>,
     stop: Stop<'a>,
 }

@@ -136,7 +136,7 @@ impl Acceptor {
         let accepting = async {
             match &*socket {
                 BoundSocket::Tcp(socket) => {
-                    // It may have refused connections while the server waited.
+                    // The socket may have refused connections while the server waited.
                     socket2::SockRef::from(socket).listen(BACKLOG)?;
                     self.accept_tcp(socket.try_clone()?).await
                 }
@@ -256,7 +256,7 @@ impl Acceptor {
                     serve_connection(Box::new(socket), client(None), service, &limits, guard).await;
                 }
                 Ok(Ok(HttpSocket::Tls(socket, certificate))) => {
-                    // This has a timeout of its own, which names the DNS as the cause.
+                    // The check of the address has a timeout of its own, which names the DNS as the cause.
                     if let Some(remote) = from.filter(|_| tls.checks_address)
                         && let Err(error) =
                             Box::pin(tls::check_address(&certificate, remote.ip(), Dns::system)).await

@@ -78,7 +78,7 @@ impl ClientLoads {
     pub fn visit(&self, mut visit: impl FnMut(&ClientLoad)) -> usize {
         let mut loads = self.0.lock();
         loads.retain(|load| {
-            // First, so that nothing is counted after the last visit.
+            // Checked before the visit, so that nothing is counted after the last one.
             let is_open = Arc::strong_count(load) > 1;
             visit(load);
             is_open

@@ -26,8 +26,8 @@ pub struct HalfClose(Arc<State>);
 
 #[derive(Default)]
 struct State {
-    /// Whether an operation waits for this, so that the socket has to be checked while a response is being
-    /// made.
+    /// Whether an operation waits for the client to close its side, so that the socket has to be checked while a
+    /// response is being made.
     is_watched: AtomicBool,
     has_happened: AtomicBool,
     notify: Notify,

@@ -156,7 +156,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
 
     /// Writes the rest of the output, and closes the socket.
     async fn finish(&mut self) {
-        // If this fails, the client has disconnected.
+        // Writing fails only if the client has disconnected.
         let _ = poll_fn(|context| {
             ready!(self.poll_write(context))?;
             Pin::new(&mut self.socket).poll_shutdown(context)

@@ -106,7 +106,8 @@ impl Limits {
             .timer(TokioTimer::new())
             // A client may close its side after its last request and still read the response.
             .half_close(true)
-            // As Go writes them. Scripts search for `Content-Type` in the output of curl.
+            // Names of headers are written as Go writes them. Scripts search for `Content-Type` in the output of
+            // curl.
             .title_case_headers(true)
             .header_read_timeout(self.request_head_timeout);
         builder

@@ -75,7 +75,7 @@ pub struct UnixSocket {
 
 impl Drop for UnixSocket {
     fn drop(&mut self) {
-        // If this fails, the next server removes the file.
+        // If the file stays, the next server removes it.
         let _ = std::fs::remove_file(&self.path);
     }
 }
@@ -106,7 +106,7 @@ impl BoundSocket {
                 Err(error) => return Err(error),
                 Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
             },
-            // For other files, and if the metadata can't be read, `bind` returns the error.
+            // For files that are no stale sockets, and if the metadata can't be read, `bind` returns the error.
             _ => {}
         }
         let listener = UnixListener::bind(&path)?;

@@ -27,7 +27,8 @@ use connections::network;
 /// Wrong passwords for one user from one address before the limit applies. This allows for typing errors.
 pub const USER_BURST: u64 = 5;
 
-/// Allows some ten thousand attempts a day. Hashing alone would allow a million.
+/// Time after which one more wrong password is allowed for a user: some ten thousand attempts a day. Hashing alone
+/// would allow a million.
 pub const USER_INTERVAL_MS: u64 = 8_000;
 
 /// Wrong passwords from one address for all users together. Many users may share an address.

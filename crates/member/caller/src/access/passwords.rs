@@ -115,7 +115,7 @@ impl Passwords {
     ) -> Result<bool, LoginError> {
         let exists = hash.is_some();
         let hash = hash.unwrap_or_else(|| format!("$2a${:02}${DUMMY_HASH}", self.cost).into());
-        // It includes the hash, because a wrong password may become the right one.
+        // The fingerprint includes the hash, because a wrong password may become the right one.
         let fingerprint = Fingerprint(self.fingerprints.hash_one((attempt, &password, &hash)));
         let core = self.acquire(Caller::Address(attempt.network())).await?;
         // Check now, because attempts that were ahead in the queue may have failed.
@@ -133,7 +133,7 @@ impl Passwords {
         self.login_limit
             .lock()
             .record_failure(attempt, fingerprint, now_ms());
-        // Logged here and not for each refusal, so that the limit also holds for the log.
+        // Logged when the limit is reached and not for each refusal, so that the limit also holds for the log.
         if let Err(LoginError::OverLimit(limit)) = self.check_limit(attempt, now_ms()) {
             let from = attempt
                 .network()

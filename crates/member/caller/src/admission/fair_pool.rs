@@ -194,7 +194,7 @@ fn notify(granted: Vec<Notification>) {
 
 /// A request that waits. Dropping it gives up its place.
 struct Waiting {
-    /// `None` after it was granted.
+    /// `None` after the request has got its units.
     permit: Option<Permit>,
     id: WaitId,
     notified: oneshot::Receiver<()>,
@@ -209,7 +209,7 @@ impl Drop for Waiting {
             let canceled = queue.cancel(caller, kind, self.id).map(notify);
             canceled.is_some()
         };
-        // Otherwise the units were granted a moment ago, and the permit returns them.
+        // If the request could not be canceled, its units were granted a moment ago, and the permit returns them.
         if canceled {
             permit.forget();
         }

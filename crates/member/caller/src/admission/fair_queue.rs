@@ -38,7 +38,8 @@ pub struct FairQueue<C, K, N> {
     callers: HashMap<C, Caller<K, N>>,
     /// The callers that wait, in the order of their turns.
     turns: BTreeMap<Turn, C>,
-    /// The cost of the last caller before its turn. Callers that begin to wait start with the same cost.
+    /// The cost that the caller who was served last had before that turn. Callers that begin to wait start with the
+    /// same cost.
     reached: u64,
     last_id: WaitId,
 }
@@ -137,7 +138,7 @@ impl<C: Clone + Eq + Hash, K: Clone + Ord, N> FairQueue<C, K, N> {
         self.schedule(caller, id);
         let mut granted = self.take_turns();
         if !has_place {
-            // If it has its units already, this changes nothing.
+            // Canceling a request that has its units already changes nothing.
             granted.extend(self.cancel(caller, &kind, id).unwrap_or_default());
         }
         (id, granted)

@@ -18,7 +18,7 @@ const CORES_DIVISOR: usize = 2;
 /// Maximum number of waiting reads. It is not reached, because each read has reserved its memory first.
 const PLACES: usize = 1 << 16;
 
-/// Reads that have reserved their memory always get their turn soon.
+/// Timeout for the turn of a read. Reads that have reserved their memory always get their turn soon.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct LargeReads {

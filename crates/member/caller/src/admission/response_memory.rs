@@ -30,10 +30,12 @@ pub const LIST_BYTES_INITIAL: u64 = 64 << 10;
 /// Size of the pool for responses up to [`MEDIUM_BYTES_MAX`].
 const MEDIUM_POOL_BYTES: u64 = 128 << 20;
 
-/// Responses above this size use the pool for large ones. Any value that fits into a request with the default limit is smaller.
+/// Responses above this size use the pool of [`LARGE_POOL_BYTES`]. Any value that fits into a request with the
+/// default limit is smaller.
 const MEDIUM_BYTES_MAX: u64 = 2 << 20;
 
-/// Size of the pool for larger responses. A response that is larger than its pool takes all of it.
+/// Size of the pool for responses above [`MEDIUM_BYTES_MAX`]. A response that is larger than its pool takes all of
+/// it.
 const LARGE_POOL_BYTES: u64 = 320 << 20;
 
 /// Size of the pool for responses to writes, which contain what was there before.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use replica::pending::PendingRequests;
 
-/// With fewer pending writes, a thread does not pause.
+/// Minimum number of pending writes with which a thread pauses.
 const PENDING_MIN: usize = 8;
 /// If this many writes were pending before the last results, the finished ones still count as pending, because their callers are
 /// about to send the next ones. With fewer callers, that would cost throughput.

@@ -30,7 +30,8 @@ pub struct WriteLimit {
 }
 
 struct Limit {
-    /// Half of the limit. Counting by caller would cost a fraction of each write, and only matters beyond it.
+    /// Number of writes that are not counted by caller: half of the limit. Counting costs a fraction of each write,
+    /// and matters only under load.
     uncounted_max: u64,
     uncounted: AtomicU64,
     counted: FairPool,

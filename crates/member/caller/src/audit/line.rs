@@ -86,7 +86,8 @@ fn shortened(bytes: &[u8], max: usize) -> String {
     }
 }
 
-/// Also escapes what JSON allows in a string, but what terminals obey or some readers take for the end of a line.
+/// Encodes a value as JSON. Also escapes what JSON allows in a string, but what terminals obey or some readers take
+/// for the end of a line.
 fn json(value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).expect("texts and numbers are JSON");
     let is_special =

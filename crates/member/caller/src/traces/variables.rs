@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
 
-/// The first of these that is set counts.
+/// The variables with headers for the collector. The first one that is set counts.
 const HEADERS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS"];
 const RESOURCE_ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
 
 #[derive(Default)]
 pub struct Variables {
-    /// For each request to the collector.
+    /// Headers of each request to the collector.
     pub headers: HeaderMap,
     /// Attributes that describe this process.
     pub resource_attributes: BTreeMap<String, String>,

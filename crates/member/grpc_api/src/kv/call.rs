@@ -27,7 +27,7 @@ pub struct Kv {
 pub struct KvCall<'a> {
     pub(super) kv: &'a Kv,
     pub(super) head: &'a Head,
-    /// The client of a direct call. For all others, it is an extension in the head.
+    /// The client of a direct call. Other calls have their client as an extension in the head.
     client: Option<&'a ClientLoad>,
 }
 

@@ -57,11 +57,12 @@ struct Member {
     /// `None` if the member can't be reached, or is a member in Go.
     report: Option<MemberReport>,
     is_reachable: bool,
-    /// When this member lost its connection to that one, in seconds since 1970. `None` if it has one, or never had.
+    /// When the connection to the described member was lost, in seconds since 1970. `None` if it is up, or never
+    /// was.
     down_since: Option<u64>,
     /// The version of a member in Go.
     etcd_version: Option<String>,
-    /// The URLs are details.
+    /// Empty for a caller that may not see details.
     client_urls: Vec<String>,
     peer_urls: Vec<String>,
 }

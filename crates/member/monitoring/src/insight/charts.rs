@@ -9,7 +9,7 @@ use super::samples::Sample;
 
 /// Time between two points.
 const POINT_INTERVAL_MS: u64 = 6000;
-/// An hour.
+/// Number of points in an hour.
 const POINTS_MAX: usize = 600;
 
 /// The methods whose latencies are shown as writes. Reads are ranges.
@@ -22,7 +22,7 @@ pub struct Point {
     pub time: u64,
     pub requests_per_sec: f64,
     pub errors_per_sec: f64,
-    /// `None` without such requests.
+    /// `None` if the interval had no reads.
     pub read_p99_secs: Option<f64>,
     pub write_p99_secs: Option<f64>,
     pub sync_p99_secs: Option<f64>,

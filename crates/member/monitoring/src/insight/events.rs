@@ -38,7 +38,7 @@ enum Kind {
     Back {
         down_secs: u64,
     },
-    /// This member has its first connection to the other.
+    /// The reporting member has its first connection to the member concerned.
     Connected,
     Added,
     Replaced,
@@ -167,7 +167,7 @@ impl Events {
             if earlier_connection == member.connected_since {
                 continue;
             }
-            // After a quick restart, there is another connection, and both of these apply.
+            // After a quick restart, there is another connection, so the member has both gone and returned.
             if earlier_connection.is_some() {
                 self.down_since.insert(id, time);
                 found.push((id, Kind::Down));

@@ -23,10 +23,10 @@ pub struct Report {
 /// The part with names and addresses, which not every caller may see.
 #[derive(Serialize)]
 pub struct Details {
-    /// The largest ones first.
+    /// Prefixes of keys, the largest first.
     pub prefixes: Vec<PrefixReport>,
     pub callers: Vec<CallerRate>,
-    /// The slowest ones first.
+    /// Slow requests, the slowest first.
     pub slow: Vec<SlowRequest>,
 }
 

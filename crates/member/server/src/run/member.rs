@@ -40,9 +40,9 @@ const LONG_WAIT: Duration = Duration::from_secs(2);
 
 /// The reason for which a running member ends.
 enum End {
-    /// By a signal, or because the cluster has removed it.
+    /// A signal has stopped the member, or the cluster has removed it.
     Stopped,
-    /// One of its loops can't continue.
+    /// One of the member's loops can't continue.
     Failed(FailureReason),
     /// The member must not serve, for this reason.
     Unfit(String),
@@ -50,7 +50,7 @@ enum End {
     Refused(Refusal, Vec<String>),
     /// The member gives up an empty cluster for the one of this report.
     Yielded(PeerReport),
-    /// An operator has ordered it to fetch the state of another member.
+    /// An operator has ordered the member to fetch the state of another member.
     Ordered(FetchStore),
     /// See [`wait_for_stalled_founding`].
     FoundingStalled,
@@ -300,7 +300,7 @@ async fn serve(
     }
     client_ports.stop().await;
     if let Some(tracer) = &shell.tracer {
-        // Spans that are not sent by then are lost.
+        // Spans that are not sent within the timeout are lost.
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, tracer.flush()).await;
     }
     times::mark_stop(&parts.timekeeper);
@@ -392,7 +392,7 @@ async fn wait_for_end(running: &Running, parts: &Parts, id_check: Option<IdCheck
 fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
     let affiliation = match end {
         End::Stopped => return Ok(Next::Exit),
-        // The others may have compacted the value that the entry needs.
+        // The other members may have compacted the value that the entry needs.
         End::Failed(reason) if reason.is_of_entry && replica.store.has_known_damage() => {
             return Ok(Next::Fetch(FetchStore::Unusable(reason.text)));
         }

@@ -47,7 +47,7 @@ const IDLE_SLOTS_MAX: usize = 8;
 const OK: Trailers = Trailers::Fixed(&[("grpc-status", "0")]);
 
 thread_local! {
-    /// For the messages of direct calls. A write drops its message as soon as it is proposed.
+    /// Memory for the messages of direct calls. A write drops its message as soon as it is proposed.
     static MESSAGES: RefCell<Arena> = RefCell::default();
 }
 
@@ -83,7 +83,7 @@ struct Slot {
     is_head_request: bool,
     /// The connection's end of the request's body. `None` for direct calls with a single message.
     body: Option<BodySender>,
-    /// Only for direct calls.
+    /// Receives the events of a direct call. `None` for other calls.
     progress: Option<Box<dyn CallProgress>>,
     /// The entry in [`Calls::deadlines`].
     deadline: Option<Instant>,

@@ -53,7 +53,7 @@ pub fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
             b"grpc-encoding" if value != "identity" => return None,
             b"grpc-timeout" => {
                 let parsed = grpc_encoding::parse_timeout(value);
-                // If it is zero, the deadline has already passed.
+                // If the timeout is zero, the deadline has already passed.
                 timeout = Some(parsed.filter(|timeout| !timeout.is_zero())?);
             }
             name => {
