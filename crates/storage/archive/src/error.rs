@@ -99,6 +99,11 @@ impl Error {
         matches!(self, Error::Missing(_) | Error::Damaged { .. })
     }
 
+    /// Whether a missing or damaged object has this name in its path, as the parts of a base have the base's.
+    pub(crate) fn is_damage_of(&self, object: &str) -> bool {
+        matches!(self, Error::Missing(name) | Error::Damaged { name, .. } if name.contains(object))
+    }
+
     /// Whether a moment is earlier than all that a history has.
     pub(crate) fn precedes_history(&self) -> bool {
         match self {

@@ -54,9 +54,7 @@ impl HistoryDirectory {
             match history.load(restore, &plan, base, report) {
                 Ok(restored) => return Ok(Restored { damage, ..restored }),
                 // An older base does not help with damaged changes.
-                Err(error) if error.is_damage() && error.to_string().contains(&base.name.to_string()) => {
-                    damage.push(error)
-                }
+                Err(error) if error.is_damage_of(&base.name.to_string()) => damage.push(error),
                 Err(error) => return Err(error),
             }
         }
