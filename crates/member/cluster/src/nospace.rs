@@ -140,13 +140,8 @@ async fn size_from_metrics(client: &MemberClient, member: &Member) -> Option<Sto
 
 /// Reads the size of a store from etcd's metrics. A negative quota means that there is none.
 fn parse_metrics(text: &str) -> Option<StoreSize> {
-    let value = |name: &str| {
-        let mut values = text
-            .lines()
-            .filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        let value: f64 = values.next_back()?.trim().parse().ok()?;
-        value.is_finite().then_some(value)
-    };
+    let metrics = doctor::metrics::Metrics::parse(text);
+    let value = |name: &str| metrics.value(name).filter(|value| value.is_finite());
     let quota = value(QUOTA_METRIC).filter(|quota| *quota != 0.0)?;
     Some(StoreSize {
         bytes: value(SIZE_METRIC)? as u64,
