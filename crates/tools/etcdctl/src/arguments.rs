@@ -479,7 +479,7 @@ pub struct Undo {
     pub rev: i64,
     #[command(flatten)]
     pub past: Past,
-    /// Confirm that two arguments are the start and the end of a range, and not a list of keys.
+    /// Confirm that two arguments are the start and the end of a range, although one looks like a part of a flag.
     #[arg(long)]
     pub range: bool,
     /// Only put back deleted keys, and leave existing ones as they are.

@@ -26,6 +26,8 @@ pub struct Options {
     pub kubernetes_prefix: Option<String>,
     /// Whether the selection is a range only because the command has two arguments, which may be a slip.
     pub is_range_implied: bool,
+    /// Whether one of those two arguments may be a part of a flag, and not a key.
+    pub has_stray_word: bool,
 }
 
 impl Options {

@@ -71,7 +71,7 @@ pub async fn propose(
     let mut notes = review.about_selection(source, &target).await;
     notes.extend(kubernetes::terminating(&now).await?);
     if options.is_range_implied {
-        notes.extend(range_slip::check(&plan, source, &target, &now).await?);
+        notes.extend(range_slip::check(&plan, source, &target, &now, options.has_stray_word).await?);
     }
     if !has_differences {
         notes.extend(why_nothing_differs(source, &target, moment).await?);

@@ -1,7 +1,7 @@
-//! Recognizes two arguments that select a range by mistake: a list of two keys, or a key and a stray word.
+//! Checks two arguments that may select a range by mistake.
 //!
-//! Bounds such as `k1 k5` or `/app/ /app0` are plainly a range. With others, the keys decide: the plan may write only keys
-//! that an argument by itself names, as a key or as a folder of keys.
+//! If one of them may be a stray word, the keys decide: the plan may write only keys that an argument by itself names, as
+//! a key or as a folder of keys.
 
 use bytes::Bytes;
 use types::ErrorKind;
@@ -9,20 +9,22 @@ use types::ErrorKind;
 use crate::error::is_kind;
 use crate::{Alternative, Error, Moment, Note, Plan, Selection, Source, State};
 
-/// So many letters in a row are a word.
-const WORD_LENGTH_MIN: usize = 3;
-
-/// Fails if the plan for an unclear range writes a key that neither bound names. Returns a note if the end names keys, which
-/// the range excludes.
-pub async fn check(plan: &Plan, source: &Source, target: &State, now: &State) -> Result<Option<Note>, Error> {
+/// Fails if a bound may be a stray word, and the plan writes a key that neither bound names. Returns a note if the end names
+/// keys, which the range excludes.
+pub async fn check(
+    plan: &Plan,
+    source: &Source,
+    target: &State,
+    now: &State,
+    has_stray_word: bool,
+) -> Result<Option<Note>, Error> {
     let range = target.selection();
     let offer =
         |it: &Selection| Alternative::new("other_selection", format!("For {it}"), it, target.revision);
     let start = named_by(&range.key, source, target, now).await?;
     let end = named_by(&range.range_end, source, target, now).await?;
     let named = Vec::from_iter(start.iter().chain(&end));
-    let is_unclear = !is_plain_range(&range.key, &range.range_end);
-    for step in plan.steps().take_while(|_| is_unclear) {
+    for step in plan.steps().take_while(|_| has_stray_word) {
         let step = step?;
         if step.reason.is_none() && !named.iter().any(|it| it.contains(&step.key)) {
             let prefix = named.is_empty().then(|| Selection::prefix(&range.key));
@@ -35,13 +37,6 @@ pub async fn check(plan: &Plan, source: &Source, target: &State, now: &State) ->
     }
     let text = "Two arguments select a range, which ends before {}.";
     Ok(end.map(|end| Note::new("range_end", text, &[&end.to_string()]).or(Some(offer(&end)))))
-}
-
-/// Whether the end is a variation of the start, and not a word of its own.
-fn is_plain_range(start: &[u8], end: &[u8]) -> bool {
-    let common = start.iter().zip(end).take_while(|(a, b)| a == b).count();
-    let mut rest = end[common..].windows(WORD_LENGTH_MIN);
-    (common > 0 || start.len() <= 1) && !rest.any(|it| it.iter().all(u8::is_ascii_alphabetic))
 }
 
 /// The key with this name, or else the keys in the folder with this name, if any exist at the target or now.
@@ -75,29 +70,4 @@ async fn named_by(
         }
     }
     Ok(None)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn range_is_plain_if_its_end_is_no_word_of_its_own() {
-        let is_plain = |line: &str| {
-            let (start, end) = line.split_once(' ').unwrap();
-            is_plain_range(start.as_bytes(), end.as_bytes())
-        };
-        for line in ["k1 k5", "a z", "/app/ /app0", "/b /e", "user/10 user/20"] {
-            assert!(is_plain(line), "{line}");
-        }
-        for line in [
-            "/app /queue",
-            "/app/job prefix",
-            "a \u{2014}prefix",
-            "/app/x 5",
-            "/k/pods /k/secrets",
-        ] {
-            assert!(!is_plain(line), "{line}");
-        }
-    }
 }

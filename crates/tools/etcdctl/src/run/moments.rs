@@ -240,7 +240,7 @@ impl From<Error> for Failure {
             Error::OtherCluster(_) => "Check --endpoints. To use it anyway, add --allow=other-cluster.".into(),
             Error::OnlyDeletes(_) => "Check that --from is of this cluster. `etcdctl del` deletes keys.".into(),
             Error::Rivals { .. } => "Set the moment with --at or --rev.".into(),
-            Error::UnclearRange { .. } => "Undo one key at a time, or add --range.".into(),
+            Error::UnclearRange { .. } => "If that is meant, add --range.".into(),
             Error::Denied(_) => "Select only keys that the user may write, or use another --user.".into(),
             Error::NoSpace => "The store is full. A compaction destroys the history that an undo reads, so first take a backup with \
                                `etcdctl snapshot save FILE`. Then raise --quota-backend-bytes, or delete keys and compact, and \

@@ -2,10 +2,11 @@
 
 pub mod command_line;
 mod report;
+mod stray_word;
 
 use cli_output::progress::{Progress, Unit};
 use client::Client;
-use past::{Allow, Error, Execution, Options, Plan, PlanFile, Reason, Scope, Selection, Source};
+use past::{Allow, Error, Execution, Form, Options, Plan, PlanFile, Reason, Scope, Selection, Source};
 
 use super::context::Context;
 use super::interrupt::interruptible;
@@ -173,6 +174,10 @@ fn checked_selection(undo: &Undo, commands: &Commands) -> Result<Selection, Fail
             Err(Failure::arguments("the key is empty, as after an unset variable")
                 .advice("To undo all keys without a question, use --match='*'."))
         }
+        _ if matches!(selection.form(), Form::Range(start, end) if end <= start) => Err(Failure::arguments(
+            format!("{selection} is empty, because its end is not after its start"),
+        )
+        .advice("Two arguments are the start and the end of a range. For two keys, undo one at a time.")),
         _ => Ok(selection),
     }
 }
@@ -198,6 +203,7 @@ async fn propose(
         allowed: undo.allow.clone(),
         kubernetes_prefix: Some(undo.keys.kubernetes_prefix.clone()),
         is_range_implied: undo.keys.words.len() == 2 && !undo.range,
+        has_stray_word: stray_word::is_among(&undo.keys.words, undo.past.at.is_some()),
     };
     let with_readings = |error: Error| {
         let (Error::Rivals { readings, .. } | Error::UnclearRange { readings, .. }) = &error else {

@@ -537,7 +537,7 @@ fn undo_compares_another_archive_with_that_of_the_cluster() {
 }
 
 #[test]
-fn undo_takes_no_list_and_no_stray_word_for_a_range() {
+fn undo_takes_no_stray_word_for_a_range() {
     let cluster = Cluster::with_archive();
     let keys = ["/app/mode", "/db/url", "/queue/1", "orders", "users"];
     let revision = format!("--rev={}", keys.map(|key| cluster.put(key, "good"))[4]);
@@ -552,11 +552,9 @@ fn undo_takes_no_list_and_no_stray_word_for_a_range() {
         }
         let contents = cluster.contents();
         for (line, reading) in [
-            ("/app/mode /queue/1", " /queue/1\n"),
             ("/app/mode --allow held without-lease", " /app/mode\n"),
             ("--allow held changed users", " users\n"),
             ("/app/ \u{2014}prefix", " --prefix /app/\n"),
-            ("/app /queue", " --prefix /queue/\n"),
             ("/app/mo prefix", " --prefix /app/mo\n"),
             ("/app/mdoe --allow held changed", " --prefix /app/mdoe\n"),
         ] {
@@ -566,8 +564,15 @@ fn undo_takes_no_list_and_no_stray_word_for_a_range() {
                 "{line}: {error}"
             );
         }
+        assert!(
+            cluster
+                .failure(128, &undo("users orders"))
+                .contains("its end is not after its start")
+        );
         assert_eq!(cluster.contents(), contents);
         for (line, text) in [
+            ("apple pear --dry-run", "update  orders\n"),
+            ("/app /queue --dry-run", "update  /db/url\n"),
             ("/app/ /app0", "Wrote 1 key"),
             ("/b --temp-dir /tmp /e", "Wrote 1 key"),
             ("orders users", "ends before the key \"users\""),

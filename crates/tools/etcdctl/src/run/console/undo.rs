@@ -79,7 +79,7 @@ impl Undo {
                     },
                     allowed,
                     kubernetes_prefix: Some(kubernetes_prefix.to_owned()),
-                    is_range_implied: false,
+                    ..Options::default()
                 };
                 past::propose(
                     client,
