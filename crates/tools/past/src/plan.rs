@@ -9,6 +9,7 @@ use proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
 
 use crate::execution::Limits;
 use crate::kubernetes::{self, ClaimOwners, Order, Review};
+use crate::plan_file::SavedFile;
 use crate::spool::{Spool, Writer};
 use crate::{
     Action, Allow, Content, Error, Execution, Note, PlanFile, Reason, Scope, Selection, Statement, Step,
@@ -130,7 +131,7 @@ pub struct Plan {
     /// The steps, in the order of their execution.
     pub(crate) steps: Spool,
     /// The file of the saved plan that this one continues.
-    pub(crate) continues: Option<PlanFile>,
+    pub(crate) continues: Option<SavedFile>,
 }
 
 impl Plan {
@@ -151,7 +152,7 @@ impl Plan {
     /// Writes the plan to a new file, by default in the user's directory for state. The rest of a plan keeps its file.
     pub fn save(&self, path: Option<&Path>) -> Result<PlanFile, Error> {
         match &self.continues {
-            Some(file) => Ok(file.clone()),
+            Some(file) => file.reopen(),
             None => PlanFile::create(self, path),
         }
     }
@@ -191,9 +192,20 @@ impl<'a> Builder<'a> {
         })
     }
 
-    /// Adds a step, unless its key has the wanted content already. `number` defaults to the next one. A reason that the
-    /// caller has set takes precedence over those found here.
-    pub async fn add(&mut self, mut step: Step, number: Option<u64>) -> Result<(), Error> {
+    /// Adds a step, unless its key has the wanted content already. A reason that the caller has set takes precedence over
+    /// those found here.
+    pub async fn add(&mut self, step: Step) -> Result<(), Error> {
+        let number = self.steps.len();
+        self.add_numbered(step, number, None).await
+    }
+
+    /// Like [`add`](Self::add), for a step of a saved plan. `last_reason` applies if no other one does.
+    pub async fn add_numbered(
+        &mut self,
+        mut step: Step,
+        number: u64,
+        last_reason: Option<Reason>,
+    ) -> Result<(), Error> {
         let has_lease_ended = self
             .has_ended(step.wanted.as_ref().map_or(0, |it| it.lease))
             .await?;
@@ -222,11 +234,12 @@ impl<'a> Builder<'a> {
             .into_iter()
             .chain(harm::of_leases(&step, has_lease_ended))
             .chain(objects.iter().flat_map(|it| it.harm(self.header.is_namespace)))
+            .chain(last_reason)
             .find(|reason| !self.header.overrides(*reason));
         if step.reason.is_none() {
             step.wanted = wanted_now;
         }
-        step.number = number.unwrap_or(self.steps.len());
+        step.number = number;
         *match step.action() {
             Action::Create => &mut self.summary.create,
             Action::Update => &mut self.summary.update,

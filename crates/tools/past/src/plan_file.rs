@@ -23,7 +23,7 @@ use crate::history::{self, Compacted};
 use crate::plan::{Builder, Header};
 use crate::spool::{self, Position, Spool};
 use crate::{
-    Allow, Change, Error, Moment, Period, Plan, Reason, Selection, Source, Statement, Step, cluster,
+    Allow, Change, Error, Moment, Note, Period, Plan, Reason, Selection, Source, Statement, Step, cluster,
     harmless, temporary,
 };
 
@@ -32,6 +32,9 @@ const MAGIC: &[u8; 8] = b"KEELUND\x01";
 
 /// Keys that are read from the cluster at the same time.
 const READS_MAX: usize = 16;
+
+/// An entry has the numbers of at most 128 steps, which take less than this.
+const ENTRY_BYTES_MAX: usize = 2048;
 
 /// Values of [`Entry::revision`] that are no revision.
 pub(crate) const SENT: i64 = 0;
@@ -117,7 +120,7 @@ impl PlanFile {
 
     /// Plans the steps of a saved plan that are not written yet. `allowed` adds to what that plan allowed.
     pub async fn continued(path: &Path, client: &Client, allowed: &[Allow]) -> Result<Plan, Error> {
-        let saved = Saved::read(path, true)?;
+        let saved = Saved::read(path)?;
         let mut header = saved.header.clone();
         header.revision = saved.check_cluster(client, allowed).await?.revision;
         header
@@ -128,17 +131,20 @@ impl PlanFile {
         let mut deletions = None;
         while let Some((step, outcome, now)) = steps.next(client).await? {
             let mut rest = Step::new(step.key, step.wanted, now);
-            rest.reason = if (rest.guard, &rest.found) == (step.guard, &step.found) {
+            let mut last_reason = None;
+            if (rest.guard, &rest.found) == (step.guard, &step.found) {
                 // The other reasons are found again if they still hold.
-                step.reason
-                    .filter(|it| matches!(it, Reason::ChangedSinceUndo | Reason::InDoubt))
+                rest.reason = step
+                    .reason
+                    .filter(|it| matches!(it, Reason::ChangedSinceUndo | Reason::InDoubt));
+            } else if step.reason.is_some_and(|reason| !header.overrides(reason)) {
+                // A change is no conflict as long as the step is skipped anyway.
+                last_reason = Some(Reason::ChangedSincePlan);
             } else {
-                // A change is no conflict if the step is skipped anyway.
-                let skipped = step.reason.filter(|reason| !header.overrides(*reason));
-                skipped.or(Some(Reason::ChangedSincePlan))
-            };
+                rest.reason = Some(Reason::ChangedSincePlan);
+            }
             // A key that is still missing may have been created and deleted since, by this undo or by a client.
-            if rest.reason.is_none() && rest.found.is_none() {
+            if rest.reason.or(last_reason).is_none() && rest.found.is_none() {
                 let deletions = saved.deletions(client, &mut deletions).await?;
                 if deletions.last.contains_key(&rest.key) {
                     rest.reason = Some(Reason::ChangedSincePlan);
@@ -146,16 +152,18 @@ impl PlanFile {
                     rest.reason = Some(Reason::InDoubt);
                 }
             }
-            builder.add(rest, Some(step.number)).await?;
+            builder.add_numbered(rest, step.number, last_reason).await?;
         }
         let (mut plan, _) = builder.finish().await?;
+        plan.notes.extend(saved.changed_writes(client).await?);
+        plan.warning = saved.file.warning();
         plan.continues = Some(saved.file.clone());
         Ok(plan)
     }
 
     /// Plans the opposite of those steps of a saved plan that were written.
     pub async fn taken_back(path: &Path, client: &Client, allowed: &[Allow]) -> Result<Plan, Error> {
-        let saved = Saved::read(path, false)?;
+        let saved = Saved::read(path)?;
         let present = saved.check_cluster(client, allowed).await?;
         let header = Header {
             statement: Statement {
@@ -178,10 +186,9 @@ impl PlanFile {
         let mut steps = saved.with_present(|outcome| outcome.attempts > 0);
         let mut deletions = None;
         while let Some((step, outcome, now)) = steps.next(client).await? {
-            let mut back = Step::new(step.key, step.found, now);
             // After a restore, another write may have the revision of the undo.
-            let has_wanted_value =
-                step.wanted.as_ref().map(|it| &it.value) == back.found.as_ref().map(|it| &it.value);
+            let has_wanted_value = has_wanted_value(&step, now.as_ref());
+            let mut back = Step::new(step.key, step.found, now);
             back.reason = if !has_wanted_value {
                 Some(Reason::ChangedSinceUndo)
             } else if outcome.revision == 0 {
@@ -195,9 +202,53 @@ impl PlanFile {
                 last.is_some_and(|last| *last > outcome.revision)
                     .then_some(Reason::ChangedSinceUndo)
             };
-            builder.add(back, None).await?;
+            builder.add(back).await?;
         }
-        Ok(builder.finish().await?.0)
+        let (mut plan, _) = builder.finish().await?;
+        plan.warning = saved.file.warning();
+        Ok(plan)
+    }
+}
+
+fn has_wanted_value(step: &Step, now: Option<&KeyValue>) -> bool {
+    step.wanted.as_ref().map(|it| &it.value) == now.map(|it| &it.value)
+}
+
+/// The file of a saved plan, as it was when it was read.
+#[derive(Clone)]
+pub(crate) struct SavedFile {
+    path: PathBuf,
+    length: u64,
+    /// The end of the last whole record. A crash may have left a part of another one.
+    end: u64,
+}
+
+impl SavedFile {
+    /// Opens the journal for further entries. A torn one is removed, because none after it could be read.
+    pub fn reopen(&self) -> Result<PlanFile, Error> {
+        let open = || -> io::Result<File> {
+            let file = OpenOptions::new().append(true).open(&self.path)?;
+            // With another length, another process has continued the plan meanwhile.
+            if self.end < self.length && file.metadata()?.len() == self.length {
+                file.set_len(self.end)?;
+            }
+            Ok(file)
+        };
+        let path = self.path.clone();
+        match open() {
+            Ok(file) => Ok(PlanFile {
+                path,
+                file: Arc::new(file),
+            }),
+            Err(error) => Err(Error::WritePlan { path, error }),
+        }
+    }
+
+    fn warning(&self) -> Option<String> {
+        let path = self.path.display();
+        (self.end < self.length).then(|| {
+            format!("the last entry of the plan {path} is incomplete, as after a crash, and is ignored")
+        })
     }
 }
 
@@ -243,7 +294,7 @@ fn write_new(path: &Path, plan: &Plan) -> io::Result<File> {
 }
 
 struct Saved {
-    file: PlanFile,
+    file: SavedFile,
     header: Header,
     steps: Spool,
     outcomes: HashMap<u64, Outcome>,
@@ -252,8 +303,8 @@ struct Saved {
 }
 
 impl Saved {
-    fn read(path: &Path, is_continued: bool) -> Result<Saved, Error> {
-        Saved::read_checked(path, is_continued).map_err(|error| Error::ReadPlan {
+    fn read(path: &Path) -> Result<Saved, Error> {
+        Saved::read_checked(path).map_err(|error| Error::ReadPlan {
             path: path.to_owned(),
             error: if error.kind() == io::ErrorKind::UnexpectedEof {
                 io::Error::other("it is cut off")
@@ -263,12 +314,12 @@ impl Saved {
         })
     }
 
-    fn read_checked(path: &Path, is_continued: bool) -> io::Result<Saved> {
+    fn read_checked(path: &Path) -> io::Result<Saved> {
         if !path.metadata()?.is_file() {
             return Err(io::Error::other("it is not a regular file"));
         }
-        let file = Arc::new(OpenOptions::new().read(true).append(is_continued).open(path)?);
-        let (mut position, mut magic) = (Position::start(file.clone()), [0; MAGIC.len()]);
+        let file = Arc::new(File::open(path)?);
+        let (mut position, mut magic) = (Position::start(file), [0; MAGIC.len()]);
         if position.read_exact(&mut magic).is_err() || magic != *MAGIC {
             return Err(io::Error::other(
                 "it is no plan of an undo, or one of a later release",
@@ -281,12 +332,15 @@ impl Saved {
         };
         (0..header.steps).try_for_each(|_| spool::read_step(&mut position).map(drop))?;
         let (mut outcomes, mut began) = (HashMap::<u64, Outcome>::new(), None);
-        let end = loop {
-            let end = position.offset;
-            let entry: Entry = match spool::read_record(&mut position) {
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break end,
-                entry => entry?,
-            };
+        let (mut journal, start) = (Vec::new(), position.offset);
+        position.read_to_end(&mut journal)?;
+        let mut rest = &journal[..];
+        while !spool::is_torn(rest, ENTRY_BYTES_MAX) {
+            let entry: Entry = spool::read_record(&mut rest).map_err(|_| spool::damaged())?;
+            // Zeros are read as an empty record.
+            if entry.steps.is_empty() {
+                return Err(spool::damaged());
+            }
             began = began.or(Some(entry.secs));
             for number in entry.steps {
                 let outcome = outcomes.entry(number).or_default();
@@ -296,15 +350,13 @@ impl Saved {
                     revision => outcome.revision = revision,
                 }
             }
-        };
-        if is_continued {
-            // A crash may have left a part of a record, after which further ones could not be read.
-            file.set_len(end)?;
         }
+        let length = start + journal.len() as u64;
         Ok(Saved {
-            file: PlanFile {
+            file: SavedFile {
                 path: std::path::absolute(path)?,
-                file,
+                length,
+                end: length - rest.len() as u64,
             },
             header,
             steps,
@@ -343,6 +395,17 @@ impl Saved {
         Err(Error::OtherCluster(format!(
             "the plan {path} is not for this cluster: {why}"
         )))
+    }
+
+    /// A note if keys that the undo has written have other values now.
+    async fn changed_writes(&self, client: &Client) -> Result<Option<Note>, Error> {
+        let (mut steps, mut changed) = (self.with_present(|outcome| outcome.revision > 0), 0_u64);
+        while let Some((step, _, now)) = steps.next(client).await? {
+            changed += u64::from(!has_wanted_value(&step, now.as_ref()));
+        }
+        let text = "Keys that this undo has written, and that have changed since, as by a take-back or a restore: {}. \
+                    Only a new undo writes them again.";
+        Ok((changed > 0).then(|| Note::new("changed_writes", text, &[&changed.to_string()])))
     }
 
     /// Reads the history at the first call, and keeps the result in `cache`.

@@ -53,7 +53,7 @@ pub async fn propose(
         if options.scope == Scope::All || difference.after.is_none() {
             let wanted = difference.before.map(Into::into);
             builder
-                .add(Step::new(difference.key, wanted, difference.after), None)
+                .add(Step::new(difference.key, wanted, difference.after))
                 .await?;
         }
     }

@@ -123,6 +123,33 @@ pub fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M
     M::decode(Bytes::from(body)).map_err(|_| damaged())
 }
 
+/// Whether a crash can have left these last bytes of a file: nothing, zeros, or the start of one record. A record with a
+/// damaged length also reaches beyond the end, but its checksum fits a shorter body, or whole records follow it.
+pub fn is_torn(tail: &[u8], body_bytes_max: usize) -> bool {
+    let Some((length, crc, rest)) = split_record(tail) else {
+        return true;
+    };
+    let is_record = |bytes: &[u8]| {
+        split_record(bytes).is_some_and(|(length, crc, rest)| {
+            length > 0 && rest.get(..length).map(crc32c::crc32c) == Some(crc)
+        })
+    };
+    let is_whole_at = |at: usize| crc32c::crc32c(&rest[..at]) == crc || is_record(&rest[at..]);
+    tail.iter().all(|byte| *byte == 0)
+        || (rest.len() < length && length <= body_bytes_max && !(1..=rest.len()).any(is_whole_at))
+}
+
+/// The length and the checksum of the first record, and the bytes after them.
+fn split_record(bytes: &[u8]) -> Option<(usize, u32, &[u8])> {
+    let (length, rest) = bytes.split_first_chunk::<4>()?;
+    let (crc, rest) = rest.split_first_chunk::<4>()?;
+    Some((
+        u32::from_le_bytes(*length) as usize,
+        u32::from_le_bytes(*crc),
+        rest,
+    ))
+}
+
 pub fn damaged() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "it is damaged")
 }
@@ -145,5 +172,32 @@ impl Read for Position {
         let read = self.file.read_at(buffer, self.offset)?;
         self.offset += read as u64;
         Ok(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn torn_record_is_told_from_a_damaged_one() {
+        let one = record(&Content {
+            value: "value".into(),
+            lease: 7,
+        });
+        assert!((0..one.len()).all(|length| is_torn(&one[..length], 100)));
+        assert!(is_torn(&[0; 20], 100) && !is_torn(&one, 100));
+        for whole in [one.clone(), one.repeat(2)] {
+            for bit in 0..one.len() * 8 {
+                let mut damaged = whole.clone();
+                damaged[bit / 8] ^= 1 << (bit % 8);
+                assert!(!is_torn(&damaged, 100), "bit {bit}");
+            }
+        }
+        // Both the length and the checksum are damaged.
+        assert!(!is_torn(
+            &[&[90, 0, 0, 0, 1, 2, 3, 4][..], &one[8..], &one[..]].concat(),
+            100
+        ));
     }
 }

@@ -290,6 +290,26 @@ fn undo_takes_no_key_from_a_live_lease_unless_allowed() {
 }
 
 #[test]
+fn undo_continued_names_a_lease_only_while_it_holds_the_key() {
+    let cluster = Cluster::start(&[]);
+    let (revision, lease) = (format!("--rev={}", cluster.put("leader", "n1")), cluster.grant());
+    let hold = ["put", "leader", "n2", "--lease", &lease];
+    cluster.stdout(&hold);
+    let path = cluster.server.directory().join("plan");
+    let flag = |name| format!("--{name}={}", path.display());
+    cluster.stdout(&["undo", "leader", &revision, "--dry-run", &flag("plan-file")]);
+    let continued = ["undo", "--dry-run", &flag("continue")];
+    cluster.stdout(&hold);
+    assert!(cluster.stdout(&continued).contains("(a live lease holds it)"));
+    cluster.stdout(&["lease", "revoke", &lease]);
+    assert!(
+        cluster
+            .stdout(&continued)
+            .contains("(it has changed since the plan)")
+    );
+}
+
+#[test]
 fn undo_on_a_full_store_continues_after_a_compaction() {
     let cluster = Cluster::start(&["--quota-backend-bytes=3000000"]);
     cluster.write_example();
@@ -341,13 +361,26 @@ fn undo_checks_the_file_of_a_plan() {
         assert!(cluster.failure(1, &continued).contains(why), "{why}");
     }
     // A crash has left the start of a record of the journal.
-    std::fs::write(&path, [&whole[..], b"\x09\0\0"].concat()).unwrap();
+    let torn = [&whole[..], b"\x09\0\0"].concat();
+    std::fs::write(&path, &torn).unwrap();
+    let dry_run = ["undo", "--dry-run", &flag("continue")];
+    assert!(cluster.failure(0, &dry_run).contains("is incomplete"));
+    assert_eq!(std::fs::read(&path).unwrap(), torn);
     assert!(cluster.stdout(&taken_back).contains("Nothing to write"));
     assert_eq!(cluster.contents(), contents);
     assert!(cluster.stdout(&continued).contains("Wrote 3 keys"));
 
-    // The process was killed before it had noted the outcome, whose record is the last one.
+    // The length of the journal's first record reaches beyond the end of the file.
     let journaled = std::fs::read(&path).unwrap();
+    let mut damaged = journaled.clone();
+    damaged[whole.len() + 1] = 1;
+    std::fs::write(&path, &damaged).unwrap();
+    for command in [&dry_run, &continued, &taken_back] {
+        assert!(cluster.failure(1, command).contains("damaged"));
+    }
+    assert_eq!(std::fs::read(&path).unwrap(), damaged);
+
+    // The process was killed before it had noted the outcome, whose record is the last one.
     std::fs::write(&path, &journaled[..journaled.len() - 1]).unwrap();
     assert!(cluster.stdout(&continued).contains("Nothing to write"));
     cluster.put("a/1", "later");
@@ -426,6 +459,8 @@ fn undo_taken_back_twice_creates_a_key_once() {
     cluster.stdout(&["undo", "job", &revision, "--yes", &flag("plan-file")]);
     let taken_back = ["undo", "--yes", &flag("take-back")];
     cluster.stdout(&taken_back);
+    let text = cluster.stdout(&["undo", "--yes", &flag("continue")]);
+    assert!(text.contains("as by a take-back or a restore: 1."), "{text}");
     assert_eq!(cluster.values()["job"], "pay");
     cluster.delete("job");
     cluster.failure(5, &taken_back);
