@@ -22,6 +22,8 @@ pub struct Archived {
     is_complete: bool,
     /// The ID of the cluster that has written an archive which is read directly. It is set before the first message.
     pub cluster_id: Arc<OnceLock<u64>>,
+    /// The revision of the moment. It is set before the first message, unless the moment is a time.
+    pub revision: Arc<OnceLock<i64>>,
 }
 
 enum Messages {
@@ -57,16 +59,21 @@ impl Archived {
             }
             retries -= 1;
         };
-        Ok(stream.map(|stream| Archived::new(Messages::Member(Box::new(stream)))))
+        let archived = stream.map(|stream| Archived::new(Messages::Member(Box::new(stream))));
+        if let Some(archived) = archived.as_ref().filter(|_| request.revision > 0) {
+            archived.revision.get_or_init(|| request.revision);
+        }
+        Ok(archived)
     }
 
     pub fn at(location: &ArchiveLocation, request: ArchiveReadRequest) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUED_MAX);
         let archived = Archived::new(Messages::Bucket(receiver));
         let (location, cluster_id) = (location.clone(), archived.cluster_id.clone());
+        let revision = archived.revision.clone();
         drop(tasks::run_blocking(move || {
             let mut send = |message| sender.blocking_send(Ok(message)).is_ok();
-            if let Err(error) = read(location, &request, &cluster_id, &mut send) {
+            if let Err(error) = read(location, request, &cluster_id, &revision, &mut send) {
                 let _ = sender.blocking_send(Err(error.into()));
             }
         }));
@@ -78,6 +85,7 @@ impl Archived {
             messages,
             is_complete: false,
             cluster_id: Arc::default(),
+            revision: Arc::default(),
         }
     }
 
@@ -99,13 +107,18 @@ impl Archived {
 
 fn read(
     location: ArchiveLocation,
-    request: &ArchiveReadRequest,
+    mut request: ArchiveReadRequest,
     cluster_id: &OnceLock<u64>,
+    revision: &OnceLock<i64>,
     send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
 ) -> Result<(), archive::Error> {
     let archive = archive::Archive::new(bucket::open(&location.url)?, location.key_file);
-    let target = archive::Target::of(request);
+    let target = archive::Target::of(&request);
     let history = archive.select(location.history.as_deref(), target)?.history;
     cluster_id.get_or_init(|| history.name.cluster_id);
-    history.send_changes(request, send)
+    if let Some(known) = history.revision_of(target)? {
+        // The archive may grow meanwhile.
+        request.revision = *revision.get_or_init(|| known);
+    }
+    history.send_changes(&request, send)
 }

@@ -51,7 +51,7 @@ pub struct Change {
     pub time: Option<RangeInclusive<i64>>,
     /// Kind and name, if the key has an object of Kubernetes.
     pub object: Option<String>,
-    /// The same as [`Coverage::header`], or empty while that is not known: an archive has it at its end.
+    /// The same as [`Coverage::header`], or empty while that is not known: an archive finds the revision of a time only at its end.
     pub header: ResponseHeader,
 }
 
@@ -392,7 +392,8 @@ impl Reader<'_> {
         let (mut backlog, mut first) = (Backlog::default(), 0);
         while let Some(message) = archived.next().await? {
             if self.coverage.header.revision == 0 {
-                self.coverage.header = local::header(message.revision);
+                let revision = archived.revision.get().copied();
+                self.coverage.header = local::header(revision.unwrap_or(message.revision));
             }
             for change in message.changes {
                 let kv = stored(change.main, change.kv)?;

@@ -356,6 +356,10 @@ fn history_prints_in_batches_and_shortens_values() {
         );
         cluster.compact_into_archive();
     }
+    for source in [cluster.archive_flag(), format!("--rev={}", revisions[10])] {
+        let text = cluster.stdout(&["history", "a", "c", "-w=json", &source]);
+        assert!(text.starts_with(r#"{"Header":{"#), "{source}");
+    }
     assert!(
         cluster
             .stdout(&["history", "a", "--limit=1", "--full-values"])
