@@ -258,7 +258,7 @@ const TEXTS = {
       restart_api_server: "之後請重新啟動一個 API 伺服器，否則新的服務在幾分鐘內可能取得相同的節點連接埠。",
       restart_controller_manager: "之後請重新啟動 kube-controller-manager。其垃圾回收器記得這些物件已被刪除，即使過了很久仍可能刪除它們擁有的物件。",
       revision_is_change: `修訂 ${a} 本身就是這些鍵的一次變更，它代表變更之後的狀態。`,
-      changed_writes: `這次復原寫入的鍵之中，有 ${a} 個之後又變更了，例如被撤回或還原。只有新的復原才會再次寫入它們。`,
+      changed_writes: `這次復原寫入的鍵之中，有 ${a} 個之後又變更了，例如被撤銷或還原。只有新的復原才會再次寫入它們。`,
       no_keys: "當時與現在都沒有選取到任何鍵。",
     })[kind] ?? text,
     meaning: ({ kind, meaning }) => ({
