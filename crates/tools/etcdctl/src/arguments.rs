@@ -602,6 +602,17 @@ pub enum Member {
     Promote(Arguments),
     /// Gives a member that lost its data a new ID: replace <id or name>
     Replace(Arguments),
+    /// Adds and removes members until the cluster has these: set <name=peer URL,...>
+    Set {
+        #[arg(hide = true)]
+        words: Vec<OsString>,
+        /// Print the steps, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
+        /// Timeout for all steps together.
+        #[arg(long, default_value = "10m", value_parser = go::parse_duration)]
+        timeout: std::time::Duration,
+    },
 }
 
 #[derive(Args, Debug)]

@@ -28,6 +28,7 @@ mod progress;
 mod prompt;
 mod repair;
 mod replace_member;
+mod set_members;
 mod shell;
 mod snapshot;
 mod split_time;

@@ -12,7 +12,7 @@ use proto::keelson::v1::progress_request::Job;
 
 use super::context::{self, Context, no_arguments, one_argument, text};
 use super::keys::is_serializable;
-use super::{ids, moved, progress, replace_member};
+use super::{ids, moved, progress, replace_member, set_members};
 use crate::arguments::{Alarm, Arguments, Defrag, Downgrade, Endpoint, Endpoints, Member};
 use crate::failure::{Failure, Status};
 use crate::output::{Health, Output, took};
@@ -46,7 +46,7 @@ async fn promote_when_ready(client: &Client, id: u64) -> Result<(), Failure> {
 }
 
 /// Whether a promotion failed because of the state of the learner or of the cluster, which may change.
-fn is_not_ready(error: &client::Error) -> bool {
+pub fn is_not_ready(error: &client::Error) -> bool {
     use ErrorKind::*;
     let temporary = [
         LearnerNotReady,
@@ -142,6 +142,11 @@ pub async fn member(context: &Context, member: Member) -> Result<(), Failure> {
             context.show(&Output::MemberPromote(id, response))
         }
         Member::Replace(arguments) => replace_member::replace(context, &arguments.words).await,
+        Member::Set {
+            words,
+            dry_run,
+            timeout,
+        } => set_members::run(context, &words, dry_run, timeout).await,
     }
 }
 

@@ -121,7 +121,7 @@ impl Responding {
         self.status.header.map_or(0, |header| header.member_id)
     }
 
-    fn cluster_id(&self) -> u64 {
+    pub fn cluster_id(&self) -> u64 {
         self.status.header.map_or(0, |header| header.cluster_id)
     }
 }

@@ -3,6 +3,7 @@
 mod connection;
 mod doctor;
 mod kubernetes;
+mod member_set;
 mod moments;
 mod prompt;
 mod servers;

@@ -1,0 +1,304 @@
+//! `member set`: adds, promotes and removes members until the cluster has those of a list.
+//!
+//! Each step is [decided](plan) from the current state of the cluster alone. So the command can be interrupted and
+//! repeated, and a request whose response is lost needs no special care.
+
+mod plan;
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use client::Client;
+use initial_cluster::{InitialCluster, has_duplicate_url, parse_initial_cluster};
+use proto::etcdserverpb::{
+    MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,
+    MoveLeaderRequest,
+};
+use types::ErrorKind;
+
+use super::cluster::is_not_ready;
+use super::context::{Context, one_argument, print, text};
+use super::members::{self, Responding};
+use crate::failure::{Failure, Status};
+use crate::output::Output;
+use plan::{Member, Slip, Step};
+
+/// Pause before a step that was not possible is decided again.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+const SYNTAX: &str = "List all members as in --initial-cluster: NAME=PEER_URL,NAME=PEER_URL.";
+
+pub async fn run(
+    context: &Context,
+    words: &[OsString],
+    dry_run: bool,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let wanted = parse(&text(one_argument(
+        words,
+        "the list of members is not provided",
+    )?)?)?;
+    let client = context.connect().await?;
+    if dry_run {
+        let members = Observed::of(&client).await?.members()?;
+        let steps = plan::all_steps(&wanted, members)?;
+        return steps
+            .iter()
+            .try_for_each(|step| print(format!("{step}\n").as_bytes()));
+    }
+    let mut progress = Progress::default();
+    let reached = tokio::time::timeout(timeout, reach(&client, &wanted, &mut progress)).await;
+    let Ok(list) = reached else {
+        let text = format!(
+            "the cluster does not have the listed members after --timeout{}",
+            progress.reason()
+        );
+        return Err(Failure::new(Status::Interrupted, text)
+            .advice("The steps so far remain. Repeat the command to continue."));
+    };
+    context.show(&Output::MemberList(list?))
+}
+
+fn parse(list: &str) -> Result<InitialCluster, Failure> {
+    let invalid = |why: String| Failure::arguments(why).advice(SYNTAX);
+    let wanted = parse_initial_cluster(list).map_err(|error| invalid(error.to_string()))?;
+    if wanted.is_empty() || wanted.contains_key("") {
+        return Err(invalid(
+            "the list is empty, or a member in it has no name".to_owned(),
+        ));
+    }
+    if has_duplicate_url(&wanted) {
+        return Err(invalid("the list has a peer URL twice".to_owned()));
+    }
+    Ok(wanted)
+}
+
+/// Takes steps until none is left. Returns the members.
+async fn reach(
+    client: &Client,
+    wanted: &InitialCluster,
+    progress: &mut Progress,
+) -> Result<MemberListResponse, Failure> {
+    let given = client.endpoints();
+    loop {
+        let outcome = match Observed::of(client).await {
+            Ok(observed) => {
+                let members = observed.members()?;
+                let Some(step) = plan::next_step(wanted, &members)? else {
+                    return Ok(observed.list);
+                };
+                // The members at the given endpoints may all be removed.
+                let found = observed.voters().map(|voter| voter.endpoint.clone());
+                let found = found.filter(|endpoint| !given.contains(endpoint));
+                client.set_endpoints(&given.iter().cloned().chain(found).collect::<Vec<_>>())?;
+                progress.begin(&step, wanted, &members);
+                take(client, &observed, wanted, &step).await
+            }
+            Err(error) => Err(error),
+        };
+        match outcome {
+            Ok(()) => {}
+            Err(error) if is_temporary(&error) => {
+                progress.error = Some(Failure::from(error).text);
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+async fn take(
+    client: &Client,
+    observed: &Observed,
+    wanted: &InitialCluster,
+    step: &Step,
+) -> Result<(), client::Error> {
+    // Only the leader accepts a handover. Any voter forwards the other requests.
+    let client = observed.client_of_leader_or_voter(client)?;
+    match step {
+        Step::Add(name) => {
+            let request = MemberAddRequest {
+                peer_ur_ls: plan::urls_of(wanted, name),
+                is_learner: true,
+                promote_when_ready: false,
+            };
+            client.member_add(request).await?;
+        }
+        Step::Promote(member) => {
+            client
+                .member_promote(MemberPromoteRequest { id: member.id })
+                .await?;
+        }
+        Step::HandOver(member) => {
+            client
+                .move_leader(MoveLeaderRequest { target_id: member.id })
+                .await?;
+        }
+        Step::Remove(member) => {
+            client
+                .member_remove(MemberRemoveRequest { id: member.id })
+                .await?;
+        }
+        Step::Wait(_) => tokio::time::sleep(RETRY_PAUSE).await,
+    }
+    Ok(())
+}
+
+/// Whether the cluster is not ready for a step, or has changed since the step was decided.
+fn is_temporary(error: &client::Error) -> bool {
+    use ErrorKind::*;
+    let changed = [
+        MemberExist,
+        PeerURLExist,
+        MemberNotFound,
+        MemberNotLearner,
+        TooManyLearners,
+        NotLeader,
+        LeaderChanged,
+        BadLeaderTransferee,
+        LeaderTransferTimeout,
+        NotSupportedForLearner,
+        Stopped,
+    ];
+    let message = error.server_message().unwrap_or_default();
+    is_not_ready(error) || changed.iter().any(|kind| message.contains(kind.text()))
+}
+
+/// The list of members, and the servers that respond.
+struct Observed {
+    list: MemberListResponse,
+    responding: Vec<Responding>,
+    /// Servers at the endpoints that are not members.
+    others: Vec<Responding>,
+}
+
+impl Observed {
+    async fn of(client: &Client) -> Result<Self, client::Error> {
+        let (found, others) = members::find(client).await?;
+        let mut observed = Observed {
+            list: MemberListResponse::default(),
+            responding: found.into_iter().filter_map(|member| member.found.ok()).collect(),
+            others,
+        };
+        // The list by which they were found may lack the previous step.
+        let lister = observed.client_of_leader_or_voter(client)?;
+        observed.list = lister
+            .member_list(MemberListRequest { linearizable: true })
+            .await?;
+        Ok(observed)
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Responding> {
+        self.responding.iter().filter(|server| !server.status.is_learner)
+    }
+
+    /// The ID of the leader of the newest term, or 0.
+    fn leader(&self) -> u64 {
+        let statuses = self.voters().map(|voter| &voter.status);
+        let newest = statuses.max_by_key(|status| (status.raft_term, status.leader));
+        newest.map_or(0, |status| status.leader)
+    }
+
+    fn client_of_leader_or_voter(&self, client: &Client) -> Result<Client, client::Error> {
+        let leader = self.leader();
+        match self.voters().max_by_key(|voter| voter.id() == leader) {
+            Some(voter) => client.at(&voter.endpoint),
+            None => Ok(client.clone()),
+        }
+    }
+
+    fn members(&self) -> Result<Vec<Member>, Failure> {
+        let cluster_id = self.list.header.map_or(0, |header| header.cluster_id);
+        if let Some(other) = self
+            .others
+            .iter()
+            .find(|server| server.cluster_id() != cluster_id)
+        {
+            let endpoint = types::print::without_user(&other.endpoint);
+            return Err(
+                Failure::new(Status::Error, format!("{endpoint} leads to another cluster"))
+                    .advice("Set --endpoints to members of one cluster."),
+            );
+        }
+        let leader = self.leader();
+        let members = self.list.members.iter().map(|member| Member {
+            id: member.id,
+            name: member.name.clone(),
+            peer_urls: member.peer_ur_ls.clone(),
+            is_learner: member.is_learner,
+            is_leader: member.id == leader,
+            responds: self.responding.iter().any(|server| server.id() == member.id),
+        });
+        Ok(members.collect())
+    }
+}
+
+/// The current step, which is printed once however often it is tried.
+#[derive(Default)]
+struct Progress {
+    step: Option<String>,
+    /// The last error since the step began.
+    error: Option<String>,
+}
+
+impl Progress {
+    fn begin(&mut self, step: &Step, wanted: &InitialCluster, members: &[Member]) {
+        let line = step.to_string();
+        if self.step.as_ref() == Some(&line) {
+            return;
+        }
+        eprintln!("{line}");
+        if matches!(step, Step::Promote(learner) if learner.name.is_empty()) {
+            let list = plan::initial_cluster(wanted, members);
+            eprintln!(
+                "  Start it without data, with --initial-cluster-state=existing --initial-cluster={list}"
+            );
+        }
+        (self.step, self.error) = (Some(line), None);
+    }
+
+    fn reason(&self) -> String {
+        let parts = self.step.iter().chain(&self.error);
+        parts.flat_map(|part| [": ", part.as_str()]).collect()
+    }
+}
+
+impl From<Slip> for Failure {
+    fn from(slip: Slip) -> Self {
+        let (text, advice) = match slip {
+            Slip::NoCommonMember => (
+                "the list has no member of this cluster".to_owned(),
+                "Check --endpoints. To replace all members, first set a list with both the old and the new ones.",
+            ),
+            Slip::OtherUrls { name, urls } => (
+                format!("member {name} has other peer URLs than the list: {urls}"),
+                "Correct the list, or change the URLs with `etcdctl member update`.",
+            ),
+            Slip::OtherName { listed, actual } => (
+                format!("a peer URL of {listed} in the list belongs to member {actual}"),
+                "Correct the list; `etcdctl member list` shows the names and URLs.",
+            ),
+        };
+        Failure::new(Status::Error, text).advice(advice)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_set_refuses_invalid_lists() {
+        for list in [
+            "",
+            ",",
+            "a",
+            "=http://a:1",
+            "a=http://a",
+            "a=http://a:1,b=http://a:1",
+        ] {
+            assert_eq!(parse(list).unwrap_err().status, Status::Arguments as u8, "{list}");
+        }
+        assert_eq!(parse("a=http://a:1,a=http://a:2,b=http://b:1").unwrap().len(), 2);
+    }
+}

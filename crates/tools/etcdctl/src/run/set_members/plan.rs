@@ -1,0 +1,401 @@
+//! Decides the next step towards a list of members.
+//!
+//! The order keeps as many running voters as possible:
+//!
+//! 1. Unlisted learners and unlisted voters that are down are removed. They add nothing to the quorum, and a cluster
+//!    refuses new members because of them.
+//! 2. Listed members are added as learners and promoted, one at a time.
+//! 3. The other unlisted voters are removed, if a majority of the listed ones responds. The leader is last, and hands
+//!    over first.
+
+use std::fmt;
+
+use initial_cluster::{InitialCluster, Url, show_cluster};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    pub id: u64,
+    /// Empty until the member has started.
+    pub name: String,
+    pub peer_urls: Vec<String>,
+    pub is_learner: bool,
+    pub is_leader: bool,
+    pub responds: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Adds the listed member with this name as a learner.
+    Add(String),
+    /// The leader refuses this until the learner has caught up.
+    Promote(Member),
+    /// Makes this member the leader.
+    HandOver(Member),
+    Remove(Member),
+    Wait(Condition),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    Leader,
+    /// A majority of the voters that a removal would leave responds.
+    Quorum,
+}
+
+/// A difference between the list and the cluster that is probably a mistake.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Slip {
+    NoCommonMember,
+    OtherUrls { name: String, urls: String },
+    OtherName { listed: String, actual: String },
+}
+
+/// Returns `None` if the cluster has exactly the listed members, and all of them vote.
+pub fn next_step(wanted: &InitialCluster, members: &[Member]) -> Result<Option<Step>, Slip> {
+    check(wanted, members)?;
+    let (listed, unlisted): (Vec<&Member>, Vec<&Member>) = members
+        .iter()
+        .partition(|member| member.listed_name(wanted).is_some());
+    let learner = listed.iter().copied().find(|member| member.is_learner);
+    let missing = wanted
+        .iter()
+        .find(|(_, urls)| !members.iter().any(|member| member.has_urls(urls)));
+    if unlisted.is_empty() && learner.is_none() && missing.is_none() {
+        return Ok(None);
+    }
+    let Some(leader) = members.iter().find(|member| member.is_leader) else {
+        return Ok(Some(Step::Wait(Condition::Leader)));
+    };
+    let followers = || unlisted.iter().copied().filter(|member| !member.is_leader);
+    let step = if let Some(member) = followers().find(|member| member.is_learner) {
+        Step::Remove(member.clone())
+    } else if let Some(down) = followers().find(|member| !member.responds) {
+        if has_quorum(members.iter().filter(|member| member.id != down.id)) {
+            Step::Remove(down.clone())
+        } else {
+            Step::Wait(Condition::Quorum)
+        }
+    } else if let Some(learner) = learner {
+        Step::Promote(learner.clone())
+    } else if let Some((name, _)) = missing {
+        Step::Add(name.clone())
+    } else if !has_quorum(listed.iter().copied()) {
+        Step::Wait(Condition::Quorum)
+    } else if !leader.responds && leader.listed_name(wanted).is_none() {
+        Step::Wait(Condition::Leader)
+    } else if let Some(member) = followers().next() {
+        Step::Remove(member.clone())
+    } else {
+        let successor = listed.iter().copied().find(|member| member.responds);
+        successor
+            .cloned()
+            .map_or(Step::Wait(Condition::Quorum), Step::HandOver)
+    };
+    Ok(Some(step))
+}
+
+/// All steps up to the first wait, if each succeeds and new members start.
+pub fn all_steps(wanted: &InitialCluster, mut members: Vec<Member>) -> Result<Vec<Step>, Slip> {
+    let mut steps = Vec::new();
+    while !matches!(steps.last(), Some(Step::Wait(_)))
+        && let Some(step) = next_step(wanted, &members)?
+    {
+        predict(wanted, &mut members, &step);
+        steps.push(step);
+    }
+    Ok(steps)
+}
+
+/// The peer URLs of a member in the list.
+pub fn urls_of(wanted: &InitialCluster, name: &str) -> Vec<String> {
+    let urls = wanted.get(name).into_iter().flatten();
+    urls.map(|url| url.as_str().to_owned()).collect()
+}
+
+/// The `--initial-cluster` with which a new member joins these members.
+pub fn initial_cluster(wanted: &InitialCluster, members: &[Member]) -> String {
+    let entries = members.iter().map(|member| {
+        let name = member
+            .listed_name(wanted)
+            .map_or_else(|| member.name.clone(), str::to_owned);
+        (name, member.urls())
+    });
+    show_cluster(&entries.collect())
+}
+
+fn check(wanted: &InitialCluster, members: &[Member]) -> Result<(), Slip> {
+    for member in members {
+        for (name, urls) in wanted {
+            let has_name = member.name == *name;
+            let has_a_url = member.urls().iter().any(|url| urls.contains(url));
+            if has_a_url && !has_name && !member.name.is_empty() {
+                return Err(Slip::OtherName {
+                    listed: name.clone(),
+                    actual: member.name.clone(),
+                });
+            }
+            if (has_name || has_a_url) && !member.has_urls(urls) {
+                return Err(Slip::OtherUrls {
+                    name: name.clone(),
+                    urls: member.peer_urls.join(","),
+                });
+            }
+        }
+    }
+    if members.iter().all(|member| member.listed_name(wanted).is_none()) {
+        return Err(Slip::NoCommonMember);
+    }
+    Ok(())
+}
+
+/// Whether a majority of the voters among these members responds.
+fn has_quorum<'a>(members: impl Iterator<Item = &'a Member>) -> bool {
+    let voters: Vec<_> = members.filter(|member| !member.is_learner).collect();
+    voters.iter().filter(|voter| voter.responds).count() > voters.len() / 2
+}
+
+/// Changes the members as a successful step does.
+fn predict(wanted: &InitialCluster, members: &mut Vec<Member>, step: &Step) {
+    match step {
+        Step::Add(name) => {
+            let is_free = |id: &u64| members.iter().all(|member| member.id != *id);
+            let id = (1..u64::MAX).find(is_free).unwrap_or_default();
+            members.push(Member {
+                id,
+                name: name.clone(),
+                peer_urls: urls_of(wanted, name),
+                is_learner: true,
+                is_leader: false,
+                responds: true,
+            });
+        }
+        Step::Promote(learner) => {
+            for member in members.iter_mut().filter(|member| member.id == learner.id) {
+                (member.is_learner, member.responds) = (false, true);
+            }
+        }
+        Step::HandOver(successor) => {
+            for member in members {
+                member.is_leader = member.id == successor.id;
+            }
+        }
+        Step::Remove(removed) => members.retain(|member| member.id != removed.id),
+        Step::Wait(_) => {}
+    }
+}
+
+impl Member {
+    /// The valid peer URLs, sorted as those in a list are.
+    fn urls(&self) -> Vec<Url> {
+        let mut urls: Vec<_> = self
+            .peer_urls
+            .iter()
+            .filter_map(|url| Url::parse(url).ok())
+            .collect();
+        urls.sort();
+        urls
+    }
+
+    fn has_urls(&self, urls: &[Url]) -> bool {
+        self.urls() == urls
+    }
+
+    /// The name under which the list has this member. Only URLs identify it, because it may have no name yet.
+    fn listed_name<'a>(&self, wanted: &'a InitialCluster) -> Option<&'a str> {
+        let entry = wanted.iter().find(|(_, urls)| self.has_urls(urls));
+        entry.map(|(name, _)| name.as_str())
+    }
+}
+
+impl fmt::Display for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.name.is_empty() {
+            write!(f, "the member at {}", self.peer_urls.join(",").escape_debug())
+        } else {
+            write!(f, "{}", self.name.escape_debug())
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Step::Add(name) => write!(f, "Add {name} as a learner"),
+            Step::Promote(member) => write!(f, "Promote {member} when it has caught up"),
+            Step::HandOver(member) => write!(f, "Move the leadership to {member}"),
+            Step::Remove(member) => write!(f, "Remove {member}"),
+            Step::Wait(Condition::Leader) => f.write_str("Wait until a leader responds"),
+            Step::Wait(Condition::Quorum) => {
+                f.write_str("Wait until a majority of the remaining voters responds at their client URLs")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use initial_cluster::parse_initial_cluster;
+
+    use super::*;
+
+    fn list(ids: impl IntoIterator<Item = u64>) -> InitialCluster {
+        let pairs: Vec<_> = ids
+            .into_iter()
+            .map(|id| format!("m{id}=http://m{id}:2380"))
+            .collect();
+        parse_initial_cluster(&pairs.join(",")).unwrap()
+    }
+
+    /// A running voter. Number 1 is the leader.
+    fn voter(id: u64) -> Member {
+        Member {
+            id,
+            name: format!("m{id}"),
+            peer_urls: vec![format!("http://m{id}:2380")],
+            is_learner: false,
+            is_leader: id == 1,
+            responds: true,
+        }
+    }
+
+    fn shown(wanted: &InitialCluster, members: Vec<Member>) -> Vec<String> {
+        all_steps(wanted, members)
+            .unwrap()
+            .iter()
+            .map(Step::to_string)
+            .collect()
+    }
+
+    #[test]
+    fn member_set_adds_before_it_removes_and_removes_the_leader_last() {
+        assert_eq!(
+            shown(&list(3..=5), (1..=3).map(voter).collect()),
+            [
+                "Add m4 as a learner",
+                "Promote m4 when it has caught up",
+                "Add m5 as a learner",
+                "Promote m5 when it has caught up",
+                "Remove m2",
+                "Move the leadership to m3",
+                "Remove m1",
+            ]
+        );
+        assert!(shown(&list(1..=3), (1..=3).map(voter).collect()).is_empty());
+    }
+
+    #[test]
+    fn member_set_removes_a_lost_voter_before_it_adds() {
+        let lost = Member {
+            responds: false,
+            ..voter(3)
+        };
+        let steps = shown(&list([1, 2, 4]), vec![voter(1), voter(2), lost]);
+        assert_eq!(steps[..2], ["Remove m3", "Add m4 as a learner"]);
+    }
+
+    #[test]
+    fn member_set_recognizes_a_learner_that_has_not_started() {
+        let new = Member {
+            name: String::new(),
+            is_learner: true,
+            responds: false,
+            ..voter(2)
+        };
+        let (wanted, members) = (list(1..=3), [voter(1), new.clone()]);
+        assert_eq!(next_step(&wanted, &members), Ok(Some(Step::Promote(new))));
+        assert_eq!(
+            initial_cluster(&wanted, &members),
+            "m1=http://m1:2380,m2=http://m2:2380"
+        );
+    }
+
+    #[test]
+    fn member_set_refuses_slips() {
+        let slip =
+            |text| next_step(&parse_initial_cluster(text).unwrap(), &[voter(1), voter(2)]).unwrap_err();
+        assert_eq!(slip("m3=http://m3:2380"), Slip::NoCommonMember);
+        for text in [
+            "m1=http://m1:2380,m2=https://m2:2380",
+            "m1=http://m1:2380,m2=http://m2:2380,m2=http://m2:2381",
+        ] {
+            assert!(matches!(slip(text), Slip::OtherUrls { name, .. } if name == "m2"));
+        }
+        let renamed = slip("m1=http://m1:2380,other=http://m2:2380");
+        assert!(matches!(renamed, Slip::OtherName { actual, .. } if actual == "m2"));
+    }
+
+    /// Each of five members is absent, or a voter or learner that responds or not. The first is the leader if it votes.
+    fn all_clusters() -> impl Iterator<Item = Vec<Member>> {
+        (0..5_u32.pow(5)).map(|number| {
+            let states = (1..=5_u32).map(|id| (id, number / 5_u32.pow(id - 1) % 5));
+            let members = states.filter(|(_, state)| *state > 0).map(|(id, state)| Member {
+                is_learner: state > 2,
+                is_leader: id == 1 && state <= 2,
+                responds: state % 2 == 1,
+                ..voter(id.into())
+            });
+            members.collect()
+        })
+    }
+
+    /// The state after any step is among these states too, so the steps are safe wherever the command is interrupted.
+    #[test]
+    fn member_set_takes_a_safe_step_in_every_state() {
+        // The members 2 to 5 are interchangeable, so only the number of those that are listed matters.
+        let lists = (1..=5)
+            .map(|last| list(1..=last))
+            .chain((2..=5).map(|last| list(2..=last)));
+        for wanted in lists {
+            for members in all_clusters() {
+                check_step(&wanted, &members);
+            }
+        }
+    }
+
+    fn check_step(wanted: &InitialCluster, members: &[Member]) {
+        let is_listed = |member: &Member| wanted.contains_key(&member.name);
+        let has_majority = |members: &[Member]| {
+            let votes = members.iter().filter(|member| !member.is_learner);
+            votes
+                .map(|voter| if voter.responds { 1 } else { -1 })
+                .sum::<i32>()
+                > 0
+        };
+        // Each step but a wait lowers this, so the command ends.
+        let distance = |members: &[Member]| {
+            let of = |member: &Member| match (is_listed(member), member.is_learner) {
+                (true, true) => -1,
+                (true, false) => -2,
+                (false, _) => 1 + i32::from(member.is_leader),
+            };
+            2 * wanted.len() as i32 + members.iter().map(of).sum::<i32>()
+        };
+        let next = next_step(wanted, members);
+        assert_eq!(next.is_ok(), members.iter().any(is_listed), "{members:?}");
+        let Ok(next) = next else { return };
+        assert_eq!(next.is_none(), distance(members) == 0, "{members:?}");
+        let Some(step) = next else { return };
+        let mut after = members.to_vec();
+        predict(wanted, &mut after, &step);
+        let is_right = match &step {
+            Step::Add(_) => members.iter().all(|member| !member.is_learner),
+            Step::Promote(member) => is_listed(member) && member.is_learner,
+            Step::HandOver(member) => {
+                let is_last = members.iter().all(|member| is_listed(member) != member.is_leader);
+                is_last && is_listed(member) && member.responds && !member.is_learner
+            }
+            Step::Remove(member) => {
+                !is_listed(member) && !member.is_leader && (member.is_learner || has_majority(&after))
+            }
+            Step::Wait(_) => {
+                members.iter().any(|member| !member.responds)
+                    || members.iter().all(|member| !member.is_leader)
+            }
+        };
+        assert!(is_right, "{step} for {members:?}");
+        assert!(
+            matches!(step, Step::Wait(_)) || distance(&after) < distance(members),
+            "{step}"
+        );
+    }
+}

@@ -1,0 +1,120 @@
+//! `member set` with a cluster of processes.
+
+#![allow(clippy::disallowed_methods, reason = "it starts programs")]
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
+use testkit::tools;
+use tokio::runtime::Runtime;
+
+use crate::servers::{etcdctl, output};
+
+/// Runs a command that has to succeed. Returns its standard output and standard error.
+fn run(endpoints: &str, words: &[&str]) -> (String, String) {
+    let output = output(endpoints, words);
+    let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    assert!(output.status.success(), "{words:?}: {err}");
+    (out, err)
+}
+
+/// Writes keys until `is_done` is set, or the test has failed and dropped it. Returns the acknowledged keys.
+fn write_keys(endpoints: &str, is_done: &Arc<AtomicBool>) -> Vec<String> {
+    let goes_on = |_: &u32| !is_done.load(Ordering::Relaxed) && Arc::strong_count(is_done) > 1;
+    let keys = (0..u32::MAX)
+        .take_while(goes_on)
+        .map(|number| format!("key{number}"));
+    keys.filter(|key| output(endpoints, &["put", key, "1"]).status.success())
+        .collect()
+}
+
+#[test]
+fn member_set_grows_and_shrinks_a_cluster_under_writes() {
+    let runtime = Runtime::new().unwrap();
+    let ports = [(); 5].map(|()| Ports::free());
+    let list = |members: &[usize]| {
+        let pairs = members
+            .iter()
+            .map(|&at| format!("m{at}={}", ports[at].peer_url()));
+        pairs.collect::<Vec<_>>().join(",")
+    };
+    let endpoints = |members: &[usize]| {
+        let addresses = members
+            .iter()
+            .map(|&at| ports[at].at(ports[at].client).to_string());
+        format!("--endpoints={}", addresses.collect::<Vec<_>>().join(","))
+    };
+    let spawn = |at: usize, initial_cluster: &str| {
+        let member = MemberConfig {
+            initial_cluster: initial_cluster.to_owned(),
+            joins: at >= 3,
+            ..MemberConfig::discovered(&format!("m{at}"), ports[at])
+        };
+        let mut server = Server::new(tools::ours(), &[], ports[at], member).unwrap();
+        server.spawn().unwrap();
+        server
+    };
+    let mut servers: Vec<_> = (0..3).map(|at| spawn(at, &list(&[0, 1, 2]))).collect();
+    for server in &mut servers {
+        runtime.block_on(server.ready()).unwrap();
+    }
+    let (founders, five) = (endpoints(&[0, 1, 2]), list(&[0, 1, 2, 3, 4]));
+    let is_done = Arc::new(AtomicBool::new(false));
+    let writer = std::thread::spawn({
+        let (endpoints, is_done) = (founders.clone(), is_done.clone());
+        move || write_keys(&endpoints, &is_done)
+    });
+
+    let (plan, _) = run(&founders, &["member", "set", &five, "--dry-run"]);
+    assert!(plan.starts_with("Add m3 as a learner\nPromote m3"), "{plan}");
+    assert_eq!(run(&founders, &["member", "list"]).0.lines().count(), 3);
+    // No new member runs yet, so the command cannot finish.
+    let unfinished = output(&founders, &["member", "set", &five, "--timeout=1s"]);
+    assert_eq!(unfinished.status.code(), Some(5));
+
+    // Each new member is started as the command says, and the command is killed each time.
+    for at in [3, 4] {
+        let mut command = etcdctl(&founders, &["member", "set", &five, "--timeout=2m"]);
+        let mut command = command
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let lines = BufReader::new(command.stderr.take().unwrap()).lines();
+        let initial_cluster = lines.map_while(Result::ok).find_map(|line| {
+            let (_, members) = line.split_once("--initial-cluster=")?;
+            members.contains(&format!("m{at}=")).then(|| members.to_owned())
+        });
+        command.kill().unwrap();
+        command.wait().unwrap();
+        servers.push(spawn(at, &initial_cluster.expect("a learner is added")));
+    }
+    let (members, _) = run(&founders, &["member", "set", &five, "--timeout=2m"]);
+    assert_eq!(members.matches(", false\n").count(), 5, "{members}");
+
+    // The leader is removed, and it is the only endpoint.
+    run(&founders, &["move-leader", "m0"]);
+    let three = list(&[2, 3, 4]);
+    let (members, steps) = run(&endpoints(&[0]), &["member", "set", &three, "--timeout=2m"]);
+    assert_eq!(members.lines().count(), 3, "{members}");
+    assert!(steps.contains("Move the leadership to"), "{steps}");
+    for removed in &mut servers[..2] {
+        runtime.block_on(removed.wait_for_exit()).unwrap();
+    }
+    let remaining = endpoints(&[2, 3, 4]);
+    assert_eq!(
+        run(&remaining, &["member", "set", &three]),
+        (members, String::new())
+    );
+
+    is_done.store(true, Ordering::Relaxed);
+    let acknowledged = writer.join().unwrap();
+    let (stored, _) = run(&remaining, &["get", "key", "--prefix", "--keys-only"]);
+    let stored: std::collections::BTreeSet<_> = stored.lines().collect();
+    assert!(!acknowledged.is_empty());
+    assert!(acknowledged.iter().all(|key| stored.contains(key.as_str())));
+}
