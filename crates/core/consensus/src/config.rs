@@ -21,6 +21,10 @@ pub struct Config {
     pub max_size_per_msg: u64,
     /// Messages with entries to one follower that are not yet acknowledged, at most. Not zero.
     pub max_inflight: usize,
+    /// Lowers the limits for the bytes of applied entries in memory, and of entries in flight to one follower.
+    pub cache_bytes_max: u64,
+    /// Lowers the limit for the memory of entries that are kept for a follower that was sent a snapshot.
+    pub served_bytes_max: u64,
     /// Seed of all random decisions. It should differ between members, and between the processes of one
     /// member.
     pub seed: u64,
@@ -37,6 +41,8 @@ impl Config {
             check_quorum: true,
             max_size_per_msg: 1 << 20,
             max_inflight: 512,
+            cache_bytes_max: u64::MAX,
+            served_bytes_max: u64::MAX,
             seed,
         }
     }

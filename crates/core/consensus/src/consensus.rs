@@ -34,6 +34,9 @@ pub use self::status::{Progress, Status};
 /// Applied entries after which old ones are dropped from memory. The value is etcd's.
 const TRIM_INTERVAL_ENTRIES: u64 = 100;
 
+/// Large entries are dropped sooner: this many times while as many bytes are applied as the cache may have.
+const TRIMS_PER_CACHE: u64 = 4;
+
 /// A raft node without I/O. See the crate's documentation for how to drive it.
 pub struct Consensus {
     node: RawNode<Log>,
@@ -115,7 +118,8 @@ impl Consensus {
         raft_config
             .validate()
             .map_err(|error| RestoreError::Config(error.to_string()))?;
-        let (log, hard_state) = restore_log(restored)?;
+        let (mut log, hard_state) = restore_log(restored)?;
+        log.limit_memory(config.cache_bytes_max, config.served_bytes_max);
         let vote_written = (hard_state.term, hard_state.vote);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&raft_config, log, &logger)
@@ -291,7 +295,10 @@ impl Consensus {
     /// be saved for that: a follower is sent the state as it is then.
     pub fn trim_log(&mut self, catch_up: u64) {
         let log = &self.node.raft.raft_log;
-        if log.applied >= log.store().snapshot_index() + TRIM_INTERVAL_ENTRIES
+        let trimmed = log.store().snapshot_index();
+        let bytes = log.store().bytes_between(trimmed, log.applied);
+        if (log.applied >= trimmed + TRIM_INTERVAL_ENTRIES
+            || bytes > self.config.cache_bytes_max / TRIMS_PER_CACHE)
             && let Ok(term) = log.term(log.applied)
         {
             let snapshot = SnapshotMetadata {

@@ -50,6 +50,10 @@ pub(crate) struct Log {
     snapshot: SnapshotMetadata,
     /// Bytes that the current call of raft-rs may still read for sending.
     burst_left: Cell<u64>,
+    /// [`CATCH_UP_BYTES_MAX`] or less.
+    catch_up_bytes_max: u64,
+    /// [`SERVED_MEMORY_MAX`] or less.
+    served_memory_max: u64,
 }
 
 impl Log {
@@ -63,7 +67,15 @@ impl Log {
             base_end: 0,
             snapshot,
             burst_left: Cell::new(SEND_BURST_BYTES_MAX),
+            catch_up_bytes_max: CATCH_UP_BYTES_MAX,
+            served_memory_max: SERVED_MEMORY_MAX,
         }
+    }
+
+    /// Lowers the limits for the entries that are kept before a snapshot.
+    pub(crate) fn limit_memory(&mut self, catch_up_bytes: u64, served_bytes: u64) {
+        self.catch_up_bytes_max = CATCH_UP_BYTES_MAX.min(catch_up_bytes);
+        self.served_memory_max = SERVED_MEMORY_MAX.min(served_bytes);
     }
 
     pub(crate) fn first(&self) -> Index {
@@ -116,11 +128,11 @@ impl Log {
             self.snapshot = snapshot;
         }
         let mut upto = upto.max(self.base.0).min(self.snapshot.index);
-        while self.bytes_between(upto, self.snapshot.index) > CATCH_UP_BYTES_MAX {
+        while self.bytes_between(upto, self.snapshot.index) > self.catch_up_bytes_max {
             upto += 1;
         }
         let served = served.map_or(upto, |served| served.max(self.base.0));
-        let fits = |after: &Index| self.memory_between(*after, self.snapshot.index) <= SERVED_MEMORY_MAX;
+        let fits = |after: &Index| self.memory_between(*after, self.snapshot.index) <= self.served_memory_max;
         let upto = (served..upto).find(fits).unwrap_or(upto);
         if upto <= self.base.0 {
             return;
@@ -344,6 +356,10 @@ mod tests {
         log.check();
         assert_eq!((log.first(), log.last()), (774, 1000));
         assert!(log.bytes_between(773, 900) <= CATCH_UP_BYTES_MAX);
+        log.limit_memory(8 << 20, 8 << 20);
+        log.compact(meta(900, 1), 10, Some(10));
+        log.check();
+        assert_eq!(log.first(), 894);
     }
 
     #[test]

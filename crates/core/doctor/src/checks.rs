@@ -27,7 +27,7 @@ const SYNC_P99_CRITICAL_SECS: f64 = 0.100;
 
 /// Each client has a connection, which is an open file. Shells often set 1024.
 const OPEN_FILES_MIN: u64 = 4096;
-/// The share of open files, and of the quota, that counts as nearly used up.
+/// The share of open files, of memory and of the quota that counts as nearly used up.
 const NEARLY_FULL: f64 = 0.8;
 const ALMOST_FULL: f64 = 0.95;
 
@@ -70,6 +70,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         certificates,
         disks,
         open_files,
+        memory,
         clocks,
         lag,
         learners,
@@ -330,6 +331,18 @@ fn disks(facts: &Facts) -> Vec<Finding> {
             _ => return None,
         };
         Some((gravity, Problem::SlowDisk { sync_p99_secs }))
+    })
+}
+
+fn memory(facts: &Facts) -> Vec<Finding> {
+    each_member(facts, |member| {
+        let (used, limit) = (
+            member.measurements.memory_bytes?,
+            member.measurements.memory_limit_bytes?,
+        );
+        let share = used as f64 / limit as f64;
+        let gravity = if share >= ALMOST_FULL { Critical } else { Warning };
+        (share >= NEARLY_FULL).then_some((gravity, Problem::MemoryNearlyFull { used, limit }))
     })
 }
 

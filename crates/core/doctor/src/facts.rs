@@ -165,6 +165,11 @@ pub struct Measurements {
     /// The lines that its audit log has dropped since it started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_dropped: Option<u64>,
+    /// Resident memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_limit_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -295,6 +300,8 @@ impl Measurements {
             compacted_secs: signed("etcd_debugging_mvcc_db_compaction_last"),
             started_secs: signed("process_start_time_seconds"),
             quota: unsigned("etcd_server_quota_backend_bytes"),
+            memory_bytes: unsigned("process_resident_memory_bytes"),
+            memory_limit_bytes: unsigned("keelson_memory_limit_bytes"),
             replaced_secs: signed("keelson_replaced_time_seconds"),
             audit_dropped: unsigned("keelson_audit_dropped_total"),
         }

@@ -124,6 +124,10 @@ pub enum Problem {
         max: u64,
         open: Option<u64>,
     },
+    MemoryNearlyFull {
+        used: u64,
+        limit: u64,
+    },
     SeveralVersions {
         versions: Vec<(String, String)>,
     },
@@ -218,6 +222,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::ClocksApart { .. } => "clocks-apart",
         Problem::SlowDisk { .. } => "slow-disk",
         Problem::FewOpenFiles { .. } => "few-open-files",
+        Problem::MemoryNearlyFull { .. } => "memory-nearly-full",
         Problem::SeveralVersions { .. } => "several-versions",
         Problem::EvenMembers { .. } => "even-members",
         Problem::QuotaNearlyFull { .. } => "quota-nearly-full",

@@ -37,6 +37,8 @@ pub struct MemberReport {
     pub quota: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_limit_bytes: Option<u64>,
     pub uptime_secs: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync_p99_secs: Option<f64>,

@@ -28,9 +28,9 @@ pub struct Admission {
 
 impl Admission {
     /// A write waits for its turn for at most `write_timeout`.
-    pub fn new(large_reads: LargeReads, write_timeout: Duration) -> Self {
+    pub fn new(large_reads: LargeReads, write_timeout: Duration, responses_bytes: u64) -> Self {
         Admission {
-            response_memory: ResponseMemory::default(),
+            response_memory: ResponseMemory::new(responses_bytes),
             large_reads,
             writes: WriteLimit::new(write_timeout),
         }

@@ -68,7 +68,8 @@ pub async fn state(replica: &Arc<Replica>, headers: &HeaderMap, body: Bytes) -> 
             ..Message::default()
         };
         let message = (finished >= snapshot.commit().compact_revision).then_some(message);
-        let source = Source::new(snapshot, recipient.accepts_compression);
+        let source = Source::new(snapshot, recipient.accepts_compression)
+            .within_budget(replica.config.memory_limit.transfer_part_bytes());
         source.respond(recipient.position, message).map_err(failed)
     })
     .await

@@ -62,6 +62,8 @@ macro_rules! metrics {
             pub log_syncs: Latencies,
             /// `keelson_replaced_time_seconds`, which etcd lacks.
             replaced_secs: Gauge,
+            /// `keelson_memory_limit_bytes`, which etcd lacks.
+            pub memory_limit: Gauge,
             /// `keelson_store_damaged`, which etcd lacks.
             pub store_damaged: Gauge,
             /// `keelson_contents_differ`, which etcd lacks.
@@ -80,6 +82,7 @@ macro_rules! metrics {
                     grpc: grpc::Grpc::new(extensive),
                     log_syncs: Latencies::default(),
                     replaced_secs: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
+                    memory_limit: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
                     contents_differ: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
                     store_damaged: Gauge::new(&Spec { labels: &[], buckets: Buckets::NONE }),
                 }
@@ -404,6 +407,11 @@ impl Metrics {
             let help = "Unix time at which this member replaced one that had lost its data.";
             text.family("keelson_replaced_time_seconds", Gauge::KIND, help);
             self.replaced_secs.write(&mut text);
+        }
+        if self.memory_limit.get() > 0 {
+            let help = "The memory limit of this member's cgroup at its start.";
+            text.family("keelson_memory_limit_bytes", Gauge::KIND, help);
+            self.memory_limit.write(&mut text);
         }
         if self.store_damaged.get() > 0 {
             let help = "Whether this member has found damaged records in its store.";

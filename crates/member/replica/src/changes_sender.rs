@@ -31,6 +31,7 @@ pub async fn send(
     transfers: &OutgoingTransfers,
     lineages: &Lineages,
     message: &Message,
+    part_bytes_max: u64,
 ) -> Result<(), ChangesError> {
     let to = MemberId(message.to);
     let sender = transport.changes_sender(to);
@@ -45,7 +46,7 @@ pub async fn send(
     loop {
         let finished = compactions.finished();
         let snapshot = blocking(store, |store| store.snapshot()).await?;
-        let source = Source::new(snapshot, accepts_compression);
+        let source = Source::new(snapshot, accepts_compression).within_budget(part_bytes_max);
         let expires = Instant::now() + SNAPSHOT_AGE_MAX;
         let mut reading = Some(start_reading(source, position));
         while let Some(read) = reading.take().filter(|_| Instant::now() < expires) {

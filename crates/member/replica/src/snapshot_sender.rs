@@ -58,6 +58,7 @@ pub struct SnapshotSender {
     permits: Arc<Semaphore>,
     transfers: OutgoingTransfers,
     lineages: Arc<Lineages>,
+    part_bytes_max: u64,
 }
 
 impl SnapshotSender {
@@ -66,6 +67,7 @@ impl SnapshotSender {
         compactions: Arc<Compactions>,
         transfers: OutgoingTransfers,
         lineages: Arc<Lineages>,
+        part_bytes_max: u64,
     ) -> Self {
         SnapshotSender {
             store,
@@ -73,6 +75,7 @@ impl SnapshotSender {
             permits: Arc::new(Semaphore::new(SENDING_MAX)),
             transfers,
             lineages,
+            part_bytes_max,
         }
     }
 
@@ -91,6 +94,7 @@ impl SnapshotSender {
             &self.transfers,
             &self.lineages,
             &message,
+            self.part_bytes_max,
         )
         .await;
         drop(permit);

@@ -15,6 +15,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod confine;
+mod memory;
 mod parts;
 mod run;
 

@@ -58,7 +58,11 @@ impl Parts {
         let services = Arc::new(Services::new(grpc_api::Parts {
             replica: replica.clone(),
             access: access.clone(),
-            admission: Arc::new(Admission::new(large_reads, replica.request_timeout())),
+            admission: Arc::new(Admission::new(
+                large_reads,
+                replica.request_timeout(),
+                replica.config.memory_limit.responses_bytes(),
+            )),
             slow_requests: insight.slow_requests.clone(),
             times: times.clone(),
             archiver: archiver.clone(),

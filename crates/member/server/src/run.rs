@@ -147,6 +147,7 @@ impl<'a> Process<'a> {
         make_auto_tls_certificates(&mut config)?;
         let has_data = has_data(&config)?;
         config.log_start(has_data);
+        config.memory_limit = crate::memory::read_limit();
         monitoring::warn_about_open_peer_port(&config);
         let listeners = Listeners::bind(&config)?;
         let tokens = TokenProvider::new(&config)?;

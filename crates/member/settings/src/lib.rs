@@ -4,6 +4,7 @@
 //! filled in. An option that is `None` is switched off, unless its comment says otherwise.
 
 mod gates;
+mod memory;
 mod name_set;
 mod shared;
 
@@ -23,6 +24,7 @@ pub use gates::{Gate, Gates, Stage};
 pub use initial_cluster::{
     InitialCluster, InitialClusterError, Scheme, Url, UrlError, parse_initial_cluster, show_cluster,
 };
+pub use memory::MemoryLimit;
 pub use name_set::NameSet;
 pub use tls::{Allowed, Identity, Protocols, Settings as TlsSettings, Suite, SuiteError, Trust, Version};
 pub use types::VERSION;
@@ -155,6 +157,8 @@ pub struct Config {
     pub console: bool,
     /// Whether users can change keys in the console (`--console-writes`).
     pub console_writes: bool,
+    /// The server sets this when its process starts.
+    pub memory_limit: MemoryLimit,
     /// Log files that are rotated, so the process needs access to their directories.
     pub rotated_log_files: Vec<PathBuf>,
     /// The output of `--audit-log`.
@@ -262,6 +266,7 @@ impl Default for Config {
             confine_files: false,
             console: true,
             console_writes: false,
+            memory_limit: MemoryLimit::default(),
             rotated_log_files: vec![],
             audit_log: None,
             fsync: true,

@@ -39,7 +39,12 @@ impl Source {
         }
     }
 
-    /// Ends parts at another size, for tests.
+    /// Ends parts at this size, if it is below the usual one.
+    pub fn within_budget(self, bytes: u64) -> Source {
+        self.with_part_bytes(bytes.min(PART_BYTES as u64) as usize)
+    }
+
+    /// Ends parts at another size.
     pub fn with_part_bytes(self, part_bytes: usize) -> Source {
         Source { part_bytes, ..self }
     }

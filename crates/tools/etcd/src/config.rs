@@ -146,6 +146,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         console: flags.console,
         console_writes: flags.console_writes,
         public_prefix_metrics: flags.public_prefix_metrics,
+        memory_limit: default.memory_limit,
         // The caller sets these: they are part of the log's settings.
         rotated_log_files: Vec::new(),
         audit_log: None,

@@ -27,6 +27,7 @@ mod jwt;
 mod lineages;
 mod locks;
 mod lost_data;
+mod memory_limit;
 mod metrics;
 mod mistakes;
 mod our_tools;
@@ -69,6 +70,7 @@ fn main() -> ExitCode {
         ("jwt", jwt::trials()),
         ("locks", locks::trials()),
         ("lost_data", lost_data::trials()),
+        ("memory_limit", memory_limit::trials()),
         ("metrics", metrics::trials()),
         ("mistakes", mistakes::trials()),
         ("our_tools", our_tools::trials()),

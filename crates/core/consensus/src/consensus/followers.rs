@@ -45,7 +45,7 @@ impl Consensus {
             let bytes = raft
                 .store()
                 .bytes_between(progress.matched, progress.next_idx.saturating_sub(1));
-            let throttle = replicating && bytes >= INFLIGHT_BYTES_MAX;
+            let throttle = replicating && bytes >= INFLIGHT_BYTES_MAX.min(self.config.cache_bytes_max);
             if throttle != self.throttled.contains(&id) {
                 // raft-rs sends no more when as many messages are in flight as the window allows. Each
                 // heartbeat response still frees one place, so that a lost message is noticed.

@@ -39,6 +39,8 @@ fn healthy() -> Facts {
             quota: Some(2 << 30),
             replaced_secs: None,
             audit_dropped: None,
+            memory_bytes: Some(100 << 20),
+            memory_limit_bytes: None,
         },
         listed: Some(BTreeSet::from([1, 2, 3])),
         certificates: vec![certificate(-DAY_SECS, 364 * DAY_SECS)],
@@ -157,6 +159,16 @@ fn disk_and_open_files_are_judged_by_their_measurements() {
     };
     assert_eq!(files(50, 1024), second("few-open-files", Warning));
     assert_eq!(files(60_000, 65_536), second("few-open-files", Critical));
+}
+
+#[test]
+fn memory_is_reported_near_its_limit() {
+    let limited = |mib: u64| {
+        found(move |facts, at| facts.members[at].measurements.memory_limit_bytes = Some(mib << 20))
+    };
+    assert_eq!(limited(128), []);
+    assert_eq!(limited(120), second("memory-nearly-full", Warning));
+    assert_eq!(limited(104), second("memory-nearly-full", Critical));
 }
 
 #[test]

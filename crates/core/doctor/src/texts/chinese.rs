@@ -203,6 +203,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             "每個連線都是一個開啟的檔案。達到上限後會拒絕新的用戶端。".to_owned(),
             "提高上限：systemd 單元中的 LimitNOFILE=65536，或 ulimit -n。".to_owned(),
         ),
+        Problem::MemoryNearlyFull { used, limit } => (
+            format!("{member} 已使用 {} 記憶體，上限為 {}", size(*used), size(*limit)),
+            "所有鍵及其修訂版本的索引都在記憶體中。達到上限時，核心會終止該成員。".to_owned(),
+            "提高上限並重新啟動該成員，或刪除鍵並壓縮歷史。".to_owned(),
+        ),
         Problem::SeveralVersions { versions } => (
             format!("成員的版本不一致：{}", pairs(versions)),
             "升級正在進行或尚未完成。叢集以最舊的版本運作。".to_owned(),

@@ -241,6 +241,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             "Every connection is an open file. At the limit, new clients are rejected.".to_owned(),
             "Raise the limit: LimitNOFILE=65536 in the systemd unit, or ulimit -n.".to_owned(),
         ),
+        Problem::MemoryNearlyFull { used, limit } => (
+            format!("{member} uses {} of its memory limit of {}", size(*used), size(*limit)),
+            "All keys and their revisions are indexed in memory. At the limit, the kernel kills the member.".to_owned(),
+            "Raise the limit and restart the member, or delete keys and compact.".to_owned(),
+        ),
         Problem::SeveralVersions { versions } => (
             format!("The members have several versions: {}", pairs(versions)),
             "An upgrade is in progress or was not finished. The cluster acts as the oldest \

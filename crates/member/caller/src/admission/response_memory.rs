@@ -78,13 +78,15 @@ pub struct ResponseMemory {
     writes: FairPool,
 }
 
-impl Default for ResponseMemory {
-    fn default() -> Self {
-        Self::with_bytes(MEDIUM_POOL_BYTES, LARGE_POOL_BYTES, WRITE_POOL_BYTES)
-    }
-}
-
 impl ResponseMemory {
+    /// If the pools together are larger than the budget, each shrinks in proportion.
+    pub fn new(budget_bytes: u64) -> Self {
+        let pools = [MEDIUM_POOL_BYTES, LARGE_POOL_BYTES, WRITE_POOL_BYTES];
+        let total: u64 = pools.iter().sum();
+        let [medium, large, writes] = pools.map(|bytes| bytes * budget_bytes.min(total) / total);
+        Self::with_bytes(medium, large, writes)
+    }
+
     fn with_bytes(medium: u64, large: u64, writes: u64) -> Self {
         let pool = |bytes: u64| FairPool::new(bytes / UNIT_BYTES, WAITING_MAX, TIMEOUT);
         ResponseMemory {

@@ -130,5 +130,7 @@ fn measurements(report: &MemberReport) -> Measurements {
         quota: None,
         replaced_secs: None,
         audit_dropped: report.audit_dropped,
+        memory_bytes: report.memory_bytes,
+        memory_limit_bytes: report.memory_limit_bytes,
     }
 }

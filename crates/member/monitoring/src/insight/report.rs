@@ -128,6 +128,7 @@ pub fn member_report(insight: &Insight) -> MemberReport {
         db_size_in_use: insight.replica.store.size_in_use(),
         quota: insight.replica.config.quota_backend_bytes.unwrap_or(0),
         memory_bytes: diagnostics::process::resident_bytes(),
+        memory_limit_bytes: insight.replica.config.memory_limit.0,
         uptime_secs: insight.replica.now_ms() / 1000,
         sync_p99_secs: samples.sync_p99_secs(),
         recent_syncs: samples.recent_syncs(),

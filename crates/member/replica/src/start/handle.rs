@@ -66,6 +66,7 @@ pub fn create(
         compactions.clone(),
         transfers.clone(),
         lineages.clone(),
+        config.memory_limit.transfer_part_bytes(),
     );
     let peers = peers(&config, options, &data, &lineages, snapshots);
 

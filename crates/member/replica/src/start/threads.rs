@@ -93,6 +93,7 @@ impl Loops {
             state_hashes: replica.state_hashes.clone(),
             comparisons: replica.comparisons.clone(),
             snapshot_count: replica.config.snapshot_count,
+            replay_bytes_max: replica.config.memory_limit.replay_bytes(),
             snapshot_index,
             bytes_since_snapshot: 0,
             started: replica.started,

@@ -417,6 +417,10 @@ fn spawn_periodic_tasks(shell: &Shell, parts: &Parts) {
     let _runtime = runtime.enter();
     cluster::periodic::spawn_tasks(&parts.replica, &shell.context);
     spawn(insight::collect(parts.insight.clone()));
+    if let Some(limit) = parts.replica.config.memory_limit.0 {
+        parts.replica.metrics.memory_limit.set(limit as i64);
+        spawn(crate::memory::warn_near_limit(limit));
+    }
     if let Some(archiver) = &parts.archiver {
         spawn(archiver::limit_hold(parts.replica.clone(), archiver.clone()));
     }

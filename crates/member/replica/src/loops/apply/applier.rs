@@ -38,7 +38,7 @@ const BATCH_ENTRIES_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes of applied entries after which a raft snapshot is due even if they are few. A start reads them into memory.
-const SNAPSHOT_BYTES: usize = 256 << 20;
+const SNAPSHOT_BYTES: u64 = 256 << 20;
 
 pub(super) enum ApplyError {
     Entry(String),
@@ -75,6 +75,8 @@ pub struct Applier {
     /// Number of applied entries between two raft snapshots. As in etcd, the entry after them triggers the
     /// snapshot.
     pub snapshot_count: u64,
+    /// Lowers the bytes of applied entries between two raft snapshots.
+    pub replay_bytes_max: u64,
     /// The index at which the last raft snapshot was requested.
     pub snapshot_index: Index,
     /// Bytes of the entries applied since then.
@@ -257,7 +259,7 @@ impl Applier {
         let is_downgraded = self.machine.cluster().version() < version;
         if is_downgraded
             || last.index > self.snapshot_index + self.snapshot_count
-            || self.bytes_since_snapshot > SNAPSHOT_BYTES
+            || self.bytes_since_snapshot as u64 > SNAPSHOT_BYTES.min(self.replay_bytes_max)
         {
             self.snapshot_index = last.index;
             self.bytes_since_snapshot = 0;

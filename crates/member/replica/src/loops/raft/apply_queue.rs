@@ -12,22 +12,28 @@ use crate::queue::Queue;
 
 /// Memory of the first entries after a snapshot, which are queued without waiting. A leader keeps as much for a
 /// follower that catches up.
-const AFTER_SNAPSHOT_BYTES: usize = 512 << 20;
+const AFTER_SNAPSHOT_BYTES: u64 = 512 << 20;
 
 pub struct ApplyQueue {
     queue: Arc<Queue<Committed>>,
-    /// What is left of [`AFTER_SNAPSHOT_BYTES`].
+    /// [`AFTER_SNAPSHOT_BYTES`] or less.
+    allowance_max: usize,
+    /// The rest of `allowance_max`.
     allowance: usize,
 }
 
 impl ApplyQueue {
-    pub fn new(queue: Arc<Queue<Committed>>) -> Self {
-        ApplyQueue { queue, allowance: 0 }
+    pub fn new(queue: Arc<Queue<Committed>>, budget_bytes: u64) -> Self {
+        ApplyQueue {
+            queue,
+            allowance_max: AFTER_SNAPSHOT_BYTES.min(budget_bytes) as usize,
+            allowance: 0,
+        }
     }
 
     /// Does not wake the apply loop.
     pub fn push_snapshot(&mut self, snapshot: Snapshot) {
-        self.allowance = AFTER_SNAPSHOT_BYTES;
+        self.allowance = self.allowance_max;
         self.queue.push_unbounded_no_wake(Committed::Snapshot(snapshot));
     }
 
@@ -54,7 +60,7 @@ mod tests {
     #[test]
     fn entries_after_a_snapshot_do_not_wait_up_to_a_limit() {
         let queue = Arc::new(Queue::new(1));
-        let mut sender = ApplyQueue::new(queue.clone());
+        let mut sender = ApplyQueue::new(queue.clone(), u64::MAX);
         let entry = Entry {
             data: Some(vec![0; 1 << 20].into()),
             ..Entry::default()

@@ -88,6 +88,8 @@ impl Driver {
         let election_ticks = config.election_ticks() as usize;
         let raft = consensus::Config {
             pre_vote: config.pre_vote,
+            cache_bytes_max: config.memory_limit.log_cache_bytes(),
+            served_bytes_max: config.memory_limit.transfer_log_bytes(),
             ..consensus::Config::new(id, election_ticks, seed)
         };
         let settings = raft_node::Config {
@@ -109,7 +111,10 @@ impl Driver {
         let is_learner = node.conf_state().learners.contains(&id.0);
         Ok(Driver {
             node,
-            apply_queue: ApplyQueue::new(outputs.committed.clone()),
+            apply_queue: ApplyQueue::new(
+                outputs.committed.clone(),
+                config.memory_limit.transfer_log_bytes(),
+            ),
             outputs,
             id,
             started,

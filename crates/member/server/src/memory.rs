@@ -1,0 +1,63 @@
+//! Reads the memory limit of the process, and warns before the kernel enforces it.
+
+use std::time::Duration;
+
+use settings::MemoryLimit;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The share of the limit from which the log warns. `doctor` uses the same.
+const WARNING_PERCENT: u64 = 80;
+
+/// The share below which the memory has to fall before the next warning.
+const RELIEF_PERCENT: u64 = 70;
+
+pub fn read_limit() -> MemoryLimit {
+    let limit = MemoryLimit(diagnostics::cgroup::memory_limit());
+    if let Some(bytes) = limit.0 {
+        tracing::info!(
+            "limit-bytes" = bytes,
+            "log-cache-bytes-max" = limit.log_cache_bytes(),
+            "responses-bytes-max" = limit.responses_bytes(),
+            "response-bytes-max" = limit.response_bytes_max(),
+            "caches and responses are bounded by the memory limit of the cgroup"
+        );
+    }
+    limit
+}
+
+/// Caches and responses stay well below the limit, so memory that remains near it is taken by keys, leases or clients.
+pub async fn warn_near_limit(limit: u64) {
+    let mut has_warned = false;
+    while let Some(used) = diagnostics::process::resident_bytes() {
+        let is_near = is_near_limit(used, limit, has_warned);
+        if is_near && !has_warned {
+            tracing::warn!(
+                "used-bytes" = used,
+                "limit-bytes" = limit,
+                cure = "all keys and their revisions are indexed in memory: raise the limit, or delete keys and compact",
+                "memory is nearly used up; the kernel kills this member at its limit"
+            );
+        }
+        has_warned = is_near;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn is_near_limit(used: u64, limit: u64, was_near: bool) -> bool {
+    let percent = if was_near { RELIEF_PERCENT } else { WARNING_PERCENT };
+    used >= limit / 100 * percent
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_warning_is_not_repeated_around_its_threshold() {
+        assert!(!is_near_limit(799, 1000, false));
+        assert!(is_near_limit(800, 1000, false));
+        assert!(is_near_limit(750, 1000, true));
+        assert!(!is_near_limit(699, 1000, true));
+    }
+}

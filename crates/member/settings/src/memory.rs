@@ -1,0 +1,82 @@
+//! Divides the memory limit of the process among its caches and buffers.
+//!
+//! A budget is an upper bound: each cache has a size of its own, and uses the lower of the two. So nothing changes
+//! without a limit, and no cache is smaller under a limit of 2 GiB or more. The budgets leave room for the key index,
+//! which can't be bounded, and for freed memory that the allocator has not returned yet.
+
+/// Memory that a busy member with few keys takes beside a response.
+const BASE_BYTES: u64 = 64 << 20;
+
+/// Lower limits are treated as this one, so that no budget is too small to make progress.
+const LIMIT_MIN: u64 = 32 << 20;
+
+/// The limit in bytes, if there is one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryLimit(pub Option<u64>);
+
+impl MemoryLimit {
+    /// Applied entries that are kept for lagging followers, and entries on their way to one follower.
+    pub fn log_cache_bytes(self) -> u64 {
+        self.share(16)
+    }
+
+    /// Entries that leader and follower keep while the follower installs a snapshot.
+    pub fn transfer_log_bytes(self) -> u64 {
+        self.share(4)
+    }
+
+    /// One part of a transfer of state.
+    pub fn transfer_part_bytes(self) -> u64 {
+        self.share(64)
+    }
+
+    /// Entries after the last raft snapshot, which a start reads into memory.
+    pub fn replay_bytes(self) -> u64 {
+        self.share(8)
+    }
+
+    /// All responses in transit.
+    pub fn responses_bytes(self) -> u64 {
+        self.share(4)
+    }
+
+    /// The largest response. It may exceed [`responses_bytes`](Self::responses_bytes), and is then the only large one. The
+    /// allocator may still have the memory of the previous one, so two have to fit.
+    pub fn response_bytes_max(self) -> u64 {
+        let half_of_rest = self
+            .0
+            .map_or(u64::MAX, |limit| limit.saturating_sub(BASE_BYTES) / 2);
+        half_of_rest.max(self.share(8))
+    }
+
+    fn share(self, divisor: u64) -> u64 {
+        self.0.map_or(u64::MAX, |limit| limit.max(LIMIT_MIN) / divisor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn budgets(limit: Option<u64>) -> [u64; 6] {
+        let limit = MemoryLimit(limit);
+        [
+            limit.log_cache_bytes(),
+            limit.transfer_log_bytes(),
+            limit.transfer_part_bytes(),
+            limit.replay_bytes(),
+            limit.responses_bytes(),
+            limit.response_bytes_max(),
+        ]
+    }
+
+    #[test]
+    fn memory_budgets_follow_the_limit() {
+        assert_eq!(budgets(None), [u64::MAX; 6]);
+        assert_eq!(
+            budgets(Some(128 << 20)),
+            [8, 32, 2, 16, 32, 32].map(|mib: u64| mib << 20)
+        );
+        assert_eq!(budgets(Some(1)), budgets(Some(LIMIT_MIN)));
+    }
+}

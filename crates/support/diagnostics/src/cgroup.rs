@@ -1,0 +1,151 @@
+//! The memory limit of this process: the lowest one of its control group and the groups above it.
+//!
+//! `/proc/self/cgroup` names the group in each hierarchy, and `/proc/self/mountinfo` says where a part of that hierarchy
+//! is mounted. The memory controller is either in a hierarchy of version 1, or in the one of version 2.
+
+use std::fs;
+use std::path::{Component, Path, PathBuf};
+
+/// Version 1 shows a number near 2^63 if there is no limit.
+const UNLIMITED_MIN: u64 = 1 << 62;
+
+/// `None` if there is no limit, or if it can't be read.
+pub fn memory_limit() -> Option<u64> {
+    limit(&|path| fs::read_to_string(path).ok())
+}
+
+type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;
+
+fn limit(read: ReadFile<'_>) -> Option<u64> {
+    let group = Group::find(read)?;
+    let number = |text: &str| text.trim().parse::<u64>().ok();
+    let visible = group
+        .directory
+        .ancestors()
+        .take_while(|path| path.starts_with(&group.mount_point));
+    let file = if group.is_version_1 {
+        "memory.limit_in_bytes"
+    } else {
+        "memory.max"
+    };
+    let limits = visible.filter_map(|directory| number(&read(&directory.join(file))?));
+    // Version 1 also reports the limit of groups above the mount point.
+    let statistics = read(&group.directory.join("memory.stat")).unwrap_or_default();
+    let inherited = statistics
+        .lines()
+        .find_map(|line| number(line.strip_prefix("hierarchical_memory_limit ")?));
+    limits
+        .chain(inherited)
+        .filter(|bytes| (1..UNLIMITED_MIN).contains(bytes))
+        .min()
+}
+
+struct Group {
+    is_version_1: bool,
+    mount_point: PathBuf,
+    directory: PathBuf,
+}
+
+impl Group {
+    fn find(read: ReadFile<'_>) -> Option<Self> {
+        let groups = read(Path::new("/proc/self/cgroup"))?;
+        let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
+        // A line is `NUMBER:CONTROLLERS:PATH`. Version 2 lists no controllers.
+        let lines = || {
+            groups
+                .lines()
+                .filter_map(|line| line.split_once(':')?.1.split_once(':'))
+        };
+        let version_1 = lines().find(|(controllers, _)| has_memory(controllers));
+        let (_, path) = version_1.or_else(|| lines().find(|(controllers, _)| controllers.is_empty()))?;
+        let (is_version_1, path) = (version_1.is_some(), Path::new(path));
+        let mounts = read(Path::new("/proc/self/mountinfo"))?;
+        mounts.lines().find_map(|line| {
+            let (mount, system) = line.split_once(" - ")?;
+            let is_hierarchy = match system.split(' ').collect::<Vec<_>>()[..] {
+                ["cgroup", _, options] => is_version_1 && has_memory(options),
+                ["cgroup2", ..] => !is_version_1,
+                _ => false,
+            };
+            let mut paths = mount.split(' ').skip(3).map(unescape);
+            let (root, mount_point) = (paths.next()?, paths.next()?);
+            let below = path.strip_prefix(root).ok()?;
+            // The path of a group outside this process's namespace begins with `..`.
+            let is_visible = below.components().all(|part| part != Component::ParentDir);
+            (is_hierarchy && is_visible).then(|| Group {
+                is_version_1,
+                directory: mount_point.join(below),
+                mount_point,
+            })
+        })
+    }
+}
+
+/// `mountinfo` has octal codes for spaces, and for the backslashes that systemd's names contain.
+fn unescape(path: &str) -> PathBuf {
+    path.replace("\\040", " ").replace("\\134", "\\").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VERSION_2: &str =
+        "35 24 0:30 / /sys/fs/cgroup rw,nosuid shared:9 - cgroup2 cgroup2 rw,nsdelegate\n";
+    const UNLIMITED: &str = "9223372036854771712\n";
+
+    /// The paths of `files` are below `/sys/fs/cgroup`.
+    fn limit_of(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
+        limit(&|path| match path.to_str()? {
+            "/proc/self/cgroup" => Some(groups.to_owned()),
+            "/proc/self/mountinfo" => Some(mounts.to_owned()),
+            _ => {
+                let file = files
+                    .iter()
+                    .find(|(name, _)| Path::new("/sys/fs/cgroup").join(name) == path);
+                file.map(|(_, text)| (*text).to_owned())
+            }
+        })
+    }
+
+    #[test]
+    fn cgroup_limit_is_the_lowest_of_nested_groups() {
+        let files = [
+            ("pods/memory.max", "900\n"),
+            ("pods/a/memory.max", "500\n"),
+            ("pods/a/b/memory.max", "max\n"),
+        ];
+        assert_eq!(limit_of("0::/pods/a/b\n", VERSION_2, &files), Some(500));
+        assert_eq!(limit_of("0::/pods/c\n", VERSION_2, &files), Some(900));
+        assert_eq!(limit_of("0::/other\n", VERSION_2, &files), None);
+    }
+
+    #[test]
+    fn cgroup_limit_is_at_the_mount_point_in_a_container() {
+        let files = [("memory.max", "700\n")];
+        assert_eq!(limit_of("0::/\n", VERSION_2, &files), Some(700));
+        assert_eq!(limit_of("0::/../other\n", VERSION_2, &files), None);
+        let mounts = "9 8 0:33 /a\\134x2db /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n";
+        let files = [("memory/memory.limit_in_bytes", "600\n")];
+        assert_eq!(limit_of("4:memory:/a\\x2db\n", mounts, &files), Some(600));
+    }
+
+    #[test]
+    fn cgroup_limit_of_version_1_is_found_beside_version_2() {
+        let groups = "4:memory:/a\n1:cpu,cpuacct:/\n0::/\n";
+        let mounts = "42 32 0:39 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n\
+                      33 32 0:30 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
+                      36 32 0:33 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n";
+        let unlimited = ("memory/a/memory.limit_in_bytes", UNLIMITED);
+        let inherited = ("memory/a/memory.stat", "rss 1\nhierarchical_memory_limit 300\n");
+        assert_eq!(limit_of(groups, mounts, &[unlimited]), None);
+        assert_eq!(limit_of(groups, mounts, &[unlimited, inherited]), Some(300));
+    }
+
+    #[test]
+    fn cgroup_limit_is_unknown_without_valid_files() {
+        assert_eq!(limit(&|_| None), None);
+        assert_eq!(limit_of("nonsense", " - \n", &[]), None);
+        assert_eq!(limit_of("0::/\n", VERSION_2, &[("memory.max", "-1")]), None);
+    }
+}
