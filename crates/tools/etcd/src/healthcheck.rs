@@ -3,24 +3,25 @@
 //!
 //! It requests `/health` from a plain HTTP port of that server: the one for metrics, else the one for HTTP
 //! clients, else the one for all clients. A container's `HEALTHCHECK` needs no arguments, because the URL is
-//! found in the server's settings. In a container the server is process 1, whose flags can be read, and it
-//! has the same environment variables as this process. Elsewhere only the variables are known.
+//! found in the settings of the [container's server](process). Without such a process, only the environment variables
+//! are known. A gateway or gRPC proxy has no state of its own, and is healthy if it accepts a connection.
 //!
 //! TLS is not supported, because a health check has no certificate to present. If the server has only ports
 //! with TLS, the check succeeds if it accepts a connection. For a full check, give such a server a plain port
 //! for metrics on the loopback address, as kubeadm does.
 
-use std::fs;
+mod process;
+
 use std::io::{Write, stderr, stdout};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use thiserror::Error;
 
 use crate::flags::{self, Flags, Invocation};
-
-/// Command line of process 1, which is the server in a container.
-const SERVER_COMMAND_LINE: &str = "/proc/1/cmdline";
+use crate::proxies;
+use process::Process;
 
 /// Docker and Kubernetes allow a health check a few seconds.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,14 +42,14 @@ enum HealthError {
 
 /// Prints the server's response. The exit code is 0 only if the server is healthy.
 pub fn run(args: &[String], env: &[(String, String)]) -> ExitCode {
-    let url = match args.first() {
-        Some(url) => Ok(url.clone()),
-        None => listener(
-            &flags_of_server(&fs::read(SERVER_COMMAND_LINE).unwrap_or_default()),
-            env,
-        ),
+    let checked = match args.first() {
+        Some(url) => check(url),
+        None => match process::find_server(Path::new("/proc"), env) {
+            Some(server) => check_process(&server),
+            None => listener(&[], env).and_then(|url| check(&url)),
+        },
     };
-    match url.and_then(|url| check(&url)) {
+    match checked {
         Ok(response) => {
             let _ = writeln!(stdout(), "{response}");
             ExitCode::SUCCESS
@@ -60,14 +61,14 @@ pub fn run(args: &[String], env: &[(String, String)]) -> ExitCode {
     }
 }
 
-/// The arguments in the contents of a `/proc` file `cmdline`, if its binary is named `etcd`.
-fn flags_of_server(line: &[u8]) -> Vec<String> {
-    let line = String::from_utf8_lossy(line);
-    let mut words = line.trim_end_matches('\0').split('\0').map(str::to_owned);
-    match words.next() {
-        Some(program) if program.rsplit('/').next() == Some("etcd") => words.collect(),
-        _ => Vec::new(),
+fn check_process(server: &Process) -> Result<String, HealthError> {
+    if proxies::are_requested(&server.args) {
+        let address = proxies::listen_address(&server.args).map_err(HealthError::Settings)?;
+        return check_connection(&format!("http://{address}"));
     }
+    // The path of `--config-file` may be relative.
+    let _ = std::env::set_current_dir(&server.directory);
+    check(&listener(server.args.get(1..).unwrap_or_default(), &server.env)?)
 }
 
 /// The URL to check for a server with these flags and variables: a plain one, else one with TLS.
@@ -90,27 +91,14 @@ fn listener(args: &[String], env: &[(String, String)]) -> Result<String, HealthE
 }
 
 fn check(url: &str) -> Result<String, HealthError> {
-    let server = server_at(url).ok_or_else(|| HealthError::BadUrl(url.to_owned()))?;
-    let address = server.authority();
-    let no_response = |error: &dyn ToString| HealthError::NoResponse {
-        address: address.clone(),
-        error: error.to_string(),
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| no_response(&error))?;
     if url.starts_with("https://") {
-        runtime
-            .block_on(server.connect())
-            .map_err(|error| no_response(&error))?;
+        let accepts = check_connection(url)?;
         return Ok(format!(
-            "{address} accepts connections but requires TLS; add --listen-metrics-urls=http://127.0.0.1:2381 \
-             for a full check"
+            "{accepts} but requires TLS; add --listen-metrics-urls=http://127.0.0.1:2381 for a full check"
         ));
     }
-    let response =
-        runtime.block_on(async { tokio::time::timeout(TIMEOUT, server.get("/health", None)).await });
-    let response = response.map_err(|_| no_response(&"timed out"))?;
-    let response = response.map_err(|error| no_response(&error))?;
+    let server = server_at(url).ok_or_else(|| HealthError::BadUrl(url.to_owned()))?;
+    let response = wait_for(&server, server.get("/health", None))?;
     let (status, body) = (response.status(), response.body().trim());
     if status != 200 {
         return Err(HealthError::Unhealthy(format!(
@@ -121,12 +109,35 @@ fn check(url: &str) -> Result<String, HealthError> {
     Ok(body.to_owned())
 }
 
+fn check_connection(url: &str) -> Result<String, HealthError> {
+    let server = server_at(url).ok_or_else(|| HealthError::BadUrl(url.to_owned()))?;
+    wait_for(&server, server.connect())?;
+    Ok(format!("{} accepts connections", server.authority()))
+}
+
+/// Runs a call to the server, for at most [`TIMEOUT`].
+fn wait_for<T, E: ToString>(
+    server: &probe::Server,
+    call: impl Future<Output = Result<T, E>>,
+) -> Result<T, HealthError> {
+    let no_response = |error: &dyn ToString| HealthError::NoResponse {
+        address: server.authority(),
+        error: error.to_string(),
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| no_response(&error))?;
+    let result = runtime.block_on(async { tokio::time::timeout(TIMEOUT, call).await });
+    result
+        .map_err(|_| no_response(&"timed out"))?
+        .map_err(|error| no_response(&error))
+}
+
 /// The server at an `http://` or `https://` URL with a port. A wildcard address is replaced by the loopback address.
 fn server_at(url: &str) -> Option<probe::Server> {
     let rest = url.strip_prefix("http://").or(url.strip_prefix("https://"))?;
     let (host, port) = dialer::split_host_port(rest.split('/').next()?)?;
     let host = match host {
-        "0.0.0.0" => "127.0.0.1",
+        "" | "0.0.0.0" => "127.0.0.1",
         "::" => "::1",
         host => host,
     };
@@ -168,13 +179,31 @@ mod tests {
     }
 
     #[test]
-    fn healthcheck_reads_the_flags_of_process_1() {
-        let args = flags_of_server(b"/usr/local/bin/etcd\0--listen-metrics-urls=http://127.0.0.1:2381\0");
-        assert_eq!(args, words("--listen-metrics-urls=http://127.0.0.1:2381"));
-        assert_eq!(listener(&args, &[]).unwrap(), "http://127.0.0.1:2381");
-        for other in [&b"/sbin/init\0splash\0"[..], b""] {
-            assert!(flags_of_server(other).is_empty());
+    fn healthcheck_connects_to_proxies() {
+        for mode in ["gateway", "grpc-proxy"] {
+            let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let port = socket.local_addr().unwrap().port();
+            let proxy = Process {
+                args: words(&format!("etcd {mode} start --listen-addr=:{port}")),
+                env: Vec::new(),
+                directory: "/".into(),
+            };
+            assert_eq!(
+                check_process(&proxy).unwrap(),
+                format!("127.0.0.1:{port} accepts connections")
+            );
+            drop(socket);
+            assert!(matches!(
+                check_process(&proxy),
+                Err(HealthError::NoResponse { .. })
+            ));
         }
+    }
+
+    #[test]
+    fn healthcheck_reads_the_flags_of_the_server() {
+        let args = words("--listen-metrics-urls=http://127.0.0.1:2381");
+        assert_eq!(listener(&args, &[]).unwrap(), "http://127.0.0.1:2381");
         assert!(matches!(
             listener(&words("--no-such-flag"), &[]),
             Err(HealthError::Settings(_))

@@ -420,6 +420,14 @@ fn parse(words: &[impl AsRef<OsStr>]) -> Result<CommandLine, clap::Error> {
     cli::parse(&[], words.iter().map(|word| word.as_ref().to_owned()))
 }
 
+/// The `--listen-addr` in the command line of a proxy.
+pub fn listen_address(args: &[String]) -> Result<String, String> {
+    Ok(match parse(args).map_err(|error| error.to_string())?.mode {
+        Mode::Gateway(GatewayCommand::Start(flags)) => flags.listen_addr,
+        Mode::GrpcProxy(GrpcProxyCommand::Start(flags)) => flags.listen_addr,
+    })
+}
+
 /// Runs the proxy until it ends.
 pub fn run(args: &[String]) -> ExitCode {
     let line = match parse(args) {
