@@ -13,6 +13,7 @@ mod config;
 mod flags;
 mod healthcheck;
 mod host_names;
+mod permissions;
 mod proxies;
 mod root_password;
 mod systemd;
@@ -20,6 +21,7 @@ mod systemd;
 use std::fs;
 use std::io::{ErrorKind, Write, stderr, stdout};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -238,6 +240,8 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
         host_names::wait_until_known(&config);
     }
     let discovery = config.discovery.clone();
+    let member = config.member_dir();
+    let directories = [config.wal_path(), member.join("kv"), member.join("snap"), member];
     let ended = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -246,11 +250,16 @@ fn serve(settings: &Settings, args: &[String]) -> ExitCode {
     match ended {
         Ok(None) => ExitCode::SUCCESS,
         Ok(Some(signal)) => end_by_signal(signal),
-        Err(error) => report_start_failure(&error, settings, discovery.as_ref()),
+        Err(error) => report_start_failure(&error, settings, discovery.as_ref(), &directories),
     }
 }
 
-fn report_start_failure(error: &RunError, settings: &Settings, discovery: Option<&Discovery>) -> ExitCode {
+fn report_start_failure(
+    error: &RunError,
+    settings: &Settings,
+    discovery: Option<&Discovery>,
+    directories: &[PathBuf],
+) -> ExitCode {
     match (error, discovery) {
         (
             RunError::Bootstrap(BootstrapError::Register(JoinError::Full)),
@@ -268,7 +277,12 @@ fn report_start_failure(error: &RunError, settings: &Settings, discovery: Option
             let error = config::explain_start_error(settings, error);
             error!(level = "fatal", error, "failed to start etcd");
         }
-        _ => error!(level = "fatal", %error, "failed to start etcd"),
+        _ => {
+            // The errors of the storage have their cause only as text.
+            let is_denied = error.to_string().contains("Permission denied");
+            let cure = is_denied.then(|| permissions::explain(directories)).flatten();
+            error!(level = "fatal", %error, cure = cure.as_deref(), "failed to start etcd");
+        }
     }
     ExitCode::FAILURE
 }
