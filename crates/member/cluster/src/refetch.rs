@@ -12,7 +12,6 @@ use disk::RealDisk;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::StatusCode;
 use replica::{Replica, data_dir_of};
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use settings::Config;
 use types::MemberId;
 
@@ -79,11 +78,21 @@ pub fn order(replica: &Replica, donor: MemberId) -> BoxFuture<'_, Result<FetchSt
 /// Whether the store is a mount point. Then the new one can't take its place.
 fn is_store_mounted(config: &Config) -> bool {
     let dir = data_dir_of(config);
-    // A bind mount has the device of its source. Only the mount ID reveals it, from Linux 5.8 on.
-    let mount = |path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID);
-    let mounts = [dir.member(), dir.store()]
-        .map(|path| mount(path).map(|it| (it.stx_dev_major, it.stx_dev_minor, it.stx_mnt_id)));
-    matches!(mounts, [Ok(member), Ok(store)] if member != store)
+    let mounts = [dir.member(), dir.store()].map(|path| mount_of(&path));
+    matches!(mounts, [Some(member), Some(store)] if member != store)
+}
+
+/// A bind mount has the device of its source. Only the mount ID reveals it, from Linux 5.8 on.
+#[cfg(target_os = "linux")]
+fn mount_of(path: &std::path::Path) -> Option<(u32, u32, u64)> {
+    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+    let status = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
+    Some((status.stx_dev_major, status.stx_dev_minor, status.stx_mnt_id))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn mount_of(path: &std::path::Path) -> Option<u64> {
+    Some(std::os::unix::fs::MetadataExt::dev(&path.metadata().ok()?))
 }
 
 /// Replaces the store. The error is a message for the operator.

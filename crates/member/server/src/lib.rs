@@ -14,6 +14,7 @@
 // This crate does I/O, so it needs threads, clocks and sockets.
 #![allow(clippy::disallowed_methods)]
 
+#[cfg_attr(not(target_os = "linux"), path = "unconfined.rs")]
 mod confine;
 mod memory;
 mod parts;

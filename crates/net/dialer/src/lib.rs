@@ -105,10 +105,13 @@ fn parse_address(host: &str, port: u16) -> Option<SocketAddr> {
 /// The index of a network interface, by its number or name. A link-local address needs it.
 fn interface_index(zone: &str) -> Option<u32> {
     let number = zone.parse().ok();
-    number.or_else(|| {
+    // Elsewhere, rustix can't look up the name.
+    #[cfg(target_os = "linux")]
+    let number = number.or_else(|| {
         let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?;
         rustix::net::netdevice::name_to_index(socket, zone).ok()
-    })
+    });
+    number
 }
 
 /// The source address of packets to an address, or `None` if there is no route. Nothing is sent.

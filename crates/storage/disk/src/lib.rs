@@ -17,6 +17,7 @@
 
 mod capabilities;
 mod pinned;
+mod platform;
 mod real;
 mod removal;
 mod sync_delay;

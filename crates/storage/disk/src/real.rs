@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, IoSlice, IoSliceMut},
+    io::{self, IoSlice},
     os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     path::Path,
     sync::Arc,
@@ -10,12 +10,12 @@ use std::{
 
 use rustix::buffer::spare_capacity;
 use rustix::{
-    fs::{CWD, FallocateFlags, FlockOperation, RenameFlags},
-    io::{Errno, ReadWriteFlags, retry_on_intr},
+    fs::{CWD, FlockOperation, RenameFlags},
+    io::{Errno, retry_on_intr},
 };
 
 use crate::capabilities::{is_unsupported, makes_writes_durable};
-use crate::{Disk, File, Inode, sync_delay};
+use crate::{Disk, File, Inode, platform, sync_delay};
 
 // Only the owner may read the data.
 const DIR_MODE: u32 = 0o700;
@@ -183,8 +183,7 @@ impl File for RealFile {
     }
 
     fn read_cached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<Option<usize>> {
-        let mut bufs = [IoSliceMut::new(buf)];
-        match retry_on_intr(|| rustix::io::preadv2(&self.file, &mut bufs, offset, ReadWriteFlags::NOWAIT)) {
+        match retry_on_intr(|| platform::read_cached(&self.file, buf, offset)) {
             Ok(n) => Ok(Some(n)),
             Err(Errno::AGAIN) => Ok(None),
             Err(e) if is_unsupported(e) => Ok(None),
@@ -201,8 +200,7 @@ impl File for RealFile {
     }
 
     fn write_synced_at(&self, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
-        let write =
-            |some: &[IoSlice<'_>], at| rustix::io::pwritev2(&self.file, some, at, ReadWriteFlags::DSYNC);
+        let write = |some: &[IoSlice<'_>], at| platform::write_synced(&self.file, some, at);
         let written = if self.syncs_writes {
             write_all(parts, offset, write)
         } else {
@@ -221,7 +219,7 @@ impl File for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        retry_on_intr(|| rustix::fs::fdatasync(&self.file))?;
+        platform::sync_data(&self.file)?;
         sync_delay::wait();
         Ok(())
     }
@@ -242,7 +240,7 @@ impl File for RealFile {
         if len == 0 {
             return Ok(());
         }
-        match retry_on_intr(|| rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len)) {
+        match retry_on_intr(|| platform::allocate(&self.file, len)) {
             Ok(()) => Ok(()),
             Err(e) if is_unsupported(e) => zero_fill(self, len),
             Err(e) => Err(e.into()),
@@ -256,7 +254,7 @@ impl File for RealFile {
         let exclusive = FlockOperation::NonBlockingLockExclusive;
         let flock = |operation| retry_on_intr(|| rustix::fs::flock(&self.file, operation));
         let lock = flock(exclusive).and_then(|()| {
-            let record_lock = retry_on_intr(|| rustix::fs::fcntl_lock(&self.file, exclusive));
+            let record_lock = retry_on_intr(|| platform::lock_records(&self.file));
             record_lock.or_else(|error| flock(FlockOperation::Unlock).and(Err(error)))
         });
         match lock {

@@ -34,6 +34,7 @@ use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
+#[cfg(target_os = "linux")]
 use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -81,8 +82,9 @@ pub fn run(args: &[String]) -> ExitCode {
     }
 }
 
-/// Prepares a process that was started with [`MEMBER_COMMAND`]. The kernel kills it when the demo ends.
+/// Prepares a process that was started with [`MEMBER_COMMAND`]. Linux kills it when the demo ends.
 pub fn become_member() {
+    #[cfg(target_os = "linux")]
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     slow_disk::obey();
 }

@@ -29,7 +29,6 @@ use diagnostics::secrets::command_line;
 use logging::fields::json;
 use logging::{Log, Plan};
 use rustix::process::Signal;
-use rustix::thread::disable_transparent_huge_pages;
 use server::RunError;
 use server::bootstrap::BootstrapError;
 use server::bootstrap::JoinError;
@@ -43,13 +42,14 @@ use flags::{Invocation, Note, OutputFormat, Refusal, Settings, USAGE};
 use systemd::Systemd;
 
 /// Signals that end a process by default. etcd ignores them, because Go does.
-const IGNORED_SIGNALS: [Signal; 9] = [
+const IGNORED_SIGNALS: &[Signal] = &[
     Signal::USR1,
     Signal::USR2,
     Signal::ALARM,
     Signal::VTALARM,
     Signal::PROF,
     Signal::IO,
+    #[cfg(target_os = "linux")]
     Signal::POWER,
     Signal::XCPU,
     Signal::XFSZ,
@@ -59,7 +59,8 @@ fn main() -> ExitCode {
     cli::signals::end_as_process_1();
     // Where transparent huge pages are always on, the heap and the stack of each thread would take at least 2
     // MiB.
-    let _ = disable_transparent_huge_pages(true);
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     for signal in IGNORED_SIGNALS {
         // The signal gets a handler that does nothing. Child processes would inherit `SIG_IGN`, but not a
         // handler.

@@ -5,6 +5,7 @@
 //! or when that thread gets no CPU time.
 
 use std::io;
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
@@ -76,8 +77,9 @@ impl Systemd {
             return Ok(false);
         };
         let address = match name.strip_prefix('@') {
+            #[cfg(target_os = "linux")]
             Some(abstract_name) => SocketAddr::from_abstract_name(abstract_name),
-            None => SocketAddr::from_pathname(name),
+            _ => SocketAddr::from_pathname(name),
         };
         let socket = UnixDatagram::unbound()?;
         socket.set_nonblocking(timeout.is_none())?;

@@ -1,0 +1,65 @@
+//! The system calls that differ between Linux and macOS.
+
+pub(crate) use calls::*;
+
+#[cfg(target_os = "linux")]
+mod calls {
+    use std::fs::File;
+    use std::io::{self, IoSlice, IoSliceMut};
+
+    use rustix::fs::{FallocateFlags, FlockOperation};
+    use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
+
+    pub(crate) fn read_cached(file: &File, buf: &mut [u8], offset: u64) -> Result<usize, Errno> {
+        rustix::io::preadv2(file, &mut [IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT)
+    }
+
+    pub(crate) fn write_synced(file: &File, parts: &[IoSlice<'_>], offset: u64) -> Result<usize, Errno> {
+        rustix::io::pwritev2(file, parts, offset, ReadWriteFlags::DSYNC)
+    }
+
+    pub(crate) fn sync_data(file: &File) -> io::Result<()> {
+        Ok(retry_on_intr(|| rustix::fs::fdatasync(file))?)
+    }
+
+    pub(crate) fn allocate(file: &File, len: u64) -> Result<(), Errno> {
+        rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len)
+    }
+
+    /// Takes a record lock on a file that has a `flock`.
+    pub(crate) fn lock_records(file: &File) -> Result<(), Errno> {
+        rustix::fs::fcntl_lock(file, FlockOperation::NonBlockingLockExclusive)
+    }
+}
+
+/// Callers fall back to simpler calls after `OPNOTSUPP`.
+#[cfg(target_os = "macos")]
+mod calls {
+    use std::fs::File;
+    use std::io::{self, IoSlice};
+
+    use rustix::io::{Errno, retry_on_intr};
+
+    pub(crate) fn read_cached(_: &File, _: &mut [u8], _: u64) -> Result<usize, Errno> {
+        Err(Errno::OPNOTSUPP)
+    }
+
+    pub(crate) fn write_synced(_: &File, _: &[IoSlice<'_>], _: u64) -> Result<usize, Errno> {
+        Err(Errno::OPNOTSUPP)
+    }
+
+    /// `fsync` leaves the data in the cache of the drive; `F_FULLFSYNC` does not.
+    pub(crate) fn sync_data(file: &File) -> io::Result<()> {
+        Ok(retry_on_intr(|| rustix::fs::fcntl_fullfsync(file))?)
+    }
+
+    /// The `fallocate` of rustix would truncate a longer file here.
+    pub(crate) fn allocate(_: &File, _: u64) -> Result<(), Errno> {
+        Err(Errno::OPNOTSUPP)
+    }
+
+    /// A `flock` already excludes record locks here, including one of this process.
+    pub(crate) fn lock_records(_: &File) -> Result<(), Errno> {
+        Ok(())
+    }
+}
