@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "it starts programs")]
 
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,6 +35,16 @@ fn write_keys(endpoints: &str, is_done: &Arc<AtomicBool>) -> Vec<String> {
 
 #[test]
 fn member_set_grows_and_shrinks_a_cluster_under_writes() {
+    grow_and_shrink(tools::ours());
+}
+
+#[test]
+#[ignore = "needs the real etcd: cargo xtask compare"]
+fn member_set_grows_and_shrinks_a_cluster_of_etcd() {
+    grow_and_shrink(tools::etcd());
+}
+
+fn grow_and_shrink(binary: &Path) {
     let runtime = Runtime::new().unwrap();
     let ports = [(); 5].map(|()| Ports::free());
     let list = |members: &[usize]| {
@@ -54,7 +65,7 @@ fn member_set_grows_and_shrinks_a_cluster_under_writes() {
             joins: at >= 3,
             ..MemberConfig::discovered(&format!("m{at}"), ports[at])
         };
-        let mut server = Server::new(tools::ours(), &[], ports[at], member).unwrap();
+        let mut server = Server::new(binary, &[], ports[at], member).unwrap();
         server.spawn().unwrap();
         server
     };
