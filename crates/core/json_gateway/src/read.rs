@@ -111,7 +111,7 @@ impl<'a> Reader<'a> {
         depth: usize,
     ) -> Result<DynamicMessage, Refusal> {
         if depth == 0 {
-            return Err(Refusal::invalid("proto: exceeded max recursion depth"));
+            return Err(Refusal::invalid(Refusal::TOO_DEEP));
         }
         let members: Members<'a> = if value.get().starts_with('{') {
             serde_json::from_str(value.get()).map_err(|error| Refusal::invalid(error.to_string()))?

@@ -18,6 +18,13 @@ fn is_zero(code: &i32) -> bool {
 }
 
 impl Refusal {
+    pub(crate) const TOO_DEEP: &str = "proto: exceeded max recursion depth";
+
+    /// Whether a request could not be read because it is too large or too deep.
+    pub fn is_over_limit(&self) -> bool {
+        self.code == 8 || self.message == Self::TOO_DEEP
+    }
+
     pub fn new(code: i32, message: impl Into<String>) -> Self {
         Refusal {
             code,

@@ -4,7 +4,19 @@ use tonic::{Code, Status};
 use types::ErrorKind;
 
 /// Converts an error to a gRPC status.
+///
+/// A refusal for size is logged here, because all checks of requests pass their errors through this function.
 pub fn status(error: ErrorKind) -> Status {
+    static REQUEST: logging::Limit = logging::Limit::new(
+        "request",
+        "have the client send smaller ones, or raise --max-request-bytes or --max-txn-ops",
+    );
+    if matches!(
+        error,
+        ErrorKind::RequestTooLarge | ErrorKind::TooManyOps | ErrorKind::NameTooLong
+    ) {
+        REQUEST.reached(None);
+    }
     let (code, text) = error.parts();
     Status::new(Code::from(code as i32), text)
 }

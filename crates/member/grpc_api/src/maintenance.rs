@@ -34,6 +34,10 @@ const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// The metadata of a response to `Status` with one of the member's [`notices`]. Crate `client` reads it.
 const NOTICE_KEY: &str = "keelson-notice";
 
+/// A backup that starts later than this has waited for a thread.
+const BACKUP_START_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+static BACKUPS: logging::Limit = logging::Limit::new("backups being sent", "take fewer backups at a time");
+
 pub struct Maintenance {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
@@ -219,8 +223,12 @@ impl maintenance_server::Maintenance for Maintenance {
         self.access.require_root(&head).await.map_err(status)?;
         let version = replica.storage_version().unwrap_or_default();
         let (pieces, stream) = mpsc::channel(SNAPSHOT_QUEUE);
+        let requested = std::time::Instant::now();
         drop(tasks::run_blocking(move || {
             let started = std::time::Instant::now();
+            if started.duration_since(requested) > BACKUP_START_MAX {
+                BACKUPS.delays();
+            }
             if let Err(status) = send_backup(&replica, &version, &pieces) {
                 tracing::error!(
                     error = status.message(),

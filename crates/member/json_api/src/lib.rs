@@ -40,6 +40,7 @@ use http::{Request, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use json_gateway::{Method, Refusal, Values};
+use logging::Limit;
 use settings::{Config, GRPC_OVERHEAD_BYTES};
 use tokio::time::{Instant, sleep_until};
 use tonic::client::Grpc;
@@ -56,6 +57,8 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Methods with a single response that wait for other clients, without a time limit.
 const LONG_CALLS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
+
+static JSON_REQUEST: Limit = Limit::new("JSON request", "have the client send smaller ones, or use gRPC");
 
 /// The gateway, as one connection uses it.
 #[derive(Clone)]
@@ -267,6 +270,14 @@ struct RequestReader {
 impl RequestReader {
     /// Returns the next request, encoded as protobuf.
     async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
+        let request = self.read().await;
+        if request.as_ref().is_err_and(Refusal::is_over_limit) {
+            JSON_REQUEST.reached(None);
+        }
+        request
+    }
+
+    async fn read(&mut self) -> Result<Option<Bytes>, Refusal> {
         loop {
             if let Some(json) = self.values.next(self.ended)? {
                 let method = self.method;

@@ -28,7 +28,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
-use crate::{BodyChunks, Caller, Gateway};
+use crate::{BodyChunks, Caller, Gateway, JSON_REQUEST};
 
 /// Messages of the client that are queued for the call. One more is held by the task that reads them.
 const MESSAGES_MAX: usize = 1;
@@ -186,9 +186,14 @@ async fn read_messages(
     mut incoming: impl Stream<Item = Result<Message, Error>> + Unpin,
     requests: mpsc::Sender<Bytes>,
 ) {
-    while let Some(Ok(message)) = incoming.next().await {
-        if let Message::Text(_) | Message::Binary(_) = message {
-            let _not_wanted = requests.send(message.into_data()).await;
+    while let Some(message) = incoming.next().await {
+        match message {
+            Ok(message @ (Message::Text(_) | Message::Binary(_))) => {
+                let _not_wanted = requests.send(message.into_data()).await;
+            }
+            Ok(_) => {}
+            Err(Error::Capacity(_)) => return JSON_REQUEST.reached(None),
+            Err(_) => return,
         }
     }
 }

@@ -208,11 +208,13 @@ fn authorization(headers: &HeaderMap) -> Option<&str> {
 async fn read_body(body: NetworkBody, read_timeout: Duration) -> Result<Bytes, HttpResponse> {
     let body = Limited::new(body, REQUEST_BYTES_MAX).collect();
     let Ok(body) = timeout(read_timeout, body).await else {
+        peer::REQUEST_BODY.reached(None);
         return Err(text(StatusCode::REQUEST_TIMEOUT, "request body took too long\n"));
     };
     match body {
         Ok(body) => Ok(body.to_bytes()),
         Err(error) if error.is::<http_body_util::LengthLimitError>() => {
+            peer::REQUEST_BODY.reached(None);
             Err(text(StatusCode::PAYLOAD_TOO_LARGE, "request body too large\n"))
         }
         Err(_) => Err(text(StatusCode::BAD_REQUEST, "error reading body\n")),
@@ -283,5 +285,6 @@ mod tests {
             let expected = refusal.map_or(Ok(Bytes::from(request)), Err);
             assert_eq!(read.map_err(|response| response.status()), expected);
         }
+        assert!(logging::Limit::was_logged("body of a member's request"));
     }
 }

@@ -14,7 +14,7 @@ use proto::raftpb::Message;
 use snapshot_db::{Export, v2store};
 use store::Store;
 use thiserror::Error;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use types::MemberId;
 
 use crate::changes_sender;
@@ -86,7 +86,7 @@ impl SnapshotSender {
         message: Message,
         transport: &Transport,
     ) -> Result<Option<OutgoingSnapshot>, SendError> {
-        let permit = self.permits.acquire().await.map_err(|_| SendError::Stopping)?;
+        let permit = self.permit().await?;
         let sent = changes_sender::send(
             &self.store,
             &self.compactions,
@@ -109,12 +109,24 @@ impl SnapshotSender {
         }
     }
 
+    /// Waits while [`SENDING_MAX`] snapshots are being sent.
+    async fn permit(&self) -> Result<OwnedSemaphorePermit, SendError> {
+        static SENDING: logging::Limit = logging::Limit::new(
+            "snapshots being sent to members",
+            "wait; `etcdctl endpoint status` shows the progress",
+        );
+        if self.permits.available_permits() == 0 {
+            SENDING.delays();
+        }
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        permit.map_err(|_| SendError::Stopping)
+    }
+
     /// Prepares the database for `message`, a `MsgSnap`. Waits while [`SENDING_MAX`] others are being sent. A
     /// snapshot counts as being sent until all its chunks are taken or the receiver is dropped.
     async fn prepare(&self, message: Message) -> Result<OutgoingSnapshot, SendError> {
         let stopping = |_| SendError::Stopping;
-        let permits = self.permits.clone();
-        let permit = permits.acquire_owned().await.map_err(|_| SendError::Stopping)?;
+        let permit = self.permit().await?;
         let (store, finished) = (self.store.clone(), self.compactions.finished());
         let transfer = self.transfers.begin(MemberId(message.to), Content::Database);
         let (prepared, outgoing) = tokio::sync::oneshot::channel();

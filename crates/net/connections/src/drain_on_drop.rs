@@ -75,7 +75,7 @@ async fn drain(mut body: RequestBody) {
     while let Some(Ok(frame)) = body.frame().await {
         let bytes = frame.data_ref().map_or(0, Bytes::len);
         let Some(rest) = left.checked_sub(bytes) else {
-            return;
+            return crate::limits::DISCARDED_REST.reached(None);
         };
         left = rest;
     }

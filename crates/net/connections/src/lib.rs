@@ -47,7 +47,7 @@ pub use client_load::{ClientLoad, ClientLoads};
 pub use drain_on_drop::DrainOnDrop;
 pub use guard::ConnectionGuard;
 pub use half_close::{HalfClose, half_closed};
-pub use limits::{Keepalive, Limits};
+pub use limits::{HANDSHAKE, Keepalive, Limits, log_oversized_message};
 pub use network_body::{BodySender, NetworkBody};
 pub use request_body::RequestBody;
 pub use runtimes::{ConnectionRuntimes, INLINE_BYTES_MAX};

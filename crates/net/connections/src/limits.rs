@@ -53,7 +53,8 @@ pub(super) static CONNECTIONS: Limit = Limit::new(
     "connections",
     "new ones wait; close unused ones, or raise the limit of open files (LimitNOFILE)",
 );
-pub(super) static HANDSHAKE: Limit = Limit::new(
+/// The time limit of a TLS handshake.
+pub static HANDSHAKE: Limit = Limit::new(
     "TLS handshake",
     "check the network, and the load of client and server",
 );
@@ -74,6 +75,27 @@ pub(super) static STALLED_RESPONSE: Limit = Limit::new(
     "a response over HTTP/2 that its client does not read",
     "have the client read on; save a backup to a file before a slow program gets it",
 );
+pub(super) static DISCARDED_REST: Limit = Limit::new(
+    "rest of a request that was refused early",
+    "the client may miss the error; have it send smaller requests",
+);
+pub(super) static MESSAGE: Limit = Limit::new(
+    "gRPC message",
+    "have the client send smaller ones, or raise --max-request-bytes",
+);
+
+/// Logs a gRPC response that refuses a message for its size, in the words of grpc-go or of tonic.
+pub fn log_oversized_message(response: &http::HeaderMap) {
+    let texts = [
+        "grpc: received message",
+        "Error, decoded message length too large",
+    ];
+    if let Some(status) = tonic::Status::from_header_map(response)
+        && texts.iter().any(|text| status.message().starts_with(text))
+    {
+        MESSAGE.reached(None);
+    }
+}
 
 impl Limits {
     pub fn new(streams_max: u32, keepalive: Keepalive) -> Self {

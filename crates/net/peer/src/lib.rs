@@ -192,3 +192,9 @@ pub enum SnapshotOutcome {
     Done(Duration),
     Failed,
 }
+
+/// The limits of size and time for the body of a request to the peer port.
+pub static REQUEST_BODY: logging::Limit = logging::Limit::new(
+    "body of a member's request",
+    "check the network, and that only members reach the peer port; for a slow link, raise --raft-read-timeout",
+);

@@ -400,14 +400,18 @@ async fn read<B: Body<Data = Bytes>>(body: B, read_timeout: Duration) -> Option<
     let limit = usize::try_from(MAX_MESSAGE_BYTES).unwrap_or(usize::MAX);
     let mut body = Box::pin(body);
     let mut arrived = bytes::BytesMut::new();
-    while let Some(frame) = tokio::time::timeout(read_timeout, body.frame()).await.ok()? {
+    while let Ok(frame) = tokio::time::timeout(read_timeout, body.frame()).await {
+        let Some(frame) = frame else {
+            return Some(arrived.freeze());
+        };
         let bytes = frame.ok()?.into_data().unwrap_or_default();
         if bytes.len() > limit - arrived.len() {
-            return None;
+            break;
         }
         arrived.extend_from_slice(&bytes);
     }
-    Some(arrived.freeze())
+    crate::REQUEST_BODY.reached(None);
+    None
 }
 
 /// Reads the message before a database. Also returns those bytes of the database that have arrived with it.

@@ -11,13 +11,13 @@ use client::written_endpoints;
 use fastrand::Rng;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use types::go;
 
+use crate::ProxyError;
+use crate::accept::Acceptor;
 use crate::endpoints::{self, Discovery, TlsOrigin, discover, refuse_loops};
-use crate::{CONNECTIONS_MAX, ProxyError};
 
 /// The timeout for connecting to a member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -114,25 +114,13 @@ impl Gateway {
     }
 
     async fn accept(self: Arc<Self>, listener: TcpListener, delay: Duration) {
-        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            // The semaphore is never closed.
-            let Ok(permit) = permits.clone().acquire_owned().await else {
-                return;
-            };
-            match listener.accept().await {
-                Ok((inbound, _)) => {
-                    let gateway = self.clone();
-                    tasks::spawn(async move {
-                        gateway.forward(inbound, delay).await;
-                        drop(permit);
-                    });
-                }
-                Err(error) => {
-                    warn!(%error, "cannot accept a connection");
-                    sleep(crate::ACCEPT_PAUSE).await;
-                }
-            }
+        let acceptor = Acceptor::new(listener);
+        while let Some((inbound, permit)) = acceptor.accept().await {
+            let gateway = self.clone();
+            tasks::spawn(async move {
+                gateway.forward(inbound, delay).await;
+                drop(permit);
+            });
         }
     }
 

@@ -35,14 +35,14 @@ use metrics::grpc::Grpc;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::body::Body;
 use tower_service::Service;
 use tracing::{info, warn};
 
+use crate::ProxyError;
+use crate::accept::Acceptor;
 use crate::endpoints::{self, Discovery, TlsOrigin, discover, refuse_loops};
-use crate::{ACCEPT_PAUSE, CONNECTIONS_MAX, ProxyError};
 use cache::Cache;
 use kv::KvService;
 use lease::LeaseService;
@@ -266,22 +266,13 @@ impl Proxy {
         listener_kind: ListenerKind,
         tls: Option<tls::Server>,
     ) {
-        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        // The semaphore is never closed.
-        while let Ok(permit) = permits.clone().acquire_owned().await {
-            match listener.accept().await {
-                Ok((socket, _)) => {
-                    let (proxy, tls) = (self.clone(), tls.clone());
-                    tasks::spawn(async move {
-                        proxy.secure(socket, listener_kind, tls).await;
-                        drop(permit);
-                    });
-                }
-                Err(error) => {
-                    warn!(%error, "cannot accept a connection");
-                    sleep(ACCEPT_PAUSE).await;
-                }
-            }
+        let acceptor = Acceptor::new(listener);
+        while let Some((socket, permit)) = acceptor.accept().await {
+            let (proxy, tls) = (self.clone(), tls.clone());
+            tasks::spawn(async move {
+                proxy.secure(socket, listener_kind, tls).await;
+                drop(permit);
+            });
         }
     }
 
@@ -304,7 +295,7 @@ impl Proxy {
                     self.serve(Box::new(socket), Some(client), listener_kind).await;
                 }
                 Ok(Err(error)) => warn!(error = tls::describe(&error), "rejected connection"),
-                Err(_) => {}
+                Err(_) => connections::HANDSHAKE.reached(None),
             },
         }
     }
@@ -349,6 +340,7 @@ impl Proxy {
                 .and_then(|status| status.to_str().ok());
             info!(method = path, status, took = ?begin.elapsed(), "call");
         }
+        connections::log_oversized_message(response.headers());
         response.map(ResponseBody::grpc)
     }
 

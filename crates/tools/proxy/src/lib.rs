@@ -9,25 +9,19 @@
 // The disallowed methods open sockets and wait. Proxies need both.
 #![allow(clippy::disallowed_methods)]
 
+mod accept;
 mod endpoints;
 pub mod gateway;
 pub mod grpc_proxy;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use thiserror::Error;
 
 pub use client;
 pub use endpoints::Discovery;
 pub use tls;
-
-/// The limit for open connections. Further ones wait to be accepted. Each connection needs two file
-/// descriptors, and a process can usually have some ten thousands of them.
-const CONNECTIONS_MAX: usize = 16 << 10;
-/// The wait after a connection could not be accepted, which means that there are no free file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why a proxy does not start.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

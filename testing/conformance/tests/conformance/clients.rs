@@ -37,9 +37,11 @@ pub fn trials() -> Vec<Trial> {
         closed_watchers_free_their_streams,
         limit_of_streams_is_logged,
         limit_of_watchers_is_logged,
+        limits_of_size_are_logged,
+        limit_of_logins_is_logged,
         watch_from_a_future_revision_is_reported,
         leader_renews_a_lease_while_it_applies_a_long_entry,
-        renewal_without_a_leader_names_the_cause,
+        member_without_a_leader_names_the_cause_and_logs_its_backlog,
         learner_can_be_defragmented,
         second_voter_comes_with_a_warning,
         doctor_asks_a_member_about_those_that_it_cannot_reach,
@@ -84,6 +86,10 @@ async fn wait_for_line(server: &Server, text: &str) -> Outcome {
             .ok_or_else(|| server.log_end())
     };
     Ok(eventually(text, logged).await?)
+}
+
+async fn wait_for_limit(server: &Server, name: &str) -> Outcome {
+    wait_for_line(server, &format!(r#""a limit was reached","limit":"{name}""#)).await
 }
 
 /// The exit status of `etcdctl` is ignored, and both its outputs are returned.
@@ -189,7 +195,36 @@ async fn limit_of_watchers_is_logged(tools: &Tools) -> Outcome {
         let response = responses.message().await?.ok_or("the stream ends")?;
         assert_eq!(response.canceled, number == WATCHERS_MAX);
     }
-    wait_for_line(&server, r#""a limit was reached","limit":"watchers of a stream""#).await
+    wait_for_limit(&server, "watchers of a stream").await
+}
+
+async fn limits_of_size_are_logged(tools: &Tools) -> Outcome {
+    let server = Server::start(&tools.ours, &["--max-request-bytes=10000".into()]).await?;
+    let mut kv = KvClient::new(channel(server.address()));
+    for (value_bytes, limit) in [(20_000, "request"), (600_000, "gRPC message")] {
+        assert!(kv.put(put("k".into(), value_bytes)).await.is_err());
+        wait_for_limit(&server, limit).await?;
+    }
+    let deep = r#"{"success": [{"request_txn": "#.repeat(20) + "{}" + &"}]}".repeat(20);
+    let _refused = http::Lines::open(server.address(), "/v3/kv/txn", "", deep.as_bytes()).await?;
+    wait_for_limit(&server, "JSON request").await
+}
+
+async fn limit_of_logins_is_logged(tools: &Tools) -> Outcome {
+    const LINE: &str = "refusing logins after too many wrong passwords";
+    let server = Server::start(&tools.ours, &["--bcrypt-cost=4".into()]).await?;
+    printed(tools, server.address(), &["user", "add", "root:secret"]).await?;
+    printed(tools, server.address(), &["auth", "enable"]).await?;
+    // The limit allows more guesses on a slow machine.
+    for guess in (0..50).take_while(|_| !server.has_logged(LINE)) {
+        printed(
+            tools,
+            server.address(),
+            &[&format!("--user=root:{guess}"), "get", "k"],
+        )
+        .await?;
+    }
+    wait_for_line(&server, LINE).await
 }
 
 async fn watch_from_a_future_revision_is_reported(tools: &Tools) -> Outcome {
@@ -267,7 +302,7 @@ async fn leader_renews_a_lease_while_it_applies_a_long_entry(tools: &Tools) -> O
     Ok(overtaken?)
 }
 
-async fn renewal_without_a_leader_names_the_cause(tools: &Tools) -> Outcome {
+async fn member_without_a_leader_names_the_cause_and_logs_its_backlog(tools: &Tools) -> Outcome {
     let [left, mut other] = Server::start_pair(&tools.ours, |_| ()).await?;
     other.kill();
     let mut leases = LeaseClient::new(channel(left.address()));
@@ -280,7 +315,14 @@ async fn renewal_without_a_leader_names_the_cause(tools: &Tools) -> Outcome {
         .await
         .expect_err("there is no quorum");
     assert_eq!(error.message(), "etcdserver: no leader");
-    Ok(())
+
+    // Proposals that wait for a leader may have 64 MiB. The first put to end is one that is refused.
+    let puts = (0..60).map(|_| {
+        let mut kv = KvClient::new(channel(left.address()));
+        async move { kv.put(put("k".into(), 1_400_000)).await }
+    });
+    stream::iter(puts).buffer_unordered(60).next().await;
+    wait_for_limit(&left, "proposals not yet applied").await
 }
 
 async fn learner_can_be_defragmented(tools: &Tools) -> Outcome {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use auth::password::{self, Salt};
 use bytes::Bytes;
+use logging::Limit;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -37,6 +38,11 @@ const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXY
 
 /// Salt and hash for users that don't exist, so that verifying takes as long as for others.
 const DUMMY_HASH: &str = "CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
+
+static HASHING: Limit = Limit::new(
+    "password hashing",
+    "have clients keep their tokens, or lower --bcrypt-cost",
+);
 
 /// The cause of a failed login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,7 +85,7 @@ impl Passwords {
     pub fn new(cost: u32, cores: usize) -> Self {
         Passwords {
             cost,
-            cores: FairPool::new((cores as u64 / 2).max(1), WAITING_MAX, WAIT_TIMEOUT),
+            cores: FairPool::new(&HASHING, (cores as u64 / 2).max(1), WAITING_MAX, WAIT_TIMEOUT),
             login_limit: Mutex::default(),
             fingerprints: RandomState::new(),
             delayed_refusals: Semaphore::new(DELAYED_REFUSALS_MAX),
@@ -261,7 +267,7 @@ mod tests {
         }));
         let waited = waits.await.into_iter().filter(|wait| !wait.is_zero()).count();
         assert!((WAITING_MAX / 2..=WAITING_MAX).contains(&waited), "{waited}");
-        assert!(logging::Limit::was_logged("password hashing"));
+        assert!(Limit::was_logged("password hashing"));
     }
 
     #[tokio::test]

@@ -17,6 +17,10 @@ use types::ErrorKind;
 use super::fair_queue::{FairQueue, WaitId};
 use crate::access::{self, Head};
 
+/// The advice in the log when requests for keys exhaust a pool.
+pub(super) const BUSY_CLIENTS: &str =
+    "find the busiest clients with `etcdctl top`, and have them send less at once";
+
 /// The client that makes a request, by the best identification that the server has.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Caller {
@@ -80,24 +84,6 @@ impl Requester {
         let caller = Caller::new(identity, head, client);
         Requester { caller, kind }
     }
-
-    /// Logs that a request was refused because the queue is full or its wait has timed out, and returns the error.
-    fn refusal(&self) -> ErrorKind {
-        const CURE: &str = "find the busiest clients with `etcdctl top`, and have them send less at once";
-        static PASSWORDS: Limit = Limit::new(
-            "password hashing",
-            "have clients keep their tokens, or lower --bcrypt-cost",
-        );
-        static WRITES: Limit = Limit::new("writes in progress on a member", CURE);
-        static READS: Limit = Limit::new("memory of responses", CURE);
-        let limit = match self.kind {
-            Kind::Password => &PASSWORDS,
-            kind if kind.is_write() => &WRITES,
-            _ => &READS,
-        };
-        limit.reached(None);
-        ErrorKind::TooManyRequests
-    }
 }
 
 /// Sent when a request has its units, and dropped if it is refused.
@@ -107,15 +93,17 @@ type Queue = Mutex<FairQueue<Caller, Kind, Notification>>;
 
 /// A number of units, and the requests that wait for some.
 pub struct FairPool {
+    limit: &'static Limit,
     queue: Arc<Queue>,
     timeout: Duration,
     waits_for_own_requests: bool,
 }
 
 impl FairPool {
-    /// Up to `places` requests wait, each for at most `timeout`.
-    pub fn new(units: u64, places: usize, timeout: Duration) -> Self {
+    /// Up to `places` requests wait, each for at most `timeout`. Waits and refusals are logged as `limit`.
+    pub fn new(limit: &'static Limit, units: u64, places: usize, timeout: Duration) -> Self {
         FairPool {
+            limit,
             queue: Arc::new(Mutex::new(FairQueue::new(units, places))),
             timeout,
             waits_for_own_requests: false,
@@ -153,9 +141,9 @@ impl FairPool {
             Ok(()) => return Ok(permit),
             Err(oneshot::error::TryRecvError::Closed) => {
                 permit.forget();
-                return Err(requester.refusal());
+                return Err(self.refusal());
             }
-            Err(oneshot::error::TryRecvError::Empty) => {}
+            Err(oneshot::error::TryRecvError::Empty) => self.limit.delays(),
         }
         let mut waiting = Waiting {
             permit: Some(permit),
@@ -167,9 +155,15 @@ impl FairPool {
                 Ok(Ok(())) => return waiting.permit.take().ok_or(ErrorKind::Stopped),
                 Err(_) if self.waits_for_own_requests && self.queue.lock().holds_units(&requester.caller) => {
                 }
-                _ => return Err(requester.refusal()),
+                _ => return Err(self.refusal()),
             }
         }
+    }
+
+    /// Logs a refusal, and returns its error.
+    fn refusal(&self) -> ErrorKind {
+        self.limit.reached(None);
+        ErrorKind::TooManyRequests
     }
 
     #[cfg(test)]
@@ -270,7 +264,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn fair_pool_serves_other_callers_and_kinds_before_a_thousand_lists() {
-        let pool = FairPool::new(1, 4096, TIMEOUT);
+        static ONLY_WAITS: Limit = Limit::new("a pool that refuses nothing", "");
+        let pool = FairPool::new(&ONLY_WAITS, 1, 4096, TIMEOUT);
         let held = pool.acquire(&user("a", Kind::Range), 1, 1).await.unwrap();
         let order = Mutex::new(Vec::new());
         let request = |name, kind| {
@@ -287,6 +282,7 @@ mod tests {
         join(join(lists, others), async { drop(held) }).await;
         let order = order.into_inner();
         assert_eq!(order.len(), 1003);
+        assert!(Limit::was_logged("a pool that refuses nothing"));
         assert_eq!(
             order[..4],
             [
@@ -300,7 +296,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn fair_pool_gets_back_the_units_of_requests_that_stop_waiting() {
-        let pool = FairPool::new(2, 10, TIMEOUT);
+        static LIMIT: Limit = Limit::new("a pool", "");
+        let pool = FairPool::new(&LIMIT, 2, 10, TIMEOUT);
         let (a, b) = (user("a", Kind::Range), user("b", Kind::Range));
         let held = pool.acquire(&a, 2, 2).await.unwrap();
         assert_eq!(

@@ -5,11 +5,12 @@
 use std::io;
 use std::time::Duration;
 
+use logging::Limit;
 use tokio::runtime::{Builder, Runtime};
 use tonic::Status;
 use types::ErrorKind;
 
-use crate::admission::fair_pool::{FairPool, Requester};
+use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Requester};
 use crate::status;
 
 /// Large responses are read on one thread for this many cores, and sent on as many.
@@ -20,6 +21,8 @@ const PLACES: usize = 1 << 16;
 
 /// Timeout for the turn of a read. Reads that have reserved their memory always get their turn soon.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+static THREADS: Limit = Limit::new("threads for large responses", BUSY_CLIENTS);
 
 pub struct LargeReads {
     /// `None` only while this is dropped.
@@ -41,7 +44,7 @@ impl LargeReads {
             .build()?;
         Ok(LargeReads {
             runtime: Some(runtime),
-            threads: FairPool::new(threads as u64, PLACES, TIMEOUT),
+            threads: FairPool::new(&THREADS, threads as u64, PLACES, TIMEOUT),
         })
     }
 

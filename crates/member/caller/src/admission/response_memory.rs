@@ -18,7 +18,7 @@ use tonic::Response;
 use types::ErrorKind;
 
 use crate::access::Head;
-use crate::admission::fair_pool::{FairPool, Permit, Requester};
+use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Permit, Requester};
 
 /// Responses up to this size don't reserve memory. They take at most 64 MiB per connection, if a client fills
 /// all its streams and reads none of them.
@@ -88,7 +88,8 @@ impl ResponseMemory {
     }
 
     fn with_bytes(medium: u64, large: u64, writes: u64) -> Self {
-        let pool = |bytes: u64| FairPool::new(bytes / UNIT_BYTES, WAITING_MAX, TIMEOUT);
+        static MEMORY: logging::Limit = logging::Limit::new("memory of responses", BUSY_CLIENTS);
+        let pool = |bytes: u64| FairPool::new(&MEMORY, bytes / UNIT_BYTES, WAITING_MAX, TIMEOUT);
         ResponseMemory {
             medium: pool(medium).waiting_for_own_requests(),
             large: pool(large).waiting_for_own_requests(),

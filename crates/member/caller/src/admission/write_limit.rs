@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use types::ErrorKind;
 
-use crate::admission::fair_pool::{FairPool, Permit, Requester};
+use crate::admission::fair_pool::{BUSY_CLIENTS, FairPool, Permit, Requester};
 use crate::admission::write_coalescing;
 
 /// Writes in progress that may add data. Raft refuses proposals when as many committed ones are not applied.
@@ -21,6 +21,8 @@ const URGENT_WRITES_MAX: u64 = 1000;
 
 /// Writes that may wait. Each is in memory, as it would be while it is proposed.
 const PLACES: usize = 16_384;
+
+static WRITES: logging::Limit = logging::Limit::new("writes in progress on a member", BUSY_CLIENTS);
 
 pub struct WriteLimit {
     /// For requests that may add data.
@@ -76,7 +78,7 @@ impl Limit {
         Limit {
             uncounted_max,
             uncounted: AtomicU64::new(0),
-            counted: FairPool::new(max - uncounted_max, PLACES, timeout),
+            counted: FairPool::new(&WRITES, max - uncounted_max, PLACES, timeout),
         }
     }
 }

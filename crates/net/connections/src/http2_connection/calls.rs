@@ -292,7 +292,10 @@ impl Calls {
         }
         if let State::Discarding(left) = &mut slot.state {
             *left = left.saturating_sub(data.len());
-            if is_end || *left == 0 {
+            if is_end {
+                self.free(call);
+            } else if *left == 0 {
+                limits::DISCARDED_REST.reached(self.address());
                 self.free(call);
             }
         }

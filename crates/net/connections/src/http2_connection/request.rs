@@ -80,6 +80,7 @@ pub fn find_message(body: &[u8], is_end: bool, bytes_max: usize) -> Option<Resul
     };
     let length = u32::from_be_bytes(*length) as usize;
     if length > bytes_max {
+        crate::limits::MESSAGE.reached(None);
         return Some(Err(Status::resource_exhausted(format!(
             "grpc: received message larger than max ({length} vs. {bytes_max})"
         ))));

@@ -681,3 +681,34 @@ fn reason(error: Error) -> String {
         status.message()
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn watcher_beyond_the_limit_is_refused_and_logged() {
+        let silent_member = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let config = client::Config::new([silent_member.local_addr().unwrap().to_string()]);
+        let running = || Running {
+            task: tasks::spawn(std::future::pending()),
+            latest_progress: watch::channel(Progress::default()).1,
+            progress_requested: Arc::default(),
+        };
+        let mut stream = Watchers {
+            client: Client::connect(config).await.unwrap(),
+            requires_leader: false,
+            sources: Arc::default(),
+            responses: mpsc::channel(1).0,
+            watchers: (0..WATCHERS_MAX as i64).map(|id| (id, running())).collect(),
+            next: 0,
+            progress: JoinSet::new(),
+        };
+        let response = stream.create(WatchCreateRequest::default()).await;
+        assert_eq!(
+            response.unwrap().unwrap().cancel_reason,
+            "etcdserver: too many requests"
+        );
+        assert!(Limit::was_logged("watchers of a stream"));
+    }
+}

@@ -1,6 +1,6 @@
 //! Publishes what was applied: new revisions, users and roles, and the state of the cluster.
 
-use auth::TokenEffect;
+use auth::{TokenEffect, Tokens};
 use logging::Limit;
 use proto::etcdserverpb::AlarmType;
 use state_machine::Effect;
@@ -35,15 +35,7 @@ impl Applier {
     pub(super) fn publish_auth_change(&self, tokens: TokenEffect) {
         let now_ms = self.started.elapsed().as_millis() as u64;
         if let Some(stored) = &self.tokens {
-            static TOKENS: Limit = Limit::new(
-                "tokens",
-                "have clients keep their tokens, or lower --auth-token-ttl",
-            );
-            let mut stored = stored.lock();
-            stored.apply(tokens, now_ms);
-            if stored.is_full() {
-                TOKENS.reached(None);
-            }
+            apply_to_tokens(&mut stored.lock(), tokens, now_ms);
         }
         let auth = self.machine.auth();
         match (self.status.auth_enabled(), auth.is_enabled()) {
@@ -109,5 +101,31 @@ impl Applier {
                 self.publish_replicated();
             }
         }
+    }
+}
+
+fn apply_to_tokens(tokens: &mut Tokens, effect: TokenEffect, now_ms: u64) {
+    static TOKENS: Limit = Limit::new(
+        "tokens",
+        "have clients keep their tokens, or lower --auth-token-ttl",
+    );
+    tokens.apply(effect, now_ms);
+    if tokens.is_full() {
+        TOKENS.reached(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_of_tokens_is_logged() {
+        let mut tokens = Tokens::new(1000);
+        for number in 0..1_u32 << 20 {
+            let (token, user) = (number.to_string(), "script".into());
+            apply_to_tokens(&mut tokens, TokenEffect::Assign { token, user }, 0);
+        }
+        assert!(Limit::was_logged("tokens"));
     }
 }

@@ -1,0 +1,69 @@
+//! Accepts the connections of both proxies, up to a limit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use logging::Limit;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::sleep;
+use tracing::warn;
+
+/// The limit for open connections. Further ones wait to be accepted. Each connection needs two file
+/// descriptors, and a process can usually have some ten thousands of them.
+const CONNECTIONS_MAX: usize = 16 << 10;
+static CONNECTIONS: Limit = Limit::new(
+    "connections of a proxy",
+    "new ones wait; close unused ones, or run more proxies",
+);
+
+/// The wait after a connection could not be accepted, which means that there are no free file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+pub struct Acceptor {
+    listener: TcpListener,
+    permits: Arc<Semaphore>,
+}
+
+impl Acceptor {
+    pub fn new(listener: TcpListener) -> Self {
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        Acceptor { listener, permits }
+    }
+
+    /// The next connection, which counts until its permit is dropped. `None` would mean a closed semaphore.
+    pub async fn accept(&self) -> Option<(TcpStream, OwnedSemaphorePermit)> {
+        if self.permits.available_permits() == 0 {
+            CONNECTIONS.reached(None);
+        }
+        let permit = Arc::clone(&self.permits).acquire_owned().await.ok()?;
+        loop {
+            match self.listener.accept().await {
+                Ok((socket, _)) => return Some((socket, permit)),
+                Err(error) => {
+                    warn!(%error, "cannot accept a connection");
+                    sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn limit_of_connections_is_logged_and_delays_the_next() {
+        let acceptor = Acceptor::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let address = acceptor.listener.local_addr().unwrap();
+        let _client = TcpStream::connect(address).await.unwrap();
+        let others = acceptor.permits.try_acquire_many(CONNECTIONS_MAX as u32).unwrap();
+        assert!(acceptor.accept().now_or_never().is_none());
+        assert!(Limit::was_logged("connections of a proxy"));
+        drop(others);
+        assert!(acceptor.accept().await.is_some());
+    }
+}
