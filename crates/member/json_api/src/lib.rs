@@ -30,7 +30,7 @@ use caller::metered::{Metered, MeteredBody, MeteredFuture};
 use caller::services::CallBody;
 use connections::{
     ClientAddress, ClientLoad, ConnectionGuard, DrainOnDrop, HalfClose, ResponseBody, ResponseFuture,
-    half_closed,
+    StopSignal, half_closed,
 };
 use futures_util::stream::{self, Stream, StreamExt};
 use grpc_encoding::EncodedCodec;
@@ -65,17 +65,19 @@ static JSON_REQUEST: Limit = Limit::new("JSON request", "have the client send sm
 pub struct Gateway {
     channel: ServiceChannel,
     json_bytes_max: usize,
+    stop: StopSignal,
 }
 
 /// The body of a request, in chunks.
 type BodyChunks = Pin<Box<dyn Stream<Item = Result<Bytes, Refusal>> + Send>>;
 
 impl Gateway {
-    pub fn new(services: Metered, config: &Config) -> Self {
+    pub fn new(services: Metered, config: &Config, stop: StopSignal) -> Self {
         let message_bytes_max = config.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         Gateway {
             channel: ServiceChannel(services),
             json_bytes_max: message_bytes_max.saturating_mul(JSON_BYTES_PER_BYTE),
+            stop,
         }
     }
 
@@ -160,6 +162,7 @@ impl Gateway {
             metadata: metadata(&caller.headers),
             extensions: caller.extensions(),
             limits,
+            stop: self.stop,
             grpc: Grpc::new(self.channel).max_decoding_message_size(usize::MAX),
         };
         match (method.client_streaming, method.server_streaming) {
@@ -317,7 +320,11 @@ async fn convert<T: Send + 'static>(
         return task(bytes);
     }
     let done = tasks::run_blocking(move || task(bytes)).await;
-    done.unwrap_or_else(|_| Err(Refusal::new(14, "etcdserver: server stopped")))
+    done.unwrap_or_else(|_| Err(server_stopped()))
+}
+
+fn server_stopped() -> Refusal {
+    Refusal::new(14, "etcdserver: server stopped")
 }
 
 /// A call that has not been made yet.
@@ -326,6 +333,7 @@ struct Call {
     metadata: MetadataMap,
     extensions: tonic::Extensions,
     limits: CallLimits,
+    stop: StopSignal,
     grpc: Grpc<ServiceChannel>,
 }
 
@@ -370,7 +378,9 @@ impl Call {
         };
         // As in etcd's gateway, the headers are sent only when the first message is there.
         match responses.next().await {
-            Ok(Some(first)) => ok_response(lines(stream::iter([first]).chain(responses.into_lines()))),
+            Ok(Some(first)) => ok_response(lines(
+                stream::iter([first]).chain(responses.into_lines(self.stop)),
+            )),
             Ok(None) => Response::new(lines(stream::empty())),
             Err(refusal) => stream_error_response(refusal),
         }
@@ -405,12 +415,17 @@ impl ResponseStream {
         Ok(Some(line.into()))
     }
 
-    /// Returns the remaining responses as lines. If the call fails, the last line is the error.
-    fn into_lines(self) -> impl Stream<Item = Bytes> + Send + 'static {
-        stream::unfold(Some(self), |responses| async move {
-            let mut responses = responses?;
-            match responses.next().await {
-                Ok(line) => line.map(|line| (line, Some(responses))),
+    /// Returns the remaining responses as lines. If the call fails or the member stops, the last line is the error.
+    fn into_lines(self, stop: StopSignal) -> impl Stream<Item = Bytes> + Send + 'static {
+        stream::unfold(Some((self, stop)), |state| async move {
+            let (mut responses, mut stop) = state?;
+            let next = tokio::select! {
+                biased;
+                next = responses.next() => next,
+                () = stop.wait() => Err(server_stopped()),
+            };
+            match next {
+                Ok(line) => line.map(|line| (line, Some((responses, stop)))),
                 Err(refusal) => Some((refusal.line().into(), None)),
             }
         })

@@ -5,12 +5,13 @@
 //! subprotocol, after `Bearer`, or in the cookie `token`.
 
 use std::future::Future;
+use std::pin::pin;
 
 use base64::Engine;
 use bytes::Bytes;
 use connections::response::text;
 use connections::{ConnectionGuard, ResponseBody};
-use futures_util::{Sink, SinkExt, Stream, StreamExt};
+use futures_util::{FutureExt, Sink, SinkExt, Stream, StreamExt};
 use http::header::{
     AUTHORIZATION, CONNECTION, COOKIE, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_ACCEPT,
     SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
@@ -102,9 +103,13 @@ pub fn open(
             };
             relay(call, socket).await;
         };
+        let mut relaying = pin!(relaying);
         tokio::select! {
-            () = relaying => {}
-            _ = guard.must_close() => {}
+            () = &mut relaying => {}
+            _ = guard.must_close() => {
+                // The last line of a stream is sent if the socket takes it at once.
+                let _sent = relaying.now_or_never();
+            }
         }
     });
     response

@@ -69,7 +69,7 @@ impl Ports {
         let endpoints_beside_grpc = listeners.client_http.is_empty().then(|| endpoints.clone());
         let gateway = config
             .enable_grpc_gateway
-            .then(|| Gateway::new(services.clone(), config));
+            .then(|| Gateway::new(services.clone(), config, self.0.stop_signal()));
         let grpc = Router::grpc(services, endpoints_beside_grpc).with_gateway(gateway.clone());
         self.serve(Port::Client, &mut listeners.client, &grpc, &limit);
         let http = Router::http(endpoints).with_gateway(gateway);

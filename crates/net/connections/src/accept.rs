@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::address_limit::AddressLimit;
 use crate::client::{Client, ClientAddress, TlsClient};
 use crate::client_load::ClientLoads;
-use crate::guard::{ConnectionGuard, ConnectionPermits};
+use crate::guard::{ConnectionGuard, ConnectionPermits, StopSignal};
 use crate::limits::{self, Limits};
 use crate::runtimes::ConnectionRuntimes;
 use crate::serve::serve_connection;
@@ -79,6 +79,11 @@ impl Acceptors {
             client_loads: self.client_loads.clone(),
         };
         self.runtimes.spawn(acceptor.run(url, listener.socket));
+    }
+
+    /// The signal that [`Acceptors::stop`] gives.
+    pub fn stop_signal(&self) -> StopSignal {
+        StopSignal(Some(self.stopping.subscribe()))
     }
 
     /// Stops accepting connections, waits until requests have finished, and closes the remaining connections
@@ -230,7 +235,7 @@ impl Acceptor {
         let connection = async move {
             let mut guard = ConnectionGuard {
                 _permits: Some(Arc::new(permits)),
-                stopping: Some(stopping),
+                stop: StopSignal(Some(stopping)),
                 revocations: None,
             };
             let socket = match accepted.and_then(open) {

@@ -15,8 +15,24 @@ use crate::address_limit::AddressPermit;
 #[derive(Clone, Default)]
 pub struct ConnectionGuard {
     pub(crate) _permits: Option<Arc<ConnectionPermits>>,
-    pub(crate) stopping: Option<watch::Receiver<bool>>,
+    pub(crate) stop: StopSignal,
     pub(crate) revocations: Option<RevocationWatch>,
+}
+
+/// Signals that the server stops. The server waits for a short time until all clones are dropped. The default never
+/// signals.
+#[derive(Clone, Default)]
+pub struct StopSignal(pub(crate) Option<watch::Receiver<bool>>);
+
+impl StopSignal {
+    /// Waits until the server stops.
+    pub async fn wait(&mut self) {
+        match &mut self.0 {
+            // An error means that the server no longer exists, so it has stopped too.
+            Some(stopping) => drop(stopping.changed().await),
+            None => pending().await,
+        }
+    }
 }
 
 /// The permits of a connection. The permit for the address is declared first, so it is released first: the
@@ -44,15 +60,8 @@ impl ConnectionGuard {
                 None => pending().await,
             }
         };
-        let stopped = async {
-            match &mut self.stopping {
-                // An error means that the server no longer exists, so it has stopped too.
-                Some(stopping) => drop(stopping.changed().await),
-                None => pending().await,
-            }
-        };
         tokio::select! {
-            () = stopped => CloseReason::ServerStops,
+            () = self.stop.wait() => CloseReason::ServerStops,
             () = revoked => CloseReason::Revoked,
         }
     }

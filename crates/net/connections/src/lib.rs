@@ -45,7 +45,7 @@ pub use accept::{Acceptors, ConnectionLimit, Port};
 pub use client::{Client, ClientAddress, TlsClient, network};
 pub use client_load::{ClientLoad, ClientLoads};
 pub use drain_on_drop::DrainOnDrop;
-pub use guard::ConnectionGuard;
+pub use guard::{ConnectionGuard, StopSignal};
 pub use half_close::{HalfClose, half_closed};
 pub use limits::{HANDSHAKE, Keepalive, Limits, log_oversized_message};
 pub use network_body::{BodySender, NetworkBody};

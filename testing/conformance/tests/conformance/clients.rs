@@ -17,7 +17,7 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::*;
 use serde_json::Value;
 use testkit::ports::Ports;
-use testkit::server::Server;
+use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
@@ -34,6 +34,7 @@ pub fn trials() -> Vec<Trial> {
     }
     trials![
         gateway_watch_can_resume_after_every_header,
+        gateway_watch_ends_with_an_error_when_the_member_stops,
         closed_watchers_free_their_streams,
         limit_of_streams_is_logged,
         limit_of_watchers_is_logged,
@@ -141,6 +142,28 @@ async fn gateway_watch_can_resume_after_every_header(tools: &Tools) -> Outcome {
     }
     assert_eq!(seen, Vec::from_iter(2..=LAST));
     assert!(connections > 1, "the events have to need several responses");
+    Ok(())
+}
+
+async fn gateway_watch_ends_with_an_error_when_the_member_stops(tools: &Tools) -> Outcome {
+    // HTTP is on the usual port, where the test waits for the member's health.
+    let ports = Ports::free();
+    let address = ports.at(ports.client);
+    let flags = [
+        format!("--listen-client-http-urls=http://{address}"),
+        format!("--listen-client-urls=http://127.0.0.1:{}", Ports::next()),
+    ];
+    let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
+    server.launch().await?;
+    let request = br#"{"create_request": {"key": "aw=="}}"#;
+    let mut lines = http::Lines::open(server.address(), "/v3/watch", "", request).await?;
+    lines.next().await?.ok_or("the watch ends")?;
+    server.stop().await?;
+    assert_eq!(
+        lines.next().await?.as_deref().map(str::trim_end),
+        Some(r#"{"error":{"code":14,"message":"etcdserver: server stopped"}}"#)
+    );
+    assert_eq!(lines.next().await?, None);
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use std::future::ready;
 use bytes::Bytes;
 use caller::access::Head;
 use connections::direct::{DirectCall, DirectMethod, Message, MessageStream};
-use connections::{Client, ConnectionGuard, serve_connection};
+use connections::{Client, ConnectionGuard, StopSignal, serve_connection};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Response};
@@ -68,7 +68,7 @@ fn connect_as(port: PortKind, client: Client) -> DuplexStream {
         &config,
     );
     let services = Metered::new(Arc::new(Services), metrics.into());
-    let gateway = Gateway::new(services.clone(), &config);
+    let gateway = Gateway::new(services.clone(), &config, StopSignal::default());
     let router = match port {
         PortKind::Grpc => Router::grpc(services, Some(endpoints)),
         PortKind::HttpOnly => Router::http(endpoints),
