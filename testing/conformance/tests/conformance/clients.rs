@@ -44,6 +44,7 @@ pub fn trials() -> Vec<Trial> {
         leader_renews_a_lease_while_it_applies_a_long_entry,
         member_without_a_leader_names_the_cause_and_logs_its_backlog,
         learner_can_be_defragmented,
+        fields_of_a_status_have_the_term_once,
         second_voter_comes_with_a_warning,
         doctor_asks_a_member_about_those_that_it_cannot_reach,
     ]
@@ -353,6 +354,13 @@ async fn learner_can_be_defragmented(tools: &Tools) -> Outcome {
     let learner = cluster.add(&tools.ours, true).await?;
     let printed = etcdctl(tools, cluster.address(learner), &["defrag"]).await?;
     assert!(printed.starts_with("Finished defragmenting"), "{printed}");
+    Ok(())
+}
+
+async fn fields_of_a_status_have_the_term_once(tools: &Tools) -> Outcome {
+    let server = Server::start(&tools.ours, &[]).await?;
+    let fields = etcdctl(tools, server.address(), &["endpoint", "status", "-w", "fields"]).await?;
+    assert_eq!(fields.matches("RaftTerm").count(), 1, "{fields}");
     Ok(())
 }
 
