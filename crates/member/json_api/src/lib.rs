@@ -89,12 +89,12 @@ impl Gateway {
     pub fn audit(&self, request: &mut Parts) -> Option<Record> {
         let audit = Some(self.channel.0.audit()).filter(|audit| audit.is_enabled())?;
         let method = Method::at(&route(request.uri.path()))?;
-        let (via, headers) = match websocket::is_requested(&request.headers) {
-            true => (Via::Websocket, websocket::authorization(&request.headers)),
-            false if request.method == http::Method::POST => {
-                (Via::Json, metadata(&request.headers).into_headers())
-            }
-            false => return None,
+        let (via, headers) = if websocket::is_requested(&request.headers) {
+            (Via::Websocket, websocket::authorization(&request.headers))
+        } else if request.method == http::Method::POST {
+            (Via::Json, metadata(&request.headers).into_headers())
+        } else {
+            return None;
         };
         let record = Record::begin(audit, &method.rpc, via, &headers, &request.extensions)?;
         request.extensions.insert(record.clone());
