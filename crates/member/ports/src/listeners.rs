@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use connections::{BoundSocket, Security, TlsAcceptor};
 use logging::fields::json;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use settings::{Config, Tls, Url};
 
 use crate::error::{ListenError, RESERVED_FILES};
@@ -26,7 +25,7 @@ pub struct Listeners {
 impl Listeners {
     /// Binds the sockets for all URLs of the configuration.
     pub fn bind(config: &Config) -> Result<Self, ListenError> {
-        let files = raise_file_limit();
+        let files = connections::raise_file_limit();
         let client_connections_max = files.saturating_sub(RESERVED_FILES) as usize;
         if client_connections_max == 0 {
             return Err(ListenError::FileLimit(files));
@@ -214,20 +213,6 @@ fn log_tls(message: &str, tls: &Tls) {
         let suites: Vec<_> = suites.map(|suite| suite.name()).collect();
         tracing::info!("tls-info" = %tls.settings, "cipher-suites" = json(&suites), "{message}");
     }
-}
-
-/// Raises the limit of open files as far as the system allows, and returns it.
-fn raise_file_limit() -> u64 {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    );
-    let limit = if raised.is_ok() { maximum } else { current };
-    limit.unwrap_or(u64::MAX)
 }
 
 #[derive(Clone)]

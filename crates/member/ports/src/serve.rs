@@ -33,7 +33,7 @@ pub struct Ports(Acceptors);
 impl Ports {
     /// Connections will run on `runtimes`, and those of clients count their load in `client_loads`. No port is served yet.
     pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: ClientLoads) -> Self {
-        Ports(Acceptors::new(runtimes, limits, client_loads))
+        Ports(Acceptors::new(runtimes, limits, Some(client_loads)))
     }
 
     /// Serves metrics and health. This needs no leader.

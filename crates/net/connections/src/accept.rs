@@ -45,12 +45,12 @@ pub struct Acceptors {
     limits: Arc<Limits>,
     /// Becomes true when the server stops. Each connection holds a receiver until it ends.
     stopping: watch::Sender<bool>,
-    client_loads: ClientLoads,
+    client_loads: Option<ClientLoads>,
 }
 
 impl Acceptors {
-    /// Connections will run on `runtimes`. Those of [`Port::Client`] count their load in `client_loads`.
-    pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: ClientLoads) -> Self {
+    /// Connections will run on `runtimes`. Those of [`Port::Client`] count their load in `client_loads`, if any.
+    pub fn new(runtimes: Arc<ConnectionRuntimes>, limits: Limits, client_loads: Option<ClientLoads>) -> Self {
         Acceptors {
             runtimes,
             limits: Arc::new(limits),
@@ -107,7 +107,7 @@ struct Acceptor {
     security: Security,
     service: Box<dyn Service>,
     connection_limit: ConnectionLimit,
-    client_loads: ClientLoads,
+    client_loads: Option<ClientLoads>,
 }
 
 /// Limits the connections of a port.
@@ -231,7 +231,7 @@ impl Acceptor {
         let limits = Arc::clone(&self.limits);
         let (mut service, stopping) = (self.service.for_connection(), self.stopping.clone());
         let (port, security) = (self.port, self.security.clone());
-        let client_loads = (port == Port::Client).then(|| self.client_loads.clone());
+        let client_loads = self.client_loads.clone().filter(|_| port == Port::Client);
         let connection = async move {
             let mut guard = ConnectionGuard {
                 _permits: Some(Arc::new(permits)),

@@ -6,7 +6,7 @@
 //!                             request: passed to the service
 //! ```
 //!
-//! [`Acceptors`] runs all of this. A server with an accept loop of its own calls [`serve_connection`].
+//! [`Acceptors`] runs all of this, for a member and for the gRPC proxy.
 //!
 //! A connection stays on its runtime. For small calls, this takes half the CPU time of a runtime that moves
 //! tasks between cores.
@@ -47,7 +47,7 @@ pub use client_load::{ClientLoad, ClientLoads};
 pub use drain_on_drop::DrainOnDrop;
 pub use guard::{ConnectionGuard, StopSignal};
 pub use half_close::{HalfClose, half_closed};
-pub use limits::{HANDSHAKE, Keepalive, Limits, log_oversized_message};
+pub use limits::{Keepalive, Limits, log_oversized_message, raise_file_limit};
 pub use network_body::{BodySender, NetworkBody};
 pub use request_body::RequestBody;
 pub use runtimes::{ConnectionRuntimes, INLINE_BYTES_MAX};

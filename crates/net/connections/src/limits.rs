@@ -6,12 +6,15 @@ use http2::FrameLimits;
 use hyper::server::conn::http1::Builder;
 use hyper_util::rt::TokioTimer;
 use logging::Limit;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Limits for connections.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// Timeout for the first request of a client without a certificate. It can connect again when it has a request.
     pub first_request_timeout: Duration,
+    /// Whether every client is treated like one with a certificate until its first request.
+    pub allows_unused_connections: bool,
     /// Timeout for a TLS handshake.
     pub handshake_timeout: Duration,
     /// Timeout for the head of a request. On HTTP/1 connections, it includes the time between requests.
@@ -54,7 +57,7 @@ pub(super) static CONNECTIONS: Limit = Limit::new(
     "new ones wait; close unused ones, or raise the limit of open files (LimitNOFILE)",
 );
 /// The time limit of a TLS handshake.
-pub static HANDSHAKE: Limit = Limit::new(
+pub(super) static HANDSHAKE: Limit = Limit::new(
     "TLS handshake",
     "check the network, and the load of client and server",
 );
@@ -101,6 +104,7 @@ impl Limits {
     pub fn new(streams_max: u32, keepalive: Keepalive) -> Self {
         Limits {
             first_request_timeout: Duration::from_secs(10),
+            allows_unused_connections: false,
             handshake_timeout: Duration::from_secs(10),
             request_head_timeout: Duration::from_secs(5 * 60),
             shutdown_timeout: Duration::from_secs(1),
@@ -134,4 +138,18 @@ impl Limits {
             .header_read_timeout(self.request_head_timeout);
         builder
     }
+}
+
+/// Raises the limit of open files as far as the system allows, and returns it.
+pub fn raise_file_limit() -> u64 {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let raised = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    );
+    let limit = if raised.is_ok() { maximum } else { current };
+    limit.unwrap_or(u64::MAX)
 }

@@ -61,6 +61,20 @@ impl ConnectionRuntimes {
         })
     }
 
+    /// Serves all connections on the caller's runtime, which continues when this is dropped.
+    pub fn current() -> Self {
+        let runtime = ConnectionRuntime {
+            handle: Handle::current(),
+            stop: None,
+            thread: None,
+        };
+        ConnectionRuntimes {
+            runtimes: vec![runtime],
+            ordinary: 1,
+            next: AtomicUsize::new(0),
+        }
+    }
+
     /// The number of cores that this process may use.
     pub fn per_core() -> usize {
         std::thread::available_parallelism().map_or(1, usize::from)

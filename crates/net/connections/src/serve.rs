@@ -51,7 +51,8 @@ async fn serve(
     limits: &Limits,
     mut guard: ConnectionGuard,
 ) {
-    let timeout = if client.may_stay_unused {
+    let may_stay_unused = client.may_stay_unused || limits.allows_unused_connections;
+    let timeout = if may_stay_unused {
         limits.request_head_timeout
     } else {
         limits.first_request_timeout
@@ -74,7 +75,7 @@ async fn serve(
     };
     if is_http2 {
         // gRPC clients connect before they have a call, and may keep spare connections.
-        let deadline = Some(deadline).filter(|_| !client.may_stay_unused);
+        let deadline = Some(deadline).filter(|_| !may_stay_unused);
         let (address, has_request) = (client.address, Arc::default());
         let mut connection = Http2Connection::new(
             socket,

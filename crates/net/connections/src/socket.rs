@@ -95,6 +95,11 @@ impl BoundSocket {
         }
     }
 
+    /// Unlike [`bind_tcp`](Self::bind_tcp), this takes `0.0.0.0` for IPv4 alone.
+    pub fn bind_tcp_as_given(address: SocketAddr) -> io::Result<BoundSocket> {
+        listen(address, false)
+    }
+
     pub fn bind_unix(path: &str) -> io::Result<BoundSocket> {
         let path = PathBuf::from(path);
         match std::fs::metadata(&path) {

@@ -8,7 +8,6 @@ use std::time::Duration;
 use client::srv::{self, Target};
 use dialer::Dns;
 use tls::{Settings, Trust};
-use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -110,14 +109,17 @@ fn urls(targets: &[Target]) -> String {
     targets.iter().map(Target::url).collect::<Vec<_>>().join(",")
 }
 
-/// Listens at `host:port`.
-pub async fn listen(address: &str) -> Result<TcpListener, ProxyError> {
-    let bind = async {
+/// Listens at `host:port`, with the socket that `bind` returns.
+pub async fn listen<T, F>(address: &str, bind: impl FnOnce(SocketAddr) -> F) -> Result<T, ProxyError>
+where
+    F: Future<Output = io::Result<T>>,
+{
+    let binding = async {
         let (host, port) = dialer::split_host_port(address).ok_or(io::ErrorKind::InvalidInput)?;
         let found = dialer::listen_address(&dialer::addresses(host, port).await?);
-        TcpListener::bind(found.ok_or(io::ErrorKind::AddrNotAvailable)?).await
+        bind(found.ok_or(io::ErrorKind::AddrNotAvailable)?).await
     };
-    let bound: io::Result<_> = bind.await;
+    let bound: io::Result<T> = binding.await;
     bound.map_err(|error| ProxyError::Listen(address.to_owned(), error.to_string()))
 }
 
@@ -153,6 +155,7 @@ async fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, ProxyError>
 #[cfg(test)]
 mod tests {
     use testkit::certificates::{self, Authority, Template};
+    use tokio::net::TcpListener;
 
     use super::*;
 

@@ -53,7 +53,7 @@ fn run_boxed<'a>(
 async fn serve(config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Result<(), ProxyError> {
     let targets = targets(&config).await?;
     refuse_loops(&config.listen, &targets).await?;
-    let listener = endpoints::listen(&config.listen).await?;
+    let listener = endpoints::listen(&config.listen, TcpListener::bind).await?;
     let gateway = Arc::new(Gateway::new(targets));
     let addresses: Vec<_> = gateway
         .members

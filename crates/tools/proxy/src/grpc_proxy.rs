@@ -14,6 +14,7 @@ mod order;
 mod pages;
 mod watch;
 
+use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,8 +23,8 @@ use client::Client;
 use client::leasing::Leasing;
 use client::srv::Target;
 use connections::{
-    AnySocket, ConnectionGuard, DrainOnDrop, Keepalive, Limits, RequestBody, ResponseBody, ResponseFuture,
-    TlsClient,
+    Acceptors, BoundSocket, ConnectionLimit, ConnectionRuntimes, DrainOnDrop, Keepalive, Limits, Listener,
+    Port, RequestBody, ResponseBody, ResponseFuture, Security, TlsAcceptor,
 };
 use grpc::etcdserverpb::cluster_server::ClusterServer;
 use grpc::etcdserverpb::kv_server::KvServer;
@@ -34,14 +35,11 @@ use http::{Request, Response};
 use metrics::grpc::Grpc;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
 use tonic::body::Body;
 use tower_service::Service;
 use tracing::{info, warn};
 
 use crate::ProxyError;
-use crate::accept::Acceptor;
 use crate::endpoints::{self, Discovery, TlsOrigin, discover, refuse_loops};
 use cache::Cache;
 use kv::KvService;
@@ -53,9 +51,11 @@ use watch::{Sources, WatchService};
 
 pub use members::Register;
 
-/// The timeout for the first byte of a connection, for the TLS handshake and for the headers of an HTTP/1
-/// request.
+/// The timeout for the first byte of a connection, and for the headers of an HTTP/1 request.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Open files that are not available for clients: those for members, listeners and certificates.
+const RESERVED_FILES: u64 = 32;
 
 /// The services that are handled here. Calls of all others are forwarded.
 const OWN_SERVICES: [&str; 4] = [KV, WATCH, LEASE, CLUSTER];
@@ -103,20 +103,53 @@ pub struct Config {
     pub logs_calls: bool,
 }
 
+/// The limits of each of the proxy's ports.
+#[derive(Clone, Debug)]
+pub struct PortLimits {
+    pub connections_max: usize,
+    pub connection: Limits,
+}
+
+impl PortLimits {
+    /// The limits of a member, with the proxy's flags. Raises the limit of open files, as a member does.
+    pub fn new(config: &Config) -> Self {
+        let keepalive = Keepalive {
+            interval: config.keep_alive_interval,
+            timeout: config.keep_alive_timeout,
+            ping_interval_min: config.ping_interval_min,
+        };
+        let files = connections::raise_file_limit();
+        PortLimits {
+            connections_max: files.saturating_sub(RESERVED_FILES).max(1) as usize,
+            connection: Limits {
+                request_head_timeout: FIRST_BYTE_TIMEOUT,
+                allows_unused_connections: true,
+                ..Limits::new(config.streams_max.unwrap_or(u32::MAX), keepalive)
+            },
+        }
+    }
+}
+
 /// Serves until the process ends. Calls `ready` once it listens.
 pub async fn run(config: Config, ready: impl FnOnce() + Send) -> Result<(), ProxyError> {
-    run_boxed(config, Box::new(ready)).await
+    let limits = PortLimits::new(&config);
+    run_with_limits(config, limits, Box::new(ready)).await
 }
 
-/// Without type parameters, the proxy is compiled in this crate.
-fn run_boxed<'a>(
+/// Like [`run`]. Without type parameters, the proxy is compiled in this crate.
+pub fn run_with_limits<'a>(
     config: Config,
+    limits: PortLimits,
     ready: Box<dyn FnOnce() + Send + 'a>,
 ) -> Pin<Box<dyn Future<Output = Result<(), ProxyError>> + Send + 'a>> {
-    Box::pin(serve(config, ready))
+    Box::pin(serve(config, limits, ready))
 }
 
-async fn serve(mut config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Result<(), ProxyError> {
+async fn serve(
+    mut config: Config,
+    limits: PortLimits,
+    ready: Box<dyn FnOnce() + Send + '_>,
+) -> Result<(), ProxyError> {
     if let Some(discovery) = &config.discovery {
         let found = discover(discovery, TlsOrigin::Proxy).await?;
         if !found.is_empty() {
@@ -124,17 +157,43 @@ async fn serve(mut config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Resu
         }
     }
     refuse_endpoints(&config).await?;
-    let listener = endpoints::listen(&config.listen).await?;
+    let socket = listen(&config.listen).await?;
     info!(
         address = config.listen,
         "listening for gRPC proxy client requests"
     );
     let metrics = match &config.listen_metrics {
-        Some(url) => Some(endpoints::listen(url.split_once("://").map_or(&**url, |(_, rest)| rest)).await?),
+        Some(url) => Some(listen(url.split_once("://").map_or(&**url, |(_, rest)| rest)).await?),
         None => None,
     };
     let proxy = Arc::new(Proxy::new(&config).await?);
-    if let (Some(listener), Some(url)) = (metrics, &config.listen_metrics) {
+    let acceptors = Acceptors::new(Arc::new(ConnectionRuntimes::current()), limits.connection, None);
+    let connections_max = limits.connections_max;
+    let accept = |port: Port, url: &str, socket: BoundSocket, tls: Option<tls::Server>| {
+        let security = Security {
+            plain: tls.is_none(),
+            tls: tls.map(|server| TlsAcceptor {
+                server,
+                checks_address: false,
+            }),
+        };
+        let listener = Listener {
+            socket: Arc::new(socket),
+            security,
+        };
+        let service = Box::new(Requests {
+            proxy: proxy.clone(),
+            port,
+        });
+        acceptors.accept(
+            port,
+            url.to_owned(),
+            listener,
+            service,
+            ConnectionLimit::new(connections_max),
+        );
+    };
+    if let (Some(socket), Some(url)) = (metrics, &config.listen_metrics) {
         let tls = match (url.starts_with("https://"), &proxy.tls) {
             (true, None) => {
                 return Err(ProxyError::Tls(format!(
@@ -145,8 +204,9 @@ async fn serve(mut config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Resu
             (false, _) => None,
         };
         info!(address = url, "gRPC proxy listening for metrics");
-        tasks::spawn(proxy.clone().accept(listener, ListenerKind::Pages, tls));
+        accept(Port::Metrics, url, socket, tls);
     }
+    accept(Port::Client, &config.listen, socket, proxy.tls.clone());
     if let (Some(register), Some(address)) = (config.register, config.advertised) {
         tasks::spawn(members::stay_registered(
             proxy.pages.client.clone(),
@@ -156,9 +216,15 @@ async fn serve(mut config: Config, ready: Box<dyn FnOnce() + Send + '_>) -> Resu
     }
     info!(address = config.listen, "started gRPC proxy");
     ready();
-    let tls = proxy.tls.clone();
-    proxy.accept(listener, ListenerKind::All, tls).await;
-    Ok(())
+    // The accept loops end when `acceptors` is dropped.
+    pending().await
+}
+
+async fn listen(address: &str) -> Result<BoundSocket, ProxyError> {
+    endpoints::listen(address, |found| {
+        std::future::ready(BoundSocket::bind_tcp_as_given(found))
+    })
+    .await
 }
 
 /// Refuses endpoints that are the proxy itself. Host names that can't be resolved are accepted, since they
@@ -179,16 +245,8 @@ async fn refuse_endpoints(config: &Config) -> Result<(), ProxyError> {
     Ok(())
 }
 
-/// The service of a listener.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ListenerKind {
-    All,
-    Pages,
-}
-
 struct Proxy {
     tls: Option<tls::Server>,
-    limits: Limits,
     logs_calls: bool,
     has_namespace: bool,
     pages: Pages,
@@ -225,7 +283,6 @@ impl Proxy {
         let leasing = config.leasing_prefix.clone();
         Ok(Proxy {
             tls: config.tls.as_ref().map(server).transpose()?,
-            limits: limits(config),
             logs_calls: config.logs_calls,
             has_namespace: !config.cluster.namespace.is_empty(),
             kv: KvServer::new(KvService {
@@ -260,71 +317,13 @@ impl Proxy {
         })
     }
 
-    async fn accept(
-        self: Arc<Self>,
-        listener: TcpListener,
-        listener_kind: ListenerKind,
-        tls: Option<tls::Server>,
-    ) {
-        let acceptor = Acceptor::new(listener);
-        while let Some((socket, permit)) = acceptor.accept().await {
-            let (proxy, tls) = (self.clone(), tls.clone());
-            tasks::spawn(async move {
-                proxy.secure(socket, listener_kind, tls).await;
-                drop(permit);
-            });
-        }
-    }
-
-    async fn secure(
-        self: Arc<Self>,
-        socket: TcpStream,
-        listener_kind: ListenerKind,
-        tls: Option<tls::Server>,
-    ) {
-        // This fails only if the connection is broken, which then ends anyway.
-        let _ = socket.set_nodelay(true);
-        match tls {
-            None => self.serve(Box::new(socket), None, listener_kind).await,
-            Some(tls) => match timeout(FIRST_BYTE_TIMEOUT, tls.accept(socket)).await {
-                Ok(Ok((socket, _))) => {
-                    let client = TlsClient {
-                        common_name: None,
-                        selected_http2: socket.get_ref().1.alpn_protocol() == Some(b"h2"),
-                    };
-                    self.serve(Box::new(socket), Some(client), listener_kind).await;
-                }
-                Ok(Err(error)) => warn!(error = tls::describe(&error), "rejected connection"),
-                Err(_) => connections::HANDSHAKE.reached(None),
-            },
-        }
-    }
-
-    async fn serve(self: Arc<Self>, socket: AnySocket, tls: Option<TlsClient>, listener_kind: ListenerKind) {
-        let client = connections::Client {
-            tls,
-            may_stay_unused: true,
-            ..Default::default()
-        };
-        let service = Box::new(Requests {
-            proxy: self.clone(),
-            listener_kind,
-        });
-        connections::serve_connection(socket, client, service, &self.limits, ConnectionGuard::default())
-            .await;
-    }
-
-    async fn handle(
-        &self,
-        request: Request<RequestBody>,
-        listener_kind: ListenerKind,
-    ) -> Response<ResponseBody> {
+    async fn handle(&self, request: Request<RequestBody>, port: Port) -> Response<ResponseBody> {
         let content = request.headers().get(http::header::CONTENT_TYPE);
         let is_call = content.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-        if !is_call || listener_kind == ListenerKind::Pages {
+        if !is_call || port == Port::Metrics {
             // The body is discarded, so that a client that is still sending it gets the response.
             let (head, _body) = request.map(DrainOnDrop::new).into_parts();
-            let page = self.pages.handle(head, listener_kind).await;
+            let page = self.pages.handle(head, port).await;
             return page.map(ResponseBody::http);
         }
         let path = request.uri().path().to_owned();
@@ -387,7 +386,7 @@ impl Proxy {
 #[derive(Clone)]
 struct Requests {
     proxy: Arc<Proxy>,
-    listener_kind: ListenerKind,
+    port: Port,
 }
 
 impl connections::Service for Requests {
@@ -401,8 +400,8 @@ impl connections::Service for Requests {
     }
 
     fn respond(&self, request: Request<RequestBody>) -> ResponseFuture {
-        let Requests { proxy, listener_kind } = self.clone();
-        Box::pin(async move { proxy.handle(request, listener_kind).await })
+        let Requests { proxy, port } = self.clone();
+        Box::pin(async move { proxy.handle(request, port).await })
     }
 }
 
@@ -436,17 +435,5 @@ fn refuse_common_name(tls: Option<&tls::Settings>) -> Result<(), ProxyError> {
     match presented.common_name() {
         Some(name) => Err(ProxyError::NamedCertificate { name, file }),
         None => Ok(()),
-    }
-}
-
-fn limits(config: &Config) -> Limits {
-    let keepalive = Keepalive {
-        interval: config.keep_alive_interval,
-        timeout: config.keep_alive_timeout,
-        ping_interval_min: config.ping_interval_min,
-    };
-    Limits {
-        request_head_timeout: FIRST_BYTE_TIMEOUT,
-        ..Limits::new(config.streams_max.unwrap_or(u32::MAX), keepalive)
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use client::srv::Target;
 use client::{Client, Error};
 use connections::response::{HttpResponse, PLAIN, method_not_allowed, not_found, typed};
-use connections::{HalfClose, half_closed};
+use connections::{HalfClose, Port, half_closed};
 use http::request::Parts;
 use http::{Method, StatusCode};
 use metrics::Text;
@@ -20,7 +20,6 @@ use tokio::time::timeout;
 use tonic::Code;
 use tracing::warn;
 
-use super::ListenerKind;
 use super::cache::Cache;
 use super::watch::Sources;
 
@@ -61,11 +60,11 @@ struct Health {
 }
 
 impl Pages {
-    pub async fn handle(&self, request: Parts, listener_kind: ListenerKind) -> HttpResponse {
+    pub async fn handle(&self, request: Parts, port: Port) -> HttpResponse {
         let path = request.uri.path();
         let profile = path
             .strip_prefix("/debug/pprof/")
-            .filter(|_| self.profiles && listener_kind == ListenerKind::All);
+            .filter(|_| self.profiles && port == Port::Client);
         if let Some(name) = profile {
             let query = request.uri.query().unwrap_or_default();
             return tokio::select! {
