@@ -394,9 +394,15 @@ impl connections::Service for Requests {
         Box::new(self.clone())
     }
 
-    /// Any forwarded call may be a stream. The member that serves it ends it if it stalls.
-    fn may_pause(&self, _: &str) -> bool {
-        true
+    /// Any forwarded call may be a stream. The member that serves it ends it if it stalls. No member sees a unary
+    /// call of the proxy's own services before it is complete.
+    fn may_pause(&self, path: &str) -> bool {
+        match path.trim_start_matches('/').split_once('/') {
+            Some((KV, method)) => method == "RangeStream",
+            Some((LEASE, method)) => method == "LeaseKeepAlive",
+            Some((CLUSTER, _)) => false,
+            _ => true,
+        }
     }
 
     fn respond(&self, request: Request<RequestBody>) -> ResponseFuture {
