@@ -2,7 +2,9 @@
 //! at the address fails it.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
+
+use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::raw_http2::*;
 
@@ -19,10 +21,7 @@ impl Port<'_> {
     fn assert_calmed(&self, misbehave: impl FnOnce(&mut RawClient)) {
         let mut client = RawClient::connect(self.address);
         misbehave(&mut client);
-        let mut other_client = TcpStream::connect(self.address).unwrap();
-        let request = b"GET /nothing-here HTTP/1.1\r\nhost: h\r\n\r\n";
-        other_client.write_all(request).unwrap();
-        read_not_found(&mut other_client);
+        get_not_found(&mut TcpStream::connect(self.address).unwrap());
         assert_eq!(client.reason(), Some(ENHANCE_YOUR_CALM), "{}", self.address);
     }
 
@@ -47,6 +46,31 @@ impl Port<'_> {
             "{}",
             self.address
         );
+    }
+
+    /// Needs a port that serves gRPC, and whose budget of frames does not refill.
+    pub fn resets_of_served_streams_close_the_connection(&self) {
+        let mut client = RawClient::connect(self.address);
+        let reset = |stream| frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes());
+        // Each stream is reset after the response to a ping that followed its request. So the server has handled
+        // the request by then.
+        for number in 0..self.burst {
+            let stream = 2 * number + 1;
+            client.send(&request(stream, 0, PUT));
+            client.send(&frame(PING, 0, 0, &[0; 8]));
+            loop {
+                match client.next() {
+                    Some((PING, ..)) => break,
+                    Some((GO_AWAY, _, payload)) => {
+                        return assert_eq!(payload[4..8], ENHANCE_YOUR_CALM.to_be_bytes());
+                    }
+                    Some(_) => {}
+                    None => panic!("no reason was given"),
+                }
+            }
+            client.send(&reset(stream));
+        }
+        panic!("it never ended");
     }
 
     pub fn endless_headers_close_the_connection(&self) {
@@ -182,6 +206,44 @@ pub fn resets_of_streams(address: &str, count: u32) -> usize {
     });
     assert!(is_served);
     resets
+}
+
+/// Needs a port with a limit of four connections, none of which is open.
+pub fn address_leaves_a_connection_for_others(address: &str) {
+    let mut mine = [0; 3].map(|_| TcpStream::connect(address).unwrap());
+    mine.iter_mut().for_each(get_not_found);
+    assert_eq!(read_until_closed(TcpStream::connect(address).unwrap()), b"");
+    // A second address of this machine.
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP)).unwrap();
+    let other: SocketAddr = "127.0.0.2:0".parse().unwrap();
+    socket.bind(&other.into()).unwrap();
+    let server_address: SocketAddr = address.parse().unwrap();
+    socket.connect(&server_address.into()).unwrap();
+    get_not_found(&mut socket.into());
+    mine.iter_mut().for_each(get_not_found);
+}
+
+/// Needs a port with TLS. Returns when the server has closed the connections.
+pub fn incomplete_handshakes_are_closed(address: &str) {
+    // The client sends nothing, or only the first bytes of a TLS handshake.
+    for beginning in [&b""[..], b"\x16\x03\x01\x02\x00\x01"] {
+        let mut stream = TcpStream::connect(address).unwrap();
+        stream.write_all(beginning).unwrap();
+        read_until_closed(stream);
+    }
+}
+
+fn read_until_closed(mut stream: TcpStream) -> Vec<u8> {
+    let mut all = Vec::new();
+    // A reset also ends the connection.
+    let _ = stream.read_to_end(&mut all);
+    all
+}
+
+fn get_not_found(stream: &mut TcpStream) {
+    let request = b"GET /nothing-here HTTP/1.1\r\nhost: h\r\n\r\n";
+    stream.write_all(request).unwrap();
+    read_not_found(stream);
 }
 
 /// Frames of `count` requests that are each cancelled at once.

@@ -1,13 +1,9 @@
 //! Clients that exceed limits. On every port, their connection is closed with the right reason, while another
 //! client is served.
 
-use std::net::SocketAddr;
-
 use http_body_util::BodyExt;
 use http2::FrameLimits;
-use socket2::{Domain, Protocol, Socket, Type};
 use testkit::limits::Port as LimitedPort;
-use testkit::raw_http2::{ENHANCE_YOUR_CALM, GO_AWAY, PING, PUT, RST_STREAM, RawClient, frame, request};
 
 use super::*;
 
@@ -107,27 +103,7 @@ fn http2_cancelling_many_calls_at_once_is_allowed() {
 #[test]
 fn http2_resets_of_served_streams_close_the_connection() {
     let (_server, [address, ..]) = every_port();
-    let mut client = RawClient::connect(&address);
-    let reset = |stream| frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes());
-    // Each stream is reset after the response to a ping that followed its request. So the server has handled
-    // the request by then.
-    for number in 0..FRAME_LIMITS.burst {
-        let stream = 2 * number + 1;
-        client.send(&request(stream, 0, PUT));
-        client.send(&frame(PING, 0, 0, &[0; 8]));
-        loop {
-            match client.next() {
-                Some((PING, ..)) => break,
-                Some((GO_AWAY, _, payload)) => {
-                    return assert_eq!(payload[4..8], ENHANCE_YOUR_CALM.to_be_bytes());
-                }
-                Some(_) => {}
-                None => panic!("no reason was given"),
-            }
-        }
-        client.send(&reset(stream));
-    }
-    panic!("it never ended");
+    limited(&address).resets_of_served_streams_close_the_connection();
 }
 
 #[test]
@@ -223,17 +199,7 @@ fn http2_stream_above_the_limit_is_refused() {
 fn address_limit_leaves_connections_for_others() {
     let mut server = Server::bind(|_| ()).unwrap();
     let [address, _] = server.serve_clients(4);
-    let mut mine = [0; 3].map(|_| TcpStream::connect(&address).unwrap());
-    mine.iter_mut().for_each(get_livez);
-    assert_eq!(read_to_end(TcpStream::connect(&address).unwrap()), b"");
-    // A second address of this machine.
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP)).unwrap();
-    let other: SocketAddr = "127.0.0.2:0".parse().unwrap();
-    socket.bind(&other.into()).unwrap();
-    let server_address: SocketAddr = address.parse().unwrap();
-    socket.connect(&server_address.into()).unwrap();
-    get_livez(&mut socket.into());
-    mine.iter_mut().for_each(get_livez);
+    testkit::limits::address_leaves_a_connection_for_others(&address);
     assert!(logging::Limit::was_logged("connections from one address"));
 }
 
@@ -255,12 +221,7 @@ fn tls_handshake_times_out_on_every_port() {
     .unwrap();
     let ports = serve(&mut server);
     for address in ports {
-        // The client sends nothing, or only the first bytes of a TLS handshake.
-        for beginning in [&b""[..], b"\x16\x03\x01\x02\x00\x01"] {
-            let mut stream = TcpStream::connect(&address).unwrap();
-            stream.write_all(beginning).unwrap();
-            read_to_end(stream);
-        }
+        testkit::limits::incomplete_handshakes_are_closed(&address);
     }
     assert!(logging::Limit::was_logged("TLS handshake"));
 }
