@@ -4,11 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Archive, Error, Fault, Member, Now, PeerRecord, Restore, Target};
+use archive::{Archive, Error, Member, Now, PeerRecord, Restore, Target};
 use moment::timeline::Mark;
 use mvcc::Table;
 use prost::Message;
 use proto::mvccpb::KeyValue;
+use sim_bucket::Fault;
 use sim_disk::SimDisk;
 
 use crate::cluster::Cluster;

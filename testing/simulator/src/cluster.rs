@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 
-use archive::MemoryBucket;
 use cluster_policy::replacement::Replacement;
 use disk::Disk;
 use prost::Message as _;
 use proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, RequestHeader};
 use raft_node::{Input, Payload, Proposal};
+use sim_bucket::MemoryBucket;
 use sim_disk::SimDisk;
 use store::SyncError;
 

@@ -1,9 +1,6 @@
-//! The operations that an archive needs from object storage, and a bucket in memory for tests.
-
-use std::collections::{BTreeMap, VecDeque};
+//! The operations that an archive needs from object storage.
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use crate::Error;
 
@@ -34,86 +31,4 @@ pub struct Listed {
     pub secs: i64,
     /// A hash of its size and its ETag, which changes when it is overwritten.
     pub tag: u64,
-}
-
-/// The fate of a request to a [`MemoryBucket`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
-    None,
-    LostRequest,
-    /// The request takes effect, a removal only for its last half.
-    LostResponse,
-}
-
-#[derive(Default)]
-pub struct MemoryBucket {
-    pub objects: Mutex<BTreeMap<String, Bytes>>,
-    /// The clock of the storage.
-    pub secs: Mutex<i64>,
-    written_secs: Mutex<BTreeMap<String, i64>>,
-    /// For the next requests. Later ones succeed. So do reads, whose order depends on threads.
-    pub faults: Mutex<VecDeque<Fault>>,
-}
-
-impl MemoryBucket {
-    fn request<T>(&self, act: impl FnOnce(&mut BTreeMap<String, Bytes>, Fault) -> T) -> Result<T, Error> {
-        let fault = self.faults.lock().pop_front().unwrap_or(Fault::None);
-        let result = (fault != Fault::LostRequest).then(|| act(&mut self.objects.lock(), fault));
-        result
-            .filter(|_| fault == Fault::None)
-            .ok_or_else(|| Error::Bucket(format!("{fault:?}")))
-    }
-}
-
-impl Bucket for MemoryBucket {
-    fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
-        self.request(|objects, _| {
-            let is_new = !objects.contains_key(name);
-            if is_new {
-                objects.insert(name.to_owned(), content);
-                self.written_secs
-                    .lock()
-                    .insert(name.to_owned(), *self.secs.lock());
-            }
-            is_new
-        })
-    }
-
-    fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
-        Ok(self.objects.lock().get(name).cloned())
-    }
-
-    fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {
-        let dir = format!("{dir}/");
-        self.request(|objects, _| {
-            let below = objects
-                .iter()
-                .filter(|(name, _)| name.starts_with(&dir) && name.as_str() > after);
-            below
-                .map(|(name, content)| Listed {
-                    name: name.clone(),
-                    bytes: content.len() as u64,
-                    secs: self.written_secs.lock().get(name).copied().unwrap_or(0),
-                    tag: crc32c::crc32c(content).into(),
-                })
-                .collect()
-        })
-    }
-
-    fn top_level(&self) -> Result<Vec<String>, Error> {
-        self.request(|objects, _| {
-            let mut names: Vec<_> = objects.keys().filter_map(|name| name.split('/').next()).collect();
-            names.dedup();
-            names.into_iter().map(str::to_owned).collect()
-        })
-    }
-
-    fn remove(&self, names: &[String]) -> Result<(), Error> {
-        self.request(|objects, fault| {
-            let skipped = if fault == Fault::None { 0 } else { names.len() / 2 };
-            names[skipped..]
-                .iter()
-                .for_each(|name| drop(objects.remove(name)));
-        })
-    }
 }

@@ -43,7 +43,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use bucket::{Bucket, Fault, Listed, MemoryBucket};
+pub use bucket::{Bucket, Listed};
 pub use descent::{Fork, Selection};
 pub use envelope::{Keys, generate_key, is_secret_key};
 pub use error::Error;

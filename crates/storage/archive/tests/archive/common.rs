@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use archive::{
-    Archive, EarlierRun, Error, HistoryDirectory, HistoryName, Member, MemoryBucket, Now, PeerRecord, Repair,
-    Restore, Restored, Settings, Status, Target, Upkeep, Uploader,
+    Archive, EarlierRun, Error, HistoryDirectory, HistoryName, Member, Now, PeerRecord, Repair, Restore,
+    Restored, Settings, Status, Target, Upkeep, Uploader,
 };
 use bytes::Bytes;
 use moment::timeline::{Mark, Timeline};
@@ -17,6 +17,7 @@ use mvcc::{Batch, Cursor, Head, KvFields, Table};
 use parking_lot::Mutex;
 use proto::keelson::v1::ArchiveCheck;
 use proto::storepb::Commit;
+use sim_bucket::MemoryBucket;
 use sim_disk::SimDisk;
 use store::{Options, Rewriting, Snapshot, Store};
 use types::{KeyRange, LeaseId};

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use archive::{Error, Fault, Target};
+use archive::{Error, Target};
 use mvcc::Table;
+use sim_bucket::Fault;
 
 use crate::common::{Node, TestArchive, names, new_archive, restore, restore_default};
 

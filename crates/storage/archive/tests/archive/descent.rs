@@ -1,7 +1,8 @@
 //! Which history a restore means, and what it reads from ancestors.
 
-use archive::{Error, Fault, Target};
+use archive::{Error, Target};
 use mvcc::Table;
+use sim_bucket::Fault;
 use state_transfer::restored_digest;
 
 use crate::common::{

@@ -13,10 +13,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use archive::{Archive, Bucket, Error, Fault, HistoryName, Listed, MemoryBucket, Target};
+use archive::{Archive, Bucket, Error, HistoryName, Listed, Target};
 use bytes::Bytes;
 use mvcc::Table;
 use parking_lot::Mutex;
+use sim_bucket::{Fault, MemoryBucket};
 use store::Snapshot;
 
 use crate::common::{Node, START_SECS, State, TestArchive, load, names, remove_all};

@@ -1,7 +1,8 @@
 //! Tests of the takeover between members, and of the separation of histories.
 
-use archive::{Archive, Bucket, Error, Fault, Listed, MemoryBucket, Target};
+use archive::{Archive, Bucket, Error, Listed, Target};
 use bytes::Bytes;
+use sim_bucket::{Fault, MemoryBucket};
 
 use crate::common::{Node, names, new_archive, restore};
 

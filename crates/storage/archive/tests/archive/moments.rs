@@ -1,8 +1,9 @@
 //! Tests of restores to a revision or a time.
 
-use archive::{Fault, Target};
+use archive::Target;
 use mvcc::Table;
 use proto::keelson::v1::ArchiveReadRequest;
+use sim_bucket::Fault;
 use types::LeaseId;
 
 use crate::common::{Node, START_SECS, load, nearest, new_archive, restore};

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use archive::{Archive, Bucket, Error, Listed, MemoryBucket, Repair, Settings, Target};
+use archive::{Archive, Bucket, Error, Listed, Repair, Settings, Target};
 use bytes::Bytes;
+use sim_bucket::MemoryBucket;
 
 use crate::common::{Node, flip_bit, names, new_archive, remove_all, restore_default};
 

@@ -3,8 +3,9 @@
 // The key file is a real one.
 #![allow(clippy::disallowed_methods)]
 
-use archive::{Error, Fault, Target};
+use archive::{Error, Target};
 use mvcc::Table;
+use sim_bucket::Fault;
 
 use crate::common::{Node, SETTINGS, TestArchive, flip_bit, names, nearest, new_archive, restore};
 
