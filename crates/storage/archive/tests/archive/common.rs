@@ -77,21 +77,13 @@ pub struct State {
 #[derive(Clone)]
 pub struct TestArchive {
     bucket: Arc<MemoryBucket>,
-    pub archive: Archive,
+    pub inner: Archive,
 }
 
 impl TestArchive {
     pub fn new(bucket: Arc<MemoryBucket>, key_file: Option<PathBuf>) -> Self {
-        let archive = Archive::new(bucket.clone(), key_file);
-        TestArchive { bucket, archive }
-    }
-}
-
-impl std::ops::Deref for TestArchive {
-    type Target = Archive;
-
-    fn deref(&self) -> &Archive {
-        &self.archive
+        let inner = Archive::new(bucket.clone(), key_file);
+        TestArchive { bucket, inner }
     }
 }
 
@@ -171,7 +163,7 @@ impl Node {
             disk,
             index: recovered.commit.applied_index,
             timeline: Mutex::default(),
-            uploader: Mutex::new(Uploader::new(Archive::clone(archive), SETTINGS)),
+            uploader: Mutex::new(Uploader::new(archive.inner.clone(), SETTINGS)),
             upkeep: Mutex::new(Upkeep::new(SETTINGS)),
         }
     }
@@ -404,8 +396,8 @@ pub fn restore(history: &HistoryDirectory, target: Target) -> Result<State, Erro
 }
 
 /// A restore without `--history`.
-pub fn restore_default(archive: &Archive, target: Target) -> Result<State, Error> {
-    restore(&archive.select(None, target)?.history, target)
+pub fn restore_default(archive: &TestArchive, target: Target) -> Result<State, Error> {
+    restore(&archive.inner.select(None, target)?.history, target)
 }
 
 pub fn remove_all(bucket: &MemoryBucket, part: &str) {

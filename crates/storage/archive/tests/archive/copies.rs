@@ -53,7 +53,7 @@ fn wait(nodes: &mut [Node], secs: usize) {
 
 fn assert_apart(origin: &[Node], copy: &[Node]) {
     assert!(matches!(
-        origin[0].archive.history(None),
+        origin[0].archive.inner.history(None),
         Err(Error::Ambiguous { .. })
     ));
     for node in origin.iter().chain(copy) {
@@ -115,7 +115,10 @@ fn new_or_emptied_member_of_a_copy_never_writes_into_the_history_of_the_origin()
         assert_apart(&origin, &copy);
 
         // The origin's history now comes first, and the store has its last change.
-        archive.choose(&origin[0].history().name.to_string()).unwrap();
+        archive
+            .inner
+            .choose(&origin[0].history().name.to_string())
+            .unwrap();
         let new = copy.remove(2).restart();
         copy.push(new);
         wait(&mut copy, 2);
@@ -152,7 +155,7 @@ fn members_that_are_killed_before_they_record_their_history_stay_in_it() {
         new.put("key", "not archived yet");
         nodes.insert(0, new);
         wait(&mut nodes, 100);
-        assert_eq!(archive.histories().unwrap().len(), 1);
+        assert_eq!(archive.inner.histories().unwrap().len(), 1);
         assert!(nodes.iter().all(|it| it.problem().is_none()), "{killed:?}");
     }
 }
@@ -190,7 +193,7 @@ fn member_with_an_old_directory_stays_in_the_history_of_its_cluster() {
         wait(&mut nodes, 100);
         put(&mut nodes, "later");
         wait(&mut nodes, 100);
-        assert_eq!(archive.histories().unwrap().len(), 1);
+        assert_eq!(archive.inner.histories().unwrap().len(), 1);
         assert_eq!(nodes.each_ref().map(Node::problem), [None, None, None]);
     }
 }

@@ -34,7 +34,7 @@ fn started(parent: &Node, target: Target, history_id: u64) -> Node {
 }
 
 fn is_ambiguous(archive: &TestArchive) -> bool {
-    matches!(archive.history(None), Err(Error::Ambiguous { .. }))
+    matches!(archive.inner.history(None), Err(Error::Ambiguous { .. }))
 }
 
 #[test]
@@ -70,13 +70,14 @@ fn history_from_an_earlier_moment_is_no_default_until_it_is_chosen() {
     ));
     assert_eq!(
         archive
+            .inner
             .select(Some("1"), Target::Latest)
             .unwrap()
             .highest_revision,
         BUMP + 3
     );
     for (name, node) in [("2", &staging), ("1", &origin), ("2", &staging)] {
-        archive.choose(name).unwrap();
+        archive.inner.choose(name).unwrap();
         assert_eq!(
             (restore_default(&archive, Target::Latest), node.problem()),
             (Ok(node.state()), None)
@@ -126,7 +127,10 @@ fn history_that_was_lost_before_its_first_base_is_skipped_but_no_later_one() {
             );
         } else {
             remove_all(&bucket, &format!("{name}/checks"));
-            assert_eq!(archive.select(None, Target::Latest).unwrap().skipped, [name]);
+            assert_eq!(
+                archive.inner.select(None, Target::Latest).unwrap().skipped,
+                [name]
+            );
             assert_eq!(restore_default(&archive, Target::Latest), Ok(origin.state()));
         }
     }
@@ -228,10 +232,10 @@ fn digest_of_a_restored_state_covers_keys_and_tables_but_not_the_way_to_it() {
 #[test]
 fn prefix_is_empty_only_without_other_files() {
     let (bucket, archive) = new_archive();
-    assert_eq!(archive.history(None).err(), Some(Error::Empty));
+    assert_eq!(archive.inner.history(None).err(), Some(Error::Empty));
     bucket.objects.lock().insert("production/001".into(), "".into());
     assert_eq!(
-        archive.history(None).err(),
+        archive.inner.history(None).err(),
         Some(Error::NoArchive("production".into()))
     );
 }

@@ -209,7 +209,7 @@ impl World {
 
     fn archive(&self, key: usize) -> TestArchive {
         let mut archive = TestArchive::new(self.bucket.inner.clone(), None);
-        archive.archive = Archive::new(self.bucket.clone(), self.keys.get(key).cloned());
+        archive.inner = Archive::new(self.bucket.clone(), self.keys.get(key).cloned());
         archive
     }
 
@@ -440,7 +440,7 @@ impl World {
     fn restore_cluster(&mut self, at: usize) {
         let (target, is_lost) = (self.random_target(at), self.below(2) == 0);
         let name = self.clusters[at].histories.last().map(HistoryName::to_string);
-        let history = self.archive(0).history(name.as_deref());
+        let history = self.archive(0).inner.history(name.as_deref());
         if let Ok(restored) = history.and_then(|it| load(&it, target)) {
             self.note(format!(
                 "{target:?} of {} is restored; cluster {at} is lost: {is_lost}",
@@ -463,6 +463,7 @@ impl World {
                 let who = format!("the status of cluster {at}, member {} passes", node.id - 1);
                 let restored = node
                     .archive
+                    .inner
                     .history(None)
                     .and_then(|it| load(&it, Target::Latest));
                 let restored = restored.unwrap_or_else(|error| panic!("{who}, but: {error}"));
@@ -503,7 +504,7 @@ impl World {
             .last()
             .filter(|_| is_named)
             .map(HistoryName::to_string);
-        let selection = self.archive(key).select(name.as_deref(), target);
+        let selection = self.archive(key).inner.select(name.as_deref(), target);
         let Ok(restored) = selection.and_then(|it| load(&it.history, target)) else {
             return false;
         };
@@ -559,7 +560,7 @@ impl World {
         if matches!(node.tick(), Err(Error::OtherHistory(_))) {
             return;
         }
-        archive.choose(&node.history().name.to_string()).unwrap();
+        archive.inner.choose(&node.history().name.to_string()).unwrap();
         node.check();
         let status = node.status().unwrap();
         assert!(status.passes(), "{status:?}");

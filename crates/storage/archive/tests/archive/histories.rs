@@ -70,6 +70,7 @@ fn cluster_that_has_lost_its_last_entries_adds_a_history() {
     forced.put("key", "other");
     forced.wait(1);
     let states = archive
+        .inner
         .histories()
         .unwrap()
         .into_iter()
@@ -121,7 +122,7 @@ impl Bucket for Limited {
 fn bucket_must_refuse_to_overwrite_but_need_not_remove() {
     let node = |overwrites, removal| {
         let (inner, mut archive) = new_archive();
-        archive.archive = Archive::new(
+        archive.inner = Archive::new(
             std::sync::Arc::new(Limited {
                 inner,
                 overwrites,

@@ -98,7 +98,7 @@ impl Bucket for Retagged {
 fn status_does_not_pass_while_changed_objects_are_unread() {
     let (bucket, mut archive) = new_archive();
     let retagged = Arc::new(Retagged(bucket, AtomicU64::new(0)));
-    archive.archive = Archive::new(retagged.clone(), None);
+    archive.inner = Archive::new(retagged.clone(), None);
     let mut node = Node::start(&archive);
     write(&mut node, 40);
     assert_eq!(node.problem(), None);
