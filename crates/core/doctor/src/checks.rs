@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use crate::facts::{Alarm, Certificate, Facts, Member, Port};
 use crate::finding::{Finding, Gravity, Problem};
 use crate::flags::normalized;
+use crate::notice::Notice;
 
 use Gravity::{Critical, Note, Warning};
 
@@ -89,8 +90,8 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
 
 fn damaged_stores(facts: &Facts) -> Vec<Finding> {
     let is_damaged = |member: &&Member| {
-        let mut errors = member.status.iter().flat_map(|status| &status.errors);
-        errors.any(|error| error.starts_with("DAMAGED STORE:"))
+        let status = member.status.as_ref();
+        status.is_some_and(|status| Notice::DamagedStore.find(&status.errors).is_some())
     };
     let damaged = facts.members.iter().filter(is_damaged);
     damaged

@@ -23,6 +23,7 @@ mod finding;
 mod flags;
 pub mod insight;
 pub mod metrics;
+mod notice;
 mod texts;
 
 pub use checks::{examine, relies_on_connections};
@@ -33,4 +34,5 @@ pub use facts::{
 pub use finding::{Finding, Gravity, Problem};
 pub use flags::{comparable_flags, setting};
 pub use insight::FindingReport;
+pub use notice::{CHOOSE_HISTORY, Notice};
 pub use texts::{Language, Text};

@@ -203,10 +203,11 @@ fn describe(index: Index, verdicts: &[(Part, Verdict)]) -> Option<String> {
     };
     let parts: Vec<String> = verdicts.iter().filter_map(describe_part).collect();
     (!parts.is_empty()).then(|| {
-        format!(
-            "CONTENTS DIFFER: at entry {index}, this member had {}. {CURE}",
+        let details = format!(
+            "at entry {index}, this member had {}. {CURE}",
             parts.join(", and ")
-        )
+        );
+        doctor::Notice::ContentsDiffer.with_details(&details)
     })
 }
 

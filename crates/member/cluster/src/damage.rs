@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use consensus::Progress;
+use doctor::Notice;
 use types::MemberId;
 
 use replica::Replica;
@@ -16,13 +17,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a transfer doubles up to this limit. If all voters are damaged, they pass the leadership around.
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// Crate `doctor` recognizes its beginning.
-const NOTICE: &str = "DAMAGED STORE: this member has found damaged records, and returns errors for their keys until \
+const DETAILS: &str = "this member has found damaged records, and returns errors for their keys until \
     another member of Keelson has provided them. If this remains, its log names the keys and the cure";
 
 /// Describes the damage for `/health` and `endpoint status`.
 pub fn notice(replica: &Replica) -> Option<String> {
-    replica.store.has_known_damage().then(|| NOTICE.to_owned())
+    replica
+        .store
+        .has_known_damage()
+        .then(|| Notice::DamagedStore.with_details(DETAILS))
 }
 
 /// Keeps the metric up to date, and transfers the leadership while the store is damaged.

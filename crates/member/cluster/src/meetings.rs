@@ -24,7 +24,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval at which a judgement in progress looks for new callers.
 const NEW_CALLER_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Crate `doctor` recognizes its beginning.
+/// Begins with [`doctor::CHOOSE_HISTORY`].
 const CHOICES: &str = "Choose one history. Stop the members of the other, move their data directories away and start \
     them again: they are replaced, or wait for `etcdctl member replace`. If the chosen history has no quorum, stop all \
     members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data. To keep this member's history while the \
@@ -181,12 +181,13 @@ fn log_meeting(replica: &Replica, meeting: &Meeting) {
 /// Describes a current meeting, without addresses.
 pub fn notice(replica: &Replica) -> Option<String> {
     let meeting = replica.lineages.meetings().into_iter().next()?;
-    Some(format!(
-        "TWO HISTORIES: this member has {}; member {} has {}. {CHOICES}",
+    let details = format!(
+        "this member has {}; member {} has {}. {CHOICES}",
         describe(Some(&replica.lineages.summary())),
         meeting.other.id,
         describe(meeting.other.summary.as_ref()),
-    ))
+    );
+    Some(doctor::Notice::TwoHistories.with_details(&details))
 }
 
 fn describe(summary: Option<&Summary>) -> String {
@@ -218,4 +219,12 @@ fn describe(summary: Option<&Summary>) -> String {
         },
     };
     format!("{founded} (revision {revision}, keys: {keys})")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn doctor_finds_where_the_choices_begin() {
+        assert!(super::CHOICES.starts_with(doctor::CHOOSE_HISTORY));
+    }
 }

@@ -5,10 +5,7 @@ use std::collections::BTreeSet;
 use crate::facts::{Facts, Member, Status};
 use crate::finding::Gravity::{Critical, Warning};
 use crate::finding::{Finding, Problem};
-
-/// An error in a member's status has what both sides have between these texts. The advice follows.
-const HISTORIES_START: &str = "TWO HISTORIES: ";
-const HISTORIES_END: &str = " Choose one history.";
+use crate::notice::{CHOOSE_HISTORY, Notice};
 
 fn servers(facts: &Facts) -> impl Iterator<Item = &Member> {
     facts.members.iter().chain(&facts.unlisted)
@@ -16,11 +13,10 @@ fn servers(facts: &Facts) -> impl Iterator<Item = &Member> {
 
 pub fn histories(facts: &Facts) -> Vec<Finding> {
     let finding = |member: &Member| {
-        let mut errors = member.status.as_ref()?.errors.iter();
-        let notice = errors.find_map(|error| error.strip_prefix(HISTORIES_START))?;
+        let notice = Notice::TwoHistories.find(&member.status.as_ref()?.errors)?;
         let sides = notice
-            .split_once(HISTORIES_END)
-            .map_or(notice, |(sides, _)| sides);
+            .split_once(CHOOSE_HISTORY)
+            .map_or(notice, |(sides, _)| sides.trim_end());
         let sides = sides.to_owned();
         Some(super::about(member, Critical, Problem::TwoHistories { sides }))
     };
@@ -29,8 +25,7 @@ pub fn histories(facts: &Facts) -> Vec<Finding> {
 
 pub fn contents(facts: &Facts) -> Vec<Finding> {
     let finding = |member: &Member| {
-        let mut errors = member.status.as_ref()?.errors.iter();
-        let notice = errors.find_map(|error| error.strip_prefix("CONTENTS DIFFER: "))?;
+        let notice = Notice::ContentsDiffer.find(&member.status.as_ref()?.errors)?;
         let how = notice.split_once(". ").map_or(notice, |(how, _)| how).to_owned();
         Some(super::about(member, Critical, Problem::ContentsDiffer { how }))
     };
