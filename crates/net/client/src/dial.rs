@@ -22,7 +22,7 @@ use tonic::body::Body;
 use crate::HttpProxy;
 use crate::config::KEEP_ALIVE_TIMEOUT;
 use crate::endpoint::{Address, Endpoint};
-use crate::error::{Cause, SILENT_SERVER};
+use crate::error::{Cause, PROXY_FAILURE, SILENT_SERVER};
 
 pub type SendRequest = http2::SendRequest<Body>;
 
@@ -268,12 +268,10 @@ impl Dialer {
             Address::Net { host, port } => (host, *port),
         };
         if let Some(tunnel) = self.http_proxy.tunnel(host, port) {
-            let through = tunnel.open().await.map_err(|reason| {
-                Cause::Io(format!(
-                    "no connection through the proxy {}: {reason}",
-                    tunnel.proxy()
-                ))
-            });
+            let through = tunnel
+                .open()
+                .await
+                .map_err(|reason| Cause::Io(format!("{PROXY_FAILURE}{}: {reason}", tunnel.proxy())));
             return Ok(Box::new(through?));
         }
         let unknown = |error: NameError| Cause::UnknownName {

@@ -147,7 +147,18 @@ pub enum Cause {
 /// The text of [`Cause::Io`] for a silent server.
 pub const SILENT_SERVER: &str = "the port accepts connections, but the server does not respond";
 
+/// The start of the text of [`Cause::Io`] for a failure of the HTTP proxy.
+pub const PROXY_FAILURE: &str = "no connection through the proxy ";
+
+/// The start of the text of [`Error::Config`] for an endpoint that can't be parsed.
+pub const INVALID_ENDPOINT: &str = "invalid endpoint ";
+
 impl Cause {
+    /// Whether the HTTP proxy was not reached, or has not connected to the server.
+    pub fn is_proxy_failure(&self) -> bool {
+        matches!(self, Cause::Io(why) if why.starts_with(PROXY_FAILURE))
+    }
+
     /// Whether the port has accepted the connection, but the handshake was not completed in time. A server is
     /// silent like this while it starts, and when it hangs.
     pub fn is_silent_server(&self) -> bool {
@@ -242,6 +253,11 @@ impl From<Status> for Error {
 }
 
 impl Error {
+    /// Whether an endpoint in the configuration can't be parsed.
+    pub fn is_invalid_endpoint(&self) -> bool {
+        matches!(self, Error::Config(why) if why.starts_with(INVALID_ENDPOINT))
+    }
+
     /// etcd's error text, if the error is a response of the server.
     pub fn server_message(&self) -> Option<&str> {
         match self {

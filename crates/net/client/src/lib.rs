@@ -86,6 +86,7 @@ pub use watch::Watcher;
 use crate::channel::Channel;
 use crate::dial::Dialer;
 use crate::endpoint::Endpoint;
+use crate::error::INVALID_ENDPOINT;
 use crate::login::Login;
 use crate::namespace::Namespace;
 
@@ -319,7 +320,7 @@ fn endpoints(
 ) -> Result<Vec<Endpoint>, Error> {
     let texts = endpoint::written_endpoints(texts);
     let parse = |text: &String, default_tls| {
-        let no_endpoint = || Error::Config(format!("invalid endpoint {text:?}"));
+        let no_endpoint = || Error::Config(format!("{INVALID_ENDPOINT}{text:?}"));
         Endpoint::parse(text, default_tls).ok_or_else(no_endpoint)
     };
     let first = texts

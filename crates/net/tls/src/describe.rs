@@ -7,6 +7,7 @@ use std::io;
 use rustls::{AlertDescription, CertificateError, Error, PeerMisbehaved};
 
 use crate::chain::Refusal;
+use crate::signature::BadSignature;
 
 tokio::task_local! {
     /// Why a certificate was rejected in the current handshake. rustls passes on only the kind of error, from
@@ -84,6 +85,28 @@ pub fn describe(error: &io::Error) -> String {
         }
         Some(cause) => format!("tls: {cause}"),
         None => error.to_string(),
+    }
+}
+
+/// A flaw of a certificate that no other trusted authority cures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flaw {
+    KeyUsage,
+    InsecureAlgorithm,
+    Encoding,
+}
+
+impl Flaw {
+    /// Reads a text of [`describe`], for callers that get no more than that.
+    pub fn from_description(text: &str) -> Option<Self> {
+        let texts = [
+            (Flaw::KeyUsage, Refusal::Purpose.to_string()),
+            (Flaw::InsecureAlgorithm, BadSignature::Insecure("").to_string()),
+            (Flaw::Encoding, CertificateError::BadEncoding.to_string()),
+        ];
+        texts
+            .into_iter()
+            .find_map(|(flaw, part)| text.contains(&part).then_some(flaw))
     }
 }
 

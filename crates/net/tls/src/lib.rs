@@ -50,7 +50,7 @@ pub use address::{AddressError, check_address};
 pub use certificate::Certificate;
 pub use chain::{Authorities, Purpose, Refusal};
 pub use client::Client;
-pub use describe::{cause, describe};
+pub use describe::{Flaw, cause, describe};
 pub use files::set_permission_hint;
 pub use issue::{IssueError, IssuedCertificate, NewCertificate};
 pub use protocol::{Protocols, Suite, SuiteError, Version};

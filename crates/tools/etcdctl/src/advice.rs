@@ -5,6 +5,7 @@
 //! cause as well.
 
 use client::{Cause, Error, Unreachable};
+use tls::Flaw;
 use types::ErrorKind;
 
 use crate::failure::{Failure, Status};
@@ -31,6 +32,8 @@ impl From<Error> for Failure {
             ),
             large @ Error::TooLarge { .. } => Failure::new(Status::Error, large)
                 .advice("--max-request-bytes sets the maximum size of a request, here and on the server."),
+            invalid if invalid.is_invalid_endpoint() => Failure::new(Status::Error, invalid)
+                .advice("An endpoint is host:port, http://host:port, https://host:port, or unix:path."),
             other => {
                 let text = other.to_string();
                 let failure = Failure::new(Status::Error, &text);
@@ -114,28 +117,30 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
     let advice = match &why.cause {
         Cause::Refused => "Is etcd running there? Set its address with --endpoints.",
         Cause::UnknownName { .. } => "Is the name in --endpoints spelled right?",
-        Cause::Io(why) if why.contains("through the proxy") => {
+        cause if cause.is_proxy_failure() => {
             "HTTPS_PROXY sets this proxy. To connect without it, add the endpoint's host to NO_PROXY."
         }
         silent if silent.is_silent_server() => {
             "The server may be starting, waiting for other members, or hanging: /health on its metrics port and its \
              log say why."
         }
-        Cause::NotTrusted(why) if why.contains("incompatible key usage") => {
-            "The server needs a certificate whose extended key usage, and that of its CAs, includes serverAuth."
-        }
-        Cause::NotTrusted(why) if why.contains("insecure algorithm") => {
-            "Signatures with SHA-1 or MD5 are not accepted: issue the certificate again with SHA-256."
-        }
-        Cause::NotTrusted(why) if why.contains("BadEncoding") => {
-            "The server's certificate can't be parsed: check it with `openssl x509 -text`, and issue it again."
-        }
         Cause::PlainServer => "Use http:// in --endpoints, and omit --cacert, --cert and --key.",
         Cause::TlsServer => "Use https:// in --endpoints, and set --cacert to the CA of its certificate.",
-        Cause::NotTrusted(_) => {
-            "Set --cacert to the file of the CA that signed it; without --cacert, the CAs that this system \
-             trusts are used."
-        }
+        Cause::NotTrusted(why) => match Flaw::from_description(why) {
+            Some(Flaw::KeyUsage) => {
+                "The server needs a certificate whose extended key usage, and that of its CAs, includes serverAuth."
+            }
+            Some(Flaw::InsecureAlgorithm) => {
+                "Signatures with SHA-1 or MD5 are not accepted: issue the certificate again with SHA-256."
+            }
+            Some(Flaw::Encoding) => {
+                "The server's certificate can't be parsed: check it with `openssl x509 -text`, and issue it again."
+            }
+            None => {
+                "Set --cacert to the file of the CA that signed it; without --cacert, the CAs that this system \
+                 trusts are used."
+            }
+        },
         Cause::NotValidNow(_) => "Renew the certificate, or check the clocks of server and client.",
         Cause::WrongName(_) => "Use a name in --endpoints that is in the certificate.",
         Cause::CertificateRequired(_) => "Provide one with --cert and --key.",
@@ -161,9 +166,6 @@ fn advice_for(message: &str) -> Option<&'static str> {
         // A text with details has its own advice.
         Some(kind) if kind.text() != message => None,
         Some(kind) => advice_for_server_error(kind),
-        None if message.starts_with("invalid endpoint ") => {
-            Some("An endpoint is host:port, http://host:port, https://host:port, or unix:path.")
-        }
         None if message.starts_with("grpc: received message larger than max") => Some(
             "--max-recv-bytes sets the maximum size of a response; the server's --max-request-bytes that of \
              a request.",
