@@ -1,4 +1,4 @@
-//! Accepts the connections of both proxies, up to a limit.
+//! Accepts the connections of the gateway, up to a limit.
 
 use std::sync::Arc;
 use std::time::Duration;
