@@ -106,6 +106,11 @@ impl RangeOptions {
         Ok(at)
     }
 
+    /// Whether the result is in ascending order of keys, so that it can be read in [`Pieces`](crate::Pieces).
+    pub fn is_in_key_order(&self) -> bool {
+        self.target == SortTarget::Key && self.order != SortOrder::Descend
+    }
+
     fn has_filters(&self) -> bool {
         [self.min_mod, self.max_mod, self.min_create, self.max_create] != [0; 4]
     }
@@ -349,7 +354,7 @@ impl Reader<'_> {
 
     /// Walks until enough keys are collected or the range ends. Returns the number of existing keys that were
     /// passed. With [`Wait::No`], it also ends when the keys alone take more than the limit for the result.
-    fn gather(
+    pub fn gather(
         &self,
         options: &RangeOptions,
         cursor: &mut Cursor,
@@ -391,7 +396,7 @@ impl Reader<'_> {
     }
 
     /// `KeyValue` bytes of the collected keys, in their order.
-    fn fetch(&self, gathered: &Gathered, wait: Wait) -> Result<Vec<Bytes>, RangeError> {
+    pub fn fetch(&self, gathered: &Gathered, wait: Wait) -> Result<Vec<Bytes>, RangeError> {
         if gathered.wants_keys {
             return Ok(gathered.key_values());
         }

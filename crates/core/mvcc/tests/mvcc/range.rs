@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
-use mvcc::{Cursor, KvFields, RangeError, RangeOptions, RangeResult, ReadError, SortOrder, SortTarget, Wait};
+use mvcc::{
+    Cursor, KvFields, Pieces, RangeError, RangeOptions, RangeResult, ReadError, SortOrder, SortTarget, Wait,
+};
 use proptest::prelude::*;
 use types::{KeyRange, LeaseId};
 
@@ -275,6 +277,28 @@ proptest! {
                 prop_assert!(matches!(within(bytes - 1), Err(RangeError::TooLarge(needed)) if needed >= bytes));
             }
         }
+    }
+
+    #[test]
+    fn pieces_add_up_to_the_range(
+        transactions in proptest::collection::vec(proptest::collection::vec(write(), 1..4), 0..40),
+        options in options(), max_bytes in 0..600u64,
+    ) {
+        let (mut store, mut history) = (Store::new(), History::new());
+        run(&transactions, &mut store, &mut history);
+        let options = RangeOptions { target: SortTarget::Key, order: SortOrder::None, ..options };
+        let joined = Pieces::new(&store.mvcc, options.clone()).map(|mut pieces| {
+            let mut kvs = vec![];
+            loop {
+                let piece = pieces.read(max_bytes).unwrap();
+                if piece.is_empty() {
+                    return RangeResult { kvs, ..pieces.summary().unwrap() };
+                }
+                assert!(piece.len() == 1 || piece.concat().len() as u64 <= max_bytes);
+                kvs.extend(piece);
+            }
+        });
+        prop_assert_eq!(joined, store.mvcc.range(&options, Wait::Yes));
     }
 
     #[test]
