@@ -128,4 +128,24 @@ fn grow_and_shrink(binary: &Path) {
     let stored: std::collections::BTreeSet<_> = stored.lines().collect();
     assert!(!acknowledged.is_empty());
     assert!(acknowledged.iter().all(|key| stored.contains(key.as_str())));
+
+    // With authentication, only root can change the members.
+    run(&remaining, &["user", "add", "root:secret"]);
+    run(&remaining, &["user", "grant-role", "root", "root"]);
+    run(&remaining, &["auth", "enable"]);
+    for at in [2, 3, 4] {
+        // A linearizable read: afterwards this member knows of the authentication.
+        run(&endpoints(&[at]), &["--user=root:secret", "get", "key"]);
+    }
+    let two = list(&[2, 3]);
+    assert!(
+        !output(&remaining, &["member", "set", &two, "--timeout=2s"])
+            .status
+            .success()
+    );
+    let (members, _) = run(
+        &remaining,
+        &["--user=root:secret", "member", "set", &two, "--timeout=2m"],
+    );
+    assert_eq!(members.lines().count(), 2, "{members}");
 }
