@@ -32,6 +32,15 @@ pub fn txn_bytes(mvcc: &Arc<Mvcc>, request: &TxnRequest) -> u64 {
     branch(&request.success).max(branch(&request.failure))
 }
 
+/// The least memory that the response to a transaction would take if it ran now, in bytes. Unlike [`txn_bytes`], it
+/// evaluates the compares and visits every key, so it may take long and wait for the disk.
+pub fn txn_bytes_min(mvcc: &Arc<Mvcc>, request: &TxnRequest) -> u64 {
+    let measure = |state: &Published| {
+        txn::Plan::resolve(state, request).map(|plan| plan.bytes_min(state, &mut Vec::new()))
+    };
+    newest(mvcc, Wait::Yes, measure).unwrap_or(0)
+}
+
 fn op_bytes(mvcc: &Arc<Mvcc>, op: &RequestOp) -> u64 {
     match &op.request {
         Some(Op::RequestRange(range)) if !range.count_only => mvcc.memory_bytes(&txn::range_options(range)),

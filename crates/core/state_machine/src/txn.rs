@@ -71,6 +71,42 @@ impl<'r> Plan<'r> {
             steps: branch.iter().map(step).collect::<Result<_, RangeError>>()?,
         })
     }
+
+    /// The least memory that the responses take. An operation on keys that earlier ones have `changed` may find less
+    /// than `state` has, so it does not count.
+    pub(crate) fn bytes_min(&self, state: &impl State, changed: &mut Vec<KeyRange>) -> u64 {
+        let measure = |options: RangeOptions, changed: &[KeyRange]| {
+            let overlaps = |other: &KeyRange| {
+                other.contains(options.range.start()) || options.range.contains(other.start())
+            };
+            if changed.iter().any(overlaps) {
+                return 0;
+            }
+            match state.range(&RangeOptions {
+                max_bytes: 0,
+                ..options
+            }) {
+                Err(RangeError::TooLarge(bytes)) => bytes,
+                _ => 0,
+            }
+        };
+        let mut bytes = 0;
+        for step in &self.steps {
+            match step {
+                Step::Range(request) => bytes += measure(range_options(request), changed),
+                Step::Put(request) => changed.push(KeyRange::One(request.key.clone())),
+                Step::DeleteRange(request) => {
+                    if request.prev_kv {
+                        bytes += measure(RangeOptions::new(key_range(request)), changed);
+                    }
+                    changed.push(key_range(request));
+                }
+                Step::Txn(plan) => bytes += plan.bytes_min(state, changed),
+                Step::Nothing => {}
+            }
+        }
+        bytes
+    }
 }
 
 /// Applies a transaction from the log.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use connections::direct::{CallProgress, DirectCall, DirectCalls, DirectMethod, Head};
-use connections::{Client, ClientLoad, RequestBody};
+use connections::{Client, ClientLoad, RequestBody, RequestMemory};
 use http::{HeaderValue, Request};
 use metrics::grpc::Method;
 use metrics::{Counter, Metrics};
@@ -179,6 +179,10 @@ impl Clone for Metered {
 impl DirectCalls for Metered {
     fn message_bytes_max(&self) -> usize {
         self.direct().message_bytes_max()
+    }
+
+    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
+        self.direct().request_memory()
     }
 
     fn begin(

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use connections::ClientLoad;
 use connections::direct::{BoxFuture, DirectCall, DirectMethod, Head};
+use connections::{ClientLoad, RequestMemory};
 use http::Request;
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse, TxnRequest};
 use proto::raw;
@@ -25,6 +25,11 @@ pub trait GrpcService: Send + Sync + 'static {
 pub trait DirectService {
     /// Maximum size of a request's message.
     fn message_bytes_max(&self) -> usize;
+
+    /// The bound for large requests in progress, if there is one.
+    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
+        None
+    }
 
     /// Starts the handler of a call with one message.
     fn call(

@@ -13,8 +13,8 @@ use caller::access::Head;
 use caller::admission::Admission;
 use caller::admission::response_memory::{Reserved, release_when_parts_are_sent, release_when_sent};
 use caller::services::{DirectService, GrpcRequestBody};
-use connections::ClientLoad;
 use connections::direct::{BoxFuture, DirectCall, DirectMethod, Message, MessageStream, PREFIX_BYTES};
+use connections::{ClientLoad, RequestMemory};
 use futures_util::future::{Either, Ready, ready};
 use grpc::encoded::etcdserverpb::watch_server::Watch;
 use grpc::etcdserverpb::lease_server::Lease;
@@ -27,7 +27,7 @@ use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use crate::encode::{StreamedResponse, UnaryResponse, prefix};
-use crate::kv::{Kv, Write};
+use crate::kv::{Encoder, Found, Kv, Write};
 use crate::lease::Leases;
 use crate::watch::Watches;
 
@@ -115,6 +115,7 @@ pub struct DirectHandlers {
     pub leases: Arc<Leases>,
     pub watches: Arc<Watches>,
     pub message_bytes_max: usize,
+    pub request_memory: Option<Arc<RequestMemory>>,
 }
 
 impl DirectHandlers {
@@ -140,6 +141,10 @@ impl DirectService for DirectHandlers {
         self.message_bytes_max
     }
 
+    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
+        self.request_memory.as_ref()
+    }
+
     fn call(
         &self,
         method: DirectMethod,
@@ -152,7 +157,11 @@ impl DirectService for DirectHandlers {
             DirectMethod::Range => {
                 let kv = self.kv.clone();
                 Box::pin(async move {
-                    let response = kv.call(&head, client.as_deref()).range(decode(message)?).await?;
+                    let call = kv.call(&head, client.as_deref());
+                    let response = match call.range(decode(message)?, Encoder::Direct).await? {
+                        Found::Whole(response) => response,
+                        Found::Long(range) => return Ok(Message::Streamed(range)),
+                    };
                     respond(&kv.admission, response).await
                 })
             }

@@ -125,7 +125,7 @@ fn take_header(range: &mut raw::RangeResponse) -> raw::RangeResponse {
 fn next_part(kvs: &[Bytes], room: usize) -> (usize, usize) {
     let mut length = 0;
     for (count, kv) in kvs.iter().enumerate() {
-        let with_next = length + 1 + encoded_len_varint(kv.len() as u64) + kv.len();
+        let with_next = length + encoded_kv_len(kv);
         if with_next > room || kv.len() >= SHARED_BYTES_MIN {
             return (count, length);
         }
@@ -134,8 +134,13 @@ fn next_part(kvs: &[Bytes], room: usize) -> (usize, usize) {
     (kvs.len(), length)
 }
 
+/// The length of a key-value with its tag and its length.
+pub fn encoded_kv_len(kv: &[u8]) -> usize {
+    1 + encoded_len_varint(kv.len() as u64) + kv.len()
+}
+
 /// Prost would clone each key-value, and write its length through `BufMut`. Both take as long as copying it.
-fn encode_kvs(kvs: &[Bytes], out: &mut Vec<u8>) {
+pub fn encode_kvs(kvs: &[Bytes], out: &mut Vec<u8>) {
     for kv in kvs {
         encode_kv_head(kv, out);
         out.extend_from_slice(kv);

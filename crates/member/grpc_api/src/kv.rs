@@ -2,6 +2,7 @@
 
 mod call;
 mod chunks;
+mod long_range;
 mod read;
 mod write;
 
@@ -28,6 +29,7 @@ use chunks::RangeChunks;
 use read::range_attributes;
 
 pub use call::Kv;
+pub use read::{Encoder, Found};
 pub use write::Write;
 
 impl KvCall<'_> {
@@ -45,7 +47,12 @@ impl KvCall<'_> {
 impl kv_server::Kv for Kv {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<raw::RangeResponse>, Status> {
         let (head, request) = access::split(request);
-        self.call(&head, None).range(request).await.map(Response::from)
+        match self.call(&head, None).range(request, Encoder::Tonic).await? {
+            Found::Whole(response) => Ok(response.into()),
+            Found::Long(_) => Err(Status::internal(
+                "keelson: only a direct call can send a range in pieces",
+            )),
+        }
     }
 
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<raw::RangeStreamResponse, Status>> + Send>>;

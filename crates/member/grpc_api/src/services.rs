@@ -18,6 +18,7 @@ use caller::admission::response_memory::Reservation;
 use caller::services::{ConsoleCalls, DirectService, GrpcFuture, GrpcRequestBody, GrpcService};
 use caller::slow_requests::SlowRequests;
 use cluster::refetch::OrderSlot;
+use connections::RequestMemory;
 use connections::direct::BoxFuture;
 use futures_util::FutureExt;
 use grpc::encoded::etcdserverpb::kv_server::{Kv as _, KvServer};
@@ -43,6 +44,7 @@ use replica::Replica;
 use settings::GRPC_OVERHEAD_BYTES;
 use tonic::body::Body;
 use tonic::{Code, Status};
+use types::ErrorKind;
 
 use crate::auth::Auth;
 use crate::cluster::Cluster;
@@ -104,6 +106,9 @@ impl Services {
             .config
             .max_request_bytes
             .saturating_add(GRPC_OVERHEAD_BYTES);
+        let requests_bytes = parts.replica.config.memory_limit.requests_bytes();
+        let refusal = caller::status(ErrorKind::TooManyRequests);
+        let request_memory = requests_bytes.map(|bytes| Arc::new(RequestMemory::new(bytes, refusal)));
         let kv = Arc::new(Kv {
             replica: replica(),
             access: access(),
@@ -171,6 +176,7 @@ impl Services {
                 leases,
                 watches,
                 message_bytes_max: max,
+                request_memory,
             },
             auth_handler: auth,
         }

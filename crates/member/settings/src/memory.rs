@@ -4,8 +4,11 @@
 //! without a limit, and no cache is smaller under a limit of 2 GiB or more. The budgets leave room for the key index,
 //! which can't be bounded, and for freed memory that the allocator has not returned yet.
 
-/// Memory that a busy member with few keys takes beside a response.
-const BASE_BYTES: u64 = 64 << 20;
+/// Memory that even an idle member takes.
+const BASE_BYTES: u64 = 16 << 20;
+
+/// Memory that a member with few keys takes beside its requests while it writes large values.
+const BUSY_BYTES: u64 = 64 << 20;
 
 /// Lower limits are treated as this one, so that no budget is too small to make progress.
 const LIMIT_MIN: u64 = 32 << 20;
@@ -35,18 +38,31 @@ impl MemoryLimit {
         self.share(8)
     }
 
+    /// All large requests in progress. Each is in memory about twice: as it was received, and in the log.
+    pub fn requests_bytes(self) -> Option<u64> {
+        let half_of_rest = self.0?.saturating_sub(BUSY_BYTES) / 2;
+        Some(half_of_rest.max(self.share(8)))
+    }
+
     /// All responses in transit.
     pub fn responses_bytes(self) -> u64 {
         self.share(4)
     }
 
-    /// The largest response. It may exceed [`responses_bytes`](Self::responses_bytes), and is then the only large one. The
-    /// allocator may still have the memory of the previous one, so two have to fit.
+    /// The largest range that is read at once if it could be read in pieces.
+    pub fn whole_range_bytes(self) -> u64 {
+        self.share(8)
+    }
+
+    /// The size above which a response that has to be in memory can't fit. This is no budget: a smaller one is served
+    /// even if the member may not survive it, because a refusal would break clients for which it does.
     pub fn response_bytes_max(self) -> u64 {
-        let half_of_rest = self
-            .0
-            .map_or(u64::MAX, |limit| limit.saturating_sub(BASE_BYTES) / 2);
-        half_of_rest.max(self.share(8))
+        self.0.map_or(u64::MAX, |limit| limit.max(LIMIT_MIN) - BASE_BYTES)
+    }
+
+    /// The same for a response that is in memory twice: as it was read, and encoded.
+    pub fn copied_response_bytes_max(self) -> u64 {
+        self.0.map_or(u64::MAX, |_| self.response_bytes_max() / 2)
     }
 
     fn share(self, divisor: u64) -> u64 {
@@ -58,7 +74,7 @@ impl MemoryLimit {
 mod tests {
     use super::*;
 
-    fn budgets(limit: Option<u64>) -> [u64; 6] {
+    fn budgets(limit: Option<u64>) -> [u64; 8] {
         let limit = MemoryLimit(limit);
         [
             limit.log_cache_bytes(),
@@ -66,17 +82,21 @@ mod tests {
             limit.transfer_part_bytes(),
             limit.replay_bytes(),
             limit.responses_bytes(),
+            limit.whole_range_bytes(),
             limit.response_bytes_max(),
+            limit.copied_response_bytes_max(),
         ]
     }
 
     #[test]
     fn memory_budgets_follow_the_limit() {
-        assert_eq!(budgets(None), [u64::MAX; 6]);
+        assert_eq!(budgets(None), [u64::MAX; 8]);
         assert_eq!(
             budgets(Some(128 << 20)),
-            [8, 32, 2, 16, 32, 32].map(|mib: u64| mib << 20)
+            [8, 32, 2, 16, 32, 16, 112, 56].map(|mib: u64| mib << 20)
         );
+        assert_eq!(MemoryLimit(None).requests_bytes(), None);
+        assert_eq!(MemoryLimit(Some(128 << 20)).requests_bytes(), Some(32 << 20));
         assert_eq!(budgets(Some(1)), budgets(Some(LIMIT_MIN)));
     }
 }

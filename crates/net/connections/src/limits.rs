@@ -82,6 +82,10 @@ pub(super) static DISCARDED_REST: Limit = Limit::new(
     "rest of a request that was refused early",
     "the client may miss the error; have it send smaller requests",
 );
+pub(super) static REQUEST_MEMORY: Limit = Limit::new(
+    "memory of requests",
+    "have clients send fewer large requests at once, or raise the memory limit",
+);
 pub(super) static MESSAGE: Limit = Limit::new(
     "gRPC message",
     "have the client send smaller ones, or raise --max-request-bytes",

@@ -1,24 +1,38 @@
 //! A member in a real cgroup with a memory limit.
 
+use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use conformance::grpc_client::{channel, with_timeout};
+use conformance::grpc_client::channel;
 use conformance::trial::{self, Trial, TrialError};
+use futures_util::future::join_all;
 use grpc::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::{PutRequest, RangeRequest};
+use http::uri::PathAndQuery;
+use proto::etcdserverpb::range_request::SortOrder;
+use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+};
 use testkit::binaries::write_script;
+use testkit::eventually;
 use testkit::metrics::Scrape;
 use testkit::server::Server;
 use testkit::tools::Tools;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+use tonic_prost::ProstCodec;
 
 const LIMIT_BYTES: u64 = 128 << 20;
 const VALUE_BYTES: usize = 1_000_000;
 
+/// The values of these keys together are larger than the limit.
+const KEYS: u8 = 150;
+
 pub fn trials() -> Vec<Trial> {
     vec![Trial::new("member_survives_large_values_and_lists", |tools| {
         let group = Cgroup::new()?;
-        let survived = trial::runtime()?.block_on(write_and_list(tools, &group));
+        let survived = trial::runtime()?.block_on(run_members(tools, &group));
         survived.map_err(TrialError::Failed)
     })]
 }
@@ -54,7 +68,7 @@ impl Drop for Cgroup {
     }
 }
 
-async fn write_and_list(tools: &Tools, group: &Cgroup) -> Result<(), String> {
+async fn run_members(tools: &Tools, group: &Cgroup) -> Result<(), String> {
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let script = directory.path().join("etcd");
     let (group, binary) = (group.0.display(), tools.ours.display());
@@ -63,48 +77,177 @@ async fn write_and_list(tools: &Tools, group: &Cgroup) -> Result<(), String> {
         &format!("echo $$ >'{group}/cgroup.procs' && exec '{binary}' \"$@\""),
     )?;
     let mut server = Server::start(&script, &[]).await?;
-    let scrape = Scrape::of(&server).await?;
-    let limit = scrape
-        .samples
-        .iter()
-        .find(|sample| sample.name == "keelson_memory_limit_bytes");
-    assert_eq!(limit.map(|sample| sample.value), Some(LIMIT_BYTES as f64));
-
-    // The first key is overwritten with more than the limit. The others together are larger than it too.
-    let mut kv = KvClient::new(channel(server.address()));
-    for number in std::iter::repeat_n(0, 150).chain(1..150) {
-        let request = PutRequest {
-            key: format!("k{number:03}").into(),
-            value: vec![b'v'; VALUE_BYTES].into(),
-            ..PutRequest::default()
-        };
-        with_timeout(kv.put(request))
-            .await
-            .map_err(|status| format!("put {number}: {status}"))?;
-    }
-    let list = async |server: &Server, limit: i64| {
-        let mut kv = KvClient::new(channel(server.address())).max_decoding_message_size(usize::MAX);
-        let request = RangeRequest {
-            key: "k".into(),
-            range_end: "l".into(),
-            limit,
-            ..RangeRequest::default()
-        };
-        let listed = with_timeout(kv.range(request)).await;
-        listed
-            .map(|response| response.kvs.len())
-            .map_err(|status| status.to_string())
-    };
-    let refusal = list(&server, 0)
-        .await
-        .expect_err("the list is larger than the limit");
-    assert!(refusal.contains("memory limit"), "{refusal}");
-    let lists = futures_util::future::join_all([25; 6].map(|limit| list(&server, limit))).await;
-    assert_eq!(lists, vec![Ok(25); 6]);
+    let limit = metric(&server, "keelson_memory_limit_bytes").await?;
+    assert_eq!(limit, LIMIT_BYTES as f64);
+    let failed = |status: Status| status.to_string();
+    write_and_list(&server).await.map_err(failed)?;
+    refuse_only_what_cannot_fit(&server).await.map_err(failed)?;
+    compact_during_a_list(&server).await.map_err(failed)?;
 
     // A start reads the log since the last raft snapshot.
     server.kill();
     server.launch().await?;
-    assert_eq!(list(&server, 25).await, Ok(25));
+    // Some of these puts may be refused.
+    let puts = join_all((0..KEYS).map(|number| put(&server, number))).await;
+    assert!(puts.iter().any(Result::is_ok), "{puts:?}");
+    check_list(&server, list(25), 0..25).await.map_err(failed)?;
+    server.kill();
+
+    let server = Server::start(&script, &[]).await?;
+    fill_with_keys(tools, &server).await
+}
+
+async fn metric(server: &Server, name: &str) -> Result<f64, String> {
+    let scrape = Scrape::of(server).await?;
+    let sample = scrape.samples.iter().find(|sample| sample.name == name);
+    sample.map(|sample| sample.value).ok_or(format!("no {name}"))
+}
+
+fn client(server: &Server) -> KvClient<Channel> {
+    KvClient::new(channel(server.address())).max_decoding_message_size(usize::MAX)
+}
+
+async fn put(server: &Server, number: u8) -> Result<i64, Status> {
+    let request = PutRequest {
+        key: vec![b'k', number].into(),
+        value: vec![number; VALUE_BYTES].into(),
+        ..PutRequest::default()
+    };
+    let response = client(server).put(request).await?.into_inner();
+    Ok(response.header.map_or(0, |header| header.revision))
+}
+
+fn list(limit: i64) -> RangeRequest {
+    RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        limit,
+        ..RangeRequest::default()
+    }
+}
+
+/// Checks that a list has the keys with these numbers, and their values.
+async fn check_list(
+    server: &Server,
+    request: RangeRequest,
+    numbers: impl IntoIterator<Item = u8>,
+) -> Result<RangeResponse, Status> {
+    let response = client(server).range(request).await?.into_inner();
+    let keys: Vec<_> = response.kvs.iter().map(|kv| kv.key.to_vec()).collect();
+    let expected: Vec<_> = numbers.into_iter().map(|number| vec![b'k', number]).collect();
+    assert_eq!(keys, expected);
+    for kv in &response.kvs {
+        assert!(kv.value == vec![kv.key[1]; VALUE_BYTES], "{:?}", kv.key);
+    }
+    assert_eq!(response.count, i64::from(KEYS));
+    Ok(response)
+}
+
+async fn write_and_list(server: &Server) -> Result<(), Status> {
+    // The first key is overwritten with more than the limit.
+    let mut revision = 0;
+    for number in std::iter::repeat_n(0, 150).chain(1..KEYS) {
+        revision = put(server, number).await?;
+    }
+    let all = check_list(server, list(0), 0..KEYS).await?;
+    assert!(!all.more);
+    assert_eq!(all.header.map(|header| header.revision), Some(revision));
+    for page in join_all((0..6).map(|_| check_list(server, list(25), 0..25))).await {
+        assert!(page?.more);
+    }
+    let newest = RangeRequest {
+        min_mod_revision: revision - 29,
+        ..list(30)
+    };
+    assert!(!check_list(server, newest, KEYS - 30..KEYS).await?.more);
     Ok(())
+}
+
+async fn refuse_only_what_cannot_fit(server: &Server) -> Result<(), Status> {
+    let is_refusal =
+        |error: Option<Status>| error.is_some_and(|error| error.message().contains("memory limit"));
+    let descending = |limit| RangeRequest {
+        sort_order: SortOrder::Descend as i32,
+        ..list(limit)
+    };
+    let mut kv = client(server);
+    assert!(is_refusal(kv.range(descending(0)).await.err()));
+    let deletion = DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        prev_kv: true,
+    };
+    assert!(is_refusal(kv.delete_range(deletion).await.err()));
+    check_list(server, descending(20), (KEYS - 20..KEYS).rev()).await?;
+
+    // Only the branch that runs counts.
+    let all = vec![RequestOp {
+        request: Some(Operation::RequestRange(list(0))),
+    }];
+    let mut txn = TxnRequest {
+        failure: all,
+        ..TxnRequest::default()
+    };
+    assert!(kv.txn(txn.clone()).await?.into_inner().succeeded);
+    std::mem::swap(&mut txn.success, &mut txn.failure);
+    assert!(is_refusal(kv.txn(txn).await.err()));
+    Ok(())
+}
+
+/// The list is larger than the client's window, so most of it is not read yet when the compaction comes.
+async fn compact_during_a_list(server: &Server) -> Result<(), Status> {
+    let mut grpc = tonic::client::Grpc::new(channel(server.address())).max_decoding_message_size(usize::MAX);
+    grpc.ready()
+        .await
+        .map_err(|error| Status::unknown(error.to_string()))?;
+    let path = PathAndQuery::from_static("/etcdserverpb.KV/Range");
+    let codec = ProstCodec::<RangeRequest, RangeResponse>::default();
+    let begun = grpc.server_streaming(Request::new(list(20)), path, codec).await?;
+    let compaction = CompactionRequest {
+        revision: put(server, 0).await?,
+        physical: false,
+    };
+    client(server).compact(compaction).await?;
+    let mut messages = begun.into_inner();
+    assert!(
+        messages
+            .message()
+            .await?
+            .is_some_and(|cut| cut.more && cut.kvs.len() < 20)
+    );
+    let error = messages.message().await.err();
+    let text = "etcdserver: mvcc: required revision has been compacted";
+    assert_eq!(error.as_ref().map(Status::message), Some(text));
+    Ok(())
+}
+
+/// Adds long keys until the log and `doctor` warn.
+async fn fill_with_keys(tools: &Tools, server: &Server) -> Result<(), String> {
+    let etcdctl = tools.with_our_tools().etcdctl;
+    let keys = Cell::new(0u64);
+    eventually("the warnings about memory", async || {
+        if metric(server, "process_resident_memory_bytes").await? < 0.84 * LIMIT_BYTES as f64 {
+            let request = PutRequest {
+                key: keys.replace(keys.get() + 1).to_be_bytes().repeat(32_000).into(),
+                ..PutRequest::default()
+            };
+            client(server)
+                .put(request)
+                .await
+                .map_err(|status| status.to_string())?;
+            return Err("there is still room".to_owned());
+        }
+        let mut doctor = tokio::process::Command::new(&etcdctl);
+        doctor
+            .arg(format!("--endpoints={}", server.address()))
+            .arg("doctor");
+        let output = doctor.output().await.map_err(|error| error.to_string())?;
+        let report = String::from_utf8_lossy(&output.stdout).into_owned();
+        if report.contains("of its memory limit") && server.has_logged("memory is nearly used up") {
+            Ok(())
+        } else {
+            Err(report)
+        }
+    })
+    .await
 }

@@ -680,6 +680,19 @@ fn txn_runs_when_deeply_nested() {
 }
 
 #[test]
+fn least_txn_response_size_counts_only_what_is_returned() {
+    let mut replica = Replica::new();
+    replica.put(put("a1", &"x".repeat(100_000))).unwrap();
+    replica.put(put("b", "1")).unwrap();
+    let bytes = |request: TxnRequest| read::txn_bytes_min(&replica.mvcc, &request);
+    let list = || vec![op(get("a", "b"))];
+    assert!((100_000..101_000).contains(&bytes(when(version_is("b", 1), list(), vec![]))));
+    assert_eq!(bytes(when(version_is("b", 2), list(), vec![])), 0);
+    assert_eq!(bytes(all([op(del("a1", "")), op(get("a", "b"))])), 0);
+    assert!(bytes(all([op(put("c", "")), op(get("a", "b"))])) >= 100_000);
+}
+
+#[test]
 fn txn_response_size_is_that_of_the_larger_branch() {
     let mut replica = Replica::new();
     let large = "x".repeat(100_000);

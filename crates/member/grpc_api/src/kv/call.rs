@@ -55,7 +55,7 @@ impl KvCall<'_> {
         Requester::new(kind, identity, self.head, self.client)
     }
 
-    /// Reserves memory for a response of this size. Refuses one for which the kernel might kill the process.
+    /// Reserves memory for a response of this size.
     pub(super) async fn reserve(
         &self,
         requester: impl FnOnce() -> Requester,
@@ -64,10 +64,6 @@ impl KvCall<'_> {
         let bytes = counted_bytes(self.head, bytes);
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(None);
-        }
-        let bytes_max = self.kv.replica.config.memory_limit.response_bytes_max();
-        if bytes > bytes_max {
-            return Err(too_large(bytes, bytes_max));
         }
         let (memory, requester) = (&self.kv.admission.response_memory, requester());
         // In a box, because most calls don't need this future, but would have to contain it.
@@ -90,9 +86,9 @@ impl KvCall<'_> {
     }
 }
 
-fn too_large(bytes: u64, bytes_max: u64) -> Status {
+pub(super) fn too_large(bytes: u64, bytes_max: u64) -> Status {
     Status::resource_exhausted(format!(
-        "etcdserver: response is too large for the member's memory limit: it needs {}, and may take {}; request fewer \
+        "etcdserver: response is too large for the member's memory limit: it has {}, and may have {}; request fewer \
          keys at once (--limit, --stream), or raise the limit",
         size(bytes),
         size(bytes_max)

@@ -13,6 +13,7 @@ use caller::admission::response_memory::{
 use caller::admission::{Admission, write_coalescing};
 use caller::{status, traces};
 use connections::INLINE_BYTES_MAX;
+use connections::direct::MessageStream;
 use futures_util::FutureExt;
 use metrics::{RANGE, READ_TXN};
 use mvcc::{RangeError, RangeOptions, RangeResult, ReadError, Wait};
@@ -25,12 +26,29 @@ use state_machine::{Operations, check, keys};
 use tonic::Status;
 use types::KeyRange;
 
-use super::call::{Kv, KvCall};
+use super::call::{Kv, KvCall, too_large};
+use super::long_range::LongRange;
 use super::write::Write;
 use crate::responses::{blocking, complete_header, range_failed};
 
+/// The code that encodes the response to a range.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Encoder {
+    /// Encodes it while it is sent.
+    Direct,
+    /// Needs all of it, and makes a copy.
+    Tonic,
+}
+
+/// The response to a range.
+pub enum Found {
+    Whole(Reserved<raw::RangeResponse>),
+    /// Only for [`Encoder::Direct`], and under a memory limit.
+    Long(Box<dyn MessageStream>),
+}
+
 impl KvCall<'_> {
-    pub async fn range(self, request: RangeRequest) -> Result<Reserved<raw::RangeResponse>, Status> {
+    pub async fn range(self, request: RangeRequest, encoder: Encoder) -> Result<Found, Status> {
         let Kv { replica, access, .. } = self.kv;
         admit_read(access, self.head, request.serializable)?;
         check::range(&request).map_err(status)?;
@@ -38,7 +56,7 @@ impl KvCall<'_> {
         write_coalescing::count_read();
         replica.prefix_counts.count_read(&request.key, &request.range_end);
         let (key, began) = (request.key.clone(), Instant::now());
-        let response = self.read_range(request, began).await;
+        let response = self.read_range(request, encoder, began).await;
         let took = began.elapsed();
         replica.metrics.measure_request(RANGE, took, response.is_ok());
         self.record_if_slow("Range", &key, took);
@@ -48,8 +66,9 @@ impl KvCall<'_> {
     async fn read_range(
         &self,
         request: RangeRequest,
+        encoder: Encoder,
         received: Instant,
-    ) -> Result<Reserved<raw::RangeResponse>, Status> {
+    ) -> Result<Found, Status> {
         let Kv {
             replica,
             access,
@@ -72,10 +91,31 @@ impl KvCall<'_> {
             let requester = || self.requester(&identity, Kind::Range);
             let mut reservation = self.reserve(requester, options.max_bytes).await?;
             let reserve_more = |bytes| self.reserve(requester, bytes).now_or_never()?.ok();
-            match read_store(replica, admission, &mut options, &mut reservation, reserve_more).await? {
-                Err(RangeError::TooLarge(bytes)) => options.max_bytes = bytes,
-                found => break (found, reservation),
+            let bytes =
+                match read_store(replica, admission, &mut options, &mut reservation, reserve_more).await? {
+                    Err(RangeError::TooLarge(bytes)) => bytes,
+                    found => break (found, reservation),
+                };
+            drop(reservation);
+            let limit = replica.config.memory_limit;
+            if encoder == Encoder::Direct && options.is_in_key_order() && bytes > limit.whole_range_bytes() {
+                // In a box, because few calls need this future.
+                let range = Box::pin(LongRange::measure(self.kv, requester(), options)).await;
+                replica.measure_range(began - received, began.elapsed(), range.is_ok());
+                access.check_auth_revision(&identity).map_err(status)?;
+                let range = Box::new(range?);
+                replica.metrics.mvcc_range_total.inc();
+                return Ok(Found::Long(range));
             }
+            let bytes_max = match encoder {
+                Encoder::Direct => limit.response_bytes_max(),
+                Encoder::Tonic => limit.copied_response_bytes_max(),
+            };
+            // The size may be an estimate. It is exact after an attempt with `bytes_max`, which is a large read.
+            if options.max_bytes >= bytes_max {
+                return Err(too_large(bytes, bytes_max));
+            }
+            options.max_bytes = bytes.min(bytes_max);
         };
         replica.measure_range(began - received, began.elapsed(), found.is_ok());
         access.check_auth_revision(&identity).map_err(status)?;
@@ -89,10 +129,10 @@ impl KvCall<'_> {
             more: found.more,
             count: found.count,
         };
-        Ok(Reserved {
+        Ok(Found::Whole(Reserved {
             response,
             reservation,
-        })
+        }))
     }
 
     /// Runs a transaction that only reads, without the log.
@@ -136,9 +176,9 @@ impl KvCall<'_> {
                 .map_err(status)?;
         }
         let requester = || self.requester(&identity, Kind::ReadTxn);
-        let reservation = self
-            .reserve(requester, request.response_bytes(access, &identity))
-            .await?;
+        let bytes = request.response_bytes(access, &identity);
+        self.check_fit(&request, bytes).await?;
+        let reservation = self.reserve(requester, bytes).await?;
         let large = reservation.as_ref().filter(|reservation| reservation.is_large());
         let response = match large {
             Some(_) => Err(RangeError::Read(ReadError::WouldBlock)),

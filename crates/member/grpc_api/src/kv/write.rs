@@ -8,7 +8,10 @@ use caller::audit::{self, Subject};
 use caller::status;
 use caller::traces::{self, HandlerSpan};
 use mvcc::RangeOptions;
-use proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest, ResponseHeader, TxnRequest};
+use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::{
+    DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestOp, ResponseHeader, TxnRequest,
+};
 use proto::otlp::any_value::Value;
 use proto::raw;
 use replica::Proposer;
@@ -18,9 +21,9 @@ use state_machine::{Outcome, Proposable, check, read, wrapped};
 use tonic::Status;
 use types::{ErrorKind, KeyRange};
 
-use super::call::{Kv, KvCall};
+use super::call::{Kv, KvCall, too_large};
 use crate::encode::UnaryResponse;
-use crate::responses::{complete_header, unexpected_outcome};
+use crate::responses::{blocking, complete_header, unexpected_outcome};
 
 impl KvCall<'_> {
     pub async fn write<W: Write>(self, request: W) -> Result<Reserved<W::Response>, Status> {
@@ -36,9 +39,9 @@ impl KvCall<'_> {
             return Err(status(ErrorKind::PermissionDenied));
         }
         let requester = || self.requester(&identity, W::KIND);
-        let reservation = self
-            .reserve(requester, request.response_bytes(access, &identity))
-            .await?;
+        let bytes = request.response_bytes(access, &identity);
+        self.check_fit(&request, bytes).await?;
+        let reservation = self.reserve(requester, bytes).await?;
         let frees_space = request.cost() == 0;
         let _in_progress = admission
             .writes
@@ -62,6 +65,21 @@ impl KvCall<'_> {
             response,
             reservation,
         })
+    }
+
+    /// Refuses a request whose response can't fit into the memory limit. The estimate only decides whether to measure it.
+    pub(super) async fn check_fit(&self, request: &impl Write, estimate: u64) -> Result<(), Status> {
+        let bytes_max = self.kv.replica.config.memory_limit.copied_response_bytes_max();
+        if estimate <= bytes_max {
+            return Ok(());
+        }
+        let (mvcc, txn) = (self.kv.replica.mvcc.clone(), request.to_txn());
+        // In a box, because few calls need this future.
+        let bytes = Box::pin(blocking(move || read::txn_bytes_min(&mvcc, &txn))).await?;
+        if bytes > bytes_max {
+            return Err(too_large(bytes, bytes_max));
+        }
+        Ok(())
     }
 
     /// The checks that need no user, in etcd's order. Returns the span of the operation.
@@ -97,6 +115,9 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
 
     /// The expected size of the keys and values in the response.
     fn response_bytes(&self, access: &Access, identity: &Principal) -> u64;
+
+    /// A transaction that does the same.
+    fn to_txn(&self) -> TxnRequest;
 
     /// Whether the request has to be proposed inside another transaction: see [`wrapped`].
     fn needs_wrapping(&self, _identity: &Principal) -> bool {
@@ -135,6 +156,10 @@ impl Write for PutRequest {
         }
         let previous = RangeOptions::new(KeyRange::One(self.key.clone()));
         access.replica.mvcc.memory_bytes(&previous)
+    }
+
+    fn to_txn(&self) -> TxnRequest {
+        txn_of(Operation::RequestPut(self.clone()))
     }
 
     fn into_entry(self, _: bool) -> Self {
@@ -193,6 +218,10 @@ impl Write for DeleteRangeRequest {
         }
     }
 
+    fn to_txn(&self) -> TxnRequest {
+        txn_of(Operation::RequestDeleteRange(self.clone()))
+    }
+
     fn into_entry(self, _: bool) -> InternalRaftRequest {
         InternalRaftRequest {
             delete_range: Some(self),
@@ -209,6 +238,15 @@ impl Write for DeleteRangeRequest {
 
     fn header(response: &mut Self::Response) -> &mut Option<ResponseHeader> {
         &mut response.header
+    }
+}
+
+fn txn_of(operation: Operation) -> TxnRequest {
+    TxnRequest {
+        success: vec![RequestOp {
+            request: Some(operation),
+        }],
+        ..Default::default()
     }
 }
 
@@ -248,6 +286,10 @@ impl Write for TxnRequest {
             return 0;
         }
         read::txn_bytes(&access.replica.mvcc, self)
+    }
+
+    fn to_txn(&self) -> TxnRequest {
+        self.clone()
     }
 
     fn needs_wrapping(&self, identity: &Principal) -> bool {

@@ -32,6 +32,7 @@ use crate::drain_on_drop::DRAIN_BYTES_MAX;
 use crate::limits;
 use crate::network_body::{BodySender, NetworkBody};
 use crate::request_body::{RequestBody, Uploads, stalled};
+use crate::request_memory::{Share, UNCOUNTED_BYTES_MAX};
 use crate::service::{ResponseBody, ResponseFuture, Service};
 
 /// Bytes that may wait for the socket. Beyond that, the connection reads no requests, and polls no streams of
@@ -85,6 +86,8 @@ struct Slot {
     body: Option<BodySender>,
     /// Receives the events of a direct call. `None` for other calls.
     progress: Option<Box<dyn CallProgress>>,
+    /// The memory of a large request.
+    memory: Option<Share>,
     /// The entry in [`Calls::deadlines`].
     deadline: Option<Instant>,
     /// The entry in [`Calls::uploading`].
@@ -117,6 +120,7 @@ impl Slot {
             is_head_request: false,
             body: None,
             progress: None,
+            memory: None,
             deadline: None,
             uploading_since: None,
         }
@@ -317,6 +321,15 @@ impl Calls {
         } else {
             received.extend_from_slice(data);
             received.truncate(PREFIX_BYTES.saturating_add(bytes_max));
+            if received.len() > UNCOUNTED_BYTES_MAX
+                && let Some(memory) = handlers.request_memory()
+            {
+                let share = slot.memory.get_or_insert_with(|| Share::new(memory));
+                if let Err(refusal) = share.grow_to(received.len() as u64) {
+                    limits::REQUEST_MEMORY.reached(self.address());
+                    return self.end_with_error(call, &refusal);
+                }
+            }
             &received[..]
         };
         let Some(message) = find_message(body, is_end, bytes_max) else {
@@ -465,24 +478,35 @@ impl Calls {
     fn end_with_message(&mut self, call: usize, message: Message) {
         let slot = &mut self.slots[call];
         let stream = slot.stream;
-        let length = match &message {
-            Message::Whole(bytes) => bytes.len(),
-            Message::Held(bytes) => bytes.len(),
-            Message::Parts(_, length) => *length,
+        self.http2.send_head(stream, false, write_grpc_head);
+        let length = match message {
+            Message::Whole(bytes) => {
+                let length = bytes.len();
+                if length < LARGE_MESSAGE_BYTES_MIN {
+                    self.http2
+                        .send_message(stream, length, |out| out.extend_from_slice(&bytes));
+                } else {
+                    self.http2.send_data(stream, bytes.into());
+                }
+                length
+            }
+            Message::Held(bytes) => {
+                let length = bytes.len();
+                self.http2.send_data(stream, bytes);
+                length
+            }
+            Message::Parts(parts, length) => {
+                self.http2.send_parts(stream, parts, length);
+                length
+            }
+            Message::Streamed(message) => {
+                slot.state = State::Messages(message);
+                return slot.waker.wake_by_ref();
+            }
         };
         if let Some(progress) = &mut slot.progress {
             progress.sent(length - PREFIX_BYTES);
             progress.succeeded();
-        }
-        self.http2.send_head(stream, false, write_grpc_head);
-        match message {
-            Message::Whole(bytes) if length < LARGE_MESSAGE_BYTES_MIN => {
-                self.http2
-                    .send_message(stream, length, |out| out.extend_from_slice(&bytes));
-            }
-            Message::Whole(bytes) => self.http2.send_data(stream, bytes.into()),
-            Message::Held(bytes) => self.http2.send_data(stream, bytes),
-            Message::Parts(parts, _) => self.http2.send_parts(stream, parts, length),
         }
         self.http2.finish(stream, Some(OK));
         self.free(call);
@@ -665,6 +689,7 @@ impl Calls {
         let slot = &mut self.slots[call];
         slot.state = State::Free;
         slot.progress = None;
+        slot.memory = None;
         if let Some(since) = slot.uploading_since.take() {
             self.uploading.remove(&(since, call));
         }

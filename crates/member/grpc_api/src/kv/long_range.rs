@@ -1,0 +1,222 @@
+//! The response to a range that is too large to be in memory at once.
+//!
+//! A gRPC message begins with its length. So the range is read twice at one revision: for the length, and then piece by
+//! piece as the client takes it.
+//!
+//! If the second pass fails, as after a compaction, the call ends with that error. Clients look at the status only after
+//! a message that they can decode, so the rest of the message is filled with `more: true`.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use caller::admission::Admission;
+use caller::admission::fair_pool::Requester;
+use caller::admission::response_memory::{Reservation, release_when_sent};
+use caller::status;
+use connections::direct::{BoxFuture, MessageStream};
+use http2::{Connection, StreamId};
+use mvcc::{Pieces, RangeError, RangeOptions};
+use prost::Message;
+use proto::raw;
+use tonic::Status;
+
+use super::call::Kv;
+use crate::encode::{encode_kvs, encoded_kv_len, prefix};
+use crate::responses::range_failed;
+
+/// The size of a piece, unless one value is larger.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// A piece as it is read, as it is encoded, and the end of the one before it.
+const RESERVED_BYTES: u64 = 3 * PIECE_BYTES as u64;
+
+/// Field `more` of a `RangeResponse` with the value `true`, in two bytes and in three.
+const MORE: [u8; 2] = [3 << 3, 1];
+const MORE_PADDED: [u8; 3] = [3 << 3, 0x81, 0];
+
+pub struct LongRange {
+    /// The length of the message.
+    length: usize,
+    state: State,
+}
+
+enum State {
+    Sending(BoxFuture<(Bytes, Box<Rest>)>),
+    /// The message is complete, and the call ends with this error, if any.
+    Sent(Option<Status>),
+}
+
+impl LongRange {
+    /// Makes the first pass over a range that is in key order.
+    pub async fn measure(kv: &Kv, requester: Requester, options: RangeOptions) -> Result<Self, Status> {
+        let reserving = kv.admission.response_memory.reserve(&requester, RESERVED_BYTES);
+        let reservation = reserving.await.map_err(status)?;
+        let mut source = Source {
+            pieces: Pieces::new(&kv.replica.mvcc, options).map_err(range_failed)?,
+            admission: kv.admission.clone(),
+            requester,
+        };
+        let start = source.pieces.clone();
+        let mut kvs_bytes = 0;
+        while let bytes @ 1.. = source.run(next_length).await? {
+            kvs_bytes += bytes;
+        }
+        let summary = source.run(|pieces| pieces.summary()).await?;
+        source.pieces = start;
+
+        let header = raw::RangeResponse {
+            header: Some(kv.replica.header(summary.revision)),
+            ..Default::default()
+        };
+        let end = raw::RangeResponse {
+            more: summary.more,
+            count: summary.count,
+            ..Default::default()
+        };
+        let length = header.encoded_len() + kvs_bytes + end.encoded_len();
+        if u32::try_from(length).is_err() {
+            return Err(Status::resource_exhausted(format!(
+                "grpc: message too large ({length} bytes)"
+            )));
+        }
+        let mut head = prefix(length).to_vec();
+        header.encode_raw(&mut head);
+        let rest = Box::new(Rest {
+            source,
+            reservation,
+            bytes: kvs_bytes + end.encoded_len(),
+            end: end.encode_to_vec(),
+            failure: None,
+        });
+        let first: Result<_, Status> = Ok((Bytes::from(head), rest));
+        Ok(LongRange {
+            length,
+            state: State::Sending(Box::pin(std::future::ready(first))),
+        })
+    }
+}
+
+impl MessageStream for LongRange {
+    fn poll_send(
+        &mut self,
+        context: &mut Context<'_>,
+        connection: &mut Connection,
+        stream: StreamId,
+    ) -> Poll<Option<Result<usize, Status>>> {
+        let (piece, mut rest) = match &mut self.state {
+            State::Sent(failure) => return Poll::Ready(failure.take().map(Err)),
+            State::Sending(next) => match ready!(next.as_mut().poll(context)) {
+                Ok(next) => next,
+                Err(error) => return Poll::Ready(Some(Err(error))),
+            },
+        };
+        connection.send_data(stream, release_when_sent(piece, rest.reservation.clone()));
+        if rest.bytes == 0 {
+            self.state = State::Sent(rest.failure.take());
+            return Poll::Ready(Some(Ok(self.length)));
+        }
+        self.state = State::Sending(Box::pin(rest.next()));
+        // The connection polls again only when this piece has left the stream.
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+/// The part of the message that is not sent yet.
+struct Rest {
+    source: Source,
+    reservation: Option<Reservation>,
+    /// Its length, including `end`.
+    bytes: usize,
+    /// The fields after the key-values.
+    end: Vec<u8>,
+    failure: Option<Status>,
+}
+
+impl Rest {
+    async fn next(mut self: Box<Self>) -> Result<(Bytes, Box<Self>), Status> {
+        let piece = if self.failure.is_some() {
+            filler(self.bytes)
+        } else if self.bytes == self.end.len() {
+            std::mem::take(&mut self.end)
+        } else {
+            match self.source.run(next_encoded).await {
+                Ok(piece) if !piece.is_empty() && piece.len() + self.end.len() <= self.bytes => piece,
+                Ok(_) => return Err(Status::internal("keelson: a range has changed while it was sent")),
+                Err(error) => {
+                    self.failure = Some(error);
+                    filler(self.bytes)
+                }
+            }
+        };
+        self.bytes = self.bytes.saturating_sub(piece.len());
+        Ok((piece.into(), self))
+    }
+}
+
+/// Reads pieces on the threads for large reads.
+struct Source {
+    pieces: Pieces,
+    admission: Arc<Admission>,
+    requester: Requester,
+}
+
+impl Source {
+    async fn run<T: Send + 'static>(
+        &mut self,
+        read: fn(&mut Pieces) -> Result<T, RangeError>,
+    ) -> Result<T, Status> {
+        let mut pieces = self.pieces.clone();
+        let work = move || (read(&mut pieces), pieces);
+        let running = self
+            .admission
+            .large_reads
+            .run(&self.requester, PIECE_BYTES as u64, work);
+        let (result, pieces) = running.await?;
+        self.pieces = pieces;
+        result.map_err(range_failed)
+    }
+}
+
+fn next_length(pieces: &mut Pieces) -> Result<usize, RangeError> {
+    Ok(encoded_len(&pieces.read(PIECE_BYTES as u64)?))
+}
+
+fn next_encoded(pieces: &mut Pieces) -> Result<Vec<u8>, RangeError> {
+    let kvs = pieces.read(PIECE_BYTES as u64)?;
+    let mut piece = Vec::with_capacity(encoded_len(&kvs));
+    encode_kvs(&kvs, &mut piece);
+    Ok(piece)
+}
+
+fn encoded_len(kvs: &[Bytes]) -> usize {
+    kvs.iter().map(|kv| encoded_kv_len(kv)).sum()
+}
+
+/// The next piece of a failed message that lacks this many bytes. They are whole fields, so at least two.
+fn filler(missing: usize) -> Vec<u8> {
+    if missing % MORE.len() == 1 {
+        MORE_PADDED.to_vec()
+    } else {
+        MORE.repeat(missing.min(PIECE_BYTES) / MORE.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filler_of_a_failed_range_has_the_missing_length_and_says_more() {
+        for missing in [2, 3, 4, 5, PIECE_BYTES + 1, PIECE_BYTES + 2] {
+            let mut message = Vec::new();
+            while message.len() < missing {
+                message.extend(filler(missing - message.len()));
+            }
+            assert_eq!(message.len(), missing);
+            let range = raw::RangeResponse::decode(&message[..]).unwrap();
+            assert!(range.more && range.kvs.is_empty());
+        }
+    }
+}
