@@ -14,6 +14,7 @@
 //! code `Unavailable`, after which clients resume their watchers.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -105,6 +106,7 @@ impl Watch for WatchService {
             sources: self.sources.clone(),
             responses,
             watchers: HashMap::new(),
+            ended: mpsc::unbounded_channel(),
             next: 0,
             progress: JoinSet::new(),
         };
@@ -123,6 +125,8 @@ struct Watchers {
     sources: Arc<Sources>,
     responses: Responses,
     watchers: HashMap<i64, Running>,
+    /// The IDs of watchers that have ended by themselves since the last creation.
+    ended: (mpsc::UnboundedSender<i64>, mpsc::UnboundedReceiver<i64>),
     next: i64,
     /// Progress requests that wait for the cluster.
     progress: JoinSet<()>,
@@ -195,7 +199,7 @@ impl Watchers {
 
     /// Creates a watcher. Its events are sent only after the response to the request.
     async fn create(&mut self, mut create: WatchCreateRequest) -> Option<Result<WatchResponse, Status>> {
-        self.watchers.retain(|_, running| !running.task.is_finished());
+        self.remove_ended();
         if self.watchers.len() >= WATCHERS_MAX {
             WATCHERS.reached(None);
             return Some(Ok(refused("etcdserver: too many requests".into())));
@@ -225,6 +229,17 @@ impl Watchers {
             Err(Error::WatchCanceled { reason }) => Some(Ok(refused(reason))),
             Err(error) if error.is_transient() => Some(Err(status(error))),
             Err(error) => Some(Ok(refused(reason(error)))),
+        }
+    }
+
+    /// Removes the watchers that have reported their end, without looking at the others.
+    fn remove_ended(&mut self) {
+        // The client may have canceled a watcher and reused its ID. A follower that has ended has dropped its sender.
+        let has_ended = |running: &Running| running.latest_progress.has_changed().is_err();
+        while let Ok(id) = self.ended.1.try_recv() {
+            if self.watchers.get(&id).is_some_and(has_ended) {
+                self.watchers.remove(&id);
+            }
         }
     }
 
@@ -299,9 +314,12 @@ impl Watchers {
         };
         let begin = Arc::new(Notify::new());
         let begins = begin.clone();
+        let ended = self.ended.0.clone();
         let task = tasks::spawn(async move {
             begins.notified().await;
             follower.run(feed).await;
+            // This fails if the stream has ended.
+            let _ = ended.send(id);
         });
         let running = Running {
             task,
@@ -410,7 +428,7 @@ impl Sources {
             task,
         });
         let mut ranges = self.ranges.lock();
-        ranges.retain(|_, source| source.strong_count() > 0);
+        sweep_if_full(&mut ranges, |source| source.strong_count() > 0);
         // If two sources were opened at the same time, new followers use the later one.
         ranges.insert(key, Arc::downgrade(&source));
         Ok(Subscription {
@@ -418,6 +436,17 @@ impl Sources {
             events: receiver,
             seen: revision,
         })
+    }
+}
+
+/// Removes unused entries if the next insertion would grow the map. It leaves room for as many entries as remain, so the
+/// cost for each insertion is constant on average.
+fn sweep_if_full<K: Eq + Hash, V>(map: &mut HashMap<K, V>, mut is_used: impl FnMut(&V) -> bool) {
+    if map.len() == map.capacity() {
+        map.retain(|_, value| is_used(value));
+        let used = map.len();
+        map.shrink_to(2 * used);
+        map.reserve(used);
     }
 }
 
@@ -686,29 +715,80 @@ fn reason(error: Error) -> String {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn watcher_beyond_the_limit_is_refused_and_logged() {
+    /// A stream with the most watchers, and the senders of their followers.
+    async fn full_stream() -> (Watchers, Vec<watch::Sender<Progress>>) {
         let silent_member = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = client::Config::new([silent_member.local_addr().unwrap().to_string()]);
-        let running = || Running {
+        let followers: Vec<_> = (0..WATCHERS_MAX)
+            .map(|_| watch::channel(Progress::default()).0)
+            .collect();
+        let running = followers.iter().map(|follower| Running {
             task: tasks::spawn(std::future::pending()),
-            latest_progress: watch::channel(Progress::default()).1,
+            latest_progress: follower.subscribe(),
             progress_requested: Arc::default(),
-        };
-        let mut stream = Watchers {
+        });
+        let stream = Watchers {
             client: Client::connect(config).await.unwrap(),
             requires_leader: false,
             sources: Arc::default(),
             responses: mpsc::channel(1).0,
-            watchers: (0..WATCHERS_MAX as i64).map(|id| (id, running())).collect(),
+            watchers: (0..).zip(running).collect(),
+            ended: mpsc::unbounded_channel(),
             next: 0,
             progress: JoinSet::new(),
         };
+        (stream, followers)
+    }
+
+    #[tokio::test]
+    async fn watcher_beyond_the_limit_is_refused_and_logged() {
+        let (mut stream, _followers) = full_stream().await;
         let response = stream.create(WatchCreateRequest::default()).await;
         assert_eq!(
             response.unwrap().unwrap().cancel_reason,
             "etcdserver: too many requests"
         );
         assert!(Limit::was_logged("watchers of a stream"));
+    }
+
+    #[tokio::test]
+    async fn creation_examines_only_watchers_that_have_reported_their_end() {
+        let (mut stream, mut followers) = full_stream().await;
+        // A scan would remove all but the first ten.
+        followers.truncate(10);
+        for id in 10..WATCHERS_MAX as i64 {
+            let task = &mut stream.watchers.get_mut(&id).unwrap().task;
+            task.abort();
+            task.await.unwrap_err();
+        }
+        // The report for 5 is of an earlier watcher with that ID.
+        for id in [5, 10, 11, 12] {
+            stream.ended.0.send(id).unwrap();
+        }
+        let duplicate = WatchCreateRequest {
+            watch_id: 5,
+            ..WatchCreateRequest::default()
+        };
+        let response = stream.create(duplicate).await.unwrap().unwrap();
+        assert!(response.cancel_reason.contains("duplicate watch ID"));
+        assert_eq!(stream.watchers.len(), WATCHERS_MAX - 3);
+    }
+
+    #[test]
+    fn sweeps_of_sources_are_linear_and_bound_the_unused_ones() {
+        const INSERTIONS: usize = 20_000;
+        // Each insertion ends the oldest used entry. 895 entries nearly fill a table, which has room for 896.
+        for used in [1, 895, INSERTIONS] {
+            let (mut map, mut examined) = (HashMap::new(), 0);
+            for new in 0..INSERTIONS {
+                sweep_if_full(&mut map, |old: &usize| {
+                    examined += 1;
+                    old + used >= new
+                });
+                map.insert(new, new);
+                assert!(map.len() <= 8 * used, "{used}: {}", map.len());
+            }
+            assert!(examined <= 3 * INSERTIONS, "{used}: {examined}");
+        }
     }
 }
