@@ -91,13 +91,15 @@ pub(super) static MESSAGE: Limit = Limit::new(
     "have the client send smaller ones, or raise --max-request-bytes",
 );
 
-/// Logs a gRPC response that refuses a message for its size, in the words of grpc-go or of tonic.
+/// Logs headers or trailers that refuse a gRPC message for its size, in the words of grpc-go or of tonic.
 pub fn log_oversized_message(response: &http::HeaderMap) {
     let texts = [
         "grpc: received message",
         "Error, decoded message length too large",
     ];
-    if let Some(status) = tonic::Status::from_header_map(response)
+    // A success has no text, and its status need not be parsed.
+    if response.contains_key(tonic::Status::GRPC_MESSAGE)
+        && let Some(status) = tonic::Status::from_header_map(response)
         && texts.iter().any(|text| status.message().starts_with(text))
     {
         MESSAGE.reached(None);

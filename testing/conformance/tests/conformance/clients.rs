@@ -39,6 +39,7 @@ pub fn trials() -> Vec<Trial> {
         limit_of_streams_is_logged,
         limit_of_watchers_is_logged,
         limits_of_size_are_logged,
+        limit_of_size_is_logged_within_a_stream,
         limit_of_logins_is_logged,
         watch_from_a_future_revision_is_reported,
         leader_renews_a_lease_while_it_applies_a_long_entry,
@@ -232,6 +233,20 @@ async fn limits_of_size_are_logged(tools: &Tools) -> Outcome {
     let deep = r#"{"success": [{"request_txn": "#.repeat(20) + "{}" + &"}]}".repeat(20);
     let _refused = http::Lines::open(server.address(), "/v3/kv/txn", "", deep.as_bytes()).await?;
     wait_for_limit(&server, "JSON request").await
+}
+
+async fn limit_of_size_is_logged_within_a_stream(tools: &Tools) -> Outcome {
+    let server = Server::start(&tools.ours, &["--max-request-bytes=10000".into()]).await?;
+    let oversized = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: vec![b'k'; 600_000].into(),
+            ..WatchCreateRequest::default()
+        })),
+    };
+    let mut watches = WatchClient::new(channel(server.address()));
+    let mut responses = watches.watch(stream::iter([oversized])).await?.into_inner();
+    assert!(responses.message().await.is_err());
+    wait_for_limit(&server, "gRPC message").await
 }
 
 async fn limit_of_logins_is_logged(tools: &Tools) -> Outcome {

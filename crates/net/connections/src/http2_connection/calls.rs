@@ -727,7 +727,9 @@ fn to_trailers(error: &Status) -> Vec<Field> {
     to_fields(&headers)
 }
 
+/// Converts trailers. A stream that ends for an oversized message is logged here, because all its endings pass through.
 fn to_fields(headers: &HeaderMap) -> Vec<Field> {
+    limits::log_oversized_message(headers);
     let field = |(name, value): (&HeaderName, &HeaderValue)| Field {
         name: Bytes::copy_from_slice(name.as_str().as_bytes()),
         value: Bytes::copy_from_slice(value.as_bytes()),

@@ -118,6 +118,8 @@ async fn watch_stream_ends_with_an_error_after_a_request_that_is_too_large() {
             "{error}"
         );
     }
+    // The proxy runs in this process.
+    assert!(logging::Limit::was_logged("gRPC message"));
 }
 
 #[tokio::test]
