@@ -31,6 +31,8 @@ pub fn trials() -> Vec<Trial> {
         trial!(etcd_started_in_between_destroys_no_copy).with_etcd(),
         trial!(recover_leaves_the_choice_between_histories_to_the_operator),
         trial!(etcdutl_takes_a_data_directory_for_a_database),
+        trial!(directory_of_etcd_3_8_opens),
+        trial!(directory_with_an_unknown_schema_is_refused_unchanged),
     ]
 }
 
@@ -255,6 +257,82 @@ async fn etcdutl_takes_a_data_directory_for_a_database(tools: &Tools) -> Result<
 
 fn key(prefix: &str, number: usize) -> String {
     format!("{prefix}{number:02}")
+}
+
+async fn directory_of_etcd_3_8_opens(tools: &Tools) -> Result<(), String> {
+    let mut server = stopped_as_etcd_3_8(tools).await?;
+    server.launch().await?;
+    put(tools, &server, "third", 1).await?;
+    server.stop().await?;
+    server.launch().await?;
+    expect_keys(tools, &server, &[("first", 2), ("second", 2), ("third", 1)]).await?;
+    let status = etcdctl(tools, server.address(), &["endpoint", "status", "-w", "json"]).await?;
+    expect(json(&status)?[0]["Status"]["storageVersion"] == "3.8.0", status)
+}
+
+async fn directory_with_an_unknown_schema_is_refused_unchanged(tools: &Tools) -> Result<(), String> {
+    let mut server = stopped_as_etcd_3_8(tools).await?;
+    for (known, unknown, reason) in [
+        ("Version3.8.0", "Version3.9.0", "it has storage version 3.9.0"),
+        ("members", "memberz", "it has the unknown bucket"),
+    ] {
+        replace_in_database(&server, known, unknown)?;
+        let before = content(&server.data_dir())?;
+        server.spawn()?;
+        expect_refusal(&mut server, reason).await?;
+        expect(
+            content(&server.data_dir())? == before,
+            format!("{unknown}: the directory has changed"),
+        )?;
+        replace_in_database(&server, unknown, known)?;
+    }
+    Ok(())
+}
+
+/// A stopped server with a directory as etcd 3.8 leaves it: the buckets of 3.7, versions 3.8, and no `.snap` files. It is
+/// restored from a backup, so that its log lacks the first entry, like one that was purged.
+async fn stopped_as_etcd_3_8(tools: &Tools) -> Result<Server, String> {
+    let mut server = Server::start(&tools.ours, &[]).await?;
+    put(tools, &server, "first", 2).await?;
+    let backup = server.directory().join("backup.db").display().to_string();
+    etcdctl(tools, server.address(), &["snapshot", "save", &backup]).await?;
+    server.stop().await?;
+    server.remove_data()?;
+    let (name, url) = (server.name(), server.peer_url());
+    let restore = [
+        "snapshot",
+        "restore",
+        &backup,
+        &format!("--data-dir={}", server.data_dir().display()),
+        &format!("--name={name}"),
+        &format!("--initial-cluster={name}={url}"),
+        &format!("--initial-advertise-peer-urls={url}"),
+    ];
+    run(&tools.etcdutl, &restore)?;
+    server.launch().await?;
+    put(tools, &server, "second", 2).await?;
+    server.stop().await?;
+    convert_to_etcd(tools, &server.data_dir(), None).await?;
+    let is_of_3_8 = |path: &Path| path.ends_with("snap/db") || path.extension().is_some_and(|it| it == "wal");
+    for path in content(&server.data_dir())?
+        .keys()
+        .filter(|path| !is_of_3_8(path))
+    {
+        fs::remove_file(path).map_err(|error| error.to_string())?;
+    }
+    fs::remove_dir_all(server.data_dir().join("member/kv.converted")).map_err(|error| error.to_string())?;
+    // The rows `storageVersion` and `clusterVersion`.
+    replace_in_database(&server, "Version3.7.0", "Version3.8.0")?;
+    Ok(server)
+}
+
+/// Replaces a text by one of equal length. Pages of bbolt have no checksums, and a value directly follows its key.
+fn replace_in_database(server: &Server, old: &str, new: &str) -> Result<(), String> {
+    let path = server.data_dir().join("member/snap/db");
+    let before = fs::read(&path).map_err(|error| error.to_string())?;
+    let pattern = regex::bytes::Regex::new(&regex::escape(old)).map_err(|error| error.to_string())?;
+    expect(pattern.is_match(&before), format!("the database has no {old}"))?;
+    fs::write(&path, pattern.replace_all(&before, new.as_bytes())).map_err(|error| error.to_string())
 }
 
 async fn put(tools: &Tools, server: &Server, prefix: &str, count: usize) -> Result<(), String> {
