@@ -6,7 +6,7 @@
 //! since each write was acknowledged by a majority, and two majorities share a member. With fewer members,
 //! writes may be missing that only the others had.
 //!
-//! This holds within one history only, and equal IDs do not show that: they are computed from flags. So copies are
+//! This holds within one lineage only, and equal IDs do not show that: they are computed from flags. So copies are
 //! ranked together only if they share an identity, a log entry with a random request ID, or changes of keys, and contradict each
 //! other nowhere. A member counts towards a majority only if its log is shown to be that of the most complete copy.
 
@@ -31,8 +31,8 @@ use crate::source::{Backup, SourceError};
 pub struct Copy {
     /// The cluster and the member. `None` for a backup.
     pub owner: Option<(u64, u64)>,
-    /// The identity of its history. Data of Go etcd and of older releases has none.
-    pub history: Option<u64>,
+    /// The identity of its lineage. Data of Go etcd and of older releases has none.
+    pub lineage: Option<u64>,
     /// Term and index of the last log entry.
     pub last: (Term, Index),
     /// The last entry that this copy knows to be committed.
@@ -55,7 +55,7 @@ pub struct KnownEntry {
     term: Term,
     /// The hash of its data.
     digest: Option<[u8; 32]>,
-    /// Whether it has a request ID, so that no other history has the same data.
+    /// Whether it has a request ID, so that no other lineage has the same data.
     is_unique: bool,
 }
 
@@ -89,7 +89,7 @@ impl KnownEntry {
     }
 }
 
-/// Copies that are shown to be of one history.
+/// Copies that are shown to be of one lineage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelatedCopies {
     /// Their positions in the list of all copies. The first is the most complete one.
@@ -117,13 +117,13 @@ enum Relation {
     SameLog,
 }
 
-/// Sorts backups into histories. Only if there is one history can its most complete copy be chosen without the operator.
-pub fn histories(backups: &[&Backup]) -> Result<Vec<RelatedCopies>, SourceError> {
+/// Sorts backups into lineages. Only if there is one lineage can its most complete copy be chosen without the operator.
+pub fn lineages(backups: &[&Backup]) -> Result<Vec<RelatedCopies>, SourceError> {
     let copies: Vec<&Copy> = backups.iter().map(|backup| &backup.copy).collect();
     assess(&copies, |left, right| compare_keys(backups[left], backups[right]))
 }
 
-/// Compares what both know to be committed. Later entries may differ in one history too.
+/// Compares what both know to be committed. Later entries may differ in one lineage too.
 fn compare_keys(left: &Backup, right: &Backup) -> Result<Overlap, SourceError> {
     let open = |backup: &Backup| {
         let database = Database::open(&RealDisk, &backup.file)?;
@@ -165,11 +165,11 @@ fn assess<E>(
         }
         groups.push(vec![(position, Relation::SameLog)]);
     }
-    let history = |group: &Vec<(usize, Relation)>| RelatedCopies {
+    let lineage = |group: &Vec<(usize, Relation)>| RelatedCopies {
         copies: group.iter().map(|(position, _)| *position).collect(),
         completeness: completeness(copies, group),
     };
-    Ok(groups.iter().map(history).collect())
+    Ok(groups.iter().map(lineage).collect())
 }
 
 /// Reads the keys only if the logs do not decide.
@@ -179,7 +179,7 @@ fn relation<E>(
     compare_keys: impl FnOnce() -> Result<Overlap, E>,
 ) -> Result<Relation, E> {
     let is_other_cluster = newer.owner.zip(older.owner).is_some_and(|(a, b)| a.0 != b.0);
-    let has_same_identity = newer.history.zip(older.history).map(|(a, b)| a == b);
+    let has_same_identity = newer.lineage.zip(older.lineage).map(|(a, b)| a == b);
     if is_other_cluster
         || has_same_identity == Some(false)
         || term_goes_back(newer, older)
@@ -296,10 +296,10 @@ mod tests {
 
     fn assessed(copies: &[Copy], keys: Overlap) -> Vec<(Vec<usize>, Completeness)> {
         let copies: Vec<&Copy> = copies.iter().collect();
-        let Ok(histories) = assess(&copies, |_, _| Ok::<_, Infallible>(keys));
-        let pairs = histories
+        let Ok(lineages) = assess(&copies, |_, _| Ok::<_, Infallible>(keys));
+        let pairs = lineages
             .into_iter()
-            .map(|history| (history.copies, history.completeness));
+            .map(|lineage| (lineage.copies, lineage.completeness));
         pairs.collect()
     }
 
@@ -350,9 +350,9 @@ mod tests {
     }
 
     #[test]
-    fn recover_compares_the_identities_of_histories() {
-        let with = |history, first| Copy {
-            history: Some(history),
+    fn recover_compares_the_identities_of_lineages() {
+        let with = |lineage, first| Copy {
+            lineage: Some(lineage),
             ..member_in(1, first, first, &[2])
         };
         let same = assessed(&[with(7, 2), with(7, 1)], Overlap::Nothing);
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn recover_separates_copies_that_may_be_of_different_histories() {
+    fn recover_separates_copies_that_may_be_of_different_lineages() {
         let other_cluster = Copy {
             owner: Some((9, 1)),
             ..member(1, &[2])

@@ -167,12 +167,12 @@ fn state_of(member: &Path) -> Option<Source> {
 fn read_file(file: &Path) -> Result<Backup, SourceError> {
     let has_hash = check_hash(&RealDisk, file, &mut |_, _, _| {})?;
     let database = Database::open(&RealDisk, file)?;
-    let (history, commit) = (database.history(), database.commit);
+    let (lineage, commit) = (database.lineage(), database.commit);
     let status = snapshot_db::status(&RealDisk, file, &mut |_, _| {})?;
     Ok(Backup {
         copy: Copy {
             owner: None,
-            history,
+            lineage,
             last: (commit.term, commit.applied_index),
             committed: commit.applied_index,
             committed_revision: commit.revision,
@@ -228,8 +228,8 @@ pub fn read_member(
     };
     let open = || Storage::open(disk, &dir, options, None, now);
     let storage = tracing::subscriber::with_default(NoSubscriber::default(), open);
-    let history = LineageFiles::new(Arc::new(RealDisk), &dir).of_store();
-    let history = history.map(|history| history.id);
+    let lineage = LineageFiles::new(Arc::new(RealDisk), &dir).of_store();
+    let lineage = lineage.map(|lineage| lineage.id);
     let storage = match storage {
         Ok(storage) => storage,
         Err(cause) => {
@@ -239,13 +239,13 @@ pub fn read_member(
             };
             drop(copied);
             let mut alone = state.read(scratch, now)?;
-            alone.copy.history = alone.copy.history.or(history);
+            alone.copy.lineage = alone.copy.lineage.or(lineage);
             alone.log_error = Some(error.to_string());
             return Ok(alone);
         }
     };
     Ok(Backup {
-        copy: apply_log(storage, history, &file)?,
+        copy: apply_log(storage, lineage, &file)?,
         written: last_written(wal, ".wal")?,
         file,
         has_hash: true,
@@ -299,7 +299,7 @@ fn written(file: &Path) -> Option<SystemTime> {
 }
 
 /// Applies all entries of the log, and writes the result as a backup.
-fn apply_log(storage: Storage, history: Option<u64>, backup: &Path) -> Result<Copy, SourceError> {
+fn apply_log(storage: Storage, lineage: Option<u64>, backup: &Path) -> Result<Copy, SourceError> {
     let Storage {
         id,
         cluster_id,
@@ -351,7 +351,7 @@ fn apply_log(storage: Storage, history: Option<u64>, backup: &Path) -> Result<Co
     );
     Ok(Copy {
         owner: Some((cluster_id.0, id.0)),
-        history,
+        lineage,
         last,
         committed,
         committed_revision,

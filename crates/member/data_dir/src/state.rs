@@ -50,7 +50,7 @@ pub struct LoadedState {
     pub commit: Commit,
 }
 
-/// The leases and their keys as of an earlier revision of the same history.
+/// The leases and their keys as of an earlier revision of the same lineage.
 pub(crate) struct KnownLeases<'a> {
     pub lessor: &'a Mutex<Lessor>,
     pub revision: i64,

@@ -42,8 +42,8 @@ impl Database {
         })
     }
 
-    /// The ID of the history, if this is a backup from a member that knew it.
-    pub fn history(&self) -> Option<u64> {
+    /// The ID of the lineage, if this is a backup from a member that knew it.
+    pub fn lineage(&self) -> Option<u64> {
         self.source.label()
     }
 

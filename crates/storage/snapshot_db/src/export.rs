@@ -233,15 +233,15 @@ fn flush(pending: &mut Vec<u8>, least: usize, send: &mut impl FnMut(Bytes) -> bo
 }
 
 /// Streams a backup. `send` gets each chunk with the number of bytes that follow it, and at the end the
-/// SHA-256 of all chunks. It returns `false` if the receiver is gone. `history` is the ID of the store's history.
+/// SHA-256 of all chunks. It returns `false` if the receiver is gone. `lineage` is the ID of the store's lineage.
 pub fn backup(
     snapshot: Snapshot,
     finished: i64,
-    history: Option<u64>,
+    lineage: Option<u64>,
     mut send: impl FnMut(u64, Bytes) -> bool,
 ) -> Result<(), ReadError> {
     let mut export = Export::new(snapshot, finished);
-    export.writer.set_label(history.unwrap_or_default());
+    export.writer.set_label(lineage.unwrap_or_default());
     let mut left = export.len();
     let mut sha256 = Sha256::new();
     let whole = export.write(|piece| {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cli_output::Format;
-use data_dir::recover::{Completeness, RelatedCopies, histories};
+use data_dir::recover::{Completeness, RelatedCopies, lineages};
 use data_dir::restore;
 use data_dir::source::{Backup, Source};
 use initial_cluster::{Url, parse_initial_cluster};
@@ -46,12 +46,12 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
     let scratch = scratch(&flags.data_dir)?;
     let sources = read_all(&flags.sources, scratch.path());
     let backups: Vec<&Backup> = sources.found.iter().map(|(_, backup)| backup).collect();
-    let histories = histories(&backups)?;
+    let lineages = lineages(&backups)?;
     let report = |created| match format {
-        Format::Json => to_json(&sources, &histories, created),
-        _ => to_text(&sources, &histories, created),
+        Format::Json => to_json(&sources, &lineages, created),
+        _ => to_text(&sources, &lineages, created),
     };
-    let best = match histories.as_slice() {
+    let best = match lineages.as_slice() {
         [] => {
             let reasons = sources.failed.iter().map(|(_, reason)| format!("\n  {reason}"));
             return Err(Failure::new(
@@ -62,7 +62,7 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
         [only] => backups[only.copies[0]],
         _ => {
             print!("{}", report(None));
-            return Err(several_histories(&backups));
+            return Err(several_lineages(&backups));
         }
     };
     let mut created = None;
@@ -91,7 +91,7 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
     Ok(report(created))
 }
 
-fn several_histories(backups: &[&Backup]) -> Failure {
+fn several_lineages(backups: &[&Backup]) -> Failure {
     let mut clusters = backups.iter().filter_map(|backup| Some(backup.copy.owner?.0));
     let first = clusters.next();
     let text = match first.zip(clusters.find(|other| Some(*other) != first)) {
@@ -125,7 +125,7 @@ fn written(found: &Backup) -> Option<String> {
     found.written.and_then(since_1970).map(logging::timestamp)
 }
 
-fn to_text(sources: &Sources, histories: &[RelatedCopies], created: Option<(String, i64)>) -> String {
+fn to_text(sources: &Sources, lineages: &[RelatedCopies], created: Option<(String, i64)>) -> String {
     let row = |(path, found): &(PathBuf, Backup)| {
         let copy = &found.copy;
         vec![
@@ -163,13 +163,13 @@ fn to_text(sources: &Sources, histories: &[RelatedCopies], created: Option<(Stri
     {
         text += &format!("{warning}\n");
     }
-    let [only] = histories else {
-        for (number, history) in (1..).zip(histories) {
-            let paths = history
+    let [only] = lineages else {
+        for (number, lineage) in (1..).zip(lineages) {
+            let paths = lineage
                 .copies
                 .iter()
                 .map(|copy| sources.found[*copy].0.display().to_string());
-            let Backup { copy, .. } = &sources.found[history.copies[0]].1;
+            let Backup { copy, .. } = &sources.found[lineage.copies[0]].1;
             text += &format!(
                 "\nHistory {number}, with {} keys at revision {}: {}",
                 copy.keys,
@@ -216,14 +216,14 @@ fn to_text(sources: &Sources, histories: &[RelatedCopies], created: Option<(Stri
     text
 }
 
-fn to_json(sources: &Sources, histories: &[RelatedCopies], created: Option<(String, i64)>) -> String {
+fn to_json(sources: &Sources, lineages: &[RelatedCopies], created: Option<(String, i64)>) -> String {
     let copy = |(position, (path, found)): (usize, &(PathBuf, Backup))| {
-        let history = histories
+        let lineage = lineages
             .iter()
-            .position(|history| history.copies.contains(&position));
+            .position(|lineage| lineage.copies.contains(&position));
         json!({
             "source": path.to_string_lossy(),
-            "history": history.map(|number| number + 1),
+            "history": lineage.map(|number| number + 1),
             "member": found.copy.owner.map(|(_, member)| member),
             "term": found.copy.last.0,
             "index": found.copy.last.1,
@@ -234,7 +234,7 @@ fn to_json(sources: &Sources, histories: &[RelatedCopies], created: Option<(Stri
             "logError": found.log_error,
         })
     };
-    let only = histories.first().filter(|_| histories.len() == 1);
+    let only = lineages.first().filter(|_| lineages.len() == 1);
     let completeness = match only.map(|only| &only.completeness) {
         Some(Completeness::Whole) => "whole",
         Some(Completeness::MembersMissing { .. }) => "members-missing",
