@@ -399,6 +399,23 @@ fn log_begins_at_its_last_snapshot_record_without_a_snapshot_file() {
 }
 
 #[test]
+fn member_moves_at_most_four_stores_aside() {
+    let disk = member();
+    // Only whole stores count.
+    write(&disk, "/data/member/wal.set-aside.0/0.wal", b"log");
+    for number in 0..4 {
+        removal::check_room_aside(&disk, &dir()).unwrap();
+        write(
+            &disk,
+            format!("/data/member/kv.set-aside.{number}/MANIFEST"),
+            b"store",
+        );
+    }
+    let refusal = removal::check_room_aside(&disk, &dir());
+    assert!(matches!(refusal, Err(StorageError::TooManyAside(_, 4))));
+}
+
+#[test]
 fn data_dir_copied_over_another_keeps_the_old_store_after_power_loss_at_every_step() {
     let (source, databases) = used("theirs", 3, 0);
     let (target, _) = used("ours", 6, 6);
