@@ -198,6 +198,14 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
         }
     })
     .await?;
+    expect(
+        (0..3).any(|it| {
+            cluster
+                .server(it)
+                .has_logged("sent data of the store to a member")
+        }),
+        "no member has logged that it gave out its state",
+    )?;
     cluster.ready(corrupt).await?;
     cluster.wait_for_equal_hashes().await?;
     expect(

@@ -43,6 +43,9 @@ pub fn trials() -> Vec<Trial> {
             "moved_member_is_confirmed_by_members_that_only_its_flags_list",
             |tools| trial::runtime()?.block_on(move_all_while_one_is_down(tools)),
         ),
+        Trial::new("cluster_of_one_warns_of_other_members_in_its_flags", |tools| {
+            trial::runtime()?.block_on(list_others_after_running_alone(tools))
+        }),
         Trial::new("force_new_cluster_is_refused_beside_a_quorum", |tools| {
             trial::runtime()?.block_on(force_beside_a_quorum(tools))
         }),
@@ -82,6 +85,20 @@ async fn restart_all_during_the_wait(tools: &Tools) -> Result<(), String> {
     members.0[1..].iter_mut().try_for_each(Server::spawn)?;
     members.0[0].ready().await?;
     has_keys(tools, &members, 0, "before\nkept\n").await
+}
+
+async fn list_others_after_running_alone(tools: &Tools) -> Result<(), String> {
+    const WARNING: &str = "this member is a cluster of one, although --initial-cluster lists others";
+    let mut server = Server::start(&tools.ours, &[]).await?;
+    server.stop().await?;
+    expect(!server.has_logged(WARNING), "it warns without other members")?;
+    let own = format!("{}={}", server.name(), server.peer_url());
+    server.add_flag(format!("--initial-cluster={own},other=http://127.0.0.1:1"));
+    server.launch().await?;
+    eventually("the member warns", async || {
+        expect(server.has_logged(WARNING), &server.log_end())
+    })
+    .await
 }
 
 /// Each machine in turn is emptied, and started with the new token.
