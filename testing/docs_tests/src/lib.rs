@@ -24,7 +24,9 @@ use std::path::{Path, PathBuf};
 
 /// A file of the repository.
 pub fn repository(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+    // The variable at run time lets one build check the pages of another checkout.
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or(env!("CARGO_MANIFEST_DIR").into());
+    Path::new(&package).join("../..").join(path)
 }
 
 /// The text of a file of the repository.

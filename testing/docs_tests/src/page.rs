@@ -5,12 +5,17 @@
 //! | fence | |
 //! |---|---|
 //! | `sh` | to its end; it must succeed |
+//! | `sh,retried` | again and again until it succeeds, as a person would after a moment |
 //! | `sh,server` | in the background until the page ends; the next block waits until every `etcd` in it serves |
 //! | `sh,fails` | to its end; it must fail |
 //! | `sh,elsewhere` | not in tests, because it needs one of [`ELSEWHERE`] |
 //!
 //! A block of `text` directly after a block is its expected output. `…` stands for any text on a line, and on a line
-//! of its own for any lines. Blocks of other languages are not run; `console` shows a session.
+//! of its own for any lines. It may leave out standard error. Blocks of other languages are not run; `console` shows a
+//! session.
+//!
+//! A comment that begins with the line `<!-- test` has commands that readers don't see. They prepare a situation, or do
+//! what the text asks for on other machines. `prelude.sh` has functions for them.
 
 use std::fmt::Write;
 
@@ -33,14 +38,12 @@ pub const ELSEWHERE: [&str; 9] = [
 /// The way in which a block is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// To its good end.
     Run,
-    /// In the background.
+    Retried,
     Server,
-    /// To its bad end.
     Fails,
-    /// Not here.
     Elsewhere,
+    Hidden,
 }
 
 /// A block of commands.
@@ -66,19 +69,30 @@ impl Block {
             .count()
     }
 
-    /// Compares what it has printed.
-    pub fn check(&self, printed: &str) -> Result<(), String> {
+    /// Compares the expected output with standard output, alone or with standard error before or after it. Log lines
+    /// don't count.
+    pub fn check(&self, output: &str, errors: &str) -> Result<(), String> {
         let Some(expected) = &self.output else {
             return Ok(());
         };
-        if pattern(expected).is_match(printed.trim_end()) {
-            Ok(())
-        } else {
-            Err(format!(
-                "line {}: expected\n{expected}\nbut printed is\n{printed}",
-                self.line
-            ))
+        let is_shown = |line: &&str| !line.starts_with(r#"{"level":"#);
+        let errors: String = errors.split_inclusive('\n').filter(is_shown).collect();
+        let variants = [
+            output.to_owned(),
+            format!("{errors}{output}"),
+            format!("{output}{errors}"),
+        ];
+        let pattern = pattern(expected);
+        if variants
+            .iter()
+            .any(|printed| pattern.is_match(printed.trim_end()))
+        {
+            return Ok(());
         }
+        Err(format!(
+            "line {}: expected\n{expected}\nbut printed is\n{output}{errors}",
+            self.line
+        ))
     }
 }
 
@@ -88,6 +102,17 @@ pub fn blocks(page: &str) -> Result<Vec<Block>, String> {
     let mut follows = false;
     let mut events = Parser::new_ext(page, Options::ENABLE_TABLES).into_offset_iter();
     while let Some((event, range)) = events.next() {
+        let line = page[..range.start].lines().count() + 1;
+        if let Event::Start(Tag::HtmlBlock) = event
+            && let Some(comment) = page[range].trim().strip_prefix("<!-- test\n")
+        {
+            blocks.push(Block {
+                line,
+                kind: Kind::Hidden,
+                commands: comment.trim_end_matches("-->").to_owned(),
+                output: None,
+            });
+        }
         let Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(info))) = event else {
             follows &= matches!(event, Event::End(TagEnd::CodeBlock));
             continue;
@@ -99,11 +124,11 @@ pub fn blocks(page: &str) -> Result<Vec<Block>, String> {
                 _ => break,
             }
         }
-        let line = page[..range.start].lines().count() + 1;
         let kind = match &*info {
             // The README's; CI is what runs those.
             "sh" if text.starts_with("cargo ") => Kind::Elsewhere,
             "sh" => Kind::Run,
+            "sh,retried" => Kind::Retried,
             "sh,server" => Kind::Server,
             "sh,fails" => Kind::Fails,
             "sh,elsewhere" => Kind::Elsewhere,

@@ -29,28 +29,7 @@ const HOSTS: [(&str, &str); 10] = [
 /// Timeout for a script. The slowest takes a quarter of it on a busy machine.
 const PATIENCE_SECS: &str = "240";
 
-/// What every script begins with. `ready FILE COUNT PID` waits until that many servers say in that file that they serve,
-/// or until the process is gone. `fails COMMAND` is good if the command is not: `! COMMAND` never ends a script.
-const PRELUDE: &str = r#"
-set -eEuo pipefail
-mount --bind "$HERE/hosts" /etc/hosts
-ip link set lo up
-ip addr add 192.0.2.11/32 dev lo
-cd "$HERE/work"
-fails() { if "$@"; then return 1; fi; }
-ready() {
-    local count=0
-    touch "$1"
-    while read -r line; do
-        case "$line" in
-            *"ready to serve client requests"* | *"all members are ready"*)
-                count=$((count + 1))
-                if [ "$count" -ge "$2" ]; then return 0; fi ;;
-        esac
-    done < <(tail -n +1 -f --pid="$3" "$1")
-    return 1
-}
-"#;
+const PRELUDE: &str = include_str!("prelude.sh");
 
 /// The address a name has in a sandbox.
 pub fn address(host: &str) -> Option<&'static str> {
@@ -99,8 +78,9 @@ pub fn run(programs: &Programs, prelude: &str, blocks: &[Block]) -> Result<(), S
         return Err(failure(here, &output, blocks));
     }
     for (number, block) in blocks.iter().enumerate() {
-        if block.kind == Kind::Run || block.kind == Kind::Fails {
-            block.check(&printed(here, number))?;
+        if matches!(block.kind, Kind::Run | Kind::Retried | Kind::Fails) {
+            let [output, errors] = printed(here, number);
+            block.check(&output, &errors)?;
         }
     }
     Ok(())
@@ -135,27 +115,30 @@ fn script(prelude: &str, blocks: &[Block]) -> String {
     let mut script = format!("{PRELUDE}\n{prelude}\n");
     for (number, block) in blocks.iter().enumerate() {
         let (commands, out) = (&block.commands, format!("\"$HERE/{number}\""));
+        let redirect = format!("exec >{out} 2>{out}.errors");
         let _ = match block.kind {
-            Kind::Run => write!(script, "exec >{out} 2>&1\n{commands}\n"),
+            Kind::Run | Kind::Hidden => write!(script, "{redirect}\n{commands}\n"),
+            // Bash ignores `set -e` in the condition of a loop, so the block runs in the background.
+            Kind::Retried => write!(
+                script,
+                "while true; do\n{redirect}\n(\n{commands}\n) &\nif wait $!; then break; fi\nsleep 0.2\ndone\n"
+            ),
             Kind::Server => write!(
                 script,
                 "exec >{out} 2>&1\n{{\n{commands}wait\n}} &\nready {out} {} $!\n",
                 block.servers()
             ),
-            Kind::Fails => write!(
-                script,
-                "exec >{out} 2>&1\nif (\n{commands}\n); then exit 99; fi\n"
-            ),
+            Kind::Fails => write!(script, "{redirect}\nif (\n{commands}\n); then exit 99; fi\n"),
             Kind::Elsewhere => Ok(()),
         };
     }
     script
 }
 
-/// The output of a block.
-fn printed(here: &Path, number: usize) -> String {
-    let text = fs::read(here.join(number.to_string())).unwrap_or_default();
-    String::from_utf8_lossy(&text).into_owned()
+/// The standard output and the standard error of a block.
+fn printed(here: &Path, number: usize) -> [String; 2] {
+    [number.to_string(), format!("{number}.errors")]
+        .map(|name| String::from_utf8_lossy(&fs::read(here.join(name)).unwrap_or_default()).into_owned())
 }
 
 fn failure(here: &Path, output: &Output, blocks: &[Block]) -> String {
@@ -168,7 +151,7 @@ fn failure(here: &Path, output: &Output, blocks: &[Block]) -> String {
             String::from_utf8_lossy(&text)
         );
     };
-    let (block, text) = (&blocks[number], printed(here, number));
+    let (block, text) = (&blocks[number], printed(here, number).concat());
     let last: Vec<_> = text.lines().rev().take(30).collect();
     let last: Vec<_> = last.into_iter().rev().collect();
     format!(

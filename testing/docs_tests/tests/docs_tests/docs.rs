@@ -37,6 +37,8 @@ pub fn trials(
         ),
         Trial::test("log_messages_on_the_pages_are_in_the_sources", explained_messages),
         Trial::test("what_is_run_elsewhere_takes_another_machine", elsewhere),
+        Trial::test("pages_show_no_scaffolding_of_tests", scaffolding),
+        Trial::test("pages_keep_their_word_budgets", word_budgets),
         Trial::test("every_page_is_in_the_summary", summary),
         Trial::test("every_link_leads_somewhere", links),
         Trial::test("every_test_and_file_that_is_named_is_there", names),
@@ -49,7 +51,7 @@ pub fn trials(
             let run = move || run(others.as_ref().map_err(Failed::from)?, &page);
             trials.push(needs::trial_with_etcd(&name, run));
         }
-        let starts_etcds = read(&shown(&page)).is_ok_and(|text| text.contains("\ngo-etcd "));
+        let starts_etcds = read(&shown(&page)).is_ok_and(|text| text.contains("go-etcd"));
         let run = move || run(programs.as_ref().map_err(Failed::from)?, &page);
         trials.push(if starts_etcds {
             needs::trial_with_etcd(&name, run)
@@ -93,10 +95,10 @@ fn files(folder: &str, extension: &str) -> Result<Vec<PathBuf>, String> {
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).map_err(|error| error.to_string())? {
             let path = entry.map_err(|error| error.to_string())?.path();
-            match path.extension().is_some_and(|found| found == extension) {
-                true => found.push(path),
-                false if path.is_dir() => folders.push(path),
-                false => {}
+            if path.extension().is_some_and(|found| found == extension) {
+                found.push(path);
+            } else if path.is_dir() {
+                folders.push(path);
             }
         }
     }
@@ -147,6 +149,54 @@ fn elsewhere() -> Told {
     Ok(())
 }
 
+/// Readers type what they see, so the harness does the waiting and the filtering.
+fn scaffolding() -> Told {
+    let scaffolding = Regex::new(r"/dev/null|\|\| true|\buntil |\bsleep |\| *(grep|cut|awk|sed|head)\b")?;
+    let mut found = Vec::new();
+    for page in pages()? {
+        let blocks = page_blocks(&page)?;
+        let visible = blocks.iter().filter(|block| block.kind != Kind::Hidden);
+        let bad = visible.filter(|block| scaffolding.is_match(&block.commands));
+        found.extend(bad.map(|block| format!("{} line {}", shown(&page), block.line)));
+    }
+    assert!(found.is_empty(), "scaffolding in:\n{}", found.join("\n"));
+    Ok(())
+}
+
+/// The most words of the English pages whose paths begin in one of these ways.
+const WORD_BUDGETS: [(&[&str], usize); 3] = [
+    (&["README.md"], 550),
+    (&["docs/start/", "docs/operating/", "docs/incidents/"], 12_000),
+    (&[""], 45_000),
+];
+
+/// Comments, and the bars and rules of tables, do not count.
+fn word_budgets() -> Told {
+    let comment = Regex::new("(?s)<!--.*?-->")?;
+    let is_word = |word: &&str| !word.trim_matches(['|', '-', ':']).is_empty();
+    let mut counts = Vec::new();
+    for page in texts()?.iter().filter(|page| !shown(page).contains("zh-TW")) {
+        let text = fs::read_to_string(page)?;
+        let words = comment
+            .replace_all(&text, "")
+            .split_whitespace()
+            .filter(is_word)
+            .count();
+        counts.push((shown(page), words));
+    }
+    for (paths, budget) in WORD_BUDGETS {
+        let pages = counts
+            .iter()
+            .filter(|(page, _)| paths.iter().any(|path| page.starts_with(path)));
+        let words: usize = pages.map(|(_, words)| words).sum();
+        assert!(
+            (1..=budget).contains(&words),
+            "{paths:?}: {words} words, and {budget} are allowed"
+        );
+    }
+    Ok(())
+}
+
 /// The page that explains errors and warnings.
 const TROUBLESHOOTING: [&str; 2] = [
     "docs/operating/troubleshooting.md",
@@ -177,7 +227,7 @@ fn every_error() -> Told {
     Ok(())
 }
 
-/// What `warn!` and `error!` say in a source file: the last text among their arguments.
+/// The messages of `warn!` and `error!` in a source file: the last text among their arguments.
 fn said(source: &str) -> Vec<String> {
     let begin = Regex::new(r"\b(?:warn|error)!\(").expect("a pattern");
     let text = Regex::new(r#""((?:[^"\\]|\\(?s:.))*)""#).expect("a pattern");
