@@ -24,12 +24,13 @@ install -D -m 0755 %{programs}/etcd %{buildroot}%{_bindir}/etcd
 install -D -m 0755 %{programs}/etcdctl %{buildroot}%{_bindir}/etcdctl
 install -D -m 0755 %{programs}/etcdutl %{buildroot}%{_bindir}/etcdutl
 install -D -m 0644 %{_sourcedir}/deploy/systemd/etcd.service %{buildroot}%{_unitdir}/etcd.service
-install -D -m 0644 %{_sourcedir}/deploy/systemd/etcd.env %{buildroot}%{_sysconfdir}/etcd/etcd.conf
+install -D -m 0644 %{_sourcedir}/deploy/systemd/etcd.env %{buildroot}%{_datadir}/etcd/etcd.env
+install -d %{buildroot}%{_sysconfdir}/etcd
 install -D -m 0644 %{_sourcedir}/deploy/systemd/etcd.sysusers %{buildroot}%{_sysusersdir}/etcd.conf
 install -D -m 0644 %{_sourcedir}/deploy/systemd/etcd.tmpfiles %{buildroot}%{_tmpfilesdir}/etcd.conf
-install -D -m 0644 %{_sourcedir}/LICENSE %{buildroot}%{_licensedir}/%{name}/LICENSE
 
 %{_sourcedir}/deploy/make-shared %{programs} shared
+install -D -m 0644 -t %{buildroot}%{_licensedir}/%{name} shared/LICENSE shared/THIRD-PARTY-LICENSES
 for shell in bash-completion/completions:bash zsh/site-functions:zsh fish/vendor_completions.d:fish; do
     install -d %{buildroot}%{_datadir}/${shell%%:*}
     install -m 0644 shared/${shell##*:}/* %{buildroot}%{_datadir}/${shell%%:*}
@@ -42,6 +43,8 @@ install -m 0644 shared/man/* %{buildroot}%{_mandir}/man1
 %{?sysusers_create_compat:%sysusers_create_compat %{_sourcedir}/deploy/systemd/etcd.sysusers}
 
 %post
+# The settings are a ghost file, because rpm replaces an unchanged file, and with it the settings of a member.
+[ -e %{_sysconfdir}/etcd/etcd.conf ] || install -m 0644 %{_datadir}/etcd/etcd.env %{_sysconfdir}/etcd/etcd.conf
 %systemd_post etcd.service
 %tmpfiles_create etcd.conf
 
@@ -52,7 +55,8 @@ install -m 0644 shared/man/* %{buildroot}%{_mandir}/man1
 %systemd_postun_with_restart etcd.service
 
 %files
-%license %{_licensedir}/%{name}/LICENSE
+%license %{_licensedir}/%{name}
+%{_datadir}/etcd
 %{_bindir}/etcd
 %{_bindir}/etcdctl
 %{_bindir}/etcdutl
@@ -64,4 +68,4 @@ install -m 0644 shared/man/* %{buildroot}%{_mandir}/man1
 %{_datadir}/fish/vendor_completions.d/*
 %{_mandir}/man1/*
 %dir %{_sysconfdir}/etcd
-%config(noreplace) %{_sysconfdir}/etcd/etcd.conf
+%ghost %config(noreplace) %attr(0644, root, root) %{_sysconfdir}/etcd/etcd.conf

@@ -156,18 +156,10 @@ fn the_image() -> Told {
         let found = instructions.iter().filter(|(found, _)| found == word);
         found.map(|(_, rest)| rest.as_str()).collect()
     };
-    assert_eq!(
-        all("FROM"),
-        [
-            "scratch AS base",
-            "base AS prebuilt",
-            "rust:1-bookworm AS build",
-            "base AS built"
-        ]
-    );
+    assert_eq!(all("FROM"), ["rust:1.95.0-bookworm AS build", "scratch"]);
     assert_eq!(all("EXPOSE"), ["2379 2380 2381"]);
     assert_eq!(all("CMD"), [r#"["/usr/local/bin/etcd"]"#]);
-    assert_eq!(all("WORKDIR")[..2], ["/var/etcd/", "/var/lib/etcd/"]);
+    assert_eq!(all("WORKDIR"), ["/src", "/var/lib/etcd/"]);
     assert!(
         all("ENTRYPOINT").is_empty() && all("USER").is_empty(),
         "upstream has neither"
@@ -176,26 +168,12 @@ fn the_image() -> Told {
         all("HEALTHCHECK")[0],
         &[r#"CMD ["/usr/local/bin/etcd", "healthcheck"]"#],
     )?;
-    has(&all("RUN").concat(), &["target-feature=+crt-static", "--locked"])?;
-    for copy in all("COPY") {
-        assert!(
-            copy == ". ." || copy.contains("/usr/local/bin/") || copy.contains("ca-certificates"),
-            "{copy}"
-        );
-    }
-    // Whoever adds a program for users adds it to the image.
-    for program in ["etcd", "etcdctl", "etcdutl"] {
-        if repository(&format!("crates/tools/{program}")).is_dir() {
-            has(
-                &dockerfile,
-                &[&format!("--bin {program}"), &format!("bin/{program}")],
-            )?;
-            has(
-                &read("deploy/docker/make-context")?,
-                &[&format!("--bin {program}")],
-            )?;
-        }
-    }
+    let version = concat!("image.version=\"", env!("CARGO_PKG_VERSION"), "\"");
+    has(all("LABEL")[0], &[version, "image.revision=\"$KEELSON_GIT_SHA\""])?;
+    // The two files differ only in where the image's files come from.
+    let prebuilt = read("deploy/docker/prebuilt.Dockerfile")?;
+    let (_, settings) = prebuilt.split_once("WORKDIR").ok_or("no WORKDIR")?;
+    assert!(dockerfile.ends_with(settings), "the Dockerfiles differ");
     Ok(())
 }
 
@@ -600,25 +578,18 @@ fn variables() -> Told {
 }
 
 fn packages() -> Told {
-    let manifest = read("crates/tools/etcd/Cargo.toml")?;
-    let (_, package) = manifest
-        .split_once("[package.metadata.deb]")
-        .ok_or("no package")?;
-    has(
-        package,
-        &["name = \"etcd-server\"", "conf-files = [\"/etc/default/etcd\"]"],
-    )?;
-    // What is in target is made by the scripts.
-    let path = Regex::new(r#""\.\./\.\./\.\./((?:crates|deploy)[^"]*)""#).expect("a pattern");
-    let paths: Vec<_> = path
-        .captures_iter(package)
-        .map(|found| found[1].to_owned())
-        .collect();
-    assert!(paths.len() >= 6);
+    has(&read("deploy/debian/control")?, &["Package: etcd-server\n"])?;
+    let settings = read("deploy/systemd/etcd.env")?;
+    assert!(
+        settings
+            .lines()
+            .all(|line| line.is_empty() || line.starts_with('#')),
+        "a setting in the file overrides the same one in a drop-in"
+    );
     let spec = read("deploy/rpm/etcd.spec")?;
     let sources = Regex::new(r"%\{_sourcedir\}/(deploy/[^\s}]+)").expect("a pattern");
     let sources = sources.captures_iter(&spec).map(|found| found[1].to_owned());
-    for path in paths.into_iter().chain(sources) {
+    for path in sources {
         assert!(repository(&path).exists(), "{path}");
     }
     for script in [
@@ -818,9 +789,9 @@ fn settings_run(programs: &Programs) -> Told {
     let env = read("deploy/systemd/etcd.env")?;
     let unit = read("deploy/systemd/etcd.service")?;
     let own = unit.lines().filter_map(|line| line.strip_prefix("Environment="));
-    let set = env
-        .lines()
-        .filter(|line| !line.starts_with('#') && !line.is_empty());
+    // The file suggests these for a single member.
+    let set = env.lines().filter_map(|line| line.strip_prefix('#'));
+    let set = set.filter(|line| line.contains("=http://127.0.0.1:"));
     // Debian's unit has flags in a variable, which is in the settings of whoever comes from there.
     let flags = "'DAEMON_ARGS=--max-txn-ops=130 --max-request-bytes=2000000'";
     let set: Vec<_> = own

@@ -37,8 +37,8 @@ const SCRIPTS: [Script; 6] = [
     Script {
         trial: "the_debian_package_is_installed_and_its_unit_runs",
         file: "deb.sh",
-        tools: &["cargo-deb", "lintian", "systemd-nspawn"],
-        static_programs: false,
+        tools: &["dh", "lintian", "systemd-nspawn"],
+        static_programs: true,
     },
     Script {
         trial: "the_rpm_is_installed_and_its_unit_runs",

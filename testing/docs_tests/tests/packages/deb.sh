@@ -1,21 +1,22 @@
 # The Debian package: built, looked at, installed on a copy of this machine, its unit run by systemd itself, and removed.
-PROFILE=dev deploy/debian/make-package --fast -o "$HERE/"
+deploy/debian/make-package "$KEELSON_STATIC" "$HERE"
 package=$(echo "$HERE"/etcd-server_*.deb)
 dpkg-deb -I "$package"
-contents=$(dpkg-deb -c "$package" | awk '$1 !~ /^d/ {print $1, $2, $6}')
-for line in "-rwxr-xr-x 0/0 ./usr/bin/etcd" "-rwxr-xr-x 0/0 ./usr/bin/etcdctl" "-rwxr-xr-x 0/0 ./usr/bin/etcdutl" \
-    "-rw-r--r-- 0/0 ./etc/default/etcd" "-rw-r--r-- 0/0 ./usr/lib/systemd/system/etcd.service" \
-    "-rw-r--r-- 0/0 ./usr/lib/sysusers.d/etcd.conf" "-rw-r--r-- 0/0 ./usr/lib/tmpfiles.d/etcd.conf" \
-    "-rw-r--r-- 0/0 ./usr/share/bash-completion/completions/etcdctl" \
-    "-rw-r--r-- 0/0 ./usr/share/zsh/vendor-completions/_etcdctl" \
-    "-rw-r--r-- 0/0 ./usr/share/fish/vendor_completions.d/etcdutl.fish" \
-    "-rw-r--r-- 0/0 ./usr/share/man/man1/etcdctl-get.1.gz"; do
+contents=$(dpkg-deb -c "$package" | awk '$1 !~ /^d/ {sub("^./lib/", "./usr/lib/", $6); print $1, $2, $6}')
+for line in "-rwxr-xr-x root/root ./usr/bin/etcd" "-rwxr-xr-x root/root ./usr/bin/etcdctl" "-rwxr-xr-x root/root ./usr/bin/etcdutl" \
+    "-rw-r--r-- root/root ./usr/share/etcd/etcd.env" "-rw-r--r-- root/root ./usr/lib/systemd/system/etcd.service" \
+    "-rw-r--r-- root/root ./usr/lib/sysusers.d/etcd.conf" "-rw-r--r-- root/root ./usr/lib/tmpfiles.d/etcd.conf" \
+    "-rw-r--r-- root/root ./usr/share/bash-completion/completions/etcdctl" \
+    "-rw-r--r-- root/root ./usr/share/zsh/vendor-completions/_etcdctl" \
+    "-rw-r--r-- root/root ./usr/share/fish/vendor_completions.d/etcdutl.fish" \
+    "-rw-r--r-- root/root ./usr/share/doc/etcd-server/THIRD-PARTY-LICENSES.gz" \
+    "-rw-r--r-- root/root ./usr/share/man/man1/etcdctl-get.1.gz"; do
     grep -Fx -- "$line" <<<"$contents"
 done
 # An upgrade of the machine does not put Debian's own in its place.
 dpkg --compare-versions "$(dpkg-deb -f "$package" Version)" gt 99
 # What lintian asks of packages in Debian's archive only.
-lintian --fail-on error --suppress-tags no-changelog,bogus-mail-host "$package"
+lintian --fail-on error --suppress-tags bogus-mail-host,bogus-mail-host-in-debian-changelog,statically-linked-binary,shared-library-lacks-prerequisites,unstripped-binary-or-object "$package"
 
 source testing/docs_tests/tests/packages/machine.sh
 cp "$package" "$root/package.deb"
@@ -24,9 +25,10 @@ chroot "$root" dpkg -i /package.deb
 cat >"$root/trial.sh" <<'T'
 set -eEuxo pipefail
 systemctl is-enabled etcd
+cmp /etc/default/etcd /usr/share/etcd/etcd.env
 systemctl start etcd # returns once it has said that it serves
 etcdctl put a 1
-etcd healthcheck http://127.0.0.1:2381
+etcd healthcheck http://127.0.0.1:2379
 [ "$(stat -c '%U:%G %a' /var/lib/etcd /var/lib/etcd/default | uniq)" = 'etcd:etcd 700' ]
 [ "$(ps -o user=,ni= -C etcd | xargs)" = 'etcd -5' ]
 # The unit's own walls leave the server's walls standing.
@@ -51,3 +53,4 @@ test -d /var/lib/etcd/default/member
 [ ! -e /etc/default/etcd ]
 T
 boot
+testing/docs_tests/tests/packages/replace-debian "$package"

@@ -43,7 +43,7 @@ id etcd
 [ "$(stat -c '%U:%G %a' /var/lib/etcd)" = 'etcd:etcd 700' ]
 systemctl start etcd # returns once it has said that it serves
 etcdctl put a 1
-etcd healthcheck http://127.0.0.1:2381
+etcd healthcheck http://127.0.0.1:2379
 [ "$(ps -o user= -C etcd)" = etcd ]
 # The package again, as an upgrade: the server is another process, and has its data.
 pid() { systemctl show -P MainPID etcd; }
@@ -56,7 +56,7 @@ with_rpm -e keelson
 [ "$(systemctl is-active etcd)" = inactive ]
 test -d /var/lib/etcd/default/member
 # What was changed in the settings is kept.
-grep debug /etc/etcd/etcd.conf.rpmsave
+grep ^ETCD_LOG_LEVEL=debug /etc/etcd/etcd.conf*
 [ ! -e /usr/bin/etcd ]
 T
 boot
