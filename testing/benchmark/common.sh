@@ -36,6 +36,19 @@ spawn() { # number, numbers of all members as one word, binary, further flags
   pids[$1]=$!
 }
 
+# Makes RSA keys, as kubeadm does. Sets the flags `member_tls` and `client_tls`, with certificates on all ports.
+# shellcheck disable=SC2034 # The callers use the flags.
+make_certificates() {
+  local request=(openssl req -x509 -newkey rsa:2048 -nodes -days 1) ca=$root/ca.crt cert=$root/member.crt key=$root/member.key
+  "${request[@]}" -subj /CN=ca -keyout "$root/ca.key" -out "$ca" 2>"$root/openssl.log"
+  "${request[@]}" -subj /CN=member -keyout "$key" -out "$cert" -CA "$ca" -CAkey "$root/ca.key" \
+    -addext basicConstraints=critical,CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth \
+    -addext subjectAltName=IP:127.0.0.1 2>"$root/openssl.log"
+  member_tls=(--cert-file "$cert" --key-file "$key" --trusted-ca-file "$ca" --client-cert-auth
+    --peer-cert-file "$cert" --peer-key-file "$key" --peer-trusted-ca-file "$ca" --peer-client-cert-auth)
+  client_tls=(--cacert "$ca" --cert "$cert" --key "$key")
+}
+
 wait_until() { # number, command; repeats the command until it succeeds, and fails if the member ends
   until "${@:2}" >/dev/null 2>&1; do
     kill -0 "${pids[$1]}" || return
