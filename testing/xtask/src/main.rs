@@ -3,7 +3,6 @@
 // The tasks start processes, and one reads the clock.
 #![allow(clippy::disallowed_methods)]
 
-mod dist;
 mod mutants;
 
 use std::path::{Path, PathBuf};
@@ -15,7 +14,8 @@ cargo xtask proto [kubernetes]   generates the Rust code of the .proto files aga
 cargo xtask reference [FOLDER]   fetch the etcd to compare with (into target/reference)
 cargo xtask compare              the tests that need that etcd: it is fetched, and shares clusters with ours or is compared
 cargo xtask advisories           checks the dependencies against the RustSec database (needs cargo-deny and the network)
-cargo xtask dist                 what is handed out, laid out by how it is used (into target/dist)
+cargo xtask dist                 the binaries of a release for this machine, and etcd-benchmark (into target/dist)
+cargo xtask release [STEP]       what users download (into target/artifacts); testing/xtask/release lists steps and tools
 cargo xtask clients              clients of other makes against ours, also on a bad day (needs the registries of their languages)
 cargo xtask balancers            only its last part: etcdctl and Go's client behind HAProxy and nginx
 cargo xtask fuzz [SECONDS NAME]  fuzzes each parser, or the named ones (for 600 seconds each)
@@ -32,7 +32,8 @@ fn main() -> ExitCode {
         Some("reference") => reference(words.next().map(PathBuf::from)),
         Some("compare") => compare(),
         Some("advisories") => advisories(),
-        Some("dist") => dist(),
+        Some("dist") => release(vec!["dist".to_owned()]),
+        Some("release") => release(words.collect()),
         Some("clients") => clients("run"),
         Some("balancers") => clients("balancers"),
         Some("fuzz") => fuzz(words.collect()),
@@ -102,12 +103,14 @@ fn advisories() -> ExitCode {
     }
 }
 
-/// Builds the release binaries.
-fn dist() -> ExitCode {
-    match dist::build() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failed) => {
-            eprintln!("cargo xtask dist: {failed}");
+/// Runs the script `release`, which calls the compiler and the packers.
+fn release(words: Vec<String>) -> ExitCode {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("release");
+    match Command::new(script).args(words).status() {
+        Ok(status) if status.success() => ExitCode::SUCCESS,
+        Ok(_) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("cargo xtask release: {error}");
             ExitCode::FAILURE
         }
     }
