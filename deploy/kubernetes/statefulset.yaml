@@ -10,7 +10,7 @@
 # be used again when you scale up.
 #
 # A pod whose volume is lost waits for 30 seconds, and then has the cluster replace it under a new member ID. A second one
-# within an hour is not ready until `etcdctl member replace etcd-N` is run: see docs/operating/failures.md.
+# within an hour is not ready until `etcdctl member replace etcd-N` is run: see docs/incidents/runbooks.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -13,7 +13,7 @@
 //!
 //! Everything that a client can occupy is limited: the number of connections, in all and per address; the time until
 //! a connection is used, and for the head of a request; the time without progress of a request and of a response;
-//! HTTP/2 frames without content ([`http2::Budget`]); the size of headers. `docs/operating/security.md` lists all limits.
+//! HTTP/2 frames without content ([`http2::Budget`]); the size of headers. `docs/reference/limits.md` lists all limits.
 
 // This crate does I/O, so it needs threads, clocks and sockets.
 #![allow(clippy::disallowed_methods)]

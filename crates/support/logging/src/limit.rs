@@ -34,7 +34,7 @@ impl State {
 }
 
 impl Limit {
-    /// `name` has to match a row of the table of limits in `docs/operating/security.md`.
+    /// `name` has to match a row of the table of limits in `docs/reference/limits.md`.
     pub const fn new(name: &'static str, cure: &'static str) -> Self {
         Limit {
             name,

@@ -16,7 +16,7 @@ use regex::Regex;
 type Told = Result<(), Failed>;
 
 /// Pages that are for whatever `etcdctl` a reader has: their commands are run with etcd's own, too.
-const FOR_ANY_TOOL: [&str; 2] = ["docs/operating/ports.md", "docs/zh-TW/ports.md"];
+const FOR_ANY_TOOL: [&str; 2] = ["docs/reference/ports.md", "docs/zh-TW/ports.md"];
 
 /// `lacks` says why the commands can't run on this machine, if so.
 pub fn trials(
@@ -199,8 +199,8 @@ fn word_budgets() -> Told {
 
 /// The page that explains errors and warnings.
 const TROUBLESHOOTING: [&str; 2] = [
-    "docs/operating/troubleshooting.md",
-    "docs/zh-TW/troubleshooting.md",
+    "docs/reference/messages.md",
+    "docs/zh-TW/messages.md",
 ];
 
 /// Warnings and errors of the log that the pages leave out, because they say what to do, or the server recovers without
