@@ -327,13 +327,18 @@ pub struct Watch {
 }
 
 #[derive(Args, Debug)]
-#[command(override_usage = "etcdctl compaction [options] <revision>")]
+#[command(
+    override_usage = "etcdctl compaction [options] <revision>\n       etcdctl compaction [options] --current"
+)]
 pub struct Compaction {
     #[arg(hide = true)]
     pub words: Vec<OsString>,
     /// Wait until the old revisions are removed from the storage.
     #[arg(long)]
     pub physical: bool,
+    /// Compact to the current revision, which discards all history (Keelson).
+    #[arg(long)]
+    pub current: bool,
 }
 
 #[derive(Debug, Subcommand)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
 use proto::keelson::v1::progress_request::Job;
+use types::ErrorKind;
 
 use super::context::{self, Context, bytes, text, unknown_value, wrong_argument_count};
 use super::{ids, moments, progress, prompt, split_time};
@@ -243,24 +244,60 @@ pub fn delete_request(delete: &Delete) -> Result<DeleteRangeRequest, Failure> {
 }
 
 pub async fn compaction(context: &Context, compaction: &Compaction) -> Result<(), Failure> {
-    let revision = context::one_argument(&compaction.words, "compaction command needs 1 argument")?;
-    let revision = text(revision)?;
-    let revision: i64 = revision.parse().map_err(|_| {
-        Failure::new(
-            Status::Error,
-            format!("bad revision {revision:?}, expecting a number"),
-        )
-    })?;
+    let given = given_revision(compaction)?;
     let client = if compaction.physical {
         context.connect_for_long_job_within(Duration::ZERO).await?
     } else {
         context.connect().await?
     };
+    let revision = match given {
+        Some(revision) => revision,
+        None => current_revision(&client).await?,
+    };
     let request = CompactionRequest {
         revision,
         physical: compaction.physical,
     };
-    let work = client.compact(request);
+    let work = async {
+        match client.compact(request).await {
+            // With `--current`, a store that is already compacted that far is the wanted result.
+            Err(error) if compaction.current && error.kind() == Some(ErrorKind::Compacted) => {
+                Ok(Default::default())
+            }
+            result => result,
+        }
+    };
     progress::wait_with_progress("compacting", &client, Job::Compaction, None, work).await?;
     context::print(format!("compacted revision {revision}\n").as_bytes())
+}
+
+/// The revision on the command line, or `None` with `--current`.
+fn given_revision(compaction: &Compaction) -> Result<Option<i64>, Failure> {
+    if compaction.current {
+        return match compaction.words[..] {
+            [] => Ok(None),
+            _ => Err(Failure::arguments(
+                "`--current` and a revision cannot be set at the same time, choose one",
+            )),
+        };
+    }
+    let revision = context::one_argument(&compaction.words, "compaction command needs 1 argument")?;
+    let revision = text(revision)?;
+    revision.parse().map(Some).map_err(|_| {
+        Failure::new(
+            Status::Error,
+            format!("bad revision {revision:?}, expecting a number"),
+        )
+    })
+}
+
+/// The revision of the cluster. The read is linearizable, so it does not matter which endpoint serves it.
+async fn current_revision(client: &client::Client) -> Result<i64, Failure> {
+    let request = RangeRequest {
+        key: "compaction".into(),
+        count_only: true,
+        ..Default::default()
+    };
+    let response = client.range(request).await?;
+    Ok(response.header.map_or(0, |header| header.revision))
 }

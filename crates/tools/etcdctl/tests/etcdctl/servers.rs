@@ -286,3 +286,21 @@ fn signal_ends_lock_and_elect_while_the_server_is_down() {
         assert_eq!(ended.status.code(), Some(1), "{ended:?}");
     }
 }
+
+#[test]
+fn compaction_finds_the_current_revision_with_several_endpoints() {
+    let (_runtime, _server, endpoint) = server();
+    for value in ["1", "2"] {
+        assert!(output(&endpoint, &["put", "k", value]).status.success());
+    }
+    let both = output(&endpoint, &["compaction", "--current", "2"]);
+    assert_eq!(both.status.code(), Some(128), "{both:?}");
+    assert_eq!(stdout(&endpoint, &["get", "k", "--rev=2"]), "k\n1\n");
+    // The second run finds the store compacted already.
+    for _ in 0..2 {
+        let printed = stdout(&endpoint, &[endpoint.as_str(), "compaction", "--current"]);
+        assert_eq!(printed, "compacted revision 3\n");
+    }
+    assert!(!output(&endpoint, &["get", "k", "--rev=2"]).status.success());
+    assert_eq!(stdout(&endpoint, &["get", "k"]), "k\n2\n");
+}
