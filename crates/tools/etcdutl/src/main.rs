@@ -307,7 +307,10 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
                 .map_err(|error| Failure::new(1, format!("cannot write to {}: {error}", folder.display())))?;
             Ok(String::new())
         }
-        Command::Version => Ok(format!("etcdutl version: {VERSION}\nAPI version: 3.7\n")),
+        Command::Version => Ok(format!(
+            "etcdutl version: {VERSION}\nAPI version: 3.7\nKeelson version: {}\n",
+            env!("CARGO_PKG_VERSION")
+        )),
     }
 }
 

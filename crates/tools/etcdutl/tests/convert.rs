@@ -235,3 +235,15 @@ fn convert_refuses_directory_without_member_data() {
         );
     }
 }
+
+#[test]
+fn version_names_keelson_after_the_lines_of_etcd() {
+    let mut etcdutl = std::process::Command::new(env!("CARGO_BIN_EXE_etcdutl"));
+    let printed = etcdutl.arg("version").output().unwrap().stdout;
+    let expected = concat!(
+        "etcdutl version: 3.7.1\nAPI version: 3.7\nKeelson version: ",
+        env!("CARGO_PKG_VERSION"),
+        "\n"
+    );
+    assert_eq!(String::from_utf8_lossy(&printed), expected);
+}

@@ -99,6 +99,9 @@ fn versions(call: &str, line: &str) -> Option<String> {
     static HEX_ZERO: LazyLock<Regex> = LazyLock::new(|| pattern(r#"(Lease" : )0+$"#));
     static TOOK: LazyLock<Regex> = LazyLock::new(|| pattern(r"\]\. took TIME\.?"));
     static VERSION: LazyLock<Regex> = LazyLock::new(|| pattern(r"(etcdctl|etcdutl|API) version: [0-9.]+"));
+    if line.starts_with("  | Keelson version: ") {
+        return None;
+    }
     // 3.5 prints a revision that is not set.
     if line == "  | \"Revision\" : 0" || NEWER_LINES.is_match(line) || line.starts_with("  | Server version ")
     {

@@ -80,7 +80,8 @@ pub fn options() -> Result<(), Failure> {
 }
 
 pub fn version() -> Result<(), Failure> {
-    print(format!("etcdctl version: {VERSION}\nAPI version: 3.7\n").as_bytes())
+    let keelson = env!("CARGO_PKG_VERSION");
+    print(format!("etcdctl version: {VERSION}\nAPI version: 3.7\nKeelson version: {keelson}\n").as_bytes())
 }
 
 #[cfg(test)]

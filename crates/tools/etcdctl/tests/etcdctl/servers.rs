@@ -304,3 +304,13 @@ fn compaction_finds_the_current_revision_with_several_endpoints() {
     assert!(!output(&endpoint, &["get", "k", "--rev=2"]).status.success());
     assert_eq!(stdout(&endpoint, &["get", "k"]), "k\n2\n");
 }
+
+#[test]
+fn version_names_keelson_after_the_lines_of_etcd() {
+    let expected = concat!(
+        "etcdctl version: 3.7.1\nAPI version: 3.7\nKeelson version: ",
+        env!("CARGO_PKG_VERSION"),
+        "\n"
+    );
+    assert_eq!(stdout("--debug=false", &["version"]), expected);
+}
