@@ -310,32 +310,36 @@ fn check_timing(flags: &Flags) -> Result<(), Invalid> {
 
 /// Parses `--auth-token`: the token type, then its options, as in `jwt,sign-method=RS256,priv-key=FILE`.
 fn auth_token(text: &str) -> Result<AuthToken, Invalid> {
-    let invalid = || Invalid::AuthToken(text.to_owned());
+    let invalid = |why: String| Invalid::AuthToken(text.to_owned(), why);
     let mut parts = text.split(',');
     let kind = parts.next().unwrap_or_default();
     let mut options = BTreeMap::new();
     for option in parts {
-        let (name, value) = option.split_once('=').ok_or_else(invalid)?;
-        if value.contains('=') || options.insert(name, value).is_some() {
-            return Err(invalid());
+        let pair = option.split_once('=').filter(|(_, value)| !value.contains('='));
+        let (name, value) =
+            pair.ok_or_else(|| invalid(format!("option {option:?} must have the form name=value")))?;
+        if options.insert(name, value).is_some() {
+            return Err(invalid(format!("option {name} is set twice")));
         }
     }
     match kind {
         "" => Ok(AuthToken::None),
         "simple" => Ok(AuthToken::Simple),
-        "jwt" => jwt(options).map(AuthToken::Jwt).ok_or_else(invalid),
-        _ => Err(invalid()),
+        "jwt" => jwt(options).map(AuthToken::Jwt).map_err(invalid),
+        _ => Err(invalid("the token type must be simple or jwt".to_owned())),
     }
 }
 
-fn jwt(mut options: BTreeMap<&str, &str>) -> Option<JwtOptions> {
+fn jwt(mut options: BTreeMap<&str, &str>) -> Result<JwtOptions, String> {
     let mut take = |name| options.remove(name).filter(|value| !value.is_empty());
     let jwt = JwtOptions {
-        method: take("sign-method")?.to_owned(),
+        method: take("sign-method")
+            .ok_or("option sign-method is missing; add one such as sign-method=RS256")?
+            .to_owned(),
         public_key: take("pub-key").map(PathBuf::from),
         private_key: take("priv-key").map(PathBuf::from),
         ttl: match take("ttl") {
-            Some(ttl) => parse_time(ttl).ok()?,
+            Some(ttl) => parse_time(ttl).map_err(|_| "option ttl must be a duration, such as 5m")?,
             None => JWT_TTL_DEFAULT,
         },
     };
@@ -346,7 +350,7 @@ fn jwt(mut options: BTreeMap<&str, &str>) -> Option<JwtOptions> {
         let keys: Vec<_> = options.keys().collect();
         warn!(keys = fields::json(&keys), "unknown JWT options");
     }
-    Some(jwt)
+    Ok(jwt)
 }
 
 /// Returns the cost if bcrypt supports it, else the default.

@@ -72,8 +72,8 @@ pub enum Invalid {
         cns: Vec<String>,
         hostnames: Vec<String>,
     },
-    #[error("auth: invalid auth options (--auth-token={0})")]
-    AuthToken(String),
+    #[error("auth: invalid auth options (--auth-token={0}): {1}")]
+    AuthToken(String, String),
     #[error("error parsing CompactionRetention: {0}")]
     Retention(String),
     /// The field of the flag, and the problem.
@@ -117,7 +117,7 @@ impl Invalid {
                 "peer_cert_allowed_cn",
                 "peer_cert_allowed_hostname",
             ],
-            Invalid::AuthToken(_) => &["auth_token"],
+            Invalid::AuthToken(..) => &["auth_token"],
             Invalid::Archive(field, _) => std::slice::from_ref(field),
             Invalid::Retention(_) => &["auto_compaction_retention", "auto_compaction_mode"],
             Invalid::InitialCluster(_) => &["initial_cluster"],

@@ -281,6 +281,15 @@ fn auth_token_flag_has_a_type_and_options() {
         let text = refusal(&[&format!("--auth-token={bad}")]);
         assert!(text.starts_with("auth: invalid auth options"), "{bad}: {text}");
     }
+    for (bad, cause) in [
+        ("jwt,priv-key=k", "option sign-method is missing"),
+        ("jwt,sign-method=a,ttl=x", "option ttl must be a duration"),
+        ("jwt,ttl=1s,ttl=2s", "option ttl is set twice"),
+        ("jwt,pub-key", "option \"pub-key\" must have the form"),
+    ] {
+        let text = refusal(&[&format!("--auth-token={bad}")]);
+        assert!(text.contains(cause), "{bad}: {text}");
+    }
 }
 
 #[test]
