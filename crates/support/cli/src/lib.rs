@@ -13,6 +13,7 @@
 
 pub mod completion;
 pub mod signals;
+pub mod suggestion;
 pub mod surface;
 pub mod surplus;
 

@@ -258,7 +258,7 @@ fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) 
             let group: Vec<_> = group.take_while(|word| !word.starts_with(['[', '<'])).collect();
             let command = text(ContextKind::InvalidSubcommand);
             let text = format!("unknown command {command:?} for {:?}", group.join(" "));
-            (text, suggestion(ContextKind::SuggestedSubcommand))
+            (text, suggest_command(&group, &command))
         }
         ErrorKind::ValueValidation | ErrorKind::InvalidValue => {
             let source = std::error::Error::source(error).map(|source| format!(": {source}"));
@@ -281,6 +281,20 @@ fn explain(error: &clap::Error, words: &[OsString]) -> (String, Option<String>) 
             (first.trim_start_matches("error: ").to_owned(), None)
         }
     }
+}
+
+/// Advice for an unknown command. `group` has the words before it, beginning with `etcdctl`.
+fn suggest_command(group: &[&str], word: &str) -> Option<String> {
+    if group.len() == 1 && word == "restore" {
+        return Some("Did you mean etcdutl snapshot restore?".to_owned());
+    }
+    let tree = CommandLine::command();
+    let parent = group
+        .iter()
+        .skip(1)
+        .try_fold(&tree, |parent, name| parent.find_subcommand(*name))?;
+    let nearest = cli::suggestion::commands(parent, word);
+    (!nearest.is_empty()).then(|| format!("Did you mean {}?", nearest.join(", ")))
 }
 
 /// pflag's message for an unknown flag, and the word that contains the flag: `-100` is read as several short
@@ -550,7 +564,13 @@ mod tests {
             text("etcdctl get --prefx k"),
             "Error: unknown flag: --prefx\n  Did you mean --prefix?\n"
         );
-        assert!(text("etcdctl gte k").starts_with("Error: unknown command \"gte\" for \"etcdctl\"\n"));
+        assert_eq!(
+            text("etcdctl gte k"),
+            "Error: unknown command \"gte\" for \"etcdctl\"\n  Did you mean get?\n"
+        );
+        assert!(text("etcdctl health").ends_with("Did you mean endpoint health?\n"));
+        assert!(text("etcdctl restore").ends_with("Did you mean etcdutl snapshot restore?\n"));
+        assert!(!text("etcdctl nothing").contains("Did you mean"));
         assert_eq!(
             text("etcdctl lease --hex grnt 5"),
             "Error: unknown command \"grnt\" for \"etcdctl lease\"\n  Did you mean grant?\n"
