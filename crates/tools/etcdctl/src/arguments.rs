@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use clap::{Args, Parser, Subcommand};
 use types::go;
 
-/// A command line client for etcd.
+/// A command line client for etcd. Commands and options marked (Keelson) are additions to etcd's etcdctl.
 #[derive(Debug, Parser)]
 #[command(name = "etcdctl", disable_version_flag = true, arg_required_else_help = true)]
 pub struct CommandLine {
@@ -38,7 +38,7 @@ pub struct Global {
     /// Print keys, values and IDs in hexadecimal.
     #[arg(long, global = true)]
     pub hex: bool,
-    /// Timeout for the login, and the least time to wait for a connection unless --command-timeout is set.
+    /// Timeout for authentication. Without --command-timeout, also the minimum timeout for connecting.
     #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration)]
     pub dial_timeout: std::time::Duration,
     /// Timeout for the connection, and then for each request of a short command.
@@ -56,7 +56,7 @@ pub struct Global {
     /// Maximum size of a response in bytes; 0 means no limit.
     #[arg(long, global = true, default_value = "0", value_parser = integer)]
     pub max_recv_bytes: i64,
-    /// Connect without TLS to endpoints without a scheme, unless a certificate is given.
+    /// Disable TLS for endpoints that have no scheme, unless a certificate is given.
     #[arg(long, global = true, default_value = "true")]
     pub insecure_transport: bool,
     /// Accept endpoints without TLS from SRV records.
@@ -68,7 +68,7 @@ pub struct Global {
     /// File with the client certificate.
     #[arg(long, global = true, default_value = "")]
     pub cert: String,
-    /// Its private key, a file.
+    /// File with the private key for --cert.
     #[arg(long, global = true, default_value = "")]
     pub key: String,
     /// File with the trusted CA certificates.
@@ -103,33 +103,33 @@ pub enum Command {
     Txn(Txn),
     /// Shows changes of a key or a range of keys as they happen
     Watch(Watch),
-    /// Deletes the history before a revision
+    /// Discards the key history before a revision
     Compaction(Compaction),
     /// Manages leases, which delete their keys when they expire
     Lease(Group<Lease>),
-    /// Lists the keys under a prefix, one per line
+    /// Lists the keys under a prefix, one per line (Keelson)
     Ls(Ls),
-    /// Shows the keys under a prefix as a tree
+    /// Shows the keys under a prefix as a tree (Keelson)
     Tree(Tree),
-    /// Shows the number and size of the keys under each prefix
+    /// Shows the number and size of the keys under each prefix (Keelson)
     Du(Du),
-    /// Shows the changes of keys, with their times
+    /// Shows the changes of keys, with their times (Keelson)
     History(History),
-    /// Shows how keys differ between two moments
+    /// Shows how keys differ between two times or revisions (Keelson)
     Diff(Diff),
-    /// Puts keys back to an earlier moment
+    /// Restores keys to an earlier time or revision (Keelson)
     Undo(Undo),
     /// Manages the members of the cluster
     Member(Group<Member>),
     /// Shows the health, status and hashes of endpoints
     Endpoint(Endpoints),
-    /// Shows the load of a cluster, updated continuously
+    /// Shows the load of a cluster, updated continuously (Keelson)
     Top(Top),
-    /// Finds problems of a cluster, with causes and solutions
+    /// Finds problems of a cluster, with causes and solutions (Keelson)
     Doctor(Doctor),
-    /// Serves a web page about the cluster and its keys on this machine
+    /// Serves the web console for the cluster on localhost (Keelson)
     Console(Console),
-    /// Transfers the leadership to another member
+    /// Transfers the leadership to another member: move-leader <id or name>
     MoveLeader(Arguments),
     /// Lists and clears alarms, which make a cluster read-only
     Alarm(Group<Alarm>),
@@ -137,7 +137,7 @@ pub enum Command {
     Defrag(Defrag),
     /// Saves backups
     Snapshot(Group<Snapshot>),
-    /// Shows and checks the archive
+    /// Shows and verifies the archive, the continuous backup (Keelson)
     Archive(Group<Archive>),
     /// Prepares the cluster for an older version
     Downgrade(Group<Downgrade>),
@@ -157,7 +157,7 @@ pub enum Command {
     Check(Group<Check>),
     /// Prints a completion script for a shell
     Completion(Group<Shell>),
-    /// Writes the manual pages to a directory
+    /// Writes the manual pages to a directory (Keelson)
     Man(Arguments),
     /// Lists the global options
     Options,
@@ -185,7 +185,7 @@ pub struct Arguments {
 pub struct Get {
     #[arg(hide = true)]
     pub words: Vec<OsString>,
-    /// l for a linearizable read, s for a serializable one, which only needs the called member.
+    /// l for a linearizable read, s for a serializable one, which needs no quorum but may be stale.
     #[arg(long, default_value = "l")]
     pub consistency: String,
     /// Order of the results: ASCEND or DESCEND.
@@ -237,7 +237,7 @@ pub struct Get {
 #[derive(Args, Debug)]
 #[command(
     override_usage = "etcdctl put [options] <key> <value>\n       command | etcdctl put [options] <key>",
-    after_help = "Without <value> it is what standard input says. A value that begins with - goes behind --."
+    after_help = "Without <value>, the value is read from standard input. Put -- before a value that begins with a dash."
 )]
 pub struct Put {
     #[arg(hide = true)]
@@ -273,18 +273,18 @@ pub struct Delete {
     /// Delete a range without a warning or a delay.
     #[arg(long)]
     pub range: bool,
-    /// Show the number of keys and ask before deleting them.
+    /// Show the number of keys and prompt before deleting them (Keelson).
     #[arg(long)]
     pub confirm: bool,
-    /// Delete without a question or a delay.
+    /// Delete without a prompt or a delay (Keelson).
     #[arg(long, short)]
     pub yes: bool,
 }
 
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
-Standard input has three paragraphs, each ended by an empty line: comparisons, what is done if all of them hold, and what
-is done if not. Keys and values of comparisons are quoted.
+Standard input has three paragraphs, each ended by an empty line: comparisons, the requests to run if all are true, and
+the requests to run otherwise. Keys and values in comparisons are quoted.
 
   value(\"k\") = \"v\"        or version, create, mod, lease; and != < >
   mod(\"k\") > \"0\"
@@ -424,13 +424,13 @@ pub struct History {
     /// Show only the changes since this time.
     #[arg(long, value_name = "TIME")]
     pub since: Option<String>,
-    /// Show each change as a difference from the version before it. Objects of Kubernetes are YAML.
+    /// Show each change as a difference from the version before it. Kubernetes objects are shown as YAML.
     #[arg(long)]
     pub diff: bool,
     /// Do not shorten long values.
     #[arg(long)]
     pub full_values: bool,
-    /// Do not mask the data of Kubernetes' Secrets.
+    /// Do not mask the data of Kubernetes Secrets.
     #[arg(long)]
     pub show_secrets: bool,
     /// Show only the changes up to this revision.
@@ -463,7 +463,7 @@ pub struct Diff {
     /// Read the second state from this backup, data directory or archive.
     #[arg(long, value_name = "PATH_OR_URL")]
     pub to: Option<String>,
-    /// Do not mask the data of Kubernetes' Secrets.
+    /// Do not mask the data of Kubernetes Secrets.
     #[arg(long)]
     pub show_secrets: bool,
     /// Print only which keys differ.
@@ -487,25 +487,25 @@ pub struct Undo {
     /// Confirm that two arguments are the start and the end of a range, although one looks like a part of a flag.
     #[arg(long)]
     pub range: bool,
-    /// Only put back deleted keys, and leave existing ones as they are.
+    /// Only restore deleted keys, and leave existing ones as they are.
     #[arg(long)]
     pub deleted_only: bool,
-    /// Also do what is skipped or refused by default. The plan names the kinds that apply.
+    /// Allow kinds of changes that are skipped or refused by default. The plan names those that apply.
     #[arg(long, value_name = "KINDS", value_delimiter = ',', value_parser = allowance())]
     pub allow: Vec<past::Allow>,
-    /// Keep the plan in this new file, also with --dry-run. By default it is in ~/.local/state/keelson.
+    /// Save the plan to this new file, also with --dry-run. By default it is in ~/.local/state/keelson.
     #[arg(long, value_name = "FILE")]
     pub plan_file: Option<std::path::PathBuf>,
-    /// Write the rest of the plan in this file.
+    /// Resume the interrupted undo whose plan is in this file.
     #[arg(long = "continue", value_name = "FILE")]
     pub continued: Option<std::path::PathBuf>,
-    /// Take back what the plan in this file has written.
+    /// Revert the undo whose plan is in this file.
     #[arg(long, value_name = "FILE")]
     pub take_back: Option<std::path::PathBuf>,
     /// Print the whole plan, and write nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Write without a question.
+    /// Write without a prompt.
     #[arg(long, short)]
     pub yes: bool,
 }
@@ -530,7 +530,7 @@ pub struct Keys {
     /// Select the keys that match: * is any text, also with slashes, and ? is one character.
     #[arg(long = "match", value_name = "PATTERN")]
     pub pattern: Option<OsString>,
-    /// Select a namespace of Kubernetes with its objects. diff and undo go back to before its deletion by default.
+    /// Select a Kubernetes namespace and its objects. diff and undo default to the state before its deletion.
     #[arg(long, value_name = "NAME")]
     pub kubernetes_namespace: Option<String>,
     /// The --etcd-prefix of the API server.
@@ -548,19 +548,19 @@ impl Keys {
 // The time and the source of an earlier state.
 #[derive(Args, Debug)]
 pub struct Past {
-    /// Go back to this time: '10m ago', 14:05, '2026-12-26 14:05', or RFC 3339.
+    /// Read the state at this time: '10m ago', 14:05, '2026-12-26 14:05', or RFC 3339 (Keelson).
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
-    /// Read from this backup, data directory or archive instead of the cluster.
+    /// Read from this backup, data directory or archive instead of the cluster (Keelson).
     #[arg(long, value_name = "PATH_OR_URL")]
     pub from: Option<String>,
-    /// File with the key of an encrypted archive.
+    /// File with the key of an encrypted archive (Keelson).
     #[arg(long, value_name = "FILE")]
     pub archive_key_file: Option<std::path::PathBuf>,
-    /// The history to read, if the archive has several.
+    /// The history to read, if the archive has several (Keelson).
     #[arg(long, value_name = "NAME")]
     pub history: Option<String>,
-    /// Directory for temporary files, in place of TMPDIR.
+    /// Directory for temporary files, instead of TMPDIR (Keelson).
     #[arg(long, value_name = "DIRECTORY")]
     pub temp_dir: Option<std::path::PathBuf>,
 }
@@ -583,7 +583,7 @@ pub enum Member {
         /// Add the member as a learner, which does not vote.
         #[arg(long)]
         learner: bool,
-        /// Make the learner a voter as soon as it has caught up.
+        /// Promote the learner as soon as it has caught up (Keelson).
         #[arg(long)]
         promote: bool,
     },
@@ -599,15 +599,15 @@ pub enum Member {
     },
     /// Lists the members
     List {
-        /// l for a linearizable read, s for a serializable one, which only needs the called member.
+        /// l for a linearizable read, s for a serializable one, which needs no quorum but may be stale.
         #[arg(long, default_value = "l")]
         consistency: String,
     },
     /// Promotes a learner to a voting member: promote <id or name>
     Promote(Arguments),
-    /// Gives a member that lost its data a new ID: replace <id or name>
+    /// Gives a member that lost its data a new ID (Keelson): replace <id or name>
     Replace(Arguments),
-    /// Adds and removes members until the cluster has these: set <name=peer URL,...>
+    /// Adds and removes members until the cluster has the listed ones (Keelson): set <name=peer URL,...>
     Set {
         #[arg(hide = true)]
         words: Vec<OsString>,
@@ -642,19 +642,19 @@ pub enum Endpoint {
         #[arg(long, default_value = "0", value_parser = integer)]
         rev: i64,
     },
-    /// Replaces the data of one member by that of another
+    /// Replaces a member's data with a copy from another member (Keelson)
     Refetch {
         /// Name or ID of a member that has the right data.
         #[arg(long)]
         from: Option<OsString>,
     },
-    /// Declares each endpoint's history of the cluster the right one, if it reports two
+    /// Keeps the data of an endpoint that reports TWO HISTORIES, so that it serves again (Keelson)
     Keep,
 }
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The page reaches the cluster with the credentials of this command. Its URL contains a secret, and is the only output.")]
+The console uses the credentials of this command. The only output is its URL, which contains a secret.")]
 pub struct Console {
     #[arg(hide = true)]
     pub words: Vec<OsString>,
@@ -664,7 +664,7 @@ pub struct Console {
     /// Refuse all changes of keys.
     #[arg(long)]
     pub read_only: bool,
-    /// The --etcd-prefix of the API server of Kubernetes.
+    /// The --etcd-prefix of the Kubernetes API server.
     #[arg(long, default_value = past::kubernetes::DEFAULT_PREFIX)]
     pub kubernetes_prefix: String,
 }
@@ -673,7 +673,7 @@ pub struct Console {
 pub struct Top {
     #[arg(hide = true)]
     pub words: Vec<OsString>,
-    /// Print one report and end.
+    /// Print one report and exit.
     #[arg(long)]
     pub once: bool,
     /// Sort tables by rate, size, latency, or name.
@@ -682,7 +682,7 @@ pub struct Top {
     /// Show only prefixes, callers and slow requests that contain this text.
     #[arg(long, default_value = "")]
     pub filter: String,
-    /// Time between two reports.
+    /// Refresh interval.
     #[arg(long, default_value = "2s", value_parser = go::parse_duration)]
     pub interval: std::time::Duration,
 }
@@ -757,14 +757,14 @@ pub struct Restore {
     /// Mark all earlier revisions as compacted.
     #[arg(long)]
     pub mark_compacted: bool,
-    /// Take a file without a checksum.
+    /// Accept a file without a checksum.
     #[arg(long)]
     pub skip_hash_check: bool,
 }
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum Archive {
-    /// Shows from when to when the archive can restore, its lag, its size and the last check
+    /// Shows the archive's restorable time range, lag, size and last check
     Status,
     /// Verifies the archive against a member's store
     Check,
@@ -803,13 +803,13 @@ pub struct MakeMirror {
     /// File with the client certificate for the destination.
     #[arg(long, default_value = "")]
     pub dest_cert: String,
-    /// Its private key, a file.
+    /// File with the private key for --dest-cert.
     #[arg(long, default_value = "")]
     pub dest_key: String,
     /// File with the trusted CA certificates for the destination.
     #[arg(long, default_value = "")]
     pub dest_cacert: String,
-    /// Connect to a destination without a scheme without TLS, unless a certificate is given.
+    /// Disable TLS for a destination that has no scheme, unless a certificate is given.
     #[arg(long, default_value = "true")]
     pub dest_insecure_transport: bool,
     /// User in the destination: name or name:password.
@@ -926,7 +926,7 @@ pub enum Check {
     Perf {
         #[command(flatten)]
         options: CheckOptions,
-        /// Prefix of the written keys. It must be empty.
+        /// Prefix of the written keys. No key with this prefix may exist.
         #[arg(long, default_value = "/etcdctl-check-perf/")]
         prefix: String,
     },
@@ -934,7 +934,7 @@ pub enum Check {
     Datascale {
         #[command(flatten)]
         options: CheckOptions,
-        /// Prefix of the written keys. It must be empty.
+        /// Prefix of the written keys. No key with this prefix may exist.
         #[arg(long, default_value = "/etcdctl-check-datascale/")]
         prefix: String,
     },

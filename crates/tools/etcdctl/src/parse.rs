@@ -189,7 +189,7 @@ pub fn command() -> Command {
     with_short_help(cli::with_go_flags(CommandLine::command()))
 }
 
-/// Makes `-h` list only the command's own options; `--help` lists the global ones as well.
+/// Makes `-h` list only the command's own options; `etcdctl --help` lists the global ones as well.
 fn with_short_help(command: Command) -> Command {
     let is_empty = |arg: &Arg| arg.get_default_values() == [""];
     command
@@ -217,12 +217,31 @@ pub fn variable_of(flag: &str) -> String {
 fn handle_clap_error(error: &clap::Error, words: &[OsString]) -> Result<Parsed, Failure> {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            Ok(Parsed::Print(error.render().to_string()))
+            Ok(Parsed::Print(without_global_options(error.render().to_string())))
         }
         _ => {
             let (text, advice) = explain(error, words);
             Err(Failure::new(Status::Error, text).advice(advice.unwrap_or_else(|| HELP.into())))
         }
+    }
+}
+
+/// Replaces the global options in the help of a command by a pointer to them, because they are longer than the
+/// command's own. The help of etcdctl itself keeps them.
+fn without_global_options(help: String) -> String {
+    const HEADING: &str = "\nGlobal options:\n";
+    const POINTER: &str =
+        "  `etcdctl options` lists --endpoints, --user and the other options of all commands.\n";
+    match help.split_once(HEADING) {
+        Some((before, options)) if !before.contains("Usage: etcdctl [OPTIONS]") => {
+            let after = options
+                .lines()
+                .skip_while(|line| line.is_empty() || line.starts_with(' '));
+            let after: String = after.flat_map(|line| [line, "\n"]).collect();
+            let gap = if after.is_empty() { "" } else { "\n" };
+            format!("{before}{HEADING}{POINTER}{gap}{after}")
+        }
+        _ => help,
     }
 }
 
@@ -602,6 +621,13 @@ mod tests {
         assert!(short.contains("--prefix") && !short.contains("--endpoints"));
         assert!(long.contains("--prefix") && long.contains("--endpoints"));
         assert!(!long.contains("[default: \"\"]"));
+        let undo = help("etcdctl undo --help");
+        assert!(
+            undo.contains("etcdctl options") && !undo.contains("--dial-timeout"),
+            "{undo}"
+        );
+        assert!(undo.contains("The exit status is 5"), "{undo}");
+        assert!(help("etcdctl --help").contains("--dial-timeout"));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use clap_complete::Shell;
 use data_dir::convert::Version;
 use types::go;
 
-/// Works on data folders and backups while no server does.
+/// Offline tool for etcd data directories and backups. Commands marked (Keelson) are additions to etcd's etcdutl.
 #[derive(Debug, Parser)]
 #[command(
     name = "etcdutl",
@@ -21,7 +21,7 @@ pub struct Arguments {
     /// Output format: simple, fields, json, table, or yaml.
     #[arg(long, short, global = true, default_value = "simple")]
     pub write_out: String,
-    /// Timeout for a data directory that another process has open; 0 means no timeout.
+    /// Timeout for locking a data directory that is in use; 0 means no timeout.
     #[arg(long, global = true, default_value = "10s", value_parser = go::parse_duration)]
     pub timeout: Duration,
     #[command(subcommand)]
@@ -36,7 +36,7 @@ pub enum Command {
         #[command(subcommand)]
         command: Snapshot,
     },
-    /// Restores any moment from an archive, and lists or verifies it
+    /// Restores a point in time from an archive, or lists or verifies the archive (Keelson)
     #[command(arg_required_else_help = true)]
     Archive {
         #[command(subcommand)]
@@ -70,7 +70,7 @@ pub enum Command {
               action = clap::ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
         force: bool,
     },
-    /// Converts a data directory between the formats of Go etcd and Keelson
+    /// Converts a data directory between the formats of etcd and Keelson (Keelson)
     Convert {
         /// The data directory.
         #[arg(long)]
@@ -81,11 +81,11 @@ pub enum Command {
         /// The format to convert to.
         #[arg(long)]
         to: Layout,
-        /// The Go etcd release that will use the directory, such as 3.5. It must not be older than the cluster.
+        /// The etcd release that will use the directory, such as 3.5. It must not be older than the cluster.
         #[arg(long, value_parser = version)]
         target_version: Option<Version>,
     },
-    /// Makes a new cluster from the remains of one that has lost its quorum
+    /// Creates a new cluster from the data of one that has lost its quorum (Keelson)
     Recover(Recover),
     /// Deprecated: copies the data of a stopped member into a new data directory
     Backup(Backup),
@@ -94,9 +94,10 @@ pub enum Command {
         /// The shell.
         shell: Shell,
     },
-    /// Writes the manual pages to a directory
+    /// Writes the manual pages to a directory (Keelson)
     Man {
         /// The directory.
+        #[arg(value_name = "DIRECTORY")]
         folder: PathBuf,
     },
     /// Prints the version
@@ -126,18 +127,18 @@ pub struct Restore {
 
 #[derive(Debug, Subcommand)]
 pub enum ArchiveCommand {
-    /// Restores a moment as the data directory of a member of a new cluster, or as a backup
+    /// Restores a point in time as the data directory of a member of a new cluster, or as a backup
     #[command(
-        after_help = "The revisions of a data directory are always moved ahead and marked compacted, by default by the first multiple of 1000000000 that passes those of all histories."
+        after_help = "A restore to a data directory always bumps the revision and marks earlier ones as compacted. The default bump is the smallest multiple of 1000000000 that exceeds the revisions of all histories."
     )]
     Restore(Box<ArchiveRestore>),
-    /// Shows from when to when each history can be restored
+    /// Shows the restorable time range of each history
     List(ArchiveSource),
     /// Reads all objects, and names those that are missing or damaged
     Verify(ArchiveSource),
-    /// Records that a restore without flags means the history that --history names
+    /// Makes the history given by --history the default for restores
     Choose(ArchiveSource),
-    /// Writes a new key for --archive-key-file
+    /// Generates a key for --archive-key-file
     Keygen {
         /// The file to create.
         file: PathBuf,
@@ -151,7 +152,7 @@ pub struct ArchiveSource {
     /// File with the keys of the archive. The default is the variable ETCD_ARCHIVE_KEY_FILE.
     #[arg(long, value_name = "FILE")]
     pub archive_key_file: Option<PathBuf>,
-    /// One history of the archive, by its name or its first number. A restore needs it if several could be meant.
+    /// One history of the archive, by its name or its first number. A restore requires it if the choice is ambiguous.
     #[arg(long)]
     pub history: Option<String>,
 }
@@ -166,7 +167,7 @@ pub struct ArchiveRestore {
     /// The revision to restore.
     #[arg(long, alias = "rev", value_parser = go_int)]
     pub revision: Option<i64>,
-    /// Write a backup instead of a data directory. Go's etcdutl restores it too.
+    /// Write a backup instead of a data directory. etcd's etcdutl can restore it too.
     #[arg(long, value_name = "FILE", conflicts_with = "NewMember")]
     pub output: Option<PathBuf>,
     /// Do nothing if the data directory has a member's data, the other members run, or the archive is empty.
@@ -197,7 +198,7 @@ pub struct NewMember {
     /// The name of the member.
     #[arg(long, default_value = "default")]
     pub name: String,
-    /// Take a file without a sum, such as one copied from a data folder.
+    /// Accept a file without a checksum, such as one copied from a data directory.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false",
           action = clap::ArgAction::Set, value_parser = go_bool, hide_default_value = true)]
     pub skip_hash_check: bool,
@@ -234,7 +235,7 @@ pub struct Backup {
 
 #[derive(Args, Debug)]
 pub struct Recover {
-    /// Data directories of members, also of Go etcd, and backups. They are not changed.
+    /// Data directories of Keelson or etcd members, and backups. They are not changed.
     #[arg(value_name = "DIRECTORY|FILE")]
     pub sources: Vec<PathBuf>,
     /// The data directory to create. Without it, the sources are only compared.
@@ -262,11 +263,11 @@ pub struct Recover {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Layout {
-    /// The format of Go etcd: a bbolt file.
+    /// The format of etcd: a bbolt file.
     Bolt,
     /// The format of Keelson.
     Native,
-    /// This one's, for its releases that do not know compressed segments.
+    /// The format of Keelson without compressed segments, for older releases.
     #[value(name = "native-1")]
     FirstNative,
 }
