@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::table::FLAGS;
+use super::table::{FLAGS, Support};
 
 /// The commands, without the flags.
 pub const USAGE: &str = "\
@@ -12,7 +12,7 @@ Usage:
     Start an etcd server.
 
   etcd check-config [flags] [-w table|json]
-    Print the settings a server would have, and where each is from.
+    Print the effective settings and their sources, without starting a server. (Keelson)
 
   etcd --version
     Print the version.
@@ -21,18 +21,19 @@ Usage:
     Print every flag.
 
   etcd healthcheck [http://HOST:PORT]
-    Ask the server of this environment whether it is well; exit code 0 if so.
+    Check the local server's health; the exit code is 0 if it is healthy. (Keelson)
 
   etcd demo [--members N] [--tls]
-    Start a cluster in this terminal, to see what happens when members fail.
+    Run a demo cluster in this terminal, and make its members fail. (Keelson)
 
   etcd gateway start [flags]
-    Pass connections on to the members of a cluster. With --help: its flags.
+    Run a TCP proxy in front of a cluster. --help lists its flags.
 
   etcd grpc-proxy start [flags]
-    Answer many clients at the cost of one. With --help: its flags.
+    Run a gRPC proxy that caches reads and merges watches. --help lists its flags.
 
   Every flag can also be set by an environment variable: ETCD_NAME for --name, and so on.
+  Commands and flags marked (Keelson) are additions to etcd.
 ";
 
 /// All flags, grouped under their headings.
@@ -44,9 +45,13 @@ pub fn help() -> String {
             group = flag.group;
             let _ = write!(text, "\n{group}:\n");
         }
+        let effect = match flag.support {
+            Support::Served => "",
+            Support::Inert(_) => "No effect. ",
+        };
         let _ = write!(
             text,
-            "  --{} '{}'\n    {}\n",
+            "  --{} '{}'\n    {effect}{}\n",
             flag.name(),
             flag.default,
             flag.help

@@ -158,163 +158,163 @@ macro_rules! flags {
 
 flags! {
 "Member" {
-    name: String = "default", Served, "Name of this member; no two members of a cluster may share one.";
-    data_dir: String = "", Served, "Folder of this member's data; empty means ${name}.etcd.";
-    wal_dir: String = "", Served, "Folder of the raft log; empty means member/wal in the data folder.";
-    snapshot_count: u64 = "10000", Served, "Applied entries between two raft snapshots.";
+    name: String = "default", Served, "Member name, unique in the cluster.";
+    data_dir: String = "", Served, "Data directory; empty means ${name}.etcd.";
+    wal_dir: String = "", Served, "WAL directory; empty means member/wal in the data directory.";
+    snapshot_count: u64 = "10000", Served, "Applied entries between raft snapshots.";
     snapshot_catchup_entries: u64 = "5000", Served, "Applied entries kept in memory for slow followers; 0 means the default.";
-    heartbeat_interval: u64 = "100", Served, "Milliseconds between two heartbeats of the leader.";
-    election_timeout: u64 = "1000", Served, "Milliseconds without a leader before an election; at least 5 heartbeats.";
-    initial_election_tick_advance: bool = "true", Served, "Skip most of the first election timeout at start.";
-    listen_peer_urls: Vec<Url> = "http://localhost:2380", Served, "URLs to listen on for the other members.";
+    heartbeat_interval: u64 = "100", Served, "Heartbeat interval in milliseconds.";
+    election_timeout: u64 = "1000", Served, "Election timeout in milliseconds; at least 5 heartbeat intervals.";
+    initial_election_tick_advance: bool = "true", Served, "Shorten the first election timeout after startup.";
+    listen_peer_urls: Vec<Url> = "http://localhost:2380", Served, "URLs to listen on for peers.";
     listen_client_urls: Vec<Url> = "http://localhost:2379", Served, "URLs to listen on for clients.";
     listen_client_http_urls: Vec<Url> = "", Served, "URLs to listen on for HTTP clients; --listen-client-urls then serve gRPC only.";
     max_snapshots: u64 = "5", Served, "Snapshot files to keep, 0 for all. Deprecated.";
-    max_wals: u64 = "5", Served, "Files of the raft log to keep, 0 for all.";
-    quota_backend_bytes: i64 = "0", Served, "Size of the store that raises alarm NOSPACE; 0 means 2 GiB, less than 0 no limit.";
-    full_disk_alarm: bool = "true", Served, "Raise alarm NOSPACE before full disks stop a quorum of the members.";
-    nospace_clear_delay: Duration = "1m0s", Served, "Time all members must have had room before alarm NOSPACE is cleared, 0 for never.";
-    backend_bbolt_freelist_type: String = "", Inert(NO_BBOLT), "Kept for scripts; the store has no bbolt freelist.";
-    backend_batch_interval: Duration = "0s", Inert(NO_BBOLT), "Kept for scripts; the store commits with every batch.";
-    backend_batch_limit: i64 = "0", Inert(NO_BBOLT), "Kept for scripts; the store commits with every batch.";
-    max_txn_ops: u64 = "128", Served, "Operations allowed in one transaction.";
-    max_request_bytes: u64 = "1572864", Served, "Size of the largest request accepted.";
-    max_concurrent_streams: u32 = "4294967295", Served, "Calls a client may have open on one connection.";
-    grpc_keepalive_min_time: Duration = "5s", Served, "Shortest time between two pings of a client; counted only when it is set.";
-    grpc_keepalive_interval: Duration = "2h0m0s", Served, "Silence after which the server pings a client, 0 for never.";
-    grpc_keepalive_timeout: Duration = "20s", Served, "Time to wait for the answer to a ping, 0 for ever.";
+    max_wals: u64 = "5", Served, "WAL files to keep, 0 for all.";
+    quota_backend_bytes: i64 = "0", Served, "Database size that raises the NOSPACE alarm; 0 means 2 GiB, negative means unlimited.";
+    full_disk_alarm: bool = "true", Served, "Raise the NOSPACE alarm before full disks cost the quorum. (Keelson)";
+    nospace_clear_delay: Duration = "1m0s", Served, "Clear the NOSPACE alarm once all members have had free space this long, 0 for never. (Keelson)";
+    backend_bbolt_freelist_type: String = "", Inert(NO_BBOLT), "The store has no bbolt freelist.";
+    backend_batch_interval: Duration = "0s", Inert(NO_BBOLT), "The store commits every batch.";
+    backend_batch_limit: i64 = "0", Inert(NO_BBOLT), "The store commits every batch.";
+    max_txn_ops: u64 = "128", Served, "Maximum operations in a transaction.";
+    max_request_bytes: u64 = "1572864", Served, "Maximum request size in bytes.";
+    max_concurrent_streams: u32 = "4294967295", Served, "Maximum concurrent streams per client connection; with the default, the limit is 16384.";
+    grpc_keepalive_min_time: Duration = "5s", Served, "Minimum interval between client pings; enforced only if set.";
+    grpc_keepalive_interval: Duration = "2h0m0s", Served, "Idle time before the server pings a client, 0 for never.";
+    grpc_keepalive_timeout: Duration = "20s", Served, "Timeout for the response to a ping, 0 for none.";
     socket_reuse_port: bool = "false", Served, "Set SO_REUSEPORT on listeners.";
     socket_reuse_address: bool = "false", Served, "Set SO_REUSEADDR on listeners (always set).";
-    raft_read_timeout: Duration = "5s", Served, "Time a connection to another member may be silent; at least 5s.";
-    raft_write_timeout: Duration = "5s", Served, "Time a connection to another member may take nothing; at least 5s.";
-    memory_mlock: bool = "false", Inert(NO_BBOLT), "Kept for scripts; the store maps no file into memory.";
-    bootstrap_defrag_threshold_megabytes: u64 = "0", Inert(NO_DEFRAG), "Kept for scripts; the store needs no defragmentation.";
-    max_learners: i64 = "1", Served, "Learners a cluster may have; the same on every member.";
+    raft_read_timeout: Duration = "5s", Served, "Read timeout for peer connections; at least 5s.";
+    raft_write_timeout: Duration = "5s", Served, "Write timeout for peer connections; at least 5s.";
+    memory_mlock: bool = "false", Inert(NO_BBOLT), "The store maps no file into memory.";
+    bootstrap_defrag_threshold_megabytes: u64 = "0", Inert(NO_DEFRAG), "The store needs no defragmentation.";
+    max_learners: i64 = "1", Served, "Maximum number of learners; must match on all members.";
 }
 "Clustering" {
-    initial_advertise_peer_urls: Vec<Url> = "http://localhost:2380", Served, "Peer URLs the other members are told.";
+    initial_advertise_peer_urls: Vec<Url> = "http://localhost:2380", Served, "Peer URLs advertised to the other members.";
     initial_cluster: String = "", Served, "Members to bootstrap with, as name=URL,name=URL; empty means this member alone.";
-    initial_cluster_state: ClusterState = "new", Served, "'new' to found a cluster, 'existing' to join one; ignored once there is data.";
-    initial_cluster_token: String = "etcd-cluster", Served, "Tells apart clusters with equal members.";
-    advertise_client_urls: Vec<Url> = "http://localhost:2379", Served, "Client URLs clients are told; needed with --listen-client-urls.";
-    discovery_endpoints: String = "", Served, "Endpoints of a discovery service, comma-separated; another way to name the members.";
-    discovery_token: String = "", Served, "Under which the discovery service keeps the members; also the --initial-cluster-token.";
-    discovery_dial_timeout: Duration = "2s", Served, "Time to connect to the discovery service.";
-    discovery_request_timeout: Duration = "5s", Served, "Time for a request to the discovery service.";
-    discovery_keepalive_time: Duration = "2s", Served, "Time between pings to the discovery service.";
-    discovery_keepalive_timeout: Duration = "6s", Served, "Time for its answer.";
-    discovery_insecure_transport: bool = "true", Served, "Reach the discovery service without TLS.";
+    initial_cluster_state: ClusterState = "new", Served, "'new' bootstraps a cluster, 'existing' joins one; ignored once the member has data.";
+    initial_cluster_token: String = "etcd-cluster", Served, "Unique token for bootstrapping a cluster.";
+    advertise_client_urls: Vec<Url> = "http://localhost:2379", Served, "URLs advertised to clients; required with --listen-client-urls.";
+    discovery_endpoints: String = "", Served, "Endpoints of a discovery service to bootstrap from, comma-separated.";
+    discovery_token: String = "", Served, "Cluster token at the discovery service; also used as --initial-cluster-token.";
+    discovery_dial_timeout: Duration = "2s", Served, "Connection timeout for discovery.";
+    discovery_request_timeout: Duration = "5s", Served, "Request timeout for discovery.";
+    discovery_keepalive_time: Duration = "2s", Served, "Keepalive interval for discovery.";
+    discovery_keepalive_timeout: Duration = "6s", Served, "Keepalive timeout for discovery.";
+    discovery_insecure_transport: bool = "true", Served, "Disable TLS for discovery.";
     discovery_insecure_skip_tls_verify: bool = "false", Served, "Do not verify the discovery service's certificate.";
-    discovery_cert: String = "", Served, "Client certificate for the discovery service.";
-    discovery_key: String = "", Served, "Its key.";
-    discovery_cacert: String = "", Served, "CA of the discovery service.";
-    discovery_user: String = "", Served, "User at the discovery service, or user:password.";
-    discovery_password: String = "", Served, "Its password.";
-    discovery_fallback: DiscoveryFallback = "exit", Served, "What to do when discovery fails: exit; 'proxy' is accepted and means the same.";
-    discovery_srv: String = "", Served, "DNS domain whose SRV records name the members.";
+    discovery_cert: String = "", Served, "Client certificate for discovery.";
+    discovery_key: String = "", Served, "Private key for --discovery-cert.";
+    discovery_cacert: String = "", Served, "CA certificates for discovery.";
+    discovery_user: String = "", Served, "User for discovery, or user:password.";
+    discovery_password: String = "", Served, "Password for --discovery-user.";
+    discovery_fallback: DiscoveryFallback = "exit", Served, "Action if discovery fails: 'exit'; 'proxy' also exits.";
+    discovery_srv: String = "", Served, "DNS domain whose SRV records list the members.";
     discovery_srv_name: String = "", Served, "Suffix of the SRV records' service name.";
-    strict_reconfig_check: bool = "true", Served, "Refuse member changes that could cost the quorum.";
-    auto_replace_delay: Duration = "30s", Served, "Time until a member that lost its data gets itself replaced, 0 for never.";
-    auto_replace_interval: Duration = "1h0m0s", Served, "Time after one automatic replacement in which the next one needs an operator. The default is 0 if --auto-replace-delay is set to 30s or less.";
-    pre_vote: bool = "true", Served, "Ask before disturbing a cluster with an election.";
-    slow_disk_handover: bool = "true", Served, "Let a leader whose disk is slower than the others' hand over.";
-    fail_lost_writes_early: bool = "true", Served, "Fail a write that is lost with its leader at once, not after the request timeout.";
-    auto_compaction_retention: String = "0", Served, "History to keep: hours or a duration, or revisions; 0 keeps all.";
-    auto_compaction_mode: String = "periodic", Served, "What --auto-compaction-retention counts: 'periodic' time or 'revision's.";
+    strict_reconfig_check: bool = "true", Served, "Reject membership changes that could lose the quorum.";
+    auto_replace_delay: Duration = "30s", Served, "Delay before a member that lost its data is replaced automatically, 0 for never. (Keelson)";
+    auto_replace_interval: Duration = "1h0m0s", Served, "Minimum interval between automatic replacements. Defaults to 0 if --auto-replace-delay is set to 30s or less. (Keelson)";
+    pre_vote: bool = "true", Served, "Enable raft pre-vote, which avoids disruptive elections.";
+    slow_disk_handover: bool = "true", Served, "Transfer leadership if the leader's disk is slower than the followers'. (Keelson)";
+    fail_lost_writes_early: bool = "true", Served, "Fail writes lost in a leader change immediately, not after the request timeout. (Keelson)";
+    auto_compaction_retention: String = "0", Served, "History to keep: hours or a duration in periodic mode, otherwise revisions; 0 disables auto-compaction.";
+    auto_compaction_mode: String = "periodic", Served, "Auto-compaction mode: 'periodic' or 'revision'.";
     v2_deprecation: V2Deprecation = "write-only", Served, "Accepted and ignored. Deprecated.";
 }
 "Security" {
-    cert_file: String = "", Served, "Certificate of the client ports.";
-    key_file: String = "", Served, "Its key.";
-    client_cert_file: String = "", Inert(NO_DIAL), "Certificate this member shows when it dials its own client port.";
-    client_key_file: String = "", Inert(NO_DIAL), "Its key.";
-    client_cert_auth: bool = "false", Served, "Ask clients for a certificate.";
-    client_crl_file: String = "", Served, "Revoked client certificates.";
-    client_cert_allowed_cn: Vec<String> = "", Served, "Common names client certificates may bear.";
-    client_cert_allowed_hostname: Vec<String> = "", Served, "Host names client certificates may bear.";
-    trusted_ca_file: String = "", Served, "CA of client certificates.";
-    auto_tls: bool = "false", Served, "Make a self-signed certificate for the client ports.";
-    peer_cert_file: String = "", Served, "Certificate of the peer ports.";
-    peer_key_file: String = "", Served, "Its key.";
-    peer_client_cert_file: String = "", Served, "Certificate this member shows to other members.";
-    peer_client_key_file: String = "", Served, "Its key.";
-    peer_client_cert_auth: bool = "false", Served, "Ask members for a certificate.";
-    peer_trusted_ca_file: String = "", Served, "CA of members' certificates.";
-    peer_auto_tls: bool = "false", Served, "Make a self-signed certificate for the peer ports.";
-    peer_crl_file: String = "", Served, "Revoked members' certificates.";
-    peer_cert_allowed_cn: Vec<String> = "", Served, "Common names members' certificates may bear.";
-    peer_cert_allowed_hostname: Vec<String> = "", Served, "Host names members' certificates may bear.";
-    peer_skip_client_san_verification: bool = "false", Served, "Do not compare a member's address with its certificate.";
-    self_signed_cert_validity: u64 = "1", Served, "Years a self-signed certificate is valid.";
+    cert_file: String = "", Served, "Server certificate for client connections.";
+    key_file: String = "", Served, "Private key for --cert-file.";
+    client_cert_file: String = "", Inert(NO_DIAL), "The member never connects to its own client port.";
+    client_key_file: String = "", Inert(NO_DIAL), "Private key for --client-cert-file.";
+    client_cert_auth: bool = "false", Served, "Require client certificates.";
+    client_crl_file: String = "", Served, "Revocation list for client certificates.";
+    client_cert_allowed_cn: Vec<String> = "", Served, "Allowed common names of client certificates. (Keelson)";
+    client_cert_allowed_hostname: Vec<String> = "", Served, "Allowed host names of client certificates.";
+    trusted_ca_file: String = "", Served, "Trusted CAs for client certificates.";
+    auto_tls: bool = "false", Served, "Generate a self-signed certificate for client connections.";
+    peer_cert_file: String = "", Served, "Certificate for peer connections.";
+    peer_key_file: String = "", Served, "Private key for --peer-cert-file.";
+    peer_client_cert_file: String = "", Served, "Separate certificate for outgoing peer connections.";
+    peer_client_key_file: String = "", Served, "Private key for --peer-client-cert-file.";
+    peer_client_cert_auth: bool = "false", Served, "Require certificates from peers.";
+    peer_trusted_ca_file: String = "", Served, "Trusted CAs for peer certificates.";
+    peer_auto_tls: bool = "false", Served, "Generate a self-signed certificate for peer connections.";
+    peer_crl_file: String = "", Served, "Revocation list for peer certificates.";
+    peer_cert_allowed_cn: Vec<String> = "", Served, "Allowed common names of peer certificates.";
+    peer_cert_allowed_hostname: Vec<String> = "", Served, "Allowed host names of peer certificates.";
+    peer_skip_client_san_verification: bool = "false", Served, "Do not check a peer's address against its certificate.";
+    self_signed_cert_validity: u64 = "1", Served, "Validity of self-signed certificates in years.";
     cipher_suites: Vec<String> = "", Served, "Cipher suites allowed with TLS 1.2.";
-    tls_min_version: String = "TLS1.2", Served, "Lowest TLS version: TLS1.2 or TLS1.3.";
-    tls_max_version: String = "", Served, "Highest TLS version: TLS1.2 or TLS1.3.";
-    cors: Origins = "*", Served, "Origins that scripts in browsers may come from; * or empty for all.";
-    host_whitelist: Hosts = "*", Served, "Host names that plain HTTP requests may be for; * or empty for all.";
+    tls_min_version: String = "TLS1.2", Served, "Minimum TLS version: TLS1.2 or TLS1.3.";
+    tls_max_version: String = "", Served, "Maximum TLS version: TLS1.2 or TLS1.3.";
+    cors: Origins = "*", Served, "Allowed CORS origins; * or empty for all.";
+    host_whitelist: Hosts = "*", Served, "Allowed Host headers of plain HTTP requests; * or empty for all.";
 }
 "Auth" {
-    auth_token: String = "simple", Served, "Kind of token: 'simple', 'jwt' with its options, or empty for no logins.";
-    auth_min_password_length: u32 = "0", Served, "Fewest characters of a new password, unless a user has none at all.";
-    bcrypt_cost: u64 = "10", Served, "Cost of hashing a password, 4 to 31.";
-    auth_token_ttl: u64 = "300", Served, "Seconds a simple token lives after its last use.";
+    auth_token: String = "simple", Served, "Token type: 'simple', or jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=DURATION; empty disables logins.";
+    auth_min_password_length: u32 = "0", Served, "Minimum length of new passwords; users without a password are exempt. (Keelson)";
+    bcrypt_cost: u64 = "10", Served, "Bcrypt cost for password hashes, 4 to 31.";
+    auth_token_ttl: u64 = "300", Served, "Seconds until an unused simple token expires.";
 }
 "Archive" {
-    archive_url: String = "", Served, "Archive every revision there: file:///DIRECTORY, or s3://, gs:// or az:// with BUCKET/PREFIX.";
-    archive_key_file: String = "", Served, "File with age keys. The archive is encrypted with the first.";
-    archive_unencrypted: bool = "false", Served, "Permit a remote archive without a key.";
-    archive_interval: Duration = "1s", Served, "Time between two uploads, if there are changes.";
-    archive_retention: String = "7d", Served, "How far back the archive can restore.";
+    archive_url: String = "", Served, "Back up every revision to file:///DIRECTORY, or to s3://, gs:// or az:// followed by BUCKET/PREFIX. (Keelson)";
+    archive_key_file: String = "", Served, "File with age keys; the first encrypts the archive. (Keelson)";
+    archive_unencrypted: bool = "false", Served, "Allow a remote archive without encryption. (Keelson)";
+    archive_interval: Duration = "1s", Served, "Interval between uploads of changes. (Keelson)";
+    archive_retention: String = "7d", Served, "How long archived revisions stay restorable. (Keelson)";
 }
 "Monitoring" {
-    enable_pprof: bool = "false", Served, "Serve profiles of the CPU under /debug/pprof/.";
-    metrics: String = "basic", Served, "'extensive' also measures how long gRPC calls take.";
-    listen_metrics_urls: Vec<Url> = "", Served, "Further URLs to serve /metrics and health on.";
-    public_prefix_metrics: bool = "false", Served, "Show the metrics by prefix, which contain parts of keys, to anyone who can read /metrics.";
+    enable_pprof: bool = "false", Served, "Serve CPU profiles under /debug/pprof/.";
+    metrics: String = "basic", Served, "'basic', or 'extensive' to add gRPC latency histograms.";
+    listen_metrics_urls: Vec<Url> = "", Served, "Additional URLs that serve /metrics and /health.";
+    public_prefix_metrics: bool = "false", Served, "Show per-prefix metrics, which reveal parts of keys, to anyone who can read /metrics. (Keelson)";
 }
 "Logging" {
-    logger: String = "zap", Served, "Format family of the log; there is only 'zap'.";
-    log_outputs: Vec<String> = "default", Served, "Where log lines go: default (stderr), stderr, stdout, systemd/journal, or paths of files.";
-    log_level: String = "info", Served, "Least level to log: debug, info, warn, error, panic or fatal.";
-    log_format: String = "json", Served, "'json' or 'console'.";
-    audit_log: String = "", Served, "File that gets a line of JSON for each write and each administrative call; or stdout.";
-    enable_log_rotation: bool = "false", Served, "Exchange the files of --log-outputs and --audit-log for new ones when they are long.";
-    log_rotation_config_json: String = "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Served, "When to exchange it, and what becomes of old ones: megabytes, days, how many, gzip.";
+    logger: String = "zap", Served, "Logger; only 'zap' is supported.";
+    log_outputs: Vec<String> = "default", Served, "Log destinations: default (stderr), stderr, stdout, systemd/journal, or file paths.";
+    log_level: String = "info", Served, "Log level: debug, info, warn, error, panic or fatal.";
+    log_format: String = "json", Served, "Log format: 'json' or 'console'.";
+    audit_log: String = "", Served, "File, or stdout, for a JSON record of each write and administrative call. (Keelson)";
+    enable_log_rotation: bool = "false", Served, "Rotate the files of --log-outputs and --audit-log.";
+    log_rotation_config_json: String = "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Served, "Log rotation settings; maxsize is in megabytes, maxage in days.";
 }
 "Distributed tracing" {
     enable_distributed_tracing: bool = "false", Served, "Send OpenTelemetry traces.";
-    distributed_tracing_address: String = "localhost:4317", Served, "Host and port of the collector, which takes OTLP over gRPC.";
+    distributed_tracing_address: String = "localhost:4317", Served, "Host and port of the OTLP/gRPC collector.";
     distributed_tracing_service_name: String = "etcd", Served, "Service name of the traces.";
-    distributed_tracing_instance_id: String = "", Served, "Instance id of the traces.";
-    distributed_tracing_sampling_rate: i64 = "0", Served, "Traces kept of a million.";
+    distributed_tracing_instance_id: String = "", Served, "Instance ID of the traces.";
+    distributed_tracing_sampling_rate: i64 = "0", Served, "Traces sampled per million.";
 }
 "Gateway" {
     enable_grpc_gateway: bool = "true", Served, "Serve the JSON gateway under /v3/.";
 }
 "Checks" {
-    corrupt_check_time: Duration = "0s", Served, "Time between comparisons of the members' data, 0 for never.";
-    compact_hash_check_time: Duration = "1m0s", Served, "Time between comparisons of the hashes taken at compactions.";
-    downgrade_check_time: Duration = "5s", Served, "Time between looks at a running downgrade.";
+    corrupt_check_time: Duration = "0s", Served, "Interval between corruption checks across members, 0 for never.";
+    compact_hash_check_time: Duration = "1m0s", Served, "Interval between comparisons of the members' compaction hashes.";
+    downgrade_check_time: Duration = "5s", Served, "Interval between downgrade status checks.";
 }
 "Tuning" {
-    compaction_batch_limit: i64 = "0", Inert(NO_BATCHES), "Kept for scripts; compaction has no batches.";
-    compaction_sleep_interval: Duration = "0s", Inert(NO_BATCHES), "Kept for scripts; compaction has no batches.";
-    watch_progress_notify_interval: Duration = "0s", Served, "Time between progress notifications of an idle watch, 0 for 10m.";
-    warning_apply_duration: Duration = "100ms", Served, "An apply that takes longer is logged.";
-    warning_unary_request_duration: Duration = "300ms", Served, "A request that takes longer is logged.";
+    compaction_batch_limit: i64 = "0", Inert(NO_BATCHES), "Compaction has no batches.";
+    compaction_sleep_interval: Duration = "0s", Inert(NO_BATCHES), "Compaction has no batches.";
+    watch_progress_notify_interval: Duration = "0s", Served, "Interval between progress notifications of idle watches, 0 for 10m.";
+    warning_apply_duration: Duration = "100ms", Served, "Warn if applying an entry takes longer.";
+    warning_unary_request_duration: Duration = "300ms", Served, "Warn if a unary request takes longer.";
 }
 "Unsafe" {
-    unsafe_no_fsync: bool = "false", Served, "Do not wait for the disk. Loses data.";
-    force_new_cluster: bool = "false", Served, "Make a cluster of one member from this data.";
+    unsafe_no_fsync: bool = "false", Served, "Disable fsync. A crash can lose data.";
+    force_new_cluster: bool = "false", Served, "Force a new single-member cluster from this member's data.";
 }
 "Features" {
     feature_gates: Gates = "", Served, "Feature gates, as name=true,name=false.";
 }
 "Process" {
-    config_file: String = "", Served, "YAML or JSON file of settings that takes the place of all other flags and variables.";
-    confine_files: bool = "true", Served, "Give up access to all files but the member's own, where the kernel has Landlock.";
-    console: bool = "true", Served, "Serve the console, a web page about the cluster, on --listen-metrics-urls.";
-    console_writes: bool = "false", Served, "Let users who have logged in to the console change keys there.";
-    strict_flags: bool = "false", Served, "Refuse flags of earlier releases instead of mapping them to today's.";
+    config_file: String = "", Served, "YAML or JSON configuration file; it replaces other flags and variables.";
+    confine_files: bool = "true", Served, "Restrict the process to its own files, if the kernel supports Landlock. (Keelson)";
+    console: bool = "true", Served, "Serve the web console on --listen-metrics-urls. (Keelson)";
+    console_writes: bool = "false", Served, "Let logged-in users change keys in the console. (Keelson)";
+    strict_flags: bool = "false", Served, "Reject flags that etcd has removed, instead of translating them. (Keelson)";
     version: bool = "false", Served, "Print the version and exit.";
 }
 }

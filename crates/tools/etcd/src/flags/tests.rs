@@ -394,3 +394,16 @@ fn usage_names_every_command() {
         assert!(USAGE.contains(&format!("\n  etcd {command} ")), "{command}");
     }
 }
+
+#[test]
+fn help_marks_exactly_the_flags_that_etcd_lacks() {
+    let etcds: Vec<_> = include_str!("../../tests/data/flags.txt").lines().collect();
+    for flag in FLAGS {
+        let name = flag.name();
+        assert_eq!(
+            flag.help.ends_with(" (Keelson)"),
+            !etcds.contains(&name.as_str()),
+            "{name}"
+        );
+    }
+}
