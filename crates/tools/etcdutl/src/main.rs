@@ -182,7 +182,11 @@ fn usage_failure(error: &clap::Error) -> Failure {
         },
         ErrorKind::InvalidSubcommand => {
             let command = value(ContextKind::InvalidSubcommand);
-            format!("unknown command {command:?} for \"etcdutl\"")
+            let text = format!("unknown command {command:?} for \"etcdutl\"");
+            match &cli::suggestion::commands(&Arguments::command(), &command)[..] {
+                [] => text,
+                nearest => format!("{text}\n  Did you mean {}?", nearest.join(", ")),
+            }
         }
         _ => error
             .to_string()

@@ -238,7 +238,7 @@ fn convert_refuses_directory_without_member_data() {
 
 #[test]
 fn version_names_keelson_after_the_lines_of_etcd() {
-    let mut etcdutl = std::process::Command::new(env!("CARGO_BIN_EXE_etcdutl"));
+    let mut etcdutl = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
     let printed = etcdutl.arg("version").output().unwrap().stdout;
     let expected = concat!(
         "etcdutl version: 3.7.1\nAPI version: 3.7\nKeelson version: ",
@@ -246,4 +246,19 @@ fn version_names_keelson_after_the_lines_of_etcd() {
         "\n"
     );
     assert_eq!(String::from_utf8_lossy(&printed), expected);
+}
+
+#[test]
+fn unknown_command_gets_the_nearest_as_a_suggestion() {
+    for (word, meant) in [
+        ("covnert", "convert"),
+        ("restore", "snapshot restore, archive restore"),
+    ] {
+        let mut etcdutl = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
+        let printed = String::from_utf8(etcdutl.arg(word).output().unwrap().stderr).unwrap();
+        assert!(
+            printed.contains(&format!("\n  Did you mean {meant}?\n")),
+            "{printed}"
+        );
+    }
 }

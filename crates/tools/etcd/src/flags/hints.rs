@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use types::go;
 
-use super::table::Flag;
+use super::table::{FLAGS, Flag};
 use super::value::Kind;
 
 const CARRIAGE_RETURN: &str =
@@ -54,10 +54,18 @@ fn bytes(size: &str) -> Option<u128> {
     Some((number * (1_u64 << (10 * power)) as f64) as u128)
 }
 
-/// The message for a flag that does not exist.
+/// The message for a flag that does not exist. It suggests a flag that differs by one typing error.
 pub fn explain_name(name: &str) -> String {
     let problem = format!("flag provided but not defined: -{}", name.escape_debug());
-    join(&problem, name.ends_with('\r').then_some(CARRIAGE_RETURN))
+    if name.ends_with('\r') {
+        return join(&problem, Some(CARRIAGE_RETURN));
+    }
+    let mut known = FLAGS.iter().map(Flag::name);
+    let meant = known.find(|known| strsim::damerau_levenshtein(known, name) == 1);
+    join(
+        &problem,
+        meant.map(|meant| format!("did you mean --{meant}?")).as_deref(),
+    )
 }
 
 /// The message for an argument that is neither a flag nor the value of one. Not even an empty one is ignored,

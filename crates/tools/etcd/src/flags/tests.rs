@@ -121,6 +121,10 @@ fn feature_gates_add_up_and_the_last_value_wins() {
 fn command_line_errors_have_etcds_messages() {
     for (args, problem) in [
         (&["--nope"][..], "flag provided but not defined: -nope"),
+        (
+            &["--nmae=x"],
+            "flag provided but not defined: -nmae; did you mean --name?",
+        ),
         (&["-nope=1"], "flag provided but not defined: -nope"),
         (
             &["--listen_client_urls=x"],
