@@ -58,7 +58,7 @@ pub fn check(first: &FirstUser) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "the founding of this cluster was interrupted before user root was created; set a valid ETCD_ROOT_PASSWORD or \
+        "the bootstrap of this cluster was interrupted before user root was created; set a valid ETCD_ROOT_PASSWORD or \
          ETCD_ROOT_PASSWORD_FILE again. To serve without authentication, unset both and delete {} if it exists",
         marker(first).display()
     ))
@@ -99,7 +99,7 @@ pub fn create(first: &FirstUser) -> LocalBoxFuture<'_, ()> {
         }
         if is_password_unused(&first.replica) {
             tracing::warn!(
-                cure = "it counts only when a cluster is founded. Unset it, or run `etcdctl user add root` and `etcdctl \
+                cure = "it takes effect only when a cluster is bootstrapped. Unset it, or run `etcdctl user add root` and `etcdctl \
                     auth enable`",
                 "ETCD_ROOT_PASSWORD is set, but authentication is disabled"
             );

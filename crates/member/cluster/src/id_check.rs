@@ -23,7 +23,7 @@ const UNCONFIRMED_FOUNDER: &str = "no other member has confirmed the ID of this 
 const UNCONFIRMED_URLS: &str = "the peer URLs of this member have changed, and no other member has confirmed its ID; \
     start the others and run `etcdctl member update`. If all members have new addresses, stop them and run \
     `etcdutl recover DIRECTORY... --data-dir=NEW`. The log has each address and error";
-const OTHER_ORIGIN: &str = "another member founds this cluster from other data, and none has served yet; stop all \
+const OTHER_ORIGIN: &str = "another member bootstraps this cluster from other data, and none has served yet; stop all \
     members. Then restore the same backup on each, or remove their data and set --initial-cluster-state=new to begin \
     with an empty cluster";
 
@@ -175,7 +175,7 @@ pub fn wait_for_stalled_founding(replica: &Replica) -> LocalBoxFuture<'_, ()> {
             let has_published = replica.may_have_published.load(Ordering::SeqCst);
             if is_leaderless && has_published && replica.lineages.identity().is_founding() {
                 tracing::info!(
-                    "the founding of the cluster has stalled; restarting to check this member's ID again"
+                    "the bootstrap of the cluster has stalled; restarting to check this member's ID again"
                 );
                 return;
             }

@@ -53,7 +53,7 @@ pub fn wait_to_yield(replica: &Replica) -> LocalBoxFuture<'_, PeerReport> {
             if let Some(report) = judge_callers(replica).await {
                 tracing::warn!(
                     "remote-peer-url" = report.url,
-                    "the cluster exists already; this member gives up the empty one that it has founded"
+                    "the cluster exists already; this member gives up the empty one that it has bootstrapped"
                 );
                 return report;
             }
@@ -198,7 +198,7 @@ fn describe(summary: Option<&Summary>) -> String {
         ..
     }) = summary
     else {
-        return "a history of Go etcd or of an older release".to_owned();
+        return "a history of etcd or of an older release".to_owned();
     };
     let time = |lineage: &Lineage| {
         let time = i64::try_from(lineage.founded_secs)
@@ -213,9 +213,9 @@ fn describe(summary: Option<&Summary>) -> String {
         }
         LineageIdentity::Founding(_) => "a new history that has not served yet".to_owned(),
         LineageIdentity::Known(lineage) => match lineage.origin {
-            Origin::Nothing => format!("a history founded at {}", time(lineage)),
+            Origin::Nothing => format!("a history bootstrapped at {}", time(lineage)),
             Origin::Backup { .. } => format!("a history restored from a backup at {}", time(lineage)),
-            Origin::Earlier => format!("a history founded before {}", time(lineage)),
+            Origin::Earlier => format!("a history bootstrapped before {}", time(lineage)),
         },
     };
     format!("{founded} (revision {revision}, keys: {keys})")

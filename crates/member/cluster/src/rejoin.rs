@@ -42,7 +42,7 @@ const OPERATOR_ADDS_WITHIN: Duration = Duration::from_secs(15);
 const UNKNOWN_ID: MemberId = MemberId(0);
 
 const NO_RESPONSE: &str = "this member has no data, and the members of its cluster do not respond; start them, and \
-    open the peer ports between them. To found a new cluster instead, move this member's data directory away";
+    open the peer ports between them. To bootstrap a new cluster instead, move this member's data directory away";
 
 /// Waits until the cluster has an unused ID for this member. Returns `None` if the cluster is gone.
 ///
@@ -365,7 +365,7 @@ fn advice(obstacle: Obstacle) -> &'static str {
         }
         Obstacle::OtherFlags => {
             "this member has no data, and waits for an operator: a running cluster has a member at its peer URL, but with \
-             another name or other founders. To take that member's place, run `etcdctl member replace NAME`. To found \
+             another name or other initial members. To take that member's place, run `etcdctl member replace NAME`. To bootstrap \
              a new cluster instead, use a new --initial-cluster-token"
         }
         Obstacle::TwoLineages => {

@@ -18,7 +18,7 @@ pub enum StorageError {
     Directory { path: PathBuf, error: std::io::Error },
     /// The directory was written by Go etcd, but its log is missing.
     #[error(
-        "{0} has a database of Go etcd in member/snap/db, but no raft log: restore its member/wal (see \
+        "{0} has an etcd database in member/snap/db, but no raft log: restore its member/wal (see \
          --wal-dir), or restore a backup into an empty --data-dir"
     )]
     GoLogMissing(PathBuf),
@@ -68,7 +68,7 @@ pub enum StorageError {
     Store(#[from] store::OpenError),
     #[error(transparent)]
     StoreSync(#[from] store::SyncError),
-    #[error("cannot compare the store with the database of Go etcd: {0}")]
+    #[error("cannot compare the store with etcd's database: {0}")]
     Compare(#[from] mvcc::ReadError),
     /// The store ends before the log begins.
     #[error(

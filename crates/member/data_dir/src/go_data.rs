@@ -39,7 +39,7 @@ pub fn import(
         )),
         v2_members: v2store::members(snapshot.data.as_deref().unwrap_or_default()),
     };
-    tracing::info!(path = %db.display(), "importing the database of Go etcd");
+    tracing::info!(path = %db.display(), "importing etcd's database");
     let commit = snapshot_db::import(disk, &db, &dir.store(), &position)?;
     tracing::info!(
         "current-revision" = commit.revision,

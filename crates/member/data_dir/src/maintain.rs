@@ -43,7 +43,7 @@ pub enum MaintainError {
     TooNew(String),
     /// The directory has Keelson's own layout.
     #[error(
-        "{} has Keelson's format, which has no storage version; convert it to Go etcd's format with `etcdutl \
+        "{} has Keelson's format, which has no storage version; convert it to etcd's format with `etcdutl \
          convert --to=bolt --target-version={}`", .0.display(), .1.major_minor()
     )]
     NativeLayout(PathBuf, Version),

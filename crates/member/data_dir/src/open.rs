@@ -183,12 +183,7 @@ impl Storage {
             drop(store.take());
             pinned.unpin(&dir.store());
             if exists(&*disk, &dir.store())? {
-                removal::set_aside(
-                    &*disk,
-                    &dir.store(),
-                    "the log continues the database of Go etcd",
-                    now,
-                )?;
+                removal::set_aside(&*disk, &dir.store(), "the log continues etcd's database", now)?;
             }
             go_data::import(&disk, dir, &log.snapshot, &log.wal.replay.entries)?;
         }
@@ -382,7 +377,7 @@ fn move_database(
     // A store at the same entry was imported before a crash.
     let is_older = |store: &State| database.index < store.index;
     let moved = if database.is_blank {
-        removal::set_aside(disk, &path, "it is empty: Go etcd has failed to start here", now)
+        removal::set_aside(disk, &path, "it is empty: etcd has failed to start here", now)
     } else if plan == Plan::UseStore && facts.store.as_ref().is_some_and(is_older) {
         removal::set_aside(disk, &path, "the store is newer", now)
     } else {

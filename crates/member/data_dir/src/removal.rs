@@ -205,7 +205,7 @@ pub fn give_up(
     lineage: Option<Lineage>,
     now: SystemTime,
 ) -> Result<(), StorageError> {
-    const REASON: &str = "this member has given up the empty cluster that it had founded";
+    const REASON: &str = "this member has given up the empty cluster that it had bootstrapped";
     check_unwritten(disk, dir, lineage)?;
     // Without its snapshots, the log is replayed from its beginning after a crash.
     if disk.list(&dir.snapshots()).is_ok_and(|names| !names.is_empty()) {

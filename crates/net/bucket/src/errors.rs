@@ -41,7 +41,7 @@ const CURES: [(&[&str], &str); 13] = [
     ),
     (
         &[NO_AUTHORITIES, "UnknownIssuer"],
-        "no known authority vouches for the endpoint; install ca-certificates, or set SSL_CERT_FILE",
+        "the endpoint's certificate is not signed by a trusted CA; install ca-certificates, or set SSL_CERT_FILE",
     ),
     (
         &["external_account"],

@@ -56,8 +56,8 @@ const USAGE: &str = "\
 Usage:
 
   etcd demo [--members N] [--tls]
-    Start a cluster of N members (3 if not said) in this terminal, until q or Ctrl-C.
-    With --tls, clients and members speak TLS with certificates made for it.
+    Start a cluster of N members (default 3) in this terminal, until q or Ctrl-C.
+    With --tls, clients and members use TLS with generated certificates.
 ";
 
 /// Runs `etcd demo`.

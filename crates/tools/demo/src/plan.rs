@@ -274,7 +274,7 @@ fn bind(port: u16) -> io::Result<TcpListener> {
 
 /// Creates a CA and one certificate for all members. Returns file names and contents.
 fn certificates() -> Result<[(&'static str, String); 3], IssueError> {
-    let ca = NewCertificate::authority("etcd demo authority", VALIDITY).issue(None)?;
+    let ca = NewCertificate::authority("etcd demo CA", VALIDITY).issue(None)?;
     let hosts = ["localhost", "127.0.0.1"].map(str::to_owned);
     let server = NewCertificate::member("etcd demo", &hosts, VALIDITY).issue(Some(&ca))?;
     Ok([

@@ -58,7 +58,7 @@ pub fn from_environment(config: &Config, has_data: bool) -> Result<Option<Passwo
     });
     match checked {
         Err(error) if has_data || config.initial_cluster_state == ClusterState::Existing => {
-            warn!(%error, "ignored the root password, which only a founder needs");
+            warn!(%error, "ignored the root password, which is only needed to bootstrap a cluster");
             Ok(None)
         }
         checked => checked,

@@ -50,7 +50,7 @@ const PHRASES: &[(&str, Advice)] = &[
     ("etcdutl recover", Advice::Recover),
     ("or restore a backup", Advice::Recover),
     ("begin with an empty cluster", Advice::BeginEmpty),
-    ("to found a new cluster", Advice::BeginEmpty),
+    ("to bootstrap a new cluster", Advice::BeginEmpty),
     ("to start a new cluster", Advice::BeginEmpty),
 ];
 

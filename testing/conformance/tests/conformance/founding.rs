@@ -138,7 +138,7 @@ async fn start_stranger_at_a_members_url(tools: &Tools) -> Result<(), String> {
     });
     last.add_flag(REPLACE_AT_ONCE.to_owned());
     last.spawn()?;
-    wait_for_health(last, &["another name or other founders"]).await?;
+    wait_for_health(last, &["another name or other initial members"]).await?;
     expect(members.id_of(tools, LAST).await? == id, "the member was replaced")
 }
 

@@ -34,7 +34,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
                 Some(term) => format!("{member} both lead in term {term}"),
                 None => format!("{member} lead two different clusters"),
             },
-            "The cluster was founded again or restored on some members only, or --endpoints has servers of two \
+            "The cluster was bootstrapped again or restored on some members only, or --endpoints has servers of two \
              clusters. Each side has its own data."
                 .to_owned(),
             format!("Check --endpoints, and compare the sides with etcdctl endpoint status. {CHOOSE_HISTORY}"),
@@ -130,7 +130,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
         ),
         Problem::RootPasswordUnused => (
             format!("{member} has ETCD_ROOT_PASSWORD, but authentication is disabled"),
-            "The variable counts only when a cluster is founded. Every client may read and write everything.".to_owned(),
+            "The variable takes effect only when a cluster is bootstrapped. Every client may read and write everything.".to_owned(),
             "Unset it, or run: etcdctl user add root && etcdctl auth enable".to_owned(),
         ),
         Problem::FutureWatch { start, revision } => (

@@ -261,7 +261,7 @@ pub fn members_in_go(tools: &Tools) -> Result<(), TrialError> {
             format!("document.querySelector('[data-member={name}]')?.innerText.includes({text:?})")
         };
         browser.wait_for(&row("m1", "Keelson 0.")).await?;
-        browser.wait_for(&row("m2", "in Go")).await?;
+        browser.wait_for(&row("m2", "etcd member")).await?;
         cluster.kill(0);
         cluster.leader().await?;
         let local = LocalConsole::start(tools, cluster.address(1), &[]).await?;

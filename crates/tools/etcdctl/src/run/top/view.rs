@@ -148,7 +148,7 @@ fn summary(report: &Report) -> Line {
     };
     match (running(Server::Keelson), running(Server::Go)) {
         (0, _) | (_, 0) => line,
-        (_, go) => line.with(&format!(", {go} on Go"), Style::Yellow),
+        (_, go) => line.with(&format!(", {go} on etcd"), Style::Yellow),
     }
 }
 

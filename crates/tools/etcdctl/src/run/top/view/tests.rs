@@ -156,7 +156,7 @@ fn top_shows_how_far_a_migration_is() {
     report.members.pop();
     report.members[1].member.server = Some(Server::Go);
     let screen = shown(&screen(&report, &View::default(), 80, 24), 80);
-    assert!(screen[0].ends_with("leader etcd1, 1 on Go"), "{screen:#?}");
+    assert!(screen[0].ends_with("leader etcd1, 1 on etcd"), "{screen:#?}");
     assert!(
         screen[2].contains(" Keelson ") && screen[3].contains(" Go "),
         "{screen:#?}"
