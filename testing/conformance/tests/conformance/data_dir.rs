@@ -12,6 +12,8 @@ use serde_json::Value;
 use testkit::server::Server;
 use testkit::tools::Tools;
 use testkit::{eventually, http};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
 
 use crate::lost_data::{LAST, Members, content, copy};
 
@@ -32,6 +34,7 @@ pub fn trials() -> Vec<Trial> {
         trial!(recover_leaves_the_choice_between_histories_to_the_operator),
         trial!(etcdutl_takes_a_data_directory_for_a_database),
         trial!(directory_of_etcd_3_8_opens),
+        trial!(directory_stays_unconverted_beside_etcd_3_4),
         trial!(directory_with_an_unknown_schema_is_refused_unchanged),
     ]
 }
@@ -62,6 +65,44 @@ async fn data_that_arrives_while_a_founder_waits_is_kept(tools: &Tools) -> Resul
         expect_keys(tools, &members.0[LAST], &[("real", 1)]).await?;
     }
     Ok(())
+}
+
+/// etcd could not start from the directory again if the member converted it before it was refused.
+async fn directory_stays_unconverted_beside_etcd_3_4(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    put(tools, &members.0[LAST], "real", 1).await?;
+    members.0[LAST].stop().await?;
+    members.0.iter_mut().for_each(Server::kill);
+    let peer = members.0[0].ports.at(members.0[0].ports.peer);
+    let listener = TcpListener::bind(peer).await.map_err(|error| error.to_string())?;
+    let last = &mut members.0[LAST];
+    convert_to_etcd(tools, &last.data_dir(), None).await?;
+    let before = content(&last.data_dir())?;
+    last.spawn()?;
+    tokio::select! {
+        refused = expect_refusal(last, "runs etcd 3.4.23") => refused?,
+        error = serve_as_etcd_3_4(listener) => return Err(error.to_string()),
+    }
+    expect(content(&last.data_dir())? == before, "the directory has changed")
+}
+
+/// Responds to every request with the versions of etcd 3.4, until the listener fails.
+async fn serve_as_etcd_3_4(listener: TcpListener) -> std::io::Error {
+    const BODY: &str = r#"{"etcdserver":"3.4.23","etcdcluster":"3.4.0"}"#;
+    let response = format!(
+        "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{BODY}",
+        BODY.len()
+    );
+    loop {
+        let mut stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => return error,
+        };
+        let (reader, mut writer) = stream.split();
+        let mut head = BufReader::new(reader).lines();
+        while matches!(head.next_line().await, Ok(Some(line)) if !line.is_empty()) {}
+        let _ = writer.write_all(response.as_bytes()).await;
+    }
 }
 
 async fn data_that_arrives_before_a_replacement_prevents_it(tools: &Tools) -> Result<(), String> {

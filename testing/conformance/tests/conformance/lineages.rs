@@ -1,6 +1,7 @@
 //! Members with different histories of one cluster: neither is changed, and both say so.
 
 use std::path::Path;
+use std::process::Command;
 
 use conformance::command::run;
 use conformance::trial::{self, Trial};
@@ -186,6 +187,7 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
     members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
     members.etcdctl(tools, 0, &["user", "add", "root:secret"]).await?;
     members.etcdctl(tools, 0, &["auth", "enable"]).await?;
+    let lease = lease_id(&members.etcdctl(tools, 0, &[ROOT, "lease", "grant", "10"]).await?)?;
     members
         .etcdctl(tools, 0, &[ROOT, "snapshot", "save", &backup])
         .await?;
@@ -208,13 +210,47 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
         members.etcdctl(tools, 0, &[ROOT, "put", "shared", "1"]).await
     })
     .await?;
+    eventually(
+        "doctor at a healthy member finds a critical problem",
+        async || {
+            let endpoint = format!("--endpoints={}", members.0[0].endpoint());
+            let mut doctor = Command::new(&tools.etcdctl);
+            let output = doctor
+                .args([endpoint.as_str(), ROOT, "doctor", "-w", "json"])
+                .output();
+            let report =
+                String::from_utf8_lossy(&output.map_err(|error| error.to_string())?.stdout).into_owned();
+            let is_critical = report.contains(r#""id":"two-histories","gravity":"critical""#);
+            is_critical.then_some(()).ok_or(report)
+        },
+    )
+    .await?;
+    // When a later and longer lease has expired at the others, the restored lease is due as well.
+    let later = lease_id(&members.etcdctl(tools, 0, &[ROOT, "lease", "grant", "11"]).await?)?;
+    eventually("the later lease expires", async || {
+        let left = members
+            .etcdctl(tools, 0, &[ROOT, "lease", "timetolive", &later])
+            .await?;
+        left.contains("already expired").then_some(()).ok_or(left)
+    })
+    .await?;
 
     members.etcdctl(tools, LAST, &[ROOT, "endpoint", "keep"]).await?;
     write(&members).await?;
+    members
+        .etcdctl(tools, LAST, &[ROOT, "lease", "keep-alive", "--once", &lease])
+        .await?;
     members.0[LAST].stop().await?;
     members.0[LAST].launch().await?;
     members.etcdctl(tools, LAST, &[ROOT, "auth", "disable"]).await?;
     has_keys(tools, &members, LAST, "alone\n1\nsaved\nkept\n").await
+}
+
+/// The ID in the output of `lease grant`.
+fn lease_id(granted: &str) -> Result<String, String> {
+    let id = granted.split(' ').nth(1);
+    id.map(str::to_owned)
+        .ok_or_else(|| format!("no lease in {granted:?}"))
 }
 
 /// The first member lacks a write, and would get the votes of the two that have lost it.

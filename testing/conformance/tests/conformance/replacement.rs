@@ -228,17 +228,25 @@ async fn promote_at_once(tools: &Tools) -> Result<(), String> {
 
 /// The first member logs the replacement of the last one, and a new URL of it. Its own restart is no change.
 async fn log_membership(tools: &Tools) -> Result<(), String> {
-    let mut members = Members::start(binaries(tools, 3)).await?;
+    let mut members = Members::new(binaries(tools, 3), &[])?;
+    let mut audit_logs = Vec::new();
+    for server in &mut members.0 {
+        let path = server.directory().join("audit.log");
+        server.add_flag(format!("--audit-log={}", path.display()));
+        audit_logs.push(path);
+    }
+    members.launch().await?;
     let lost = members.id_of(tools, LAST).await?;
     wipe(&mut members.0[LAST])?;
     members.0[LAST].add_flag(REPLACE_AT_ONCE.to_owned());
-    let audit_log = members.0[LAST].directory().join("audit.log");
-    members.0[LAST].add_flag(format!("--audit-log={}", audit_log.display()));
     members.0[LAST].launch().await?;
     eventually("the changes are in the audit log", async || {
-        let text = std::fs::read_to_string(&audit_log).map_err(|error| error.to_string())?;
-        let counts = ["MemberRemove", "MemberAdd"].map(|method| text.matches(method).count());
-        (counts == [1, 1] && text.contains(&lost))
+        // The leader and the new member both try the promotion, and the one that succeeds records it.
+        let text: Result<String, _> = audit_logs.iter().map(std::fs::read_to_string).collect();
+        let text = text.map_err(|error| error.to_string())?;
+        let counts =
+            ["MemberRemove", "MemberAdd", "MemberPromote"].map(|method| text.matches(method).count());
+        (counts == [1, 1, 1] && text.contains(&lost))
             .then_some(())
             .ok_or(text)
     })
