@@ -5,7 +5,8 @@ use std::iter::repeat_n;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use conformance::trial::{self, Trial};
+use conformance::cluster::namespaces::Namespaces;
+use conformance::trial::{self, Trial, TrialError};
 use futures_util::future::join_all;
 use grpc::etcdserverpb::auth_client::AuthClient;
 use grpc::etcdserverpb::kv_client::KvClient;
@@ -14,7 +15,8 @@ use proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest, RangeRequest,
 };
 use testkit::http;
-use testkit::server::Server;
+use testkit::ports::Ports;
+use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use tonic::Code;
 use tonic::metadata::MetadataValue;
@@ -28,9 +30,40 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("login_limit_counts_a_repeated_password_once", login_limit),
         Trial::new("logins_of_many_clients_at_once_succeed", many_logins),
         Trial::new("peer_port_refuses_large_bodies", large_bodies),
+        Trial::new("open_peer_port_is_a_warning_if_users_exist", open_peer_port),
         Trial::new("path_without_leading_slash_is_refused", path_without_slash),
         Trial::new("invalid_metadata_adds_no_metric_series", invalid_metadata),
     ]
+}
+
+/// The peer port listens on all addresses, so the member runs in a network namespace.
+fn open_peer_port(tools: &Tools) -> Result<(), TrialError> {
+    Namespaces::check_support().map_err(TrialError::Unsupported)?;
+    Ok(Namespaces::run(|_| {
+        trial::runtime()?.block_on(enable_auth_beside_open_peer_port(tools))
+    })?)
+}
+
+async fn enable_auth_beside_open_peer_port(tools: &Tools) -> Result<(), String> {
+    const WARNING: &str = "the peer port gives all data to callers without one";
+    let (tools, ports) = (&tools.with_our_tools(), Ports::free());
+    let flags = [format!("--listen-peer-urls=http://0.0.0.0:{}", ports.peer)];
+    let mut server = Server::new(&tools.ours, &flags, ports, MemberConfig::alone(ports))?;
+    server.launch().await?;
+    conformance::command::etcdctl(tools, server.address(), &["user", "add", "root:secret"]).await?;
+    if server.has_logged(WARNING) {
+        return Err("the member warns although authentication is off".to_owned());
+    }
+    conformance::command::etcdctl(tools, server.address(), &["auth", "enable"]).await?;
+    server.stop().await?;
+    server.launch().await?;
+    testkit::eventually("the member warns", async || {
+        server
+            .has_logged(WARNING)
+            .then_some(())
+            .ok_or_else(|| server.log_end())
+    })
+    .await
 }
 
 /// Correct, wrong and former passwords.
