@@ -190,6 +190,9 @@ impl PeerReport {
     }
 
     /// Whether the part that `own` has taken according to this report can be that of a log with this `progress`.
+    ///
+    /// A member that is killed between its first vote and its first entry with a lineage looks like one that has lost
+    /// its data. It may therefore be replaced under a new ID, or have to be restored again.
     fn may_be_about(&self, progress: Progress, own: &Member) -> bool {
         match (progress, self.lineage.and_then(LineageIdentity::lineage)) {
             (Progress::None, _) | (Progress::MayHaveVoted, Some(_)) => false,

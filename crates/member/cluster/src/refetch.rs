@@ -1,7 +1,11 @@
 //! Replaces the store of a member that does not run by the state of another one: see [`data_dir::Refetch`]. A member does so
 //! by itself if it can't use its store, and on an operator's order if its contents are wrong.
 //!
-//! It needs a member of the same lineage that has a quorum. Without one, the store stays as it is.
+//! It needs a member of the same lineage that has a quorum. Without one, the store stays as it is. That quorum must
+//! not include this member, so that the state has every acknowledged write even if this member's log has lost its end.
+//!
+//! A start replaces the whole store, because it does not know the key of a damaged record, and so can't tell which keys
+//! are still right.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};

@@ -172,7 +172,7 @@ impl Writer {
         self.plan.file_len()
     }
 
-    /// Writes the metas and the freelist.
+    /// Writes the metas and the freelist. That list is empty, but without one etcd would scan the file when it opens it.
     pub fn begin(&mut self, out: &mut Vec<u8>) {
         let (root, high_water) = (self.plan.root_leaf(), self.plan.high_water());
         for id in 0..META_PAGES {

@@ -5,6 +5,8 @@
 //!
 //! A directory can also be exchanged between the check of its inode and the next system call. So the check is repeated after
 //! a file is opened, and callers use [`Disk::rename_new`] unless they mean to replace a file.
+//! The removal of an obsolete file and the replacement of a manifest or checkpoint follow the check at once, but are not
+//! atomic with it.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,6 +1,7 @@
 //! Digests of everything that a store holds as of one entry. `docs/formats/comparison.md` describes them.
 //!
-//! They are equal on members with the same state, however each got it and whatever its files look like.
+//! They are equal on members with the same state, however each got it and whatever its files look like. So they
+//! leave out what members may have got in different forms, such as the tables of members and versions.
 
 use std::sync::Arc;
 

@@ -13,6 +13,8 @@
 //! connection, a restart or a change of leader, the transfer continues at the position.
 //! `docs/formats/state-transfer.md` describes the messages and files.
 //!
+//! Members do not compare files, because each seals, rewrites and compresses its own segments.
+//!
 //! Invariants:
 //! * raft gets the message only after all live changes were found, and the received ones are read and durable;
 //! * a file is removed only after the store has its changes durably;

@@ -2,6 +2,9 @@
 //!
 //! A checkpoint shortens the start, but takes space: its own, and that of the later tombstones, which rewriting has to
 //! keep for it. When that is much, a new checkpoint replaces it. If the disk has no room for one, the store does without.
+//!
+//! A checkpoint is written at the pace of background work, and a stop does not wait for it. So a start right after a
+//! bulk load reads more segments than usual.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

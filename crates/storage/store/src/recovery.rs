@@ -6,6 +6,9 @@
 //! segment can end in the middle of a batch, because the others were synced before the manifest listed them
 //! as sealed. Everything after its last complete batch is cut off, and raft replays it. Nothing is written
 //! before all of this has succeeded.
+//!
+//! Recovery need not know whether the data after the last complete batch is torn or damaged: either the raft log
+//! still has those entries, or the store is refused.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
