@@ -30,6 +30,8 @@ ready() {
 # $ETCD is its binary.
 start() {
     local address=127.0.0.1${1#etcd}
+    # Otherwise `serving` could read the log of an earlier start.
+    rm -f "$HERE/$1.log"
     "${ETCD:-etcd}" --name="$1" --listen-client-urls="http://$address:2379" --advertise-client-urls="http://$1:2379" \
         --listen-peer-urls="http://$address:2380" --initial-advertise-peer-urls="http://$1:2380" \
         --listen-metrics-urls="http://$address:2381" \

@@ -198,10 +198,7 @@ fn word_budgets() -> Told {
 }
 
 /// The page that explains errors and warnings.
-const TROUBLESHOOTING: [&str; 2] = [
-    "docs/reference/messages.md",
-    "docs/zh-TW/messages.md",
-];
+const TROUBLESHOOTING: [&str; 2] = ["docs/reference/messages.md", "docs/zh-TW/messages.md"];
 
 /// Warnings and errors of the log that the pages leave out, because they say what to do, or the server recovers without
 /// help.
