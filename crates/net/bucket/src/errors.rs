@@ -58,7 +58,8 @@ const CURES: [(&[&str], &str); 13] = [
         "the credentials are wrong; correct the variables *",
     ),
     (
-        &["403 Forbidden"],
+        // S3 refuses a deletion with status 200, and has the code in the body.
+        &["403 Forbidden", "AccessDenied"],
         "the permission is missing; allow these credentials to list, read, write and delete objects there",
     ),
     (
@@ -175,6 +176,15 @@ mod tests {
         let expected = "cannot list s3://b/p: the credentials are wrong; correct the variables AWS_* \
                         (Generic S3 error: GET http://h/b 403 Forbidden: SignatureDoesNotMatch Check your key)";
         assert_eq!(explain(&location, "list", &error).to_string(), expected);
+    }
+
+    #[test]
+    fn refused_deletion_is_explained_as_a_missing_permission() {
+        let (location, error) =
+            failure("DeleteObjects request failed for key p/a: Access Denied (code: AccessDenied)");
+        let text = explain(&location, "delete from", &error).to_string();
+        assert!(text.contains("the permission is missing"), "{text}");
+        assert!(!is_transient(&location, &error), "{text}");
     }
 
     #[test]
