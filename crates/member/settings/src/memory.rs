@@ -38,10 +38,11 @@ impl MemoryLimit {
         self.share(8)
     }
 
-    /// All large requests in progress. Each is in memory about twice: as it was received, and in the log.
+    /// All large requests in progress. Each is in memory as it was received and in the log, and the allocator returns
+    /// both only a while after they are freed.
     pub fn requests_bytes(self) -> Option<u64> {
-        let half_of_rest = self.0?.saturating_sub(BUSY_BYTES) / 2;
-        Some(half_of_rest.max(self.share(8)))
+        let quarter_of_rest = self.0?.saturating_sub(BUSY_BYTES) / 4;
+        Some(quarter_of_rest.max(self.share(8)))
     }
 
     /// All responses in transit.
@@ -96,7 +97,7 @@ mod tests {
             [8, 32, 2, 16, 32, 16, 112, 56].map(|mib: u64| mib << 20)
         );
         assert_eq!(MemoryLimit(None).requests_bytes(), None);
-        assert_eq!(MemoryLimit(Some(128 << 20)).requests_bytes(), Some(32 << 20));
+        assert_eq!(MemoryLimit(Some(128 << 20)).requests_bytes(), Some(16 << 20));
         assert_eq!(budgets(Some(1)), budgets(Some(LIMIT_MIN)));
     }
 }

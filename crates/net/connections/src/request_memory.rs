@@ -1,7 +1,7 @@
 //! Bounds the memory of the large requests of all direct calls, from their first bytes to their response.
 //!
-//! A request that does not fit is refused, because waiting would keep its bytes in memory. Only bytes that have arrived
-//! count, so announcing a large message takes nothing from others.
+//! A request that does not fit is refused, because waiting would keep its bytes in memory. It counts with its whole size
+//! once it has passed [`UNCOUNTED_BYTES_MAX`], so that the accepted ones can complete.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

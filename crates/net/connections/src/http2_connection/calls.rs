@@ -325,10 +325,16 @@ impl Calls {
                 && let Some(memory) = handlers.request_memory()
             {
                 let share = slot.memory.get_or_insert_with(|| Share::new(memory));
-                if let Err(refusal) = share.grow_to(received.len() as u64) {
+                let announced = u32::from_be_bytes([received[1], received[2], received[3], received[4]]);
+                let size = received
+                    .len()
+                    .max(PREFIX_BYTES + bytes_max.min(announced as usize));
+                if let Err(refusal) = share.grow_to(size as u64) {
                     limits::REQUEST_MEMORY.reached(self.address());
                     return self.end_with_error(call, &refusal);
                 }
+                // The allocator would keep each smaller buffer for a while.
+                received.reserve_exact(size - received.len());
             }
             &received[..]
         };
