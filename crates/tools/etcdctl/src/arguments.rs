@@ -38,10 +38,10 @@ pub struct Global {
     /// Print keys, values and IDs in hexadecimal.
     #[arg(long, global = true)]
     pub hex: bool,
-    /// Timeout for authentication. Without --command-timeout, also the minimum timeout for connecting.
+    /// Timeout for logging in, and for connecting to one endpoint. A command waits for a connection for --command-timeout if you set that, else for the longer of the two.
     #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration)]
     pub dial_timeout: std::time::Duration,
-    /// Timeout for the connection, and then for each request of a short command.
+    /// Timeout for connecting, and then again for each request. It does not end watch or lock, and limits long jobs such as snapshot save only if you set it.
     #[arg(long, global = true, default_value = "5s", value_parser = go::parse_duration)]
     pub command_timeout: std::time::Duration,
     /// Idle time after which a ping is sent to the server.
@@ -131,7 +131,7 @@ pub enum Command {
     Console(Console),
     /// Transfers the leadership to another member: move-leader <id or name>
     MoveLeader(Arguments),
-    /// Lists and clears alarms, which make a cluster read-only
+    /// Lists and clears alarms: NOSPACE refuses puts, and CORRUPT all writes
     Alarm(Group<Alarm>),
     /// Releases free space inside the database to the file system
     Defrag(Defrag),
@@ -474,23 +474,24 @@ pub struct Diff {
 #[derive(Args, Debug)]
 #[command(
     override_usage = "etcdctl undo [options] <key> [range_end]\n       etcdctl undo --continue=FILE | --take-back=FILE",
-    after_help = "The exit status is 5 if the plan was declined or not carried out completely."
+    after_help = "The exit status is 5 if the plan was declined or not carried out completely.",
+    mut_args = with_undo_help
 )]
 pub struct Undo {
     #[command(flatten)]
     pub keys: Keys,
-    /// Read the state at this revision.
+    /// Restore the keys to their state at this revision.
     #[arg(long, default_value = "0", value_parser = integer)]
     pub rev: i64,
     #[command(flatten)]
     pub past: Past,
-    /// Confirm that two arguments are the start and the end of a range, although one looks like a part of a flag.
+    /// Confirm that <key> and [range_end] are meant as a range. Needed only if one looks like a mistyped flag, as in `undo /app prefix`.
     #[arg(long)]
     pub range: bool,
     /// Only restore deleted keys, and leave existing ones as they are.
     #[arg(long)]
     pub deleted_only: bool,
-    /// Allow kinds of changes that are skipped or refused by default. The plan names those that apply.
+    /// Also make these risky changes, separated by commas. The plan, which undo prints before it writes, names those that apply.
     #[arg(long, value_name = "KINDS", value_delimiter = ',', value_parser = allowance())]
     pub allow: Vec<past::Allow>,
     /// Save the plan to this new file, also with --dry-run. By default it is in ~/.local/state/keelson.
@@ -510,9 +511,21 @@ pub struct Undo {
     pub yes: bool,
 }
 
+/// Rewords `--at`, which `undo` shares with commands that only read.
+fn with_undo_help(arg: clap::Arg) -> clap::Arg {
+    if arg.get_id().as_str() != "at" {
+        return arg;
+    }
+    arg.help(
+        "Restore the keys to their state at this time: '10m ago', 14:05 or '2026-12-26 14:05' in this machine's \
+         time zone, or 2026-12-26T14:05:00Z",
+    )
+}
+
 fn allowance() -> impl clap::builder::TypedValueParser<Value = past::Allow> {
-    use clap::builder::{PossibleValuesParser, TypedValueParser};
-    let names = PossibleValuesParser::new(past::Allow::ALL.map(past::Allow::name));
+    use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+    let explained = |allow: past::Allow| PossibleValue::new(allow.name()).help(allow.text());
+    let names = PossibleValuesParser::new(past::Allow::ALL.map(explained));
     names.try_map(|name| past::Allow::parse(&name).ok_or("unknown kind"))
 }
 
@@ -548,7 +561,7 @@ impl Keys {
 // The time and the source of an earlier state.
 #[derive(Args, Debug)]
 pub struct Past {
-    /// Read the state at this time: '10m ago', 14:05, '2026-12-26 14:05', or RFC 3339 (Keelson).
+    /// Read the state at this time: '10m ago', 14:05 or '2026-12-26 14:05' in this machine's time zone, or 2026-12-26T14:05:00Z (Keelson).
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
     /// Read from this backup, data directory or archive instead of the cluster (Keelson).
@@ -557,7 +570,7 @@ pub struct Past {
     /// File with the key of an encrypted archive (Keelson).
     #[arg(long, value_name = "FILE")]
     pub archive_key_file: Option<std::path::PathBuf>,
-    /// The history to read, if the archive has several (Keelson).
+    /// The history to read if the archive has several, as after a restore. `etcdutl archive list URL` shows their names (Keelson).
     #[arg(long, value_name = "NAME")]
     pub history: Option<String>,
     /// Directory for temporary files, instead of TMPDIR (Keelson).
@@ -648,7 +661,7 @@ pub enum Endpoint {
         #[arg(long)]
         from: Option<OsString>,
     },
-    /// Keeps the data of an endpoint that reports TWO HISTORIES, so that it serves again (Keelson)
+    /// Makes an endpoint that reports TWO HISTORIES serve again with its own data (Keelson)
     Keep,
 }
 
@@ -942,7 +955,7 @@ pub enum Check {
 
 #[derive(Args, Debug)]
 pub struct CheckOptions {
-    /// Load: s, m, l, or xl.
+    /// Size of the load, from small to extra large: s, m, l, or xl.
     #[arg(long, default_value = "s")]
     pub load: String,
     /// Compact afterwards.

@@ -627,6 +627,10 @@ mod tests {
             "{undo}"
         );
         assert!(undo.contains("The exit status is 5"), "{undo}");
+        assert!(
+            undo.contains("never expire") && !undo.contains("Read the state"),
+            "{undo}"
+        );
         assert!(help("etcdctl --help").contains("--dial-timeout"));
     }
 

@@ -21,7 +21,7 @@ pub struct Arguments {
     /// Output format: simple, fields, json, table, or yaml.
     #[arg(long, short, global = true, default_value = "simple")]
     pub write_out: String,
-    /// Timeout for locking a data directory that is in use; 0 means no timeout.
+    /// Time to wait for a data directory that another process uses; 0 means no limit.
     #[arg(long, global = true, default_value = "10s", value_parser = go::parse_duration)]
     pub timeout: Duration,
     #[command(subcommand)]
@@ -152,7 +152,7 @@ pub struct ArchiveSource {
     /// File with the keys of the archive. The default is the variable ETCD_ARCHIVE_KEY_FILE.
     #[arg(long, value_name = "FILE")]
     pub archive_key_file: Option<PathBuf>,
-    /// One history of the archive, by its name or its first number. A restore requires it if the choice is ambiguous.
+    /// One history of the archive, by the name that `archive list` shows or its first number. A restore requires it if the choice is ambiguous.
     #[arg(long)]
     pub history: Option<String>,
 }
@@ -161,7 +161,7 @@ pub struct ArchiveSource {
 pub struct ArchiveRestore {
     #[command(flatten)]
     pub source: ArchiveSource,
-    /// The time to restore: RFC 3339, '2026-12-26 14:05', 14:05 or '10m ago'. The default is the latest.
+    /// The time to restore: '10m ago', 14:05 or '2026-12-26 14:05' in this machine's time zone, or 2026-12-26T14:05:00Z. The default is the latest.
     #[arg(long, value_name = "TIME", conflicts_with = "revision")]
     pub at: Option<String>,
     /// The revision to restore.

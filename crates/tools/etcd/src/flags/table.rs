@@ -172,19 +172,19 @@ flags! {
     max_snapshots: u64 = "5", Served, "Snapshot files to keep, 0 for all. Deprecated.";
     max_wals: u64 = "5", Served, "WAL files to keep, 0 for all.";
     quota_backend_bytes: i64 = "0", Served, "Database size that raises the NOSPACE alarm; 0 means 2 GiB, negative means unlimited.";
-    full_disk_alarm: bool = "true", Served, "Raise the NOSPACE alarm before full disks cost the quorum. (Keelson)";
+    full_disk_alarm: bool = "true", Served, "Raise the NOSPACE alarm, which refuses puts, when too few members for a quorum have disk space left. (Keelson)";
     nospace_clear_delay: Duration = "1m0s", Served, "Clear the NOSPACE alarm once all members have had free space this long, 0 for never. (Keelson)";
     backend_bbolt_freelist_type: String = "", Inert(NO_BBOLT), "The store has no bbolt freelist.";
     backend_batch_interval: Duration = "0s", Inert(NO_BBOLT), "The store commits every batch.";
     backend_batch_limit: i64 = "0", Inert(NO_BBOLT), "The store commits every batch.";
     max_txn_ops: u64 = "128", Served, "Maximum operations in a transaction.";
     max_request_bytes: u64 = "1572864", Served, "Maximum request size in bytes.";
-    max_concurrent_streams: u32 = "4294967295", Served, "Maximum concurrent streams per client connection; with the default, the limit is 16384.";
-    grpc_keepalive_min_time: Duration = "5s", Served, "Minimum interval between client pings; enforced only if set.";
+    max_concurrent_streams: u32 = "4294967295", Served, "Maximum calls and watch streams open at once on a client connection, 0 for no limit. The default value, which is etcd's, stands for 16384.";
+    grpc_keepalive_min_time: Duration = "5s", Served, "Disconnect clients that keep pinging more often than this. The default is not enforced unless you set the flag.";
     grpc_keepalive_interval: Duration = "2h0m0s", Served, "Idle time before the server pings a client, 0 for never.";
     grpc_keepalive_timeout: Duration = "20s", Served, "Timeout for the response to a ping, 0 for none.";
     socket_reuse_port: bool = "false", Served, "Set SO_REUSEPORT on listeners.";
-    socket_reuse_address: bool = "false", Served, "Set SO_REUSEADDR on listeners (always set).";
+    socket_reuse_address: bool = "false", Served, "Accepted for compatibility. Listeners have SO_REUSEADDR with either value.";
     raft_read_timeout: Duration = "5s", Served, "Read timeout for peer connections; at least 5s.";
     raft_write_timeout: Duration = "5s", Served, "Write timeout for peer connections; at least 5s.";
     memory_mlock: bool = "false", Inert(NO_BBOLT), "The store maps no file into memory.";
@@ -210,16 +210,16 @@ flags! {
     discovery_cacert: String = "", Served, "CA certificates for discovery.";
     discovery_user: String = "", Served, "User for discovery, or user:password.";
     discovery_password: String = "", Served, "Password for --discovery-user.";
-    discovery_fallback: DiscoveryFallback = "exit", Served, "Action if discovery fails: 'exit'; 'proxy' also exits.";
+    discovery_fallback: DiscoveryFallback = "exit", Served, "Accepted for compatibility: 'exit' or 'proxy'. With either value, the member exits if discovery fails.";
     discovery_srv: String = "", Served, "DNS domain whose SRV records list the members.";
     discovery_srv_name: String = "", Served, "Suffix of the SRV records' service name.";
     strict_reconfig_check: bool = "true", Served, "Reject membership changes that could lose the quorum.";
     auto_replace_delay: Duration = "30s", Served, "Delay before a member that lost its data is replaced automatically, 0 for never. (Keelson)";
-    auto_replace_interval: Duration = "1h0m0s", Served, "Minimum interval between automatic replacements. Defaults to 0 if --auto-replace-delay is set to 30s or less. (Keelson)";
+    auto_replace_interval: Duration = "1h0m0s", Served, "Time after an automatic replacement in which no other member is replaced, 0 for no limit. If you omit this flag but set --auto-replace-delay to 30s or less, there is no limit. (Keelson)";
     pre_vote: bool = "true", Served, "Enable raft pre-vote, which avoids disruptive elections.";
     slow_disk_handover: bool = "true", Served, "Transfer leadership if the leader's disk is slower than the followers'. (Keelson)";
-    fail_lost_writes_early: bool = "true", Served, "Fail writes lost in a leader change immediately, not after the request timeout. (Keelson)";
-    auto_compaction_retention: String = "0", Served, "History to keep: hours or a duration in periodic mode, otherwise revisions; 0 disables auto-compaction.";
+    fail_lost_writes_early: bool = "true", Served, "If a leader change loses a pending write, return the error at once instead of after the request timeout. (Keelson)";
+    auto_compaction_retention: String = "0", Served, "Key history to keep: a time in periodic mode (30m, or 2 for two hours), a number of revisions in revision mode; 0 disables auto-compaction.";
     auto_compaction_mode: String = "periodic", Served, "Auto-compaction mode: 'periodic' or 'revision'.";
     v2_deprecation: V2Deprecation = "write-only", Served, "Accepted and ignored. Deprecated.";
 }
@@ -260,7 +260,7 @@ flags! {
 }
 "Archive" {
     archive_url: String = "", Served, "Back up every revision to file:///DIRECTORY, or to s3://, gs:// or az:// followed by BUCKET/PREFIX. (Keelson)";
-    archive_key_file: String = "", Served, "File with age keys; the first encrypts the archive. (Keelson)";
+    archive_key_file: String = "", Served, "File with the archive's encryption keys, as created by 'etcdutl archive keygen'. The first key encrypts, and all decrypt. (Keelson)";
     archive_unencrypted: bool = "false", Served, "Allow a remote archive without encryption. (Keelson)";
     archive_interval: Duration = "1s", Served, "Interval between uploads of changes. (Keelson)";
     archive_retention: String = "7d", Served, "How long archived revisions stay restorable. (Keelson)";
@@ -310,8 +310,8 @@ flags! {
     feature_gates: Gates = "", Served, "Feature gates, as name=true,name=false.";
 }
 "Process" {
-    config_file: String = "", Served, "YAML or JSON configuration file; it replaces other flags and variables.";
-    confine_files: bool = "true", Served, "Restrict the process to its own files, if the kernel supports Landlock. (Keelson)";
+    config_file: String = "", Served, "Read the settings from this YAML or JSON file. Almost all other flags and ETCD_ variables are then ignored.";
+    confine_files: bool = "true", Served, "Deny the process access to files that it does not need, if the Linux kernel supports Landlock. (Keelson)";
     console: bool = "true", Served, "Serve the web console on --listen-metrics-urls. (Keelson)";
     console_writes: bool = "false", Served, "Let logged-in users change keys in the console. (Keelson)";
     strict_flags: bool = "false", Served, "Reject flags that etcd has removed, instead of translating them. (Keelson)";
