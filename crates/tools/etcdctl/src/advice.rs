@@ -213,6 +213,10 @@ fn advice_for_server_error(kind: ErrorKind) -> Option<&'static str> {
         ErrorKind::NotEnoughStarted | ErrorKind::Unhealthy => {
             "`etcdctl endpoint status --cluster` shows which members can be reached."
         }
+        ErrorKind::TooManyLearners => {
+            "`etcdctl member list` shows the learners. Promote one with `etcdctl member promote`, remove it, or \
+             raise --max-learners on all members. If one is being promoted, try again in a few seconds."
+        }
         ErrorKind::LearnerNotReady => "The learner is still catching up; try again later.",
         ErrorKind::InvalidAuthToken => "Use a token that has not expired, or log in with --user.",
         _ => return None,
@@ -291,6 +295,7 @@ mod tests {
         );
         assert!(shown(server("etcdserver: user name is empty")).contains("--user="));
         assert!(shown(server("unknown method RangeStream for service etcdserverpb.KV")).contains("release"));
+        assert!(shown(server("etcdserver: too many learner members in cluster")).contains("member promote"));
         let larger = Error::TooLarge { size: 3, max: 2 };
         assert!(shown(larger).contains("--max-request-bytes"));
     }

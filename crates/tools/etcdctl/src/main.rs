@@ -28,6 +28,9 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprint!("{failure}");
+            if let Some(advice) = &failure.advice {
+                parse::print_variable_notes(advice);
+            }
             let line_end = cli::surplus::line_end_advice(&Vec::from_iter(std::env::args_os()));
             if let Some(advice) = line_end.filter(|_| !failure.text.is_empty()) {
                 eprintln!("  {advice}");

@@ -171,6 +171,32 @@ fn given_twice(flag: &str) -> Failure {
     Failure::new(Status::Error, text).advice(format!("Omit --{flag}, or unset {variable}."))
 }
 
+/// Notes for the global flags that `advice` recommends, but that would be refused because their variable is set.
+fn variable_notes(advice: &str, variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
+    // Some flags of the server have the same names.
+    let advice = advice.replace("server's --", "");
+    let words = Vec::from_iter(advice.split(|it: char| !it.is_ascii_alphanumeric() && it != '-'));
+    let command = CommandLine::command();
+    let note = |arg: &Arg| {
+        let (flag, name) = (
+            format!("--{}", arg.get_long()?),
+            variable_of(arg.get_id().as_str()),
+        );
+        let is_set = variable(&name).is_some_and(|value| !value.is_empty());
+        (is_set && words.contains(&flag.as_str()) && !advice.contains(&name)).then(|| {
+            format!("{name} is set, so change that variable instead of {flag}: {name}=... etcdctl ...")
+        })
+    };
+    command.get_arguments().filter_map(note).collect()
+}
+
+/// Prints the [`variable_notes`] for the environment of this process.
+pub fn print_variable_notes(advice: &str) {
+    for note in variable_notes(advice, |name| std::env::var(name).ok()) {
+        eprintln!("  {note}");
+    }
+}
+
 /// Those of `names` that begin with `ETCDCTL_` but are not known.
 pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
     let command = CommandLine::command();
@@ -609,6 +635,25 @@ mod tests {
         assert!(
             matches!(parsed("etcdctl lease", &[]), Ok(Parsed::Print(text)) if text.contains("keep-alive"))
         );
+    }
+
+    #[test]
+    fn advice_for_a_flag_names_its_variable_if_that_is_set() {
+        let set = ["ETCDCTL_ENDPOINTS", "ETCDCTL_CERT", "ETCDCTL_MAX_REQUEST_BYTES"];
+        let notes = |advice: &str| variable_notes(advice, |name| set.contains(&name).then(|| "1".to_owned()));
+        assert_eq!(
+            notes("Choose one with --endpoints."),
+            [
+                "ETCDCTL_ENDPOINTS is set, so change that variable instead of --endpoints: ETCDCTL_ENDPOINTS=... etcdctl ..."
+            ]
+        );
+        for advice in [
+            "Set --cacert to the file of the CA.",
+            "The server's --max-request-bytes sets the maximum size of a request.",
+            "Omit --endpoints, or unset ETCDCTL_ENDPOINTS.",
+        ] {
+            assert!(notes(advice).is_empty(), "{advice}");
+        }
     }
 
     #[test]

@@ -5,12 +5,13 @@ mod bundle;
 pub mod collect;
 mod machine;
 
-use doctor::{Gravity, Member};
+use doctor::{Gravity, Language, Member};
 
 use super::context::{Context, no_arguments};
 use crate::arguments::Doctor;
 use crate::failure::Failure;
 use crate::output::{Diagnosis, Output};
+use crate::parse::print_variable_notes;
 
 /// Exit statuses for the gravest finding. Those below are errors of the command itself.
 const STATUS_WARNING: u8 = 10;
@@ -24,10 +25,16 @@ pub async fn run(context: &Context, arguments: &Doctor) -> Result<(), Failure> {
         bundle::write(&arguments.bundle, &collected, &findings)?;
     }
     let gravest = findings.iter().map(|finding| finding.gravity).max();
+    let cures = Vec::from_iter(
+        findings
+            .iter()
+            .map(|finding| finding.text(Language::English).cure),
+    );
     context.show(&Output::Diagnosis(Diagnosis {
         members: collected.facts.members.iter().map(Member::label).collect(),
         findings,
     }))?;
+    print_variable_notes(&cures.join(" "));
     if !arguments.bundle.is_empty() {
         eprintln!("Wrote {}. It has no keys, values or passwords.", arguments.bundle);
     }
