@@ -15,6 +15,11 @@ use crate::arguments::Recover;
 use crate::database::{check_no_stream, scratch, unused_log};
 use crate::{Failure, create_data_dir, initial_cluster_failure};
 
+/// A recovered cluster has a new identity, and an archive accepts only clusters that were restored from it.
+const ARCHIVE_ADVICE: &str = "The old cluster had an archive, which the new one cannot continue. Before you start it, \
+                              set --archive-url (ETCD_ARCHIVE_URL) to a new, empty prefix on all members; otherwise \
+                              nothing is uploaded.\n";
+
 /// The copies that could be read, and the errors of the others.
 struct Sources {
     found: Vec<(PathBuf, Backup)>,
@@ -88,7 +93,24 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
             best.copy.revision.saturating_add_unsigned(flags.bump_revision),
         ));
     }
-    Ok(report(created))
+    let needs_advice = created.is_some() && flags.sources.iter().any(|path| had_archive(path));
+    let mut text = report(created);
+    if needs_advice {
+        match format {
+            Format::Json => eprint!("{ARCHIVE_ADVICE}"),
+            _ => text += ARCHIVE_ADVICE,
+        }
+    }
+    Ok(text)
+}
+
+/// Whether a source has the record that a member with `--archive-url` keeps beside its store. A backup has none.
+fn had_archive(path: &Path) -> bool {
+    match Source::at(path) {
+        Source::Member(member) => member.join("kv/ARCHIVE").exists(),
+        Source::Store(store) => store.join("ARCHIVE").exists(),
+        Source::File(_) => false,
+    }
 }
 
 fn several_lineages(backups: &[&Backup]) -> Failure {
@@ -252,4 +274,27 @@ fn to_json(sources: &Sources, lineages: &[RelatedCopies], created: Option<(Strin
         "revision": created.map(|created| created.1),
     });
     format!("{result}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn recover_notices_the_archive_of_a_data_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = directory.path().join("member/kv");
+        fs::create_dir_all(&store).unwrap();
+        fs::write(store.join("MANIFEST"), "").unwrap();
+        let paths = [
+            directory.path().to_owned(),
+            directory.path().join("member"),
+            store.clone(),
+        ];
+        assert!(!paths.iter().any(|path| had_archive(path)));
+        fs::write(store.join("ARCHIVE"), "{}").unwrap();
+        assert!(paths.iter().all(|path| had_archive(path)));
+    }
 }
