@@ -119,7 +119,11 @@ fn refuse(refusal: Refusal, args: &[String]) -> ExitCode {
         Refusal::Invalid { problem, notes } => {
             Log::fallback().start();
             log_invocation(&notes, args);
-            failed_to_verify(&problem)
+            if args.get(1).is_some_and(|command| command == "check-config") {
+                failed_check(&problem)
+            } else {
+                failed_to_verify(&problem)
+            }
         }
         Refusal::Conflict { ref flag, ref env } => {
             Log::fallback().start();
@@ -137,8 +141,15 @@ fn log_invocation(notes: &[Note], args: &[String]) {
     info!(args = json(&command_line(args.iter().cloned())), "Running: ");
 }
 
+/// Ends a start. The level is etcd's.
 fn failed_to_verify(problem: &str) -> ExitCode {
     warn!(error = problem, "failed to verify flags");
+    ExitCode::FAILURE
+}
+
+/// Ends `check-config`, whose warnings are no failures.
+fn failed_check(problem: &str) -> ExitCode {
+    error!(level = "fatal", error = problem, "failed to verify flags");
     ExitCode::FAILURE
 }
 
@@ -148,11 +159,11 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> ExitCode {
     settings.notes.iter().for_each(Note::log);
     let plan = match Plan::new(&config::log_options(&settings.flags)) {
         Ok(plan) => plan,
-        Err(problem) => return failed_to_verify(&config::explain_problem(settings, &problem)),
+        Err(problem) => return failed_check(&config::explain_problem(settings, &problem)),
     };
     let config = match config::build(settings, default_host) {
         Ok(config) => config,
-        Err(invalid) => return failed_to_verify(&invalid.explain(settings)),
+        Err(invalid) => return failed_check(&invalid.explain(settings)),
     };
     config::advise(settings, &config);
     plan.advise();
@@ -165,8 +176,13 @@ fn check_config(settings: &Settings, output_format: OutputFormat) -> ExitCode {
         .and_then(|_| server())
         .and_then(|()| plan.check())
     {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(problem) => failed_to_verify(&problem),
+        Ok(()) => {
+            if config.archive.is_some() {
+                info!("the test of the archive has passed");
+            }
+            ExitCode::SUCCESS
+        }
+        Err(problem) => failed_check(&problem),
     }
 }
 

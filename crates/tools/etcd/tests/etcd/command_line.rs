@@ -367,6 +367,17 @@ fn check_config_names_the_line_of_a_file_in_a_table() {
 }
 
 #[test]
+fn check_config_reports_the_test_of_the_archive() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let url = format!("--archive-url=file://{}", dir.path().display());
+    let has_passed =
+        |args: &[&str]| text(&checked(args, &[]).0.stderr).contains("the test of the archive has passed");
+    assert!(has_passed(&[&url]));
+    assert!(!has_passed(&[&url, "--archive-key-file=/nowhere"]));
+    assert!(!has_passed(&[]));
+}
+
+#[test]
 fn check_config_finds_the_errors_of_a_start() {
     for (args, error) in [
         (
@@ -395,6 +406,7 @@ fn check_config_finds_the_errors_of_a_start() {
         let log = text(&output.stderr);
         let line: Value = serde_json::from_str(log.lines().last().expect("a line")).expect("it is JSON");
         assert_eq!(line["msg"], "failed to verify flags");
+        assert_eq!(line["level"], "fatal");
         assert_eq!(line["error"], error);
     }
     let (output, _) = checked(&["--auth-token=jwt,sign-method=RS256,priv-key=/nowhere"], &[]);
