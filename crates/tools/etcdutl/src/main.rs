@@ -15,6 +15,7 @@ mod output;
 mod owner;
 mod recover;
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
@@ -139,17 +140,21 @@ fn main() -> ExitCode {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
             ) =>
         {
-            print!("{error}");
-            return ExitCode::SUCCESS;
+            return finish(&error.to_string());
         }
         Err(error) => return failed(&usage_failure(&error)),
     };
     match run(arguments) {
-        Ok(text) => {
-            print!("{text}");
-            ExitCode::SUCCESS
-        }
+        Ok(text) => finish(&text),
         Err(failure) => failed(&failure),
+    }
+}
+
+/// Prints the result. A reader that has stopped early, such as `head`, is no failure.
+fn finish(text: &str) -> ExitCode {
+    match std::io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => failed(&Failure::new(1, error)),
+        _ => ExitCode::SUCCESS,
     }
 }
 
