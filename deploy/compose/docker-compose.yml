@@ -17,10 +17,10 @@ x-member: &member
   restart: unless-stopped
   # A leader hands over before it stops.
   stop_grace_period: 60s
-  ulimits:
-    nofile: 65536
   # It writes to its volume and nowhere else, and asks nothing of the kernel that takes a capability.
   read_only: true
+  # For the temporary files of etcdctl and etcdutl.
+  tmpfs: ["/tmp:mode=1777"]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   logging:
