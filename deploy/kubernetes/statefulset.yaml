@@ -1,5 +1,5 @@
-# Three members. Each has a stable name (etcd-0.etcd-peers) and a volume; they start together, because none is ready
-# before two of them have met, and are found while they are not ready yet.
+# Three members, for Kubernetes 1.30 and later. A test keeps this equal to the defaults of the chart in deploy/helm, which also
+# has TLS, a password and scaling. Names and peer URLs differ from the chart's, because existing volumes have these.
 #
 #   kubectl apply -k deploy/kubernetes
 #
@@ -69,6 +69,7 @@ spec:
       # Kubernetes' variables for the service `etcd` begin with ETCD_ and are no settings; nor is its API called.
       enableServiceLinks: false
       automountServiceAccountToken: false
+      serviceAccountName: default
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -106,9 +107,11 @@ spec:
           env:
             - name: ETCD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - {name: ETCD_DATA_DIR, value: /var/lib/etcd/data}
             - {name: ETCD_LISTEN_CLIENT_URLS, value: "http://0.0.0.0:2379"}
-            - {name: ETCD_ADVERTISE_CLIENT_URLS, value: "http://$(ETCD_NAME).etcd-peers:2379"}
+            - {name: ETCD_ADVERTISE_CLIENT_URLS, value: "http://$(ETCD_NAME).etcd-peers.$(POD_NAMESPACE).svc:2379"}
             - {name: ETCD_LISTEN_PEER_URLS, value: "http://0.0.0.0:2380"}
             - {name: ETCD_INITIAL_ADVERTISE_PEER_URLS, value: "http://$(ETCD_NAME).etcd-peers:2380"}
             - {name: ETCD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
@@ -125,7 +128,10 @@ spec:
           #     --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=... --from-literal=AWS_REGION=...
           envFrom:
             - secretRef: {name: etcd-archive, optional: true}
-          # A member that lost the others is alive: only what a restart cures is asked.
+          # The member serves until the service has forgotten it.
+          lifecycle:
+            preStop: {sleep: {seconds: 5}}
+          # A restart does not help a learner, or a member without a quorum, so only readiness depends on these.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
@@ -136,18 +142,21 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 15
             failureThreshold: 3
-          # Ten minutes for a large store to be read.
           startupProbe:
-            httpGet: {path: /readyz, port: metrics}
-            periodSeconds: 10
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 2
             timeoutSeconds: 15
-            failureThreshold: 60
+            failureThreshold: 300
           resources:
             requests: {cpu: 100m, memory: 128Mi}
+          terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
+            - {name: tmp, mountPath: /tmp}
             - {name: data, mountPath: /var/lib/etcd}
             - {name: archive-key, mountPath: /etc/etcd/archive, readOnly: true}
       volumes:
+        # For the temporary files of etcdctl and etcdutl.
+        - {name: tmp, emptyDir: {}}
         - name: archive-key
           secret: {secretName: etcd-archive-key, optional: true}
   volumeClaimTemplates:

@@ -79,7 +79,10 @@ impl Member {
             for entry in container["env"].as_array().into_iter().flatten() {
                 let value = match &entry["valueFrom"]["fieldRef"]["fieldPath"] {
                     Value::String(path) if path == "metadata.name" => pod.clone(),
-                    _ => text(&entry["value"]).replace("$(ETCD_NAME)", &pod),
+                    // The sandbox has no namespaces, and knows each pod by its short name.
+                    _ => text(&entry["value"])
+                        .replace("$(ETCD_NAME)", &pod)
+                        .replace(".$(POD_NAMESPACE).svc", ""),
                 };
                 env.insert(text(&entry["name"]), value);
             }

@@ -447,11 +447,12 @@ fn kubernetes() -> Told {
     assert_eq!(text(&documents[0]["spec"]["publishNotReadyAddresses"]), "true");
     assert_eq!(text(&set["serviceName"]), text(&documents[0]["metadata"]["name"]));
     let pod = yaml(&read("deploy/kubernetes/static-pod.yaml")?)?;
-    for container in [
-        &set["template"]["spec"]["containers"][0],
-        &pod["spec"]["containers"][0],
+    // The static pod has kubeadm's probes.
+    for (container, startup) in [
+        (&set["template"]["spec"]["containers"][0], "/livez"),
+        (&pod["spec"]["containers"][0], "/readyz"),
     ] {
-        let asked = [("/livez", "2381"), ("/readyz", "2381"), ("/readyz", "2381")];
+        let asked = [("/livez", "2381"), ("/readyz", "2381"), (startup, "2381")];
         assert_eq!(
             probes(container),
             asked.map(|(path, port)| (path.to_owned(), port.to_owned()))
@@ -554,6 +555,7 @@ fn variables() -> Told {
     files.extend([
         "deploy/compose/docker-compose.yml",
         "deploy/compose/archive.yml",
+        "deploy/compose/non-root.yml",
         "deploy/kubernetes/statefulset.yaml",
     ]);
     files.extend([
