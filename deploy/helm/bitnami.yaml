@@ -1,0 +1,27 @@
+# Values for taking over a release of Bitnami's chart that has its defaults (docs/operating/kubernetes.md). Copy this file,
+# and adapt it to the output of `helm get values RELEASE`. NAME stands for the name of the StatefulSet.
+replicaCount: 1
+existingCluster: true
+
+persistence:
+  size: 8Gi
+  storageClass: ""
+
+# Remove the password if auth.rbac.create was false, and jwt if the tokens were simple ones.
+auth:
+  existingSecret: NAME-copy
+  passwordKey: etcd-root-password
+  jwt:
+    existingSecret: NAME-jwt-token-copy
+
+# That chart does not compact the history unless autoCompactionRetention is set.
+config:
+  auto-compaction-retention: "0"
+
+# The owner of the files on the volumes.
+podSecurityContext:
+  runAsUser: 1001
+  runAsGroup: 1001
+  fsGroup: 1001
+
+# With TLS from secrets, also set tls.client and tls.peer. The default keys there are cert.pem and key.pem.

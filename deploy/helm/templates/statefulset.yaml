@@ -1,0 +1,151 @@
+{{- $name := include "keelson.name" . -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  {{- include "keelson.metadata" . | nindent 2 }}
+spec:
+  serviceName: {{ $name }}-headless
+  replicas: {{ empty .Values.returnToEtcd | ternary .Values.replicaCount 0 }}
+  # No member is ready before two have met.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- include "keelson.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- merge (include "keelson.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      {{- $annotations := dict "prometheus.io/scrape" (not .Values.monitoring.enabled | toString) "prometheus.io/port" "2381" }}
+      {{- $_ := set $annotations "checksum/settings" (include "keelson.settings" . | sha256sum) }}
+      annotations: {{- mergeOverwrite $annotations .Values.podAnnotations | toYaml | nindent 8 }}
+    spec:
+      {{- include "keelson.pod" . | nindent 6 }}
+      # A leader hands over before it stops.
+      terminationGracePeriodSeconds: 60
+      {{- $selector := dict "matchLabels" (include "keelson.selector" . | fromYaml) }}
+      {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+      affinity:
+        {{- if .Values.affinity }}
+        {{- toYaml .Values.affinity | nindent 8 }}
+        {{- else if eq .Values.spreading "required" }}
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {{ toJson $apart }}
+        {{- else }}
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {{ toJson $apart }}
+        {{- end }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {{ toJson $selector }}
+      {{- if .Values.restore.enabled }}
+      initContainers:
+        - name: restore
+          {{- include "keelson.container" . | nindent 10 }}
+          resources: {{ toJson $.Values.resources }}
+          command:
+            - /usr/local/bin/etcdutl
+            - archive
+            - restore
+            {{- include "keelson.archiveArguments" . | nindent 12 }}
+            - --if-empty
+            - --name=$(POD_NAME)
+            - --data-dir=/var/lib/etcd/data
+            - --initial-cluster={{ include "keelson.members" (list . .Values.replicaCount) }}
+            - --initial-cluster-token={{ $name }}
+            - --initial-advertise-peer-urls={{ include "keelson.url" (list . "peer" "$(POD_NAME)") }}
+            {{- with .Values.restore.at }}
+            - {{ print "--at=" . | quote }}
+            {{- end }}
+            {{- with .Values.restore.revision }}
+            - --revision={{ int64 . }}
+            {{- end }}
+            {{- with .Values.restore.history }}
+            - {{ print "--history=" . | quote }}
+            {{- end }}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- include "keelson.archiveAccess" . | trim | nindent 10 }}
+            - {name: data, mountPath: /var/lib/etcd}
+      {{- end }}
+      containers:
+        - name: etcd
+          {{- include "keelson.container" . | nindent 10 }}
+          resources: {{ toJson $.Values.resources }}
+          command: [/usr/local/bin/etcd, "--config-file=/etc/etcd/members/$(POD_NAME).yaml"]
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- if .Values.auth.existingSecret }}
+            - {name: ETCD_ROOT_PASSWORD_FILE, value: /etc/etcd/root/{{ .Values.auth.passwordKey }}}
+            {{- end }}
+            {{- if .Values.tls.client.enabled }}
+            # For `kubectl exec POD -- etcdctl`.
+            - {name: ETCDCTL_ENDPOINTS, value: {{ include "keelson.url" (list . "client" "$(POD_NAME)") | quote }}}
+            {{- include "keelson.etcdctlTls" . | trim | nindent 12 }}
+            {{- end }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}
+          # The member serves until the service has forgotten it.
+          lifecycle:
+            preStop: {sleep: {seconds: 5}}
+          {{- end }}
+          # A restart does not help a learner, or a member without a quorum, so only readiness depends on these.
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 15
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 15
+            failureThreshold: 8
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 15
+            failureThreshold: 3
+          {{- include "keelson.archiveAccess" . | trim | nindent 10 }}
+            - {name: data, mountPath: /var/lib/etcd}
+            - {name: members, mountPath: /etc/etcd/members, readOnly: true}
+            {{- $secrets := dict }}
+            {{- with .Values.auth.existingSecret }}{{ $_ := set $secrets "root" (quote .) }}{{ end }}
+            {{- with .Values.auth.jwt.existingSecret }}{{ $_ := set $secrets "jwt" (quote .) }}{{ end }}
+            {{- range list "client" "peer" }}
+            {{- if (get $.Values.tls .).enabled }}{{ $_ := set $secrets . (include "keelson.tlsSecret" (list $ .)) }}{{ end }}
+            {{- end }}
+            {{- range $volume, $_ := $secrets }}
+            - {name: {{ $volume }}, mountPath: /etc/etcd/{{ $volume }}, readOnly: true}
+            {{- end }}
+      volumes:
+        {{- include "keelson.archiveVolumes" . | nindent 8 }}
+        - {name: members, configMap: {name: {{ $name }}-members}}
+        {{- range $volume, $secret := $secrets }}
+        - {name: {{ $volume }}, secret: {secretName: {{ $secret }}}}
+        {{- end }}
+  # There is no retention policy: with `whenScaled: Delete`, `kubectl scale --replicas=0` would delete all data.
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: {{ quote .Values.persistence.size }}}
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}

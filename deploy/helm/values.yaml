@@ -1,0 +1,129 @@
+# The number of members: 1, 3 or 5. Change it with `helm upgrade`. Lowering it deletes the claims of the removed members.
+replicaCount: 3
+
+image:
+  repository: keelson
+  # The default is the chart's appVersion. A digest can follow: 0.4.0@sha256:…
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The name of the StatefulSet and the service. The default is RELEASE-etcd, or RELEASE if that contains "etcd".
+fullnameOverride: ""
+clusterDomain: cluster.local
+
+# If true, a pod without data never founds a cluster, but joins the others. Helm finds out by itself when that is needed.
+# With a tool that renders the chart without asking Kubernetes, such as Argo CD, set it after the first installation.
+existingCluster: false
+
+# Settings of the server, as in its configuration file (docs/reference/flags.md). A change restarts the pods one by one.
+config:
+  auto-compaction-mode: periodic
+  auto-compaction-retention: 1h
+
+auth:
+  # A secret with root's password. A new cluster enables authentication with it, and the chart's jobs log in with it.
+  existingSecret: ""
+  passwordKey: password
+  # A secret with an RSA key, for tokens that stay valid when a member restarts.
+  jwt:
+    existingSecret: ""
+    privateKey: jwt-token.pem
+
+# A certificate is used for both ends of a connection. It needs the names of the pods,
+# NAME-0.NAME-headless.NAMESPACE.svc.cluster.local and so on, and for clients also those of the service.
+tls:
+  # The issuer of cert-manager for each side that has no existingSecret, such as {name: my-ca, kind: ClusterIssuer}.
+  issuerRef: {}
+  client:
+    enabled: false
+    requireCertificates: false
+    existingSecret: ""
+    # The keys of the secret. With an empty caFile, the jobs trust the public authorities.
+    certFile: tls.crt
+    keyFile: tls.key
+    caFile: ca.crt
+  # This side is part of the members' addresses, so it is chosen at the installation.
+  peer:
+    enabled: false
+    requireCertificates: true
+    existingSecret: ""
+    certFile: tls.crt
+    keyFile: tls.key
+    caFile: ca.crt
+
+# See docs/operating/archive.md.
+archive:
+  url: ""
+  # A secret whose key archive.key is a file from `etcdutl archive keygen`.
+  keySecret: ""
+  # A secret with variables such as AWS_ACCESS_KEY_ID. It is not needed if the service account has a role.
+  credentialsSecret: ""
+
+# Fills the volumes of a new release from the archive. The default is its latest moment.
+restore:
+  enabled: false
+  # A time with an offset, such as 2026-12-26T14:05:00Z.
+  at: ""
+  revision: 0
+  history: ""
+
+# A version of etcd, such as "3.5". It stops all members, and converts their volumes for that version.
+returnToEtcd: ""
+
+# Kubernetes does not permit a change of these after the installation.
+persistence:
+  size: 8Gi
+  storageClass: ""
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+resources:
+  requests: {cpu: 100m, memory: 128Mi}
+jobResources:
+  requests: {cpu: 10m, memory: 32Mi}
+
+# Members are spread over zones, and over nodes: "preferred" or "required". A value for affinity replaces the latter.
+spreading: preferred
+affinity: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+
+podDisruptionBudget:
+  enabled: true
+
+# Only members reach the peer port. The lists have the form of a policy's `from`; an empty one admits all.
+networkPolicy:
+  enabled: true
+  clients: []
+  metrics: []
+
+# A PodMonitor and a PrometheusRule with Keelson's alerts, for the Prometheus operator.
+monitoring:
+  enabled: false
+  interval: 30s
+  # The labels by which Prometheus selects the two.
+  labels: {}
+
+# On OpenShift, set the three IDs to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+
+# An existing account. If the name were empty, Kubernetes would keep that of an earlier revision, even a deleted one.
+serviceAccountName: default
+podLabels: {}
+podAnnotations: {}
+# For the pods of jobs, which do not end beside the sidecar of some service meshes.
+jobAnnotations: {}
+# Variables for the members. The server's settings belong in config.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
