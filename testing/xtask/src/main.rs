@@ -20,7 +20,7 @@ cargo xtask clients              clients of other makes against ours, also on a 
 cargo xtask balancers            only its last part: etcdctl and Go's client behind HAProxy and nginx
 cargo xtask fuzz [SECONDS NAME]  fuzzes each parser, or the named ones (for 600 seconds each)
 cargo xtask mutants [SEED]       checks that tests fail for 150 small changes of the storage code (needs cargo-mutants)
-cargo xtask deploy               deploy/ on its platforms: image, packages, Prometheus (installs their tools, as root)
+cargo xtask deploy [FOLDER] [PART...]  deploy/ in real Docker and Kubernetes, and packages (installs their tools, as root)
 cargo xtask kubernetes [FOLDER]  what three members cost under a real Kubernetes (the etcd of target/dist; needs micromamba)
 cargo xtask undo [FOLDER]        undo under real Patroni and Kubernetes (the programs of target/debug; installs both, as root)
 cargo xtask nightly [ROUNDS]     the long form of the crash and fault tests (10 rounds of every fault)";
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
         Some("balancers") => clients("balancers"),
         Some("fuzz") => fuzz(words.collect()),
         Some("mutants") => mutants(words.collect()),
-        Some("deploy") => deploy(),
+        Some("deploy") => deploy(words.collect()),
         Some("kubernetes") => kubernetes(words.next().map(PathBuf::from)),
         Some("undo") => run_script("undo", "undo/run", words.next().as_deref().as_slice()),
         Some("nightly") => nightly(&words.next().unwrap_or_else(|| "10".to_owned())),
@@ -140,8 +140,9 @@ fn clients(script: &str) -> ExitCode {
 }
 
 /// Tests the files of `deploy/` on their platforms. This is a script for the same reason.
-fn deploy() -> ExitCode {
-    run_script("deploy", "deploy", &[])
+fn deploy(words: Vec<String>) -> ExitCode {
+    let arguments: Vec<&str> = words.iter().map(String::as_str).collect();
+    run_script("deploy", "deploy/run", &arguments)
 }
 
 fn fuzz(words: Vec<String>) -> ExitCode {

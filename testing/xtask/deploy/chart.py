@@ -1,0 +1,152 @@
+"""Checks the Helm chart without a cluster: lint, schema, options, and that the plain manifest equals its defaults."""
+
+import json
+import re
+import subprocess
+import tomllib
+import unittest
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+REPOSITORY = Path(__file__).resolve().parents[3]
+CHART = REPOSITORY / "deploy/helm"
+ARCHIVE = "archive.url=s3://bucket/prefix,archive.keySecret=etcd-archive-key,archive.credentialsSecret=etcd-archive"
+EVERYTHING = (
+    f"{ARCHIVE},restore.enabled=true,restore.revision=3000000000,auth.existingSecret=root,auth.jwt.existingSecret=jwt,"
+    "tls.client.enabled=true,tls.client.requireCertificates=true,tls.peer.enabled=true,tls.issuerRef.name=ca,"
+    "monitoring.enabled=true,monitoring.labels.release=prometheus,spreading=required,"
+    "networkPolicy.clients[0].podSelector.matchLabels.app=shop"
+)
+
+
+def helm(*arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(["helm", *arguments], capture_output=True, text=True, check=False)
+
+
+def template(values: str) -> subprocess.CompletedProcess[str]:
+    return helm("template", "etcd", str(CHART), "--kube-version=1.34.0", f"--set={values}")
+
+
+def by_kind_and_name(text: str) -> dict[str, Any]:
+    return {f"{item['kind']}/{item['metadata']['name']}": item for item in yaml.safe_load_all(text) if item}
+
+
+def render(values: str) -> dict[str, Any]:
+    result = template(values)
+    if result.returncode:
+        raise AssertionError(result.stderr)
+    return by_kind_and_name(result.stdout)
+
+
+def settings(objects: dict[str, Any], pod: int) -> Any:
+    return yaml.safe_load(objects["ConfigMap/etcd-members"]["data"][f"etcd-{pod}.yaml"])
+
+
+def fields(value: Any, path: str = "") -> dict[str, Any]:
+    """The scalars by their path. An item of a list is called by its name, if it has one."""
+    if isinstance(value, list):
+        value = {item.get("name", at) if isinstance(item, dict) else at: item for at, item in enumerate(value)}
+    if not isinstance(value, dict):
+        return {path: value}
+    return {found: scalar for key, part in value.items() for found, scalar in fields(part, f"{path}/{key}").items()}
+
+
+class Chart(unittest.TestCase):
+    maxDiff = None
+
+    def test_lint_passes(self) -> None:
+        for values in ["replicaCount=1", "replicaCount=5", "returnToEtcd=3.5", EVERYTHING]:
+            result = helm("lint", "--strict", str(CHART), f"--set={values}")
+            self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
+
+    def test_version_is_that_of_the_workspace(self) -> None:
+        version = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+        chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+        self.assertEqual([chart["version"], chart["appVersion"]], [version, version])
+
+    def test_invalid_values_are_refused(self) -> None:
+        for values, reason in [
+            ("replicaCount=2", "replicaCount"),
+            ("replicas=3", "replicas"),
+            ("auth.rbac.create=true", "rbac"),
+            ("config.data-dir=/data", "data-dir"),
+            ("archive.url=bucket", "url"),
+            ("archive.url=s3://bucket", "needs archive.keySecret"),
+            ("extraEnv[0].name=ETCD_LOG_LEVEL", "Move the setting to config"),
+            ("tls.peer.enabled=true", "tls.peer needs a certificate"),
+            ("restore.enabled=true", "needs archive.url"),
+            (f"{ARCHIVE},restore.enabled=true,restore.at=10m ago", "at"),
+            (f"{ARCHIVE},restore.enabled=true,replicaCount=5", "1 or 3 members"),
+        ]:
+            with self.subTest(values):
+                result = template(values)
+                self.assertNotEqual(result.returncode, 0)
+                self.assertIn(reason, result.stderr)
+
+    def test_scaling_changes_no_pod(self) -> None:
+        one, three, five = (render(f"replicaCount={count}") for count in [1, 3, 5])
+        for other in [one, five]:
+            self.assertEqual(*(objects["StatefulSet/etcd"]["spec"]["template"] for objects in [three, other]))
+        for pod in range(5):
+            self.assertEqual(settings(three, pod), settings(five, pod))
+
+    def test_existing_cluster_has_no_founders(self) -> None:
+        objects = render("existingCluster=true")
+        self.assertEqual({settings(objects, pod)["initial-cluster-state"] for pod in range(5)}, {"existing"})
+
+    def test_certificates_name_every_pod(self) -> None:
+        objects = render(EVERYTHING)
+        volumes = fields(objects["StatefulSet/etcd"]["spec"]["template"]["spec"]["volumes"])
+        for side, key in [("client", "advertise-client-urls"), ("peer", "initial-advertise-peer-urls")]:
+            certificate = objects[f"Certificate/etcd-{side}"]["spec"]
+            self.assertEqual(certificate["secretName"], volumes[f"/{side}/secret/secretName"])
+            for pod in range(5):
+                self.assertIn(re.sub(r"https://|:\d+", "", settings(objects, pod)[key]), certificate["dnsNames"])
+
+    def test_network_policy_admits_the_jobs(self) -> None:
+        objects = render(EVERYTHING)
+        clients = objects["NetworkPolicy/etcd"]["spec"]["ingress"][1]
+        admitted = [source["podSelector"]["matchLabels"] for source in clients["from"]]
+        self.assertEqual(clients["ports"], [{"port": 2379}])
+        self.assertIn(objects["Job/etcd-shrink"]["spec"]["template"]["metadata"]["labels"], admitted)
+        self.assertIn({"app": "shop"}, admitted)
+
+    def test_alerts_are_those_of_compose_for_this_release(self) -> None:
+        objects = render(EVERYTHING)
+        job = objects["PodMonitor/etcd"]["spec"]["podMetricsEndpoints"][0]["relabelings"][0]["replacement"]
+        alerts = (REPOSITORY / "deploy/compose/alerts.yml").read_text().replace('job=~".*etcd.*"', f'job="{job}"')
+        cure = "copy deploy/compose/alerts.yml to deploy/helm/files"
+        self.assertEqual(objects["PrometheusRule/etcd"]["spec"], yaml.safe_load(alerts), cure)
+
+    def test_plain_manifest_equals_the_defaults(self) -> None:
+        # The manifest keeps the names, labels and token that its released versions gave to objects and members.
+        text = (REPOSITORY / "deploy/kubernetes/statefulset.yaml").read_text()
+        text = re.sub(r"etcd-peers(\.\$\(POD_NAMESPACE\)\.svc)?:", "etcd-headless.default.svc.cluster.local:", text)
+        plain = by_kind_and_name(text.replace("etcd-peers", "etcd-headless").replace("keelson-kubernetes", "etcd"))
+        chart = render(f"{ARCHIVE},image.tag=latest")
+        labels = r"/app\.kubernetes\.io/(instance|component)$"
+        # Its settings are variables, which are compared below. Its archive is optional, and its service has no type.
+        sources = r"/env/|/command/1$|/members/|/checksum/|/optional$|^/type$"
+
+        def comparable(item: Any) -> dict[str, Any]:
+            return {path: it for path, it in fields(item["spec"]).items() if not re.search(f"{labels}|{sources}", path)}
+
+        self.assertEqual(len(plain), 4)
+        for name, item in plain.items():
+            self.assertEqual(comparable(item), comparable(chart[name]), name)
+        variables = plain["StatefulSet/etcd"]["spec"]["template"]["spec"]["containers"][0]["env"]
+        flags = {
+            variable["name"].removeprefix("ETCD_").lower().replace("_", "-"): variable.get("value", "$(ETCD_NAME)")
+            for variable in variables
+            if variable["name"].startswith("ETCD_")
+        }
+        # The URL of its archive is in a secret.
+        flags["archive-url"] = "s3://bucket/prefix"
+        for pod in range(3):
+            self.assertEqual(json.loads(json.dumps(flags).replace("$(ETCD_NAME)", f"etcd-{pod}")), settings(chart, pod))
+
+
+if __name__ == "__main__":
+    unittest.main()

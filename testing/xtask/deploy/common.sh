@@ -1,0 +1,135 @@
+# shellcheck shell=bash
+# Functions for the scripts that run in the box.
+set -eEuo pipefail
+HERE=$REPOSITORY/testing/xtask/deploy
+CHART=$REPOSITORY/deploy/helm
+# Time for anything that has to happen. It only ends a run that hangs.
+TIMEOUT_SECS=600
+# Options of etcdctl and of the writer, such as a password.
+etcdctl_options=() writer_options=()
+namespace=
+writes=$(mktemp "$STATE/writes.XXXX")
+
+report_failure() {
+    echo "FAILED in line $1 of $2: $3"
+    if [ -n "$namespace" ]; then
+        kubectl get pods,jobs,pvc
+        kubectl logs --prefix --tail=4 --ignore-errors -l app.kubernetes.io/name=etcd | cut -c-300
+    fi
+} >&2
+trap '[ $BASH_SUBSHELL != 0 ] || report_failure $LINENO "${BASH_SOURCE[0]}" "$BASH_COMMAND"' ERR
+
+step() { printf -- '-- %4d s  %s\n' $SECONDS "$*"; }
+
+background() { # the name of the log, a command
+    setsid "${@:2}" >>"$1.log" 2>&1 </dev/null &
+}
+
+eventually() {
+    local deadline=$((SECONDS + TIMEOUT_SECS)) output
+    until output=$("$@" 2>&1); do
+        if [ $SECONDS -gt $deadline ]; then
+            echo "still fails: $*: $output" >&2
+            return 1
+        fi
+        sleep 2
+    done
+}
+
+prints() { # a pattern, a command that succeeds
+    local output
+    output=$("${@:2}" 2>&1) && grep -qE -- "$1" <<<"$output" && return
+    echo "no success with /$1/ from ${*:2}: $output" >&2
+    return 1
+}
+
+refuses() { # a pattern, a command that fails
+    local output
+    ! output=$("${@:2}" 2>&1) && grep -qE -- "$1" <<<"$output" && return
+    echo "no failure with /$1/ from ${*:2}: $output" >&2
+    return 1
+}
+
+equal() {
+    [ "$1" = "$2" ] && return
+    printf 'expected: %s\nactual:   %s\n' "$2" "$1" >&2
+    return 1
+}
+
+start_writer() { # URLs
+    python3 -B "$HERE/writer.py" "${writer_options[@]}" write "$writes" "$@" &
+    writer=$!
+    trap 'kill "$writer" 2>/dev/null || true' EXIT
+    eventually test -s "$writes"
+}
+
+stop_writer() {
+    kill "$writer"
+    wait "$writer"
+}
+
+# Checks that the server at each URL has all writes that were acknowledged in this part.
+check_writes() {
+    python3 -B "$HERE/writer.py" "${writer_options[@]}" check "$writes" "$@"
+}
+
+load_images() {
+    docker save "$@" | ctr -a /run/k8s.sock -n k8s.io images import - >/dev/null
+}
+
+# Later commands use this namespace, which admits only pods of the restricted security profile.
+enter_namespace() {
+    kubectl create namespace "$1" >/dev/null
+    kubectl label namespace "$1" pod-security.kubernetes.io/enforce=restricted >/dev/null
+    cp /etc/kubernetes/super-admin.conf "$STATE/$1.kubeconfig"
+    export KUBECONFIG=$STATE/$1.kubeconfig
+    kubectl config set-context --current --namespace="$1" >/dev/null
+    namespace=$1
+    eventually kubectl get serviceaccount default
+}
+
+leave_namespace() {
+    kubectl delete namespace "$namespace" --wait=false >/dev/null
+    namespace=
+}
+
+WAIT=(--wait --wait-for-jobs "--timeout=${TIMEOUT_SECS}s")
+
+# The release is always called etcd.
+install() { helm install etcd "$CHART" "${WAIT[@]}" "$@" >/dev/null; }
+upgrade() { helm upgrade etcd "$CHART" --reuse-values "${WAIT[@]}" "$@" >/dev/null; }
+rollback() { helm rollback etcd "$1" "${WAIT[@]}" >/dev/null; } # a revision; 0 is the previous one
+rolled_out() { kubectl rollout status statefulset/etcd --timeout=${TIMEOUT_SECS}s >/dev/null; }
+
+ctl() { kubectl exec etcd-0 -c etcd -- etcdctl "${etcdctl_options[@]}" "$@"; }
+pod_ids() { kubectl get pods "$@" -o 'jsonpath={..metadata.uid}'; }
+claims() { kubectl get pvc -o 'jsonpath={.items[*].metadata.name}'; }
+member_id() { ctl member list | awk -F ', ' -v name="$1" '$3 == name {print $1}'; }
+
+has_voters() { # their number
+    local members
+    members=$(ctl member list | awk -F ', ' '{print $3, $2, $6}' | sort)
+    equal "$members" "$(seq -f 'etcd-%g started false' 0 $(($1 - 1)))"
+}
+
+# Checks that the cluster has this many healthy voters, and that each has all acknowledged writes.
+check_cluster() {
+    rolled_out
+    eventually has_voters "$1"
+    eventually ctl endpoint health --cluster
+    mapfile -t urls < <(ctl member list | awk -F ', ' '{print $5}' | sed 's/,.*//; s/\.svc:/.svc.cluster.local:/')
+    check_writes "${urls[@]}"
+}
+
+lose_volume() { # the name of a pod
+    local old_id
+    old_id=$(member_id "$1")
+    kubectl delete pvc "data-$1" --wait=false >/dev/null
+    kubectl delete pod "$1" >/dev/null
+    eventually has_other_id "$1" "$old_id"
+}
+
+has_other_id() {
+    local id
+    id=$(member_id "$1") && [ -n "$id" ] && [ "$id" != "$2" ]
+}

@@ -1,0 +1,45 @@
+# shellcheck shell=bash
+# The chart with one member and with three. Between these, a wrong order loses the quorum or founds a second cluster.
+# shellcheck source=../common.sh
+. "$(dirname "$0")/../common.sh"
+enter_namespace single
+
+step "an installation that fails is corrected"
+helm install etcd "$CHART" --set replicaCount=1,image.tag=missing,image.pullPolicy=Never >/dev/null
+eventually kubectl get pod etcd-0
+upgrade --set image.tag=
+start_writer http://etcd.single.svc.cluster.local:2379
+
+step "up to three"
+upgrade --set replicaCount=3
+check_cluster 3
+
+step "the first member loses its volume"
+lose_volume etcd-0
+check_cluster 3
+
+step "down to one"
+upgrade --set replicaCount=1
+equal "$(claims)" data-etcd-0
+check_cluster 1
+
+step "a rollback to three"
+rollback 0
+check_cluster 3
+
+step "a rollback to one"
+rollback 0
+equal "$(claims)" data-etcd-0
+check_cluster 1
+stop_writer
+
+step "a revision that does not start is rolled back"
+helm upgrade etcd "$CHART" --reuse-values --set config.election-timeout=1 >/dev/null
+eventually prints CrashLoopBackOff kubectl get pod etcd-0
+rollback 0
+check_cluster 1
+
+step "a new release of three is refused on the claim of one"
+helm uninstall etcd --wait >/dev/null
+refuses 'found a second cluster' install
+leave_namespace
