@@ -23,8 +23,9 @@ use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
 use regex::Regex;
 
 /// Programs a block may need that no test can give it: other machines, root, registries.
-pub const ELSEWHERE: [&str; 9] = [
+pub const ELSEWHERE: [&str; 10] = [
     "docker",
+    "helm",
     "kubectl",
     "systemctl",
     "cargo",
