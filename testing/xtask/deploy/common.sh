@@ -101,7 +101,7 @@ upgrade() { helm upgrade etcd "$CHART" --reuse-values "${WAIT[@]}" "$@" >/dev/nu
 rollback() { helm rollback etcd "$1" "${WAIT[@]}" >/dev/null; } # a revision; 0 is the previous one
 rolled_out() { kubectl rollout status statefulset/etcd --timeout=${TIMEOUT_SECS}s >/dev/null; }
 
-ctl() { kubectl exec etcd-0 -c etcd -- etcdctl "${etcdctl_options[@]}" "$@"; }
+ctl() { kubectl exec etcd-0 -c etcd -- etcdctl --dial-timeout=30s --command-timeout=30s "${etcdctl_options[@]}" "$@"; }
 pod_ids() { kubectl get pods "$@" -o 'jsonpath={..metadata.uid}'; }
 claims() { kubectl get pvc -o 'jsonpath={.items[*].metadata.name}'; }
 member_id() { ctl member list | awk -F ', ' -v name="$1" '$3 == name {print $1}'; }
