@@ -41,6 +41,13 @@ pub async fn listen_for_callers(replica: &Replica) {
     }
 }
 
+/// Judges the callers of a sole voter again before it serves. At their first call, it may not have known that it is one.
+pub async fn judge_before_serving(replica: &Replica) {
+    if replica.lineages.is_alone() {
+        judge_callers(replica).await;
+    }
+}
+
 /// Halts this member and lets it continue, as its callers require. Returns only if it has to yield, with the report of the
 /// cluster that it joins.
 pub fn wait_to_yield(replica: &Replica) -> LocalBoxFuture<'_, PeerReport> {

@@ -342,6 +342,7 @@ async fn get_ready(
         meetings::listen_for_callers(&parts.replica).await;
         first_user::begin(&parts.first_user);
         background::publish(parts.replica.clone()).await;
+        meetings::judge_before_serving(&parts.replica).await;
         rejoin::promote(&parts.replica, &shell.context).await;
         first_user::create(&parts.first_user).await;
         times::mark_start(&parts.timekeeper);
