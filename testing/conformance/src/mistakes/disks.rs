@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::io::{self, BufRead, ErrorKind, Read};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::ledger::{Number, Writes};
 use crate::command::run_on_thread;
@@ -69,16 +69,22 @@ pub async fn copy(from: &Path, to: &Path) -> Result<(), String> {
         .map(drop)
 }
 
+pub fn log_segments(data_dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(data_dir.join("member/wal"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let paths = entries.map(|entry| entry.path());
+    paths
+        .filter(|path| path.extension() == Some("wal".as_ref()))
+        .collect()
+}
+
 /// Flips a bit at the beginning of the raft log in a data directory, if that has one.
 pub fn damage_log(data_dir: &Path) -> Result<(), String> {
     const OFFSET: u64 = 40;
     let damage = || {
-        let paths = fs::read_dir(data_dir.join("member/wal"))?
-            .flatten()
-            .map(|entry| entry.path());
-        let first = paths
-            .filter(|path| path.extension() == Some("wal".as_ref()))
-            .min();
+        let first = log_segments(data_dir).into_iter().min();
         let file = File::options()
             .write(true)
             .read(true)

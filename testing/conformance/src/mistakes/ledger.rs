@@ -9,7 +9,7 @@
 //! * The operator has ordered a new beginning from data that lacks the write.
 //! * The write is of another branch, and the read is not of an accidental history that was founded later.
 //! * That history has several voters, and the witness was not running when the reader started. Nothing stops such a cluster.
-//! * The flags of the members name another cluster than that of the write.
+//! * The flags of the members name another cluster than that of the write, or the witness was restored for other founders.
 //! * Old copies of data directories may have formed a quorum without the write, or without a write that the reader has.
 //!   No member can be sure to detect that.
 
@@ -317,7 +317,9 @@ impl Ledger {
         let reader = &self.processes[read.process.0];
         let prevails = |witness: &Process| {
             if is_same_founding {
-                return write.marks.is_subset(&read.branch.marks);
+                let is_of_other_cluster =
+                    witness.data.has_other_founders && !witness.data.marks.is_subset(&read.branch.marks);
+                return write.marks.is_subset(&read.branch.marks) && !is_of_other_cluster;
             }
             let marks = write.marks.union(&witness.data.marks);
             let orders = marks.filter(|it| self.orders.contains_key(*it));

@@ -414,8 +414,11 @@ impl Site {
             }
         }
         disks::copy(from, &self[to].data_dir()).await?;
-        self[to].has_log_of_go = !from.join("member/kv").exists();
-        self.put_back(to, data);
+        // The directory of a member that waits for its cluster has no log, and replaces nothing.
+        if arrival == Arrival::Replacing || !disks::log_segments(from).is_empty() {
+            self[to].has_log_of_go = !from.join("member/kv").exists();
+            self.put_back(to, data);
+        }
         checks::accept_disk(&mut self[to])
     }
 
