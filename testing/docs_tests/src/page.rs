@@ -23,7 +23,7 @@ use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
 use regex::Regex;
 
 /// Programs a block may need that no test can give it: other machines, root, registries.
-pub const ELSEWHERE: [&str; 10] = [
+pub const ELSEWHERE: [&str; 11] = [
     "docker",
     "helm",
     "kubectl",
@@ -34,6 +34,7 @@ pub const ELSEWHERE: [&str; 10] = [
     "npx",
     "goreman",
     "install",
+    "runuser",
 ];
 
 /// The way in which a block is run.
