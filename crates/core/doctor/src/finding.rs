@@ -48,7 +48,7 @@ pub enum Problem {
         lists: Vec<(String, String)>,
     },
     TwoHistories {
-        /// A description of both histories, in English, as the member reports it.
+        /// A description of both lineages, in English, as the member reports it.
         sides: String,
     },
     DamagedStore,

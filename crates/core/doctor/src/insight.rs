@@ -65,7 +65,7 @@ pub struct MemberReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_dropped: Option<u64>,
     pub leases: u64,
-    /// The notice about another history that the member has met.
+    /// The notice about another lineage that the member has met.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub two_histories: Option<String>,
     /// The notice about damage in the member's store.

@@ -21,7 +21,7 @@ pub enum Advice {
     BeginEmpty,
 }
 
-/// This advice is also about the members of the other history, which may not know of the meeting.
+/// This advice is also about the members of the other lineage, which may not know of the meeting.
 pub const CHOOSE_A_HISTORY: &str = "move their data directories away";
 
 /// This advice comes with [`Advice::Restart`].

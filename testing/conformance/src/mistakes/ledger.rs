@@ -1,14 +1,14 @@
 //! Records what clients were told, and decides which writes a read must have. It has no I/O and no clock.
 //!
-//! Mistakes make histories branch. The ledger does not ask the members which branch they are on: clients leave
+//! Mistakes make lineages branch. The ledger does not ask the members which branch they are on: clients leave
 //! *marks* in the store, and each response has those of its [`Branch`].
 //!
 //! A read must have an earlier write if a *witness* can be reached: a running member that has the write. The
 //! exceptions are these:
 //!
 //! * The operator has ordered a new beginning from data that lacks the write.
-//! * The write is of another branch, and the read is not of an accidental history that was founded later.
-//! * That history has several voters, and the witness was not running when the reader started. Nothing stops such a cluster.
+//! * The write is of another branch, and the read is not of an accidental lineage that was founded later.
+//! * That lineage has several voters, and the witness was not running when the reader started. Nothing stops such a cluster.
 //! * The flags of the members name another cluster than that of the write, or the witness was restored for other founders.
 //! * Old copies of data directories may have formed a quorum without the write, or without a write that the reader has.
 //!   No member can be sure to detect that.
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::step::Member;
 
-/// Time for which a witness must have been running. Until histories meet, each serves its clients.
+/// Time for which a witness must have been running. Until lineages meet, each serves its clients.
 pub const MEETING_TIME: Duration = Duration::from_secs(2);
 
 /// Writes and marks are numbered by one counter, so a higher number is a later one.
@@ -30,7 +30,7 @@ pub type Writes = BTreeSet<Number>;
 pub struct Branch {
     /// The first write to the empty store. `None` if there was none yet.
     pub founding: Option<Number>,
-    /// One for each time that the history went on from a backup, a forced start or an earlier copy.
+    /// One for each time that the lineage went on from a backup, a forced start or an earlier copy.
     pub marks: BTreeSet<Number>,
 }
 
@@ -157,13 +157,13 @@ impl Ledger {
         self.disowned_before = self.next_number();
     }
 
-    /// The founding of the history that this data belongs to.
+    /// The founding of the lineage that this data belongs to.
     fn founding(&self, data: &Data) -> Option<Number> {
         let mut writes = data.writes.iter().filter_map(|number| self.writes.get(number));
         writes.next()?.branch.founding
     }
 
-    /// The founding of the history that this data belongs to, or the last new beginning that was ordered in it.
+    /// The founding of the lineage that this data belongs to, or the last new beginning that was ordered in it.
     pub fn beginning(&self, data: &Data) -> Option<Number> {
         let last = data
             .writes
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_older_history_may_lack_writes_of_a_younger_one() {
+    fn mistakes_older_lineage_may_lack_writes_of_a_younger_one() {
         let (mut ledger, a) = with_witness();
         let b = ledger.start(Member(1), Data::default(), Start::default());
         ledger.record_reachable(b, secs(10));

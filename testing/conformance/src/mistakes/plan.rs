@@ -3,7 +3,7 @@
 //! A mistake hits some members, its *victims*: they are stopped, something happens to their data or flags, and
 //! they are started. Meanwhile other members may be down, or lack the latest writes.
 //!
-//! Members in Go can't tell histories apart. So beside them, all mistakes hit the same minority, or a single
+//! Members in Go can't tell lineages apart. So beside them, all mistakes hit the same minority, or a single
 //! member, and a victim runs Keelson from its first mistake on. A cluster that is migrated as a whole has no such limit.
 
 use rand::rngs::StdRng;

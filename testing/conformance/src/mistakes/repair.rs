@@ -288,7 +288,7 @@ async fn replace(site: &mut Site, members: &[Member], at: Member) -> Result<(), 
     Ok(())
 }
 
-/// Recovers from the directories of the wanted history, and adds the other members.
+/// Recovers from the directories of the wanted lineage, and adds the other members.
 async fn recover(site: &mut Site) -> Result<(), String> {
     let all = site.members();
     site.stop(&all).await;

@@ -36,7 +36,7 @@ pub enum Step {
     Start(Vec<Member>),
     /// Lets clients write and read.
     Pause,
-    /// Lets clients write and read for so long that all histories meet, and checks members and disks.
+    /// Lets clients write and read for so long that all lineages meet, and checks members and disks.
     Observe,
     SetState(Member, ClusterState),
     UseKeelson(Member),

@@ -1,4 +1,4 @@
-//! Members with different histories of one cluster: neither is changed, and both say so.
+//! Members with different lineages of one cluster: neither is changed, and both say so.
 
 use std::path::Path;
 use std::process::Command;
@@ -471,7 +471,7 @@ async fn wipe_after_restore(tools: &Tools) -> Result<(), String> {
     has_keys(tools, &members, LAST, "saved\nkept\n").await
 }
 
-/// Two restores of one backup have the same keys. Only their identities show that they are different histories.
+/// Two restores of one backup have the same keys. Only their identities show that they are different lineages.
 async fn compare_backups_of_two_restores(tools: &Tools) -> Result<(), String> {
     let (mut members, backup) = back_up_and_wipe(tools).await?;
     let (tools, backup) = (&tools.with_our_tools(), backup.path().display().to_string());

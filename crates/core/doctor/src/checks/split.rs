@@ -1,4 +1,4 @@
-//! Checks whether the servers are one cluster with one history.
+//! Checks whether the servers are one cluster with one lineage.
 
 use std::collections::BTreeSet;
 
