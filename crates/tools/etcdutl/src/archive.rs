@@ -12,8 +12,8 @@ use cli_output::progress::Steps;
 use serde_json::json;
 use types::print;
 
-use crate::Failure;
 use crate::arguments::{ArchiveCommand, ArchiveSource};
+use crate::{Failure, print_before_failure};
 
 pub fn run(command: ArchiveCommand, format: Format) -> Result<String, Failure> {
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
@@ -193,7 +193,7 @@ fn verify(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
             "All objects can be read, and each continues the one before it.\n".to_owned(),
         ));
     }
-    print!("{}", report(format, result, problems.join("\n") + "\n"));
+    print_before_failure(&report(format, result, problems.join("\n") + "\n"));
     let advice = if errors.iter().all(is_wrong_key) {
         "Name a file with all keys that the archive was written with: --archive-key-file."
     } else {

@@ -150,6 +150,11 @@ fn main() -> ExitCode {
     }
 }
 
+/// Prints the report of a command that fails anyway. `print!` would panic if the reader has stopped.
+fn print_before_failure(text: &str) {
+    let _ = std::io::stdout().write_all(text.as_bytes());
+}
+
 /// Prints the result. A reader that has stopped early, such as `head`, is no failure.
 fn finish(text: &str) -> ExitCode {
     match std::io::stdout().write_all(text.as_bytes()) {

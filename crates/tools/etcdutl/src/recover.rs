@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::arguments::Recover;
 use crate::database::{check_no_stream, scratch, unused_log};
-use crate::{Failure, create_data_dir, initial_cluster_failure};
+use crate::{Failure, create_data_dir, initial_cluster_failure, print_before_failure};
 
 /// A recovered cluster has a new identity, and an archive accepts only clusters that were restored from it.
 const ARCHIVE_ADVICE: &str = "The old cluster had an archive, which the new one cannot continue. Before you start it, \
@@ -66,7 +66,7 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
         }
         [only] => backups[only.copies[0]],
         _ => {
-            print!("{}", report(None));
+            print_before_failure(&report(None));
             return Err(several_lineages(&backups));
         }
     };
