@@ -214,9 +214,17 @@ async fn limit_of_watchers_is_logged(tools: &Tools) -> Outcome {
     const WATCHERS_MAX: usize = 100_000;
     let server = Server::start(&tools.ours, &[]).await?;
     let mut watches = WatchClient::new(channel(server.address()));
-    let requests = stream::repeat(create(0)).take(WATCHERS_MAX + 1);
+    // Crate `h2` closes a connection on which too many small responses are unread, so each response permits a request.
+    static PERMITS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(100);
+    let requests = stream::repeat(create(0))
+        .take(WATCHERS_MAX + 1)
+        .then(|request| async {
+            PERMITS.acquire().await.expect("it stays open").forget();
+            request
+        });
     let mut responses = watches.watch(requests).await?.into_inner();
     for number in 0..=WATCHERS_MAX {
+        PERMITS.add_permits(1);
         let response = responses.message().await?.ok_or("the stream ends")?;
         assert_eq!(response.canceled, number == WATCHERS_MAX);
     }
