@@ -266,7 +266,7 @@ impl Error {
         }
     }
 
-    /// Which of etcd's errors the server has responded with, if any.
+    /// The kind of the server's error, if it is one of etcd's.
     pub fn kind(&self) -> Option<ErrorKind> {
         self.server_message().and_then(ErrorKind::from_text)
     }
