@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::Listed;
 use crate::descent::{ParentName, ReplacedName};
-use crate::starts::StartName;
+use crate::starts::{DISPUTED, StartName};
 
 /// Ends the name of the last part of a base. It is written last and removed first.
 const LAST: &str = "-last";
@@ -59,6 +59,7 @@ pub(crate) struct Catalog {
     pub parent: Option<ParentName>,
     pub replaced: Vec<ReplacedName>,
     pub starts: Vec<StartName>,
+    pub is_disputed: bool,
     /// The [`Listed::tag`] of each object, by its full name.
     pub tags: BTreeMap<String, u64>,
     pub bytes: u64,
@@ -187,6 +188,7 @@ impl Catalog {
                 }
                 ["replaces", name] => catalog.replaced.extend(ReplacedName::parse(name)),
                 ["starts", name] => catalog.starts.extend(StartName::parse(name)),
+                [DISPUTED] => catalog.is_disputed = true,
                 ["bases", name, part] => {
                     let (Some(name), Ok(number)) =
                         (BaseName::parse(name), part.trim_end_matches(LAST).parse())

@@ -13,7 +13,7 @@
 //! * an object never changes, and is created only if its name is free. That is the only lock between members;
 //! * a member continues a history only if its own store continues the last section;
 //! * an object is removed only after those that take its place were read back;
-//! * other histories than a member's own are never changed;
+//! * a member adds sections and bases only to its own history, and removes nothing from another;
 //! * only the names of objects decide which history a restore means.
 //!
 //! All calls block. The clock is behind [`Member`], and the network behind [`Bucket`].

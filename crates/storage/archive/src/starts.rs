@@ -2,7 +2,8 @@
 //!
 //! Each start of a member has a random number, its *run*. The member saves it in its data directory, and announces it in
 //! the history before it writes there. An announced run that the directory does not know is that of another copy.
-//! A new member has no runs that could tell, so it relies on those of the other members.
+//! A new member has no runs that could tell, so it relies on those of the other members. These may be removed before it
+//! asks, so a member that finds a run of another copy marks the history as *disputed*.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,6 +14,9 @@ use crate::{EarlierRun, Error, HistoryDirectory, Member, PeerRecord};
 
 /// The announcements of each member that the retention keeps.
 const KEPT_STARTS: u64 = 8;
+
+/// The name of the object that marks a history as disputed.
+pub(crate) const DISPUTED: &str = "disputed";
 
 /// The name of the object that announces a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -134,5 +138,13 @@ impl HistoryDirectory {
             run: member.run,
         };
         self.create(&name.to_string(), Vec::new()).map(drop)
+    }
+
+    /// From now on, a member without a record enters this history only if another member confirms it.
+    pub(crate) fn dispute(&self, catalog: &Catalog) -> Result<(), Error> {
+        if !catalog.is_disputed {
+            self.create(DISPUTED, Vec::new())?;
+        }
+        Ok(())
     }
 }

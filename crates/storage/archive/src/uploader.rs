@@ -8,7 +8,6 @@
 //! its place to another copy begins a new history. One of several members first waits, because it may only have returned
 //! with an old directory to the cluster that writes the history.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,8 +55,6 @@ pub struct Uploader {
     written_with_old_key: Option<(HistoryName, u64)>,
     /// Histories that the store does not continue. It could seem to later, once it has passed their revision.
     diverged: Vec<HistoryName>,
-    /// Histories that the records of other members have shown to be those of another copy.
-    denied: BTreeSet<HistoryName>,
     /// The history in which this run is announced.
     announced: Option<HistoryName>,
     /// Whether another copy of this member has started in the history since this one last ran. It then only reads.
@@ -111,7 +108,6 @@ impl Uploader {
             written: None,
             written_with_old_key: None,
             diverged: Vec::new(),
-            denied: BTreeSet::new(),
             announced: None,
             is_displaced: false,
             inspection: Arc::default(),
@@ -426,12 +422,12 @@ impl Uploader {
                 if last_name != Some(name) {
                     match catalog.is_of_other_copy(member)? {
                         Some(true) => {
-                            self.denied.insert(name);
+                            history.dispute(catalog)?;
                             (of_other_copy, is_descendant) = (Some(name), true);
                             continue;
                         }
-                        // The members that have denied it were removed before they began a history.
-                        None if self.denied.contains(&name) => {
+                        // Two copies have claimed the history, and no member can tell which one this is.
+                        None if catalog.is_disputed => {
                             self.diverged.push(name);
                             return self.find_end(member);
                         }
@@ -448,7 +444,9 @@ impl Uploader {
                 }
                 // A store that was fetched has no record of its runs.
                 self.is_displaced = member.last_history.is_some() && catalog.has_unknown_start(member);
-                if !self.is_displaced {
+                if self.is_displaced {
+                    history.dispute(catalog)?;
+                } else {
                     self.announce(member, history, catalog)?;
                 }
                 let position = self.skip_lost(name, catalog, head.position);

@@ -72,7 +72,7 @@ fn copy_of_a_whole_cluster_never_writes_into_the_history_of_its_restarted_origin
     let (history, objects) = (format!("{}/", origin[0].history().name), names(&bucket, ""));
     let of_origin = || {
         let mut all = names(&bucket, "");
-        all.retain(|name| name.starts_with(&history));
+        all.retain(|name| name.starts_with(&history) && !name.ends_with("/disputed"));
         all
     };
     put(&mut copy, "junk");
@@ -130,14 +130,43 @@ fn new_or_emptied_member_of_a_copy_never_writes_into_the_history_of_the_origin()
 
 #[test]
 fn new_member_of_a_copy_begins_a_history_if_the_others_are_removed() {
-    let (_, archive) = new_archive();
-    let origin = cluster(&archive);
-    let mut copy = [copy_of(&origin[0]), new_member(&origin[0], 4)];
-    copy[0].forget_runs();
-    put(&mut copy, "junk");
-    wait(&mut copy, 2);
-    wait(&mut copy[1..], 3);
-    assert_apart(&origin, &copy[1..]);
+    // Either the copied member or the new one has reached the storage before the removal.
+    for witness in [0, 1] {
+        let (_, archive) = new_archive();
+        let origin = cluster(&archive);
+        let mut copy = [copy_of(&origin[0]), new_member(&origin[0], 4)];
+        copy[0].forget_runs();
+        put(&mut copy, "junk");
+        copy[1].peer_records = [copy[0].record()].into();
+        assert!(matches!(copy[witness].tick(), Err(Error::Displaced(_))));
+
+        let mut origin = origin.map(Node::restart);
+        wait(&mut origin, 1);
+        let [_, new] = copy;
+        let mut copy = [new.restart()];
+        wait(&mut copy, 3);
+        assert_apart(&origin, &copy);
+    }
+}
+
+#[test]
+fn new_member_needs_a_confirmation_only_for_a_disputed_history() {
+    for is_disputed in [false, true] {
+        let (_, archive) = new_archive();
+        let mut nodes = Vec::from(cluster(&archive));
+        if is_disputed {
+            let mut copy = copy_of(&nodes[0]);
+            copy.forget_runs();
+            assert!(matches!(copy.tick(), Err(Error::Displaced(_))));
+        }
+        nodes.push(new_member(&nodes[0], 4));
+        // Without the others, it is like the only member with an archive in a cluster of Go members.
+        nodes.drain(..if is_disputed { 2 } else { 3 });
+        put(&mut nodes, "later");
+        wait(&mut nodes, 100);
+        assert_eq!(archive.inner.histories().unwrap().len(), 1);
+        assert!(nodes.iter().all(|it| it.problem().is_none()));
+    }
 }
 
 #[test]
