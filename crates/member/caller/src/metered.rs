@@ -89,6 +89,11 @@ impl Metered {
         self.services.direct().expect("`direct_calls` has checked this")
     }
 
+    /// The bound for large requests in progress, if there is one.
+    pub fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
+        self.services.request_memory()
+    }
+
     pub fn audit(&self) -> &Audit {
         &self.telemetry.audit
     }
@@ -179,10 +184,6 @@ impl Clone for Metered {
 impl DirectCalls for Metered {
     fn message_bytes_max(&self) -> usize {
         self.direct().message_bytes_max()
-    }
-
-    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
-        self.direct().request_memory()
     }
 
     fn begin(

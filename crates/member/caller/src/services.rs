@@ -19,17 +19,17 @@ pub trait GrpcService: Send + Sync + 'static {
     fn direct(&self) -> Option<&dyn DirectService> {
         None
     }
+
+    /// The bound for large requests in progress, if there is one.
+    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
+        None
+    }
 }
 
 /// The handlers of [direct calls](connections::direct).
 pub trait DirectService {
     /// Maximum size of a request's message.
     fn message_bytes_max(&self) -> usize;
-
-    /// The bound for large requests in progress, if there is one.
-    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
-        None
-    }
 
     /// Starts the handler of a call with one message.
     fn call(

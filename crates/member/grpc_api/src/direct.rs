@@ -13,8 +13,8 @@ use caller::access::Head;
 use caller::admission::Admission;
 use caller::admission::response_memory::{Reserved, release_when_parts_are_sent, release_when_sent};
 use caller::services::{DirectService, GrpcRequestBody};
+use connections::ClientLoad;
 use connections::direct::{BoxFuture, DirectCall, DirectMethod, Message, MessageStream, PREFIX_BYTES};
-use connections::{ClientLoad, RequestMemory};
 use futures_util::future::{Either, Ready, ready};
 use grpc::encoded::etcdserverpb::watch_server::Watch;
 use grpc::etcdserverpb::lease_server::Lease;
@@ -115,7 +115,6 @@ pub struct DirectHandlers {
     pub leases: Arc<Leases>,
     pub watches: Arc<Watches>,
     pub message_bytes_max: usize,
-    pub request_memory: Option<Arc<RequestMemory>>,
 }
 
 impl DirectHandlers {
@@ -139,10 +138,6 @@ impl DirectHandlers {
 impl DirectService for DirectHandlers {
     fn message_bytes_max(&self) -> usize {
         self.message_bytes_max
-    }
-
-    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
-        self.request_memory.as_ref()
     }
 
     fn call(

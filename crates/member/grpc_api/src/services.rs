@@ -14,12 +14,13 @@ use archiver::times::Times;
 use caller::access::Access;
 use caller::admission::Admission;
 use caller::admission::fair_pool::Kind;
-use caller::admission::response_memory::Reservation;
+use caller::admission::response_memory::{AsJson, Reservation};
 use caller::services::{ConsoleCalls, DirectService, GrpcFuture, GrpcRequestBody, GrpcService};
 use caller::slow_requests::SlowRequests;
 use cluster::refetch::OrderSlot;
 use connections::RequestMemory;
 use connections::direct::BoxFuture;
+use connections::request_memory::{Decoder, Share};
 use futures_util::FutureExt;
 use grpc::encoded::etcdserverpb::kv_server::{Kv as _, KvServer};
 use grpc::encoded::etcdserverpb::watch_server::WatchServer;
@@ -34,7 +35,7 @@ use grpc::keelson::v1::repair_server::RepairServer;
 use grpc::keelson::v1::times_server::TimesServer;
 use grpc::v3electionpb::election_server::ElectionServer;
 use grpc::v3lockpb::lock_server::LockServer;
-use grpc_encoding::{Encoding, RequestBody};
+use grpc_encoding::{Encoding, RequestBody, Reserve};
 use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
@@ -89,6 +90,7 @@ pub struct Services {
     /// For the calls that skip tonic's servers.
     handlers: DirectHandlers,
     auth_handler: Arc<Auth>,
+    request_memory: Option<Arc<RequestMemory>>,
 }
 
 impl Services {
@@ -176,9 +178,9 @@ impl Services {
                 leases,
                 watches,
                 message_bytes_max: max,
-                request_memory,
             },
             auth_handler: auth,
+            request_memory,
         }
     }
 }
@@ -219,6 +221,10 @@ impl GrpcService for Services {
     fn direct(&self) -> Option<&dyn DirectService> {
         Some(&self.handlers)
     }
+
+    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
+        self.request_memory.as_ref()
+    }
 }
 
 impl Services {
@@ -233,10 +239,7 @@ impl Services {
             message_bytes_max: self.handlers.message_bytes_max,
         };
         let future: GrpcFuture = match service {
-            "etcdserverpb.KV" => Box::pin(encode_elsewhere(
-                self.handlers.kv.admission.clone(),
-                call(&self.kv, request),
-            )),
+            "etcdserverpb.KV" => self.call_kv(request),
             "etcdserverpb.Watch" => call(&self.watch, request),
             "etcdserverpb.Lease" => call(&self.lease, request),
             "etcdserverpb.Cluster" => call(&self.cluster, request),
@@ -255,6 +258,25 @@ impl Services {
             }
         };
         ServiceFuture { future, method }
+    }
+
+    fn call_kv(&self, mut request: Request<CallRequest>) -> GrpcFuture {
+        let admission = self.handlers.kv.admission.clone();
+        // The gateway has reserved the memory of its requests.
+        let memory = self.request_memory.as_ref();
+        let Some(memory) = memory.filter(|_| request.extensions().get::<AsJson>().is_none()) else {
+            return Box::pin(encode_elsewhere(admission, call(&self.kv, request)));
+        };
+        let share = Share::new(memory, Decoder::Tonic);
+        let reserve: Reserve =
+            Arc::new(move |context: &mut Context<'_>, size: usize| share.poll_reserve(context, size));
+        let message_bytes_max = self.handlers.message_bytes_max;
+        request
+            .body_mut()
+            .wait_for_memory(reserve.clone(), message_bytes_max);
+        let response = encode_elsewhere(admission, call(&self.kv, request));
+        // Tonic drops the body before it calls the handler, but the memory is in use until the response.
+        Box::pin(response.inspect(move |_| drop(reserve)))
     }
 }
 

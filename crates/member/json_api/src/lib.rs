@@ -21,20 +21,23 @@ use std::future::{Future, pending};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use caller::admission::response_memory::{AsJson, Reservation, release_when_sent};
 use caller::audit::{Record, Via};
 use caller::metered::{Metered, MeteredBody, MeteredFuture};
 use caller::services::CallBody;
+use connections::request_memory::{Decoder, Share, UNCOUNTED_BYTES_MAX};
 use connections::{
-    ClientAddress, ClientLoad, ConnectionGuard, DrainOnDrop, HalfClose, ResponseBody, ResponseFuture,
-    StopSignal, half_closed,
+    ClientAddress, ClientLoad, ConnectionGuard, DrainOnDrop, HalfClose, RequestMemory, ResponseBody,
+    ResponseFuture, StopSignal, half_closed,
 };
 use futures_util::stream::{self, Stream, StreamExt};
 use grpc_encoding::EncodedCodec;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE};
+use http::header::{
+    AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE,
+};
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use http_body::Frame;
@@ -85,6 +88,11 @@ impl Gateway {
         self.channel.0.set_local_address(address);
     }
 
+    /// The bound for large requests in progress, if there is one.
+    pub fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
+        self.channel.0.request_memory()
+    }
+
     /// Begins the record of a request for the audit log, and adds it to the request.
     pub fn audit(&self, request: &mut Parts) -> Option<Record> {
         let audit = Some(self.channel.0.audit()).filter(|audit| audit.is_enabled())?;
@@ -126,7 +134,15 @@ impl Gateway {
                 Err(_) => Refusal::new(3, "unexpected EOF"),
             })
         });
-        self.call(method, &Caller::of(&head), Box::pin(chunks)).await
+        let mut chunks: BodyChunks = Box::pin(chunks);
+        // Other services have small requests, or calls that would keep the memory for any time.
+        let is_for_keys = |method: &Method| method.rpc.starts_with("/etcdserverpb.KV/");
+        let memory = self.request_memory().filter(|_| method.is_some_and(is_for_keys));
+        let share = memory.map(|memory| Arc::new(Share::new(memory, Decoder::Json)));
+        if let Some(share) = &share {
+            chunks = wait_for_memory(chunks, share.clone(), &head.headers, self.json_bytes_max);
+        }
+        self.call(method, &Caller::of(&head), chunks).await
     }
 
     /// Makes a call with the requests in the body.
@@ -177,6 +193,33 @@ impl Gateway {
             (true, _) => call.stream(reader.into_requests()).await,
         }
     }
+}
+
+/// Makes a large body wait for its memory before it is read. Without a length, it counts as one of `bytes_max`.
+fn wait_for_memory(
+    mut chunks: BodyChunks,
+    share: Arc<Share>,
+    headers: &HeaderMap,
+    bytes_max: usize,
+) -> BodyChunks {
+    let length = headers
+        .get(CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    let large_length = length.filter(|length| *length > UNCOUNTED_BYTES_MAX);
+    let size = large_length.unwrap_or(bytes_max).min(bytes_max);
+    let mut received = 0;
+    Box::pin(stream::poll_fn(move |context| {
+        if (large_length.is_some() || received > UNCOUNTED_BYTES_MAX)
+            && let Err(refusal) = ready!(share.poll_reserve(context, size))
+        {
+            return Poll::Ready(Some(Err(to_refusal(refusal))));
+        }
+        let chunk = ready!(chunks.poll_next_unpin(context));
+        if let Some(Ok(chunk)) = &chunk {
+            received += chunk.len();
+        }
+        Poll::Ready(chunk)
+    }))
 }
 
 /// The client of the gateway.

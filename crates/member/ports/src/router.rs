@@ -13,7 +13,8 @@ use caller::services::CallBody;
 use connections::direct::{DirectCalls, DirectMethod};
 use connections::response::{HttpResponse, not_found, text};
 use connections::{
-    DrainOnDrop, HalfClose, NetworkBody, RequestBody, ResponseBody, ResponseFuture, Service, half_closed,
+    DrainOnDrop, HalfClose, NetworkBody, RequestBody, RequestMemory, ResponseBody, ResponseFuture, Service,
+    half_closed,
 };
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{Method, Request, Response, StatusCode, Version};
@@ -135,6 +136,13 @@ impl Service for Router {
 
     fn direct_calls(&self) -> Option<&dyn DirectCalls> {
         self.grpc.as_ref()?.direct_calls()
+    }
+
+    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
+        match &self.grpc {
+            Some(grpc) => grpc.request_memory(),
+            None => self.gateway.as_ref()?.request_memory(),
+        }
     }
 
     fn respond(&self, request: Request<RequestBody>) -> ResponseFuture {

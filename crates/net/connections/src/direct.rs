@@ -13,7 +13,6 @@ use tonic::{Request, Status};
 use crate::client::Client;
 use crate::client_load::ClientLoad;
 use crate::request_body::RequestBody;
-use crate::request_memory::RequestMemory;
 
 /// Length of the flag and the size before a gRPC message.
 pub const PREFIX_BYTES: usize = 5;
@@ -25,9 +24,6 @@ pub type Head = Request<()>;
 pub trait DirectCalls {
     /// Maximum size of a request's message.
     fn message_bytes_max(&self) -> usize;
-
-    /// The bound for large requests in progress, if there is one.
-    fn request_memory(&self) -> Option<&Arc<RequestMemory>>;
 
     /// Begins a call whose headers have arrived. `version` is the value of `client-api-version`.
     fn begin(

@@ -105,7 +105,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http2Connection<S> {
         let (now, keepalive) = (Instant::now(), limits.keepalive);
         Http2Connection {
             socket: TimedSocket::new(socket, limits.stall_timeout),
-            calls: Calls::new(limits.http2_settings(), service, client, uploads),
+            calls: Calls::new(limits.http2_settings(&*service), service, client, uploads),
             unread: read,
             started: now,
             last_read: now,

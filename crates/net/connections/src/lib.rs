@@ -32,7 +32,7 @@ mod http2_connection;
 mod limits;
 mod network_body;
 mod request_body;
-mod request_memory;
+pub mod request_memory;
 pub mod response;
 mod runtimes;
 mod serve;

@@ -8,6 +8,9 @@ use hyper_util::rt::TokioTimer;
 use logging::Limit;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::request_memory::{UNCOUNTED_BYTES_MAX, WAITING_BYTES_MAX};
+use crate::service::Service;
+
 /// Limits for connections.
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -51,6 +54,12 @@ const HEADERS_BYTES_MAX: u32 = 64 << 10;
 /// of the largest requests, so that a single stream can use a fast network fully.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
+
+/// hyper's default size for the buffer of an HTTP/1 connection. It limits the headers, and an idle connection keeps it.
+const HTTP1_BUFFER_BYTES_MAX: u64 = 408 << 10;
+
+/// The number of HTTP/1 buffers that together are as large as the memory of requests, if that has a bound.
+const HTTP1_BUFFERS: u64 = 256;
 
 pub(super) static CONNECTIONS: Limit = Limit::new(
     "connections",
@@ -122,17 +131,22 @@ impl Limits {
         }
     }
 
-    pub(super) fn http2_settings(&self) -> http2::Settings {
+    pub(super) fn http2_settings(&self, service: &dyn Service) -> http2::Settings {
+        let (stream_window, connection_window) = match service.request_memory() {
+            None => (STREAM_WINDOW, CONNECTION_WINDOW),
+            // Unread data of requests that wait for memory must not use up the connection's window.
+            Some(_) => (UNCOUNTED_BYTES_MAX as u32, CONNECTION_WINDOW + WAITING_BYTES_MAX),
+        };
         http2::Settings {
             streams_max: self.streams_max,
-            stream_window: STREAM_WINDOW,
-            connection_window: CONNECTION_WINDOW,
+            stream_window,
+            connection_window,
             header_bytes_max: HEADERS_BYTES_MAX as usize,
             frame_limits: self.frame_limits,
         }
     }
 
-    pub(super) fn http1_builder(&self) -> Builder {
+    pub(super) fn http1_builder(&self, service: &dyn Service) -> Builder {
         let mut builder = Builder::new();
         builder
             .timer(TokioTimer::new())
@@ -142,6 +156,11 @@ impl Limits {
             // curl.
             .title_case_headers(true)
             .header_read_timeout(self.request_head_timeout);
+        if let Some(memory) = service.request_memory() {
+            let bytes =
+                (memory.bytes / HTTP1_BUFFERS).clamp(HEADERS_BYTES_MAX.into(), HTTP1_BUFFER_BYTES_MAX);
+            builder.max_buf_size(bytes as usize);
+        }
         builder
     }
 }

@@ -11,6 +11,8 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tonic::Status;
 
+use crate::request_memory::UNCOUNTED_BYTES_MAX;
+
 /// The body of a request.
 pub enum NetworkBody {
     /// From an HTTP/1 connection.
@@ -40,9 +42,9 @@ struct Received {
     call: Option<Waker>,
 }
 
-/// The call is woken when the handler has read this many bytes, which are a small part of a window. Fewer bytes can
+/// The call is woken when the handler has read this many bytes, which are half of the smallest window. Fewer bytes can
 /// wait until the call is polled for another reason.
-const USED_BYTES_MIN: usize = 64 << 10;
+const USED_BYTES_MIN: usize = UNCOUNTED_BYTES_MAX / 2;
 
 impl Received {
     fn count_used(&mut self, bytes: usize) {

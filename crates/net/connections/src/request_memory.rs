@@ -1,78 +1,189 @@
-//! Bounds the memory of the large requests of all direct calls, from their first bytes to their response.
+//! Bounds the memory of large requests, from their first bytes to their response.
 //!
-//! A request that does not fit is refused, because waiting would keep its bytes in memory. It counts with its whole size
-//! once it has passed [`UNCOUNTED_BYTES_MAX`], so that the accepted ones can complete.
+//! A request reserves its whole size at once, before the rest of it is read, and waits in order of arrival if that is
+//! not free. A request that has memory never waits for more, so partly read ones can't block each other.
+//!
+//! Flow control stops the client of a waiting request: TCP's, or the window of its HTTP/2 stream, which is as small as
+//! [`UNCOUNTED_BYTES_MAX`] on ports with this bound. The bytes that arrive until then have a bound of their own. A request
+//! is refused if it exceeds that, or waits too long.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
-/// Requests up to this size are never refused.
-pub(crate) const UNCOUNTED_BYTES_MAX: usize = 64 << 10;
+use crate::direct::BoxFuture;
+use crate::limits::REQUEST_MEMORY;
+
+/// Requests up to this size never wait.
+pub const UNCOUNTED_BYTES_MAX: usize = 64 << 10;
+
+/// Waiting requests together hold as much as the others may, but no more than this.
+pub(crate) const WAITING_BYTES_MAX: u32 = 32 << 20;
+
+/// The longest wait. A request whose client has stopped sending loses its memory earlier.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The bytes that one permit stands for.
+const UNIT_BYTES: u64 = 1 << 10;
 
 pub struct RequestMemory {
-    used: AtomicU64,
-    max: u64,
+    pub(crate) bytes: u64,
+    free: Arc<Semaphore>,
+    free_for_waiting: Semaphore,
     refusal: Status,
 }
 
 impl RequestMemory {
-    pub fn new(max: u64, refusal: Status) -> Self {
+    pub fn new(bytes: u64, refusal: Status) -> Self {
         RequestMemory {
-            used: AtomicU64::new(0),
-            max,
+            bytes,
+            free: Arc::new(Semaphore::new(units(bytes) as usize)),
+            free_for_waiting: Semaphore::new(units(bytes.min(WAITING_BYTES_MAX.into())) as usize),
             refusal,
         }
     }
+
+    /// A request that is larger than the memory takes all of it.
+    async fn reserve(self: Arc<Self>, decoder: Decoder, size: usize) -> Result<OwnedSemaphorePermit, Status> {
+        let needed = units((size as u64).saturating_mul(decoder.copies()).min(self.bytes));
+        if let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(needed) {
+            return Ok(permit);
+        }
+        let held = units(decoder.waiting_bytes() as u64);
+        let _place = self
+            .free_for_waiting
+            .try_acquire_many(held)
+            .map_err(|_| self.refuse())?;
+        REQUEST_MEMORY.delays();
+        let acquiring = Arc::clone(&self.free).acquire_many_owned(needed);
+        let acquired = tokio::time::timeout(TIMEOUT, acquiring).await;
+        acquired.ok().and_then(Result::ok).ok_or_else(|| self.refuse())
+    }
+
+    fn refuse(&self) -> Status {
+        REQUEST_MEMORY.reached(None);
+        self.refusal.clone()
+    }
 }
 
-/// The bytes of one request. Dropping it releases them.
-pub(crate) struct Share {
+fn units(bytes: u64) -> u32 {
+    u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX)
+}
+
+/// The code that reads a request.
+#[derive(Clone, Copy)]
+pub enum Decoder {
+    Direct,
+    Tonic,
+    Json,
+}
+
+impl Decoder {
+    /// The memory of a request relative to its size, with the buffers in which it is converted.
+    fn copies(self) -> u64 {
+        match self {
+            Decoder::Direct => 1,
+            Decoder::Tonic => 2,
+            Decoder::Json => 3,
+        }
+    }
+
+    /// The memory of a waiting request. A handler has read a window of it, and the client has sent the next one.
+    fn waiting_bytes(self) -> usize {
+        match self {
+            Decoder::Direct => UNCOUNTED_BYTES_MAX,
+            Decoder::Tonic | Decoder::Json => 2 * UNCOUNTED_BYTES_MAX,
+        }
+    }
+}
+
+/// The memory of one request. Dropping it releases the memory, or ends the wait.
+pub struct Share {
     memory: Arc<RequestMemory>,
-    bytes: u64,
+    decoder: Decoder,
+    state: Mutex<State>,
+}
+
+enum State {
+    Unused,
+    Waiting(BoxFuture<OwnedSemaphorePermit>),
+    Decided(Result<OwnedSemaphorePermit, Status>),
 }
 
 impl Share {
-    pub fn new(memory: &Arc<RequestMemory>) -> Self {
+    pub fn new(memory: &Arc<RequestMemory>, decoder: Decoder) -> Self {
         Share {
             memory: Arc::clone(memory),
-            bytes: 0,
+            decoder,
+            state: Mutex::new(State::Unused),
         }
     }
 
-    /// Records the size that the request has reached. The only large request may have any size.
-    pub fn grow_to(&mut self, bytes: u64) -> Result<(), Status> {
-        let added = bytes.saturating_sub(self.bytes);
-        self.bytes += added;
-        let used = self.memory.used.fetch_add(added, Relaxed) + added;
-        if used > self.memory.max.max(self.bytes) {
-            return Err(self.memory.refusal.clone());
+    /// Waits for the memory of a request of this size. Only the size in the first call counts.
+    pub fn poll_reserve(&self, context: &mut Context<'_>, size: usize) -> Poll<Result<(), Status>> {
+        let mut state = self.state.lock();
+        loop {
+            let next = match &mut *state {
+                State::Unused => {
+                    State::Waiting(Box::pin(Arc::clone(&self.memory).reserve(self.decoder, size)))
+                }
+                State::Waiting(reserving) => State::Decided(ready!(reserving.as_mut().poll(context))),
+                State::Decided(Ok(_)) => return Poll::Ready(Ok(())),
+                State::Decided(Err(refusal)) => return Poll::Ready(Err(refusal.clone())),
+            };
+            *state = next;
         }
-        Ok(())
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.memory.used.fetch_sub(self.bytes, Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+    use std::task::Waker;
+
     use super::*;
 
-    #[test]
-    fn request_that_exceeds_the_memory_is_refused_unless_it_is_alone() {
-        let memory = Arc::new(RequestMemory::new(100, Status::unknown("full")));
-        let (mut first, mut second) = (Share::new(&memory), Share::new(&memory));
-        assert!(first.grow_to(60).is_ok() && second.grow_to(40).is_ok());
-        assert_eq!(second.grow_to(41).unwrap_err().message(), "full");
-        drop(second);
-        assert!(first.grow_to(500).is_ok());
+    /// The memory of the tests, in which two direct calls can wait.
+    const BYTES: usize = 2 * UNCOUNTED_BYTES_MAX;
+
+    fn shares<const N: usize>() -> [Share; N] {
+        let memory = Arc::new(RequestMemory::new(BYTES as u64, Status::unknown("full")));
+        std::array::from_fn(|_| Share::new(&memory, Decoder::Direct))
+    }
+
+    /// Whether the request gets its memory. Pending while it waits.
+    fn poll(share: &Share, size: usize) -> Poll<bool> {
+        let reserved = share.poll_reserve(&mut Context::from_waker(Waker::noop()), size);
+        reserved.map(|reserved| reserved.is_ok())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_requests_wait_for_memory_in_order_of_arrival() {
+        let [first, oversized, third] = shares();
+        assert_eq!(poll(&first, BYTES / 2), Poll::Ready(true));
+        assert_eq!(poll(&oversized, 10 * BYTES), Poll::Pending);
+        assert_eq!(poll(&third, BYTES / 2), Poll::Pending);
+        assert_eq!(poll(&first, BYTES), Poll::Ready(true), "it never waits again");
         drop(first);
-        assert_eq!(memory.used.load(Relaxed), 0);
+        assert_eq!(poll(&third, BYTES / 2), Poll::Pending);
+        assert_eq!(poll(&oversized, 10 * BYTES), Poll::Ready(true));
+        drop(oversized);
+        assert_eq!(poll(&third, BYTES / 2), Poll::Ready(true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_request_is_refused_if_too_many_wait_or_after_the_timeout() {
+        let [first, canceled, second, excess, late] = shares();
+        assert_eq!(poll(&first, BYTES), Poll::Ready(true));
+        assert_eq!([poll(&canceled, BYTES), poll(&second, BYTES)], [Poll::Pending; 2]);
+        assert_eq!(poll(&excess, BYTES), Poll::Ready(false));
+        drop(canceled);
+        assert_eq!(poll(&late, BYTES), Poll::Pending);
+        let waited = poll_fn(|context| late.poll_reserve(context, BYTES)).await;
+        assert_eq!(waited.unwrap_err().message(), "full");
     }
 }

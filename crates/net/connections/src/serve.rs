@@ -139,7 +139,7 @@ async fn serve_http1(
     let half_close = service.half_close.clone();
     let socket = Http1Socket::new(socket, limits.stall_timeout, half_close);
     let connection = limits
-        .http1_builder()
+        .http1_builder(&*service.service)
         .serve_connection(TokioIo::new(socket), service);
     let mut connection = pin!(connection.with_upgrades());
     let close_timeout = limits.first_request_timeout / CLOSE_TIMEOUT_DIVISOR;

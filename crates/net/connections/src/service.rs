@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use tonic::Status;
 
 use crate::direct::DirectCalls;
 use crate::request_body::RequestBody;
+use crate::request_memory::RequestMemory;
 
 /// Handles the requests of one connection.
 pub trait Service: Send {
@@ -29,6 +31,11 @@ pub trait Service: Send {
 
     /// The handlers of the hot gRPC methods. Without them, these calls go to [`respond`](Self::respond) too.
     fn direct_calls(&self) -> Option<&dyn DirectCalls> {
+        None
+    }
+
+    /// The bound for large requests in progress, if there is one. With it, a connection buffers less of a request.
+    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
         None
     }
 }

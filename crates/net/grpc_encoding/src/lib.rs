@@ -36,7 +36,7 @@ use messages::Messages;
 use response_body::ResponseBody;
 
 pub use deadline::{exceeded as deadline_exceeded, parse_timeout};
-pub use request_body::RequestBody;
+pub use request_body::{RequestBody, Reserve};
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const GZIP: &str = "gzip";

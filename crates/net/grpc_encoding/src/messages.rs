@@ -9,13 +9,14 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 
 use crate::gzip;
+use crate::request_body::Reserve;
 
 /// Length of a message's prefix: the flag and the length.
-const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 
 /// Messages up to this size are converted on the connection's thread. Larger ones are converted on another
 /// thread, so that they do not delay other connections.
-const INLINE_BYTES_MAX: usize = 64 << 10;
+pub const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Direction of the conversion.
 #[derive(Clone, Copy)]
@@ -31,6 +32,10 @@ pub struct Messages {
     waiting: BytesMut,
     /// Bytes still to come of a message that is not converted.
     unchanged_bytes: usize,
+    /// Reserves the memory for decompressing a large message.
+    pub reserve: Option<Reserve>,
+    /// A large message whose conversion has not begun.
+    large: Option<Bytes>,
     /// A message that is being converted on another thread.
     job: Option<JoinHandle<Result<Vec<u8>, Status>>>,
 }
@@ -51,6 +56,8 @@ impl Messages {
             direction,
             waiting: BytesMut::new(),
             unchanged_bytes: 0,
+            reserve: None,
+            large: None,
             job: None,
         }
     }
@@ -63,6 +70,14 @@ impl Messages {
     /// Returns the next piece of the converted body, or `None` if it needs more of the original one.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
+            if let Some(message) = self.large.clone() {
+                let direction = self.direction;
+                if let (Some(reserve), Direction::Decompress { bytes_max }) = (&self.reserve, direction) {
+                    ready!(reserve(context, bytes_max))?;
+                }
+                self.large = None;
+                self.job = Some(tokio::task::spawn_blocking(move || convert(direction, &message)));
+            }
             if let Some(job) = &mut self.job {
                 let done = ready!(Pin::new(job).poll(context));
                 self.job = None;
@@ -99,8 +114,7 @@ impl Messages {
             if let Some(done) = self.convert_inline(&message) {
                 return Poll::Ready(done.map(|message| Some(self.framed(&message))));
             }
-            let direction = self.direction;
-            self.job = Some(tokio::task::spawn_blocking(move || convert(direction, &message)));
+            self.large = Some(message);
         }
     }
 

@@ -2,13 +2,18 @@
 
 use std::error::Error;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use tonic::Status;
 
 use crate::deadline::{Deadline, exceeded};
-use crate::messages::Messages;
+use crate::messages::{INLINE_BYTES_MAX, Messages, PREFIX_BYTES};
+
+/// Waits for the memory of a message of this size. Once it has succeeded, it does not wait again.
+pub type Reserve = Arc<dyn Fn(&mut Context<'_>, usize) -> Poll<Result<(), Status>> + Send + Sync>;
 
 /// A request body with its messages decompressed. When the deadline passes, it ends with an error, so that a
 /// handler that reads a stream of requests stops waiting for more.
@@ -18,6 +23,33 @@ pub struct RequestBody<B> {
     decompression: Option<Messages>,
     /// Trailers, which follow the last message.
     last: Option<Frame<Bytes>>,
+    memory: Option<Memory>,
+}
+
+/// Finds out whether the only message of a request is large.
+struct Memory {
+    reserve: Reserve,
+    message_bytes_max: usize,
+    received_bytes: usize,
+    /// The size to reserve before more is read.
+    needed: Option<usize>,
+}
+
+impl Memory {
+    fn count(&mut self, data: &[u8]) {
+        if self.received_bytes == 0
+            && let Some(&[flag, a, b, c, d]) = data.first_chunk::<PREFIX_BYTES>()
+        {
+            let length = u32::from_be_bytes([a, b, c, d]) as usize;
+            // A compressed message can have any size.
+            let size = if flag == 0 { length } else { usize::MAX };
+            self.needed = (length > INLINE_BYTES_MAX).then_some(size.min(self.message_bytes_max));
+        }
+        self.received_bytes = self.received_bytes.saturating_add(data.len());
+        if self.received_bytes > PREFIX_BYTES + INLINE_BYTES_MAX {
+            self.needed.get_or_insert(self.message_bytes_max);
+        }
+    }
 }
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -29,7 +61,21 @@ impl<B> RequestBody<B> {
             deadline,
             decompression,
             last: None,
+            memory: None,
         }
+    }
+
+    /// Makes a call with one message wait before it reads or decompresses a large one.
+    pub fn wait_for_memory(&mut self, reserve: Reserve, message_bytes_max: usize) {
+        if let Some(messages) = &mut self.decompression {
+            messages.reserve = Some(reserve.clone());
+        }
+        self.memory = Some(Memory {
+            reserve,
+            message_bytes_max,
+            received_bytes: 0,
+            needed: None,
+        });
     }
 }
 
@@ -54,6 +100,11 @@ where
             if let Some(last) = this.last.take() {
                 return Poll::Ready(Some(Ok(last)));
             }
+            if let Some(memory) = &this.memory
+                && let Some(size) = memory.needed
+            {
+                ready!((memory.reserve)(context, size))?;
+            }
             let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) else {
                 let has_passed = this
                     .deadline
@@ -65,6 +116,11 @@ where
                     Poll::Pending
                 };
             };
+            if let (Some(memory), Some(Ok(frame))) = (&mut this.memory, &frame)
+                && let Some(data) = frame.data_ref()
+            {
+                memory.count(data);
+            }
             match (&mut this.decompression, frame.transpose().map_err(Into::into)?) {
                 (Some(messages), Some(frame)) => match frame.into_data() {
                     Ok(data) => messages.feed(&data),
@@ -84,5 +140,58 @@ where
             Some(_) => SizeHint::default(),
             None => self.body.size_hint(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use super::*;
+    use crate::gzip;
+
+    const MESSAGE_BYTES_MAX: usize = 1 << 20;
+
+    /// A body with these frames.
+    struct Frames(std::vec::IntoIter<Bytes>);
+
+    impl Body for Frames {
+        type Data = Bytes;
+        type Error = Status;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+            Poll::Ready(self.0.next().map(|data| Ok(Frame::data(data))))
+        }
+    }
+
+    /// The size that reading a message tries to reserve, if any.
+    async fn reserved_size(flag: u8, message: &[u8], frame_bytes: usize) -> Option<usize> {
+        let framed = [&[flag][..], &(message.len() as u32).to_be_bytes(), message].concat();
+        let frames: Vec<_> = framed.chunks(frame_bytes).map(Bytes::copy_from_slice).collect();
+        let decompression = (flag == 1).then(|| Messages::decompressing(MESSAGE_BYTES_MAX));
+        let mut body = RequestBody::new(Frames(frames.into_iter()), None, decompression);
+        let refuse: Reserve =
+            Arc::new(|_: &mut Context<'_>, size: usize| Poll::Ready(Err(Status::unknown(size.to_string()))));
+        body.wait_for_memory(refuse, MESSAGE_BYTES_MAX);
+        loop {
+            if let Err(error) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await? {
+                return Some(error.downcast::<Status>().unwrap().message().parse().unwrap());
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn only_large_messages_reserve_memory() {
+        let (small, large) = (vec![0; INLINE_BYTES_MAX], vec![0; 100_000]);
+        assert_eq!(reserved_size(0, &small, 1000).await, None);
+        assert_eq!(reserved_size(0, &large, 1000).await, Some(large.len()));
+        assert_eq!(reserved_size(0, &large, 4).await, Some(MESSAGE_BYTES_MAX));
+        assert_eq!(reserved_size(1, &large, 1000).await, Some(MESSAGE_BYTES_MAX));
+        let [small, large] = [small, large].map(|message| gzip::compress(&message).unwrap());
+        assert_eq!(reserved_size(1, &small, 1000).await, None);
+        assert_eq!(reserved_size(1, &large, 1000).await, Some(MESSAGE_BYTES_MAX));
     }
 }

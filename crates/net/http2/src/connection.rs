@@ -663,6 +663,25 @@ impl Connection {
         }
     }
 
+    /// Like [`release`](Self::release), but only other streams can use the bytes.
+    pub fn release_connection(&mut self, bytes: usize) {
+        self.release(CONNECTION, bytes);
+    }
+
+    /// Lets the client send this many more bytes on a stream than its window allows. Call it at most once for a stream.
+    pub fn widen(&mut self, id: StreamId, bytes: usize) {
+        let increment = bytes.min(WINDOW_MAX as usize - self.settings.stream_window as usize) as u32;
+        if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_receiving)
+            && increment > 0
+        {
+            stream.receive_window += i64::from(increment);
+            self.output.append(|out| {
+                out.extend_from_slice(&Head::bytes(4, kind::WINDOW_UPDATE, 0, id));
+                out.extend_from_slice(&increment.to_be_bytes());
+            });
+        }
+    }
+
     /// Resets a stream because of an error of the client.
     fn reject<'a>(&mut self, id: StreamId, code: ErrorCode) -> Result<Option<Event<'a>>, ConnectionError> {
         self.budget.spend(self.now)?;

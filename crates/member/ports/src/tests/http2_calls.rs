@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use caller::access::Head;
+use connections::RequestMemory;
 use connections::direct::{DirectCall, DirectMethod, Message, MessageStream};
 use http_body::Body;
 use testkit::raw_http2::{
@@ -398,4 +399,74 @@ fn connection_that_sends_a_large_response_is_served_by_another_thread() {
     // The thread changes after the first part of the response, so the next call may still reach the first one.
     let mut threads = (5..50).step_by(2).map(|stream| thread_of_call(stream, grant));
     assert!(threads.any(|thread| thread == "connections-2"));
+}
+
+/// Like [`DirectServices`], with memory for one large request.
+struct BoundedServices(Arc<RequestMemory>);
+
+const LARGE_BYTES: usize = 100_000;
+
+impl DirectService for BoundedServices {
+    fn message_bytes_max(&self) -> usize {
+        LARGE_BYTES
+    }
+
+    fn call(
+        &self,
+        method: DirectMethod,
+        head: Head,
+        message: Bytes,
+        _: Option<&Arc<ClientLoad>>,
+    ) -> DirectCall {
+        DirectServices.call(method, head, message, None)
+    }
+
+    fn call_stream(&self, method: DirectMethod, head: Head, body: GrpcRequestBody) -> DirectCall {
+        DirectServices.call_stream(method, head, body)
+    }
+}
+
+impl GrpcService for BoundedServices {
+    fn direct(&self) -> Option<&dyn DirectService> {
+        Some(self)
+    }
+
+    fn request_memory(&self) -> Option<&Arc<RequestMemory>> {
+        Some(&self.0)
+    }
+
+    fn serve(&self, request: Request<GrpcRequestBody>) -> GrpcFuture {
+        RefusingServices.serve(request)
+    }
+}
+
+#[test]
+fn large_request_waits_for_the_memory_of_a_silent_one_while_small_ones_pass() {
+    let memory = RequestMemory::new(LARGE_BYTES as u64, tonic::Status::unknown("full"));
+    let (_server, mut client) = serve_with(BoundedServices(Arc::new(memory)));
+    let next_of_a_call = |client: &mut RawClient| frames(client).find(|(_, stream)| *stream != 0);
+    let large = framed(&vec![b'x'; LARGE_BYTES]);
+    let parts: Vec<_> = large.chunks(FRAME.len()).collect();
+    let (window, rest) = parts.split_at(4);
+    client.send(&direct_request(1, PUT, "9H"));
+    client.send(&frame(DATA, 0, 1, window[0]));
+    assert_eq!(next_of_a_call(&mut client), Some((WINDOW_UPDATE, 1)));
+
+    client.send(&direct_request(3, PUT, "9H"));
+    for part in window {
+        client.send(&frame(DATA, 0, 3, part));
+    }
+    client.send(&direct_request(5, PUT, "9H"));
+    client.send(&frame(DATA, END_STREAM, 5, &framed(b"small")));
+    for kind in [HEADERS, DATA, HEADERS] {
+        assert_eq!(next_of_a_call(&mut client), Some((kind, 5)));
+    }
+
+    client.send(&frame(RST_STREAM, 0, 1, &NO_ERROR));
+    assert_eq!(next_of_a_call(&mut client), Some((WINDOW_UPDATE, 3)));
+    for part in rest {
+        client.send(&frame(DATA, 0, 3, part));
+    }
+    client.send(&frame(DATA, END_STREAM, 3, &[]));
+    assert!(frames(&mut client).any(|frame| frame == (DATA, 3)));
 }

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use types::Arena;
 
-use super::request::{DirectHead, find_message, to_direct_head, to_request};
+use super::request::{DirectHead, find_message, framed_size, to_direct_head, to_request};
 use super::wakers::{CallWaker, WokenCalls};
 use crate::client::Client;
 use crate::direct::{CallProgress, DirectCall, DirectMethod, Head, Message, MessageStream, PREFIX_BYTES};
@@ -32,7 +32,7 @@ use crate::drain_on_drop::DRAIN_BYTES_MAX;
 use crate::limits;
 use crate::network_body::{BodySender, NetworkBody};
 use crate::request_body::{RequestBody, Uploads, stalled};
-use crate::request_memory::{Share, UNCOUNTED_BYTES_MAX};
+use crate::request_memory::{Decoder, Share, UNCOUNTED_BYTES_MAX};
 use crate::service::{ResponseBody, ResponseFuture, Service};
 
 /// Bytes that may wait for the socket. Beyond that, the connection reads no requests, and polls no streams of
@@ -86,8 +86,10 @@ struct Slot {
     body: Option<BodySender>,
     /// Receives the events of a direct call. `None` for other calls.
     progress: Option<Box<dyn CallProgress>>,
-    /// The memory of a large request.
-    memory: Option<Share>,
+    /// The memory of a large request of a direct call.
+    memory: Option<Box<Share>>,
+    /// Whether the request waits for that memory. Meanwhile, the window of its stream stays as it is.
+    waits_for_memory: bool,
     /// The entry in [`Calls::deadlines`].
     deadline: Option<Instant>,
     /// The entry in [`Calls::uploading`].
@@ -121,6 +123,7 @@ impl Slot {
             body: None,
             progress: None,
             memory: None,
+            waits_for_memory: false,
             deadline: None,
             uploading_since: None,
         }
@@ -171,7 +174,8 @@ impl Calls {
         }
         // Most messages arrive together with their headers, and need no timeout.
         while let Some(call) = self.begun.pop() {
-            if matches!(self.slots[call].state, State::Receiving(..)) {
+            let slot = &self.slots[call];
+            if matches!(slot.state, State::Receiving(..)) && !slot.waits_for_memory {
                 self.begin_upload(call);
             }
         }
@@ -307,8 +311,12 @@ impl Calls {
 
     /// Receives a part of the message of a direct call. Calls the handler when the request is complete.
     fn receive_message(&mut self, stream: StreamId, call: usize, data: &[u8], is_end: bool) {
-        self.http2.release(stream, data.len());
         let slot = &mut self.slots[call];
+        if slot.waits_for_memory {
+            self.http2.release_connection(data.len());
+        } else {
+            self.http2.release(stream, data.len());
+        }
         let (Some(handlers), State::Receiving(_, _, received)) =
             (self.service.direct_calls(), &mut slot.state)
         else {
@@ -320,25 +328,19 @@ impl Calls {
             data
         } else {
             received.extend_from_slice(data);
-            received.truncate(PREFIX_BYTES.saturating_add(bytes_max));
-            if received.len() > UNCOUNTED_BYTES_MAX
-                && let Some(memory) = handlers.request_memory()
-            {
-                let share = slot.memory.get_or_insert_with(|| Share::new(memory));
-                let announced = u32::from_be_bytes([received[1], received[2], received[3], received[4]]);
-                let size = received
-                    .len()
-                    .max(PREFIX_BYTES + bytes_max.min(announced as usize));
-                if let Err(refusal) = share.grow_to(size as u64) {
-                    limits::REQUEST_MEMORY.reached(self.address());
-                    return self.end_with_error(call, &refusal);
-                }
-                // The allocator would keep each smaller buffer for a while.
-                received.reserve_exact(size - received.len());
-            }
+            let size = framed_size(received);
+            received.truncate(size);
             &received[..]
         };
         let Some(message) = find_message(body, is_end, bytes_max) else {
+            if framed_size(body) > UNCOUNTED_BYTES_MAX
+                && slot.memory.is_none()
+                && let Some(memory) = self.service.request_memory()
+            {
+                slot.memory = Some(Box::new(Share::new(memory, Decoder::Direct)));
+                slot.waits_for_memory = true;
+                self.poll_call(call);
+            }
             return;
         };
         let message = message.map(<[u8]>::len).map(|length| {
@@ -367,6 +369,34 @@ impl Calls {
                 self.poll_call(call);
             }
             Err(status) => self.end_with_error(call, &status),
+        }
+    }
+
+    /// Lets the client send the rest of a large request, once there is memory for it.
+    fn poll_memory(&mut self, call: usize, context: &mut Context<'_>) {
+        let slot = &mut self.slots[call];
+        let (true, Some(share), State::Receiving(_, _, received)) =
+            (slot.waits_for_memory, &slot.memory, &mut slot.state)
+        else {
+            return;
+        };
+        let size = framed_size(received);
+        // The buffer gets its full size at once, because the allocator would keep each smaller one for a while.
+        match share.poll_reserve(context, size) {
+            Poll::Pending => {
+                received.reserve_exact(UNCOUNTED_BYTES_MAX.saturating_sub(received.len()));
+                // A client that may not send has not stalled.
+                if let Some(since) = slot.uploading_since.take() {
+                    self.uploading.remove(&(since, call));
+                }
+            }
+            Poll::Ready(Ok(())) => {
+                received.reserve_exact(size.saturating_sub(received.len()));
+                slot.waits_for_memory = false;
+                self.http2.widen(slot.stream, size);
+                self.begin_upload(call);
+            }
+            Poll::Ready(Err(refusal)) => self.end_with_error(call, &refusal),
         }
     }
 }
@@ -444,7 +474,11 @@ impl Calls {
     /// Lets a call make a step. Returns whether it can make the next one at once.
     fn poll_step(&mut self, call: usize, context: &mut Context<'_>) -> bool {
         match &self.slots[call].state {
-            State::Free | State::Receiving(..) | State::Discarding(_) => false,
+            State::Free | State::Discarding(_) => false,
+            State::Receiving(..) => {
+                self.poll_memory(call, context);
+                false
+            }
             State::Direct(_) => self.poll_direct(call, context),
             State::Messages(_) => self.poll_messages(call, context),
             State::Handler(_) => self.poll_handler(call, context),
@@ -696,6 +730,7 @@ impl Calls {
         slot.state = State::Free;
         slot.progress = None;
         slot.memory = None;
+        slot.waits_for_memory = false;
         if let Some(since) = slot.uploading_since.take() {
             self.uploading.remove(&(since, call));
         }

@@ -71,6 +71,14 @@ pub fn to_direct_head(head: &RequestHead) -> Option<DirectHead> {
     })
 }
 
+/// The size of the first message of a body with its prefix, or of the prefix alone until that is complete.
+pub fn framed_size(body: &[u8]) -> usize {
+    match body.first_chunk::<PREFIX_BYTES>() {
+        Some([_, length @ ..]) => PREFIX_BYTES.saturating_add(u32::from_be_bytes(*length) as usize),
+        None => PREFIX_BYTES,
+    }
+}
+
 /// Finds the message in the body of a call that has a single one. Returns `None` if the body is not complete. As in
 /// grpc-go, further messages are ignored.
 pub fn find_message(body: &[u8], is_end: bool, bytes_max: usize) -> Option<Result<&[u8], Status>> {
