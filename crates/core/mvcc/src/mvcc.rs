@@ -9,7 +9,7 @@ use types::{ErrorKind, KeyRange, Revision};
 
 use crate::cost::Slices;
 use crate::hash::CompactionHashes;
-use crate::range::Reader;
+use crate::range::{Gathered, Reader};
 use crate::{
     Cursor, KeyIndex, KeyMeta, KeyParts, RangeError, RangeOptions, RangeResult, Restored, Values, Wait,
 };
@@ -274,6 +274,38 @@ impl View {
         wait: Wait,
     ) -> Result<Vec<Bytes>, RangeError> {
         self.reader(self.rev).chunk(range, keys_only, cursor, limit, wait)
+    }
+
+    /// A limit of at most `limit` with which the next [`chunk`](Self::chunk) has one key, or takes at most `max_bytes`.
+    /// It may wait for the disk.
+    pub fn chunk_limit(
+        &self,
+        range: &KeyRange,
+        keys_only: bool,
+        cursor: &Cursor,
+        mut limit: usize,
+        max_bytes: u64,
+    ) -> Result<usize, RangeError> {
+        let options = RangeOptions {
+            keys_only,
+            ..RangeOptions::new(range.clone())
+        };
+        let reader = self.reader(self.rev);
+        while limit > 1 {
+            let mut gathered = Gathered::new(&options);
+            gathered.limit = limit;
+            reader.gather(
+                &options,
+                &mut cursor.clone(),
+                &mut Slices::new(Wait::Yes),
+                &mut gathered,
+            )?;
+            if reader.result_bytes(&gathered)? <= max_bytes {
+                break;
+            }
+            limit = (gathered.found.len() / 2).max(1);
+        }
+        Ok(limit)
     }
 
     fn reader(&self, at: i64) -> Reader<'_> {

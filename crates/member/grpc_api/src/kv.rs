@@ -71,11 +71,10 @@ impl kv_server::Kv for Kv {
         let identity = self.access.identify(&head).await.map_err(status)?;
         let options = state_machine::range_options(&request);
         self.access.may_read(&identity, &options.range).map_err(status)?;
-        // The stream has one message at a time in memory. Reserve twice the intended size.
-        let two_messages = (self.replica.config.max_request_bytes as u64).saturating_mul(2);
+        let bytes = chunks::reserved_bytes(&self.replica.config);
         let call = self.call(&head, None);
         let requester = || call.requester(&identity, Kind::RangeStream);
-        let reservation = call.reserve(requester, two_messages).await?;
+        let reservation = call.reserve(requester, bytes).await?;
         self.replica.metrics.mvcc_range_total.inc();
         let chunks = RangeChunks::new(self.access.clone(), identity, options).await?;
         let stream = futures_util::stream::try_unfold(Some(chunks), |chunks| async move {

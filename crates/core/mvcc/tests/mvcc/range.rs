@@ -324,6 +324,35 @@ proptest! {
 }
 
 #[test]
+fn chunk_limit_keeps_large_values_within_the_size() {
+    let mut store = Store::new();
+    let mut txn = store.head.begin();
+    for key in 0..20u8 {
+        let value = vec![key; if key < 10 { 1 } else { 100_000 }];
+        txn.put(&[key], &value, LeaseId(0));
+    }
+    txn.finish();
+    store.publish();
+    let view = store.mvcc.view();
+    let (mut cursor, mut lengths) = (Cursor::default(), Vec::new());
+    while !cursor.is_done() {
+        let limit = view
+            .chunk_limit(&KeyRange::All, false, &cursor, 100, 250_000)
+            .unwrap();
+        let chunk = view
+            .chunk(&KeyRange::All, false, &mut cursor, limit, Wait::Yes)
+            .unwrap();
+        assert!(chunk.concat().len() <= 250_000);
+        lengths.push(chunk.len());
+    }
+    assert_eq!((lengths[0], lengths.iter().sum::<usize>()), (10, 20));
+    assert_eq!(
+        view.chunk_limit(&KeyRange::All, false, &Cursor::default(), 100, 0),
+        Ok(1)
+    );
+}
+
+#[test]
 fn range_over_many_slices_is_complete() {
     let mut store = Store::new();
     let mut txn = store.head.begin();

@@ -8,6 +8,7 @@ use caller::access::Access;
 use caller::status;
 use mvcc::{Cursor, RangeError, RangeOptions, ReadError, SortTarget, View, Wait, sort_piece};
 use proto::raw;
+use settings::Config;
 use tonic::Status;
 
 use crate::responses::{blocking, range_failed};
@@ -19,6 +20,11 @@ const STREAM_FIRST_CHUNK: usize = 10;
 /// Maximum number of keys in a message of a `RangeStream` response, so that a message with tiny values
 /// doesn't take too long.
 const STREAM_CHUNK_MAX: usize = 100_000;
+
+/// The memory that a stream reserves for its one message at a time: twice the intended size.
+pub fn reserved_bytes(config: &Config) -> u64 {
+    (config.max_request_bytes as u64).saturating_mul(2)
+}
 
 /// A range that is read and sent in chunks, all at the same revision.
 pub struct RangeChunks {
@@ -109,9 +115,18 @@ impl RangeChunks {
         ))
     }
 
-    async fn read(&mut self, keys: usize) -> Result<Vec<Bytes>, Status> {
+    async fn read(&mut self, mut keys: usize) -> Result<Vec<Bytes>, Status> {
         let (range, target) = (&self.options.range, self.options.target);
         let keys_only = self.options.keys_only && target != SortTarget::Value;
+        let config = &self.access.replica.config;
+        // The number of keys suits the earlier values, and the next ones may be much larger.
+        if config.memory_limit.0.is_some() {
+            let (view, range, cursor) = (self.view.clone(), range.clone(), self.cursor.clone());
+            let max_bytes = reserved_bytes(config);
+            let measure = move || view.chunk_limit(&range, keys_only, &cursor, keys, max_bytes);
+            keys = blocking(measure).await?.map_err(range_failed)?;
+            self.chunk = keys;
+        }
         let found = match self
             .view
             .chunk(range, keys_only, &mut self.cursor, keys, Wait::No)
