@@ -17,7 +17,8 @@ impl Method {
     /// # Errors
     /// The bytes are not a valid response message.
     pub fn write(&self, message: Bytes) -> Result<Vec<u8>, Refusal> {
-        let mut json = vec![];
+        // Base64 needs four bytes for three. A buffer that grows leaves its smaller predecessors with the allocator.
+        let mut json = Vec::with_capacity(message.len() + message.len() / 2);
         write_message(&self.response, &message, &mut json)?;
         Ok(json)
     }

@@ -178,6 +178,7 @@ impl Gateway {
             metadata: metadata(&caller.headers),
             extensions: caller.extensions(),
             limits,
+            has_memory_limit: self.request_memory().is_some(),
             stop: self.stop,
             grpc: Grpc::new(self.channel).max_decoding_message_size(usize::MAX),
         };
@@ -376,6 +377,7 @@ struct Call {
     metadata: MetadataMap,
     extensions: tonic::Extensions,
     limits: CallLimits,
+    has_memory_limit: bool,
     stop: StopSignal,
     grpc: Grpc<ServiceChannel>,
 }
@@ -389,11 +391,14 @@ impl Call {
             let response = self.grpc.unary(request, path, EncodedCodec).await;
             response.map_err(to_refusal)
         });
-        let (_, message, extensions) = response.await?.into_parts();
+        let (_, message, mut extensions) = response.await?.into_parts();
+        // The response stays in memory until its JSON has been sent. Under a memory limit, its reservation lasts as long.
+        let reservation = extensions
+            .remove::<Reservation>()
+            .filter(|_| self.has_memory_limit);
         let method = self.method;
         let json = convert(message, move |message| method.write(message)).await?;
-        // The response stays in memory until its JSON has been sent, so its reservation lasts as long.
-        let json = release_when_sent(json.into(), extensions.get::<Reservation>().cloned());
+        let json = release_when_sent(json.into(), reservation);
         Ok(ResponseBody::http(json))
     }
 

@@ -77,13 +77,14 @@ impl Future for MeteredFuture {
     type Output = Result<Response<MeteredBody<tonic::body::Body>>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut response = ready!(self.response.as_mut().poll(cx))?;
+        let response = ready!(self.response.as_mut().poll(cx))?;
         let mut call = self.call.take().expect("polled once after it was ready");
         // A response without messages has its status in the headers.
         if response.headers().contains_key(tonic::Status::GRPC_STATUS) {
             call.end_with_status(response.headers());
         }
-        let reservation = response.extensions_mut().remove();
+        // The extension stays for the JSON gateway, which sends a copy of the body.
+        let reservation = response.extensions().get::<Reservation>().cloned();
         Poll::Ready(Ok(response.map(|body| MeteredBody {
             body,
             messages: MessageCounter::default(),

@@ -71,6 +71,14 @@ impl KvCall<'_> {
         reserved.await.map_err(status)
     }
 
+    /// The size above which a response that has to be copied can't fit into the memory limit.
+    pub(super) fn copied_response_bytes_max(&self) -> u64 {
+        let limit = self.kv.replica.config.memory_limit;
+        limit.0.map_or(u64::MAX, |_| {
+            limit.copied_response_bytes_max() / counted_bytes(self.head, 1)
+        })
+    }
+
     /// Shows operators a request that took long. `key` is the first key of the request.
     pub(super) fn record_if_slow(&self, method: &'static str, key: &[u8], took: Duration) {
         if took >= self.kv.replica.config.warning_unary_request_duration {

@@ -109,7 +109,7 @@ impl KvCall<'_> {
             }
             let bytes_max = match encoder {
                 Encoder::Direct => limit.response_bytes_max(),
-                Encoder::Tonic => limit.copied_response_bytes_max(),
+                Encoder::Tonic => self.copied_response_bytes_max(),
             };
             // The size may be an estimate. It is exact after an attempt with `bytes_max`, which is a large read.
             if options.max_bytes >= bytes_max {

@@ -69,7 +69,7 @@ impl KvCall<'_> {
 
     /// Refuses a request whose response can't fit into the memory limit. The estimate only decides whether to measure it.
     pub(super) async fn check_fit(&self, request: &impl Write, estimate: u64) -> Result<(), Status> {
-        let bytes_max = self.kv.replica.config.memory_limit.copied_response_bytes_max();
+        let bytes_max = self.copied_response_bytes_max();
         if estimate <= bytes_max {
             return Ok(());
         }
