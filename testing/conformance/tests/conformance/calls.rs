@@ -49,7 +49,7 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const GZIP: (&str, &str) = ("grpc-encoding", "gzip");
 
-fn compressed(message: &[u8]) -> Bytes {
+pub fn compressed(message: &[u8]) -> Bytes {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
     encoder.write_all(message).expect("memory takes everything");
     framed(1, &encoder.finish().expect("memory takes everything"))

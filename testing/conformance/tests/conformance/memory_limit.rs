@@ -4,24 +4,31 @@ use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use conformance::grpc_client::channel;
 use conformance::trial::{self, Trial, TrialError};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use grpc::etcdserverpb::kv_client::KvClient;
 use http::uri::PathAndQuery;
+use prost::Message;
 use proto::etcdserverpb::range_request::SortOrder;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
+use serde_json::json;
 use testkit::binaries::write_script;
 use testkit::eventually;
 use testkit::metrics::Scrape;
+use testkit::raw_grpc;
 use testkit::server::Server;
 use testkit::tools::Tools;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
+
+use crate::calls::compressed;
 
 const LIMIT_BYTES: u64 = 128 << 20;
 const VALUE_BYTES: usize = 1_000_000;
@@ -87,10 +94,13 @@ async fn run_members(tools: &Tools, group: &Cgroup) -> Result<(), String> {
     // A start reads the log since the last raft snapshot.
     server.kill();
     server.launch().await?;
-    // Some of these puts may be refused.
-    let puts = join_all((0..KEYS).map(|number| put(&server, number))).await;
-    assert!(puts.iter().any(Result::is_ok), "{puts:?}");
+    write_concurrently(&server).await.map_err(failed)?;
+    write_with_json_and_gzip(&server).await?;
     check_list(&server, list(25), 0..25).await.map_err(failed)?;
+    list_as_json(&server).await?;
+    try_join_all((0..12).map(|_| stream_list(&server, 15)))
+        .await
+        .map_err(failed)?;
     server.kill();
 
     let server = Server::start(&script, &[]).await?;
@@ -107,13 +117,16 @@ fn client(server: &Server) -> KvClient<Channel> {
     KvClient::new(channel(server.address())).max_decoding_message_size(usize::MAX)
 }
 
-async fn put(server: &Server, number: u8) -> Result<i64, Status> {
-    let request = PutRequest {
+fn large_put(number: u8) -> PutRequest {
+    PutRequest {
         key: vec![b'k', number].into(),
         value: vec![number; VALUE_BYTES].into(),
         ..PutRequest::default()
-    };
-    let response = client(server).put(request).await?.into_inner();
+    }
+}
+
+async fn put(server: &Server, number: u8) -> Result<i64, Status> {
+    let response = client(server).put(large_put(number)).await?.into_inner();
     Ok(response.header.map_or(0, |header| header.revision))
 }
 
@@ -160,6 +173,71 @@ async fn write_and_list(server: &Server) -> Result<(), Status> {
         ..list(30)
     };
     assert!(!check_list(server, newest, KEYS - 30..KEYS).await?.more);
+    Ok(())
+}
+
+/// Half of the puts have their own connection, and the others share one.
+async fn write_concurrently(server: &Server) -> Result<(), Status> {
+    let shared = client(server);
+    let puts = (0..KEYS).map(|number| {
+        let mut kv = if number < KEYS / 2 {
+            client(server)
+        } else {
+            shared.clone()
+        };
+        async move { kv.put(large_put(number)).await }
+    });
+    try_join_all(puts).await.map(drop)
+}
+
+async fn write_with_json_and_gzip(server: &Server) -> Result<(), String> {
+    const CLIENTS: usize = 64;
+    let (at, put) = (server.address(), large_put(0));
+    let body = json!({"key": STANDARD.encode(&put.key), "value": STANDARD.encode(&put.value)}).to_string();
+    let puts = (0..CLIENTS).map(|_| testkit::http::request(at, "POST", "/v3/kv/put", &body));
+    for response in try_join_all(puts).await.map_err(|error| error.to_string())? {
+        assert_eq!(response.status, "200 OK");
+    }
+    let (headers, messages) = ([("grpc-encoding", "gzip")], [compressed(&put.encode_to_vec())]);
+    let puts = (0..CLIENTS)
+        .map(|_| raw_grpc::call(at, "/etcdserverpb.KV/Put", &headers, &messages, false, usize::MAX));
+    for response in try_join_all(puts).await? {
+        assert_eq!(response.grpc_status().0, "0");
+    }
+    Ok(())
+}
+
+async fn list_as_json(server: &Server) -> Result<(), String> {
+    let list = |limit: usize| async move {
+        let body = json!({"key": STANDARD.encode("k"), "range_end": STANDARD.encode("l"), "limit": limit})
+            .to_string();
+        let response = testkit::http::request(server.address(), "POST", "/v3/kv/range", &body).await;
+        response.map_err(|error| error.to_string())
+    };
+    for response in try_join_all((0..8).map(|_| list(5))).await? {
+        assert_eq!(response.status, "200 OK");
+        assert!(response.body.len() > 5 * VALUE_BYTES);
+    }
+    assert!(String::from_utf8_lossy(&list(25).await?.body).contains("memory limit"));
+    Ok(())
+}
+
+/// The client accepts messages of 4 MiB, which is more than a stream reserves.
+async fn stream_list(server: &Server, keys: u8) -> Result<(), Status> {
+    let mut kv = client(server).max_decoding_message_size(4 << 20);
+    let mut chunks = kv.range_stream(list(keys.into())).await?.into_inner();
+    let mut numbers = Vec::new();
+    while let Some(chunk) = chunks.message().await? {
+        numbers.extend(
+            chunk
+                .range_response
+                .unwrap_or_default()
+                .kvs
+                .iter()
+                .map(|kv| kv.key[1]),
+        );
+    }
+    assert_eq!(numbers, Vec::from_iter(0..keys));
     Ok(())
 }
 
