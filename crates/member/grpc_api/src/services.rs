@@ -108,9 +108,11 @@ impl Services {
             .config
             .max_request_bytes
             .saturating_add(GRPC_OVERHEAD_BYTES);
-        let requests_bytes = parts.replica.config.memory_limit.requests_bytes();
+        let limit = parts.replica.config.memory_limit;
         let refusal = caller::status(ErrorKind::TooManyRequests);
-        let request_memory = requests_bytes.map(|bytes| Arc::new(RequestMemory::new(bytes, refusal)));
+        let request_memory = limit
+            .requests_bytes()
+            .map(|bytes| Arc::new(RequestMemory::new(bytes, limit.waiting_requests_bytes(), refusal)));
         let kv = Arc::new(Kv {
             replica: replica(),
             access: access(),

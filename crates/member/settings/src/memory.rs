@@ -38,11 +38,16 @@ impl MemoryLimit {
         self.share(8)
     }
 
-    /// All large requests in progress. Each is in memory as it was received and in the log, and the allocator returns
-    /// both only a while after they are freed.
+    /// All large requests in progress. Each is in memory as it was received and in the log of every member, and the
+    /// allocator returns both only a while after they are freed.
     pub fn requests_bytes(self) -> Option<u64> {
-        let quarter_of_rest = self.0?.saturating_sub(BUSY_BYTES) / 4;
-        Some(quarter_of_rest.max(self.share(8)))
+        let part_of_rest = self.0?.saturating_sub(BUSY_BYTES) / 16;
+        Some(part_of_rest.max(self.share(32)))
+    }
+
+    /// The first bytes of all requests that wait for [`requests_bytes`](Self::requests_bytes).
+    pub fn waiting_requests_bytes(self) -> u64 {
+        self.share(8)
     }
 
     /// All responses in transit.
@@ -97,7 +102,8 @@ mod tests {
             [8, 32, 2, 16, 32, 16, 112, 56].map(|mib: u64| mib << 20)
         );
         assert_eq!(MemoryLimit(None).requests_bytes(), None);
-        assert_eq!(MemoryLimit(Some(128 << 20)).requests_bytes(), Some(16 << 20));
+        assert_eq!(MemoryLimit(Some(128 << 20)).requests_bytes(), Some(4 << 20));
+        assert_eq!(MemoryLimit(Some(128 << 20)).waiting_requests_bytes(), 16 << 20);
         assert_eq!(budgets(Some(1)), budgets(Some(LIMIT_MIN)));
     }
 }

@@ -58,7 +58,7 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 /// hyper's default size for the buffer of an HTTP/1 connection. It limits the headers, and an idle connection keeps it.
 const HTTP1_BUFFER_BYTES_MAX: u64 = 408 << 10;
 
-/// The number of HTTP/1 buffers that together are as large as the memory of requests, if that has a bound.
+/// The number of HTTP/1 buffers that together are as large as the budget of waiting requests, if there is one.
 const HTTP1_BUFFERS: u64 = 256;
 
 pub(super) static CONNECTIONS: Limit = Limit::new(
@@ -157,8 +157,8 @@ impl Limits {
             .title_case_headers(true)
             .header_read_timeout(self.request_head_timeout);
         if let Some(memory) = service.request_memory() {
-            let bytes =
-                (memory.bytes / HTTP1_BUFFERS).clamp(HEADERS_BYTES_MAX.into(), HTTP1_BUFFER_BYTES_MAX);
+            let bytes = (memory.waiting_bytes / HTTP1_BUFFERS)
+                .clamp(HEADERS_BYTES_MAX.into(), HTTP1_BUFFER_BYTES_MAX);
             builder.max_buf_size(bytes as usize);
         }
         builder

@@ -21,7 +21,7 @@ use crate::limits::REQUEST_MEMORY;
 /// Requests up to this size never wait.
 pub const UNCOUNTED_BYTES_MAX: usize = 64 << 10;
 
-/// Waiting requests together hold as much as the others may, but no more than this.
+/// The most that all waiting requests hold, whatever their budget is. A connection's window has room for it.
 pub(crate) const WAITING_BYTES_MAX: u32 = 32 << 20;
 
 /// The longest wait. A request whose client has stopped sending loses its memory earlier.
@@ -31,18 +31,21 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const UNIT_BYTES: u64 = 1 << 10;
 
 pub struct RequestMemory {
-    pub(crate) bytes: u64,
+    bytes: u64,
+    pub(crate) waiting_bytes: u64,
     free: Arc<Semaphore>,
     free_for_waiting: Semaphore,
     refusal: Status,
 }
 
 impl RequestMemory {
-    pub fn new(bytes: u64, refusal: Status) -> Self {
+    /// Requests in progress may take `bytes`, and those that wait `waiting_bytes`.
+    pub fn new(bytes: u64, waiting_bytes: u64, refusal: Status) -> Self {
         RequestMemory {
             bytes,
+            waiting_bytes,
             free: Arc::new(Semaphore::new(units(bytes) as usize)),
-            free_for_waiting: Semaphore::new(units(bytes.min(WAITING_BYTES_MAX.into())) as usize),
+            free_for_waiting: Semaphore::new(units(waiting_bytes.min(WAITING_BYTES_MAX.into())) as usize),
             refusal,
         }
     }
@@ -151,7 +154,11 @@ mod tests {
     const BYTES: usize = 2 * UNCOUNTED_BYTES_MAX;
 
     fn shares<const N: usize>() -> [Share; N] {
-        let memory = Arc::new(RequestMemory::new(BYTES as u64, Status::unknown("full")));
+        let memory = Arc::new(RequestMemory::new(
+            BYTES as u64,
+            BYTES as u64,
+            Status::unknown("full"),
+        ));
         std::array::from_fn(|_| Share::new(&memory, Decoder::Direct))
     }
 
