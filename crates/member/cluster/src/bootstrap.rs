@@ -4,7 +4,8 @@
 //!   and begins its log with the same entries, so they agree without any communication.
 //! * **Existing**: an operator has added this member with `MemberAdd`, which created its ID. The member
 //!   requests its ID and the cluster ID from the members in `--initial-cluster`, which must list the members
-//!   of the cluster. The log begins empty and the leader fills it.
+//!   of the cluster. The log begins empty and the leader fills it. With `--join-timeout` the member may start before
+//!   it is added: it repeats the request until the cluster lists its peer URLs, whichever other members that has.
 //!
 //! Instead of `--initial-cluster`, DNS or a discovery service may provide the members (crate [`discovery`]).
 //! DNS is queried first of all. Only founders use the discovery service. They do so after all other checks,
@@ -17,6 +18,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal, confirm, most_current};
 use cluster_policy::lineage::{self, LineageIdentity};
@@ -41,6 +43,9 @@ use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
 use crate::{Context, affiliation, versions};
 
 pub use discovery::service::JoinError;
+
+/// Pause between two requests of a member that waits to be added.
+const JOIN_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why a member without data can't start.
 #[derive(Debug, Error)]
@@ -97,6 +102,22 @@ pub enum BootstrapError {
     DiscoveredNameTwice { cluster: String, name: String },
     #[error("discovery URL should not be set when joining existing initial cluster")]
     DiscoveryOfExisting,
+}
+
+impl BootstrapError {
+    /// The reason to wait, if a change in the cluster can end this error.
+    fn reason_to_wait(&self) -> Option<&'static str> {
+        match self {
+            Self::NoResponse(_) => Some("this member has no data, and waits for another member to respond"),
+            Self::UnequalCount { .. } | Self::NoMatch(_) => {
+                Some("this member has no data, and waits to be added to the cluster")
+            }
+            Self::IdsDiffer(_) => {
+                Some("this member has no data, and waits for the others to agree on its ID")
+            }
+            _ => None,
+        }
+    }
 }
 
 impl From<Refusal> for BootstrapError {
@@ -333,16 +354,44 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
     // Once this member is added to a cluster of one, there is no quorum until it runs, so no report can be up
     // to date.
     let wants_current = config.initial_cluster.len() > 2;
-    let Reports { reports, failures } = ReportQuery::before_start(context, RUNNING_TIMEOUT, wants_current)
-        .send(&urls)
-        .await;
-    for (url, error) in failures {
-        tracing::warn!(
-            "remote-peer-url" = url,
-            %error,
-            "failed to list the members of the cluster to join"
-        );
+    let query = ReportQuery::before_start(context, RUNNING_TIMEOUT, wants_current);
+    let began = Instant::now();
+    let (mut logged_failures, mut logged_reasons) = (BTreeSet::new(), BTreeSet::new());
+    loop {
+        let Reports { reports, failures } = query.send(&urls).await;
+        for (url, error) in failures {
+            if logged_failures.insert((url.clone(), error.to_string())) {
+                tracing::warn!(
+                    "remote-peer-url" = url,
+                    %error,
+                    "failed to list the members of the cluster to join"
+                );
+            }
+        }
+        let error = match join_by_reports(config, &urls, reports) {
+            Ok(contact) => return Ok(contact),
+            Err(error) => error,
+        };
+        let may_wait = config
+            .join_timeout
+            .is_some_and(|timeout| began.elapsed() < timeout);
+        let Some(reason) = error.reason_to_wait().filter(|_| may_wait) else {
+            return Err(error);
+        };
+        if logged_reasons.insert(reason) {
+            tracing::info!(reason, "waiting to join the cluster, until --join-timeout");
+        }
+        context.waiting.set(reason);
+        tokio::time::sleep(JOIN_PAUSE).await;
     }
+}
+
+/// Decides how this member joins, by the reports of the members at `urls`.
+fn join_by_reports(
+    config: &Config,
+    urls: &[String],
+    reports: Vec<PeerReport>,
+) -> Result<Contact, BootstrapError> {
     if reports.is_empty() {
         return Err(BootstrapError::NoResponse(urls.join(",")));
     }
@@ -353,12 +402,14 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
         let own = listed.members.iter().find(|member| member.id == listed.id);
         own.is_some_and(is_returning) || confirm_id(config, listed, &reports).is_err()
     };
+    // The flags of a member that may wait were written before it was added, when the other members were not known.
+    let may_list_others = |listed: &Bootstrap| config.join_timeout.is_some() || has_lost_data(listed);
     let mut bootstrap = find_added_member(config, &most_current(&reports))
-        .or_else(|error| find_by_own_urls(&reports).filter(has_lost_data).ok_or(error))?;
+        .or_else(|error| find_by_own_urls(&reports).filter(may_list_others).ok_or(error))?;
     let knows = |report: &PeerReport| report.members.iter().any(|member| member.id == bootstrap.id);
     let reports: Vec<PeerReport> = reports.into_iter().filter(knows).collect();
     if let Err(refusal) = confirm_id(config, &bootstrap, &reports) {
-        return Ok(Contact::Rejoin(affiliate_refused(&refusal, urls)));
+        return Ok(Contact::Rejoin(affiliate_refused(&refusal, urls.to_vec())));
     }
     let own = reports
         .iter()

@@ -111,6 +111,8 @@ pub struct Config {
     /// Whether to remove all other members from the cluster and to keep its data, after the others were lost.
     pub force_new_cluster: bool,
     pub max_learners: usize,
+    /// Time for which a member without data waits to be added to an existing cluster. `None`: it ends with an error at once.
+    pub join_timeout: Option<Duration>,
     /// Time after which a member that has lost its data has itself replaced by a new one.
     /// `None`: it ends with an error instead.
     pub auto_replace_delay: Option<Duration>,
@@ -245,6 +247,7 @@ impl Default for Config {
             initial_cluster_token: "etcd-cluster".into(),
             force_new_cluster: false,
             max_learners: 1,
+            join_timeout: None,
             auto_replace_delay: Some(Duration::from_secs(30)),
             auto_replace_interval: Some(Duration::from_secs(3600)),
             strict_reconfig_check: true,

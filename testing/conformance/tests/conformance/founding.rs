@@ -4,10 +4,10 @@ use std::fs;
 
 use conformance::command::etcdctl;
 use conformance::trial::{self, Trial};
-use testkit::eventually;
 use testkit::ports::Ports;
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
+use testkit::{eventually, http};
 use tokio::net::TcpStream;
 
 use crate::damage::{expect, files_ending, flip_bit};
@@ -18,6 +18,7 @@ use crate::replacement::wipe;
 const ADD_AT_ONCE: &str = "--strict-reconfig-check=false";
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 const NEW_TOKEN: &str = "--initial-cluster-token=again";
+const WAIT_TO_JOIN: &str = "--join-timeout=1h";
 
 pub fn trials() -> Vec<Trial> {
     vec![
@@ -53,7 +54,103 @@ pub fn trials() -> Vec<Trial> {
             "confined_member_restarts_with_its_jwt_key_and_unix_socket",
             |tools| trial::runtime()?.block_on(restart_under_confinement(tools)),
         ),
+        Trial::new("join_timeout_lets_a_member_start_before_it_is_added", |tools| {
+            trial::runtime()?.block_on(start_before_the_addition(tools))
+        }),
+        Trial::new(
+            "join_timeout_accepts_other_members_than_the_flags_list",
+            |tools| trial::runtime()?.block_on(join_after_another_addition(tools)),
+        ),
+        Trial::new("join_timeout_ends_with_the_usual_error", |tools| {
+            trial::runtime()?.block_on(start_without_an_addition(tools))
+        }),
     ]
+}
+
+/// A member that is not started yet, whose flags list `first` and itself.
+fn joiner(tools: &Tools, first: &Server) -> Result<Server, String> {
+    let ports = Ports::free();
+    let member = MemberConfig {
+        initial_cluster: format!("{}={},new={}", first.name(), first.peer_url(), ports.peer_url()),
+        joins: true,
+        ..MemberConfig::discovered("new", ports)
+    };
+    Server::new(&tools.ours, &[], ports, member)
+}
+
+async fn add_learner(tools: &Tools, first: &Server, peer_url: &str) -> Result<(), String> {
+    let urls = format!("--peer-urls={peer_url}");
+    let words = ["member", "add", "new", "--learner", &urls];
+    etcdctl(tools, first.address(), &words).await.map(drop)
+}
+
+/// Waits until `/readyz` fails with this reason, and checks that `/livez` passes.
+async fn wait_for_reason(server: &Server, reason: &str) -> Result<(), String> {
+    let get = async |path: &str| {
+        let response = http::request(server.ports.at(server.ports.metrics), "GET", path, "").await;
+        response.map_err(|error| error.to_string())
+    };
+    eventually("/readyz has the reason", async || {
+        let response = get("/readyz").await?;
+        let body = String::from_utf8_lossy(&response.body);
+        expect(response.status.starts_with("503") && body.contains(reason), &body)
+    })
+    .await?;
+    expect(get("/livez").await?.status == "200 OK", "/livez fails")
+}
+
+async fn expect_error(server: &mut Server, error: &str) -> Result<(), String> {
+    server.spawn()?;
+    let (status, log) = (server.wait_for_exit().await?, server.log_end());
+    let last = log.lines().last().unwrap_or_default();
+    expect(status.code() == Some(1) && last.contains(error), &log)
+}
+
+async fn start_before_the_addition(tools: &Tools) -> Result<(), String> {
+    const REASONS: [&str; 2] = ["waits for another member to respond", "waits to be added"];
+    let ports = Ports::free();
+    let mut first = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
+    let mut new = joiner(tools, &first)?;
+    new.add_flag(WAIT_TO_JOIN.to_owned());
+    new.spawn()?;
+    wait_for_reason(&new, REASONS[0]).await?;
+    first.launch().await?;
+    wait_for_reason(&new, REASONS[1]).await?;
+    let list = [&first, &new].map(|server| format!("{}={}", server.name(), server.peer_url()));
+    etcdctl(tools, first.address(), &["member", "set", &list.join(",")]).await?;
+    new.ready().await?;
+    let lines = new.log_lines();
+    let counts = REASONS.map(|reason| lines.iter().filter(|line| line.contains(reason)).count());
+    expect(counts == [1, 1], &lines.join("\n"))
+}
+
+async fn join_after_another_addition(tools: &Tools) -> Result<(), String> {
+    let flags = ["--max-learners=2".to_owned(), ADD_AT_ONCE.to_owned()];
+    let first = Server::start(&tools.ours, &flags).await?;
+    let mut new = joiner(tools, &first)?;
+    add_learner(tools, &first, &new.peer_url()).await?;
+    add_learner(tools, &first, &Ports::free().peer_url()).await?;
+    expect_error(&mut new, "member count is unequal").await?;
+    new.add_flag(WAIT_TO_JOIN.to_owned());
+    new.spawn()?;
+    eventually("the member has started", async || {
+        let list = etcdctl(tools, first.address(), &["member", "list"]).await?;
+        expect(list.contains(", started, new, "), &list)
+    })
+    .await
+}
+
+async fn start_without_an_addition(tools: &Tools) -> Result<(), String> {
+    let first = Server::start(&tools.ours, &[]).await?;
+    let mut new = joiner(tools, &first)?;
+    new.add_flag("--join-timeout=600ms".to_owned());
+    expect_error(&mut new, "member count is unequal").await?;
+
+    // The wait is longer than that of `stop`, so only the signal can end it.
+    new.add_flag(WAIT_TO_JOIN.to_owned());
+    new.spawn()?;
+    wait_for_reason(&new, "waits to be added").await?;
+    new.stop().await.map(drop)
 }
 
 /// The wiped first member of a grown cluster is not replaced yet, and then starts while the others are down.

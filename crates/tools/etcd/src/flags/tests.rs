@@ -62,6 +62,7 @@ fn flag_table_has_etcds_flags_and_ours() {
         "console-writes",
         "fail-lost-writes-early",
         "full-disk-alarm",
+        "join-timeout",
         "nospace-clear-delay",
         "public-prefix-metrics",
         "slow-disk-handover",
