@@ -27,8 +27,8 @@ cluster. So from then on there are no founders.
 {{- end -}}
 {{- range $side := list "client" "peer" -}}
   {{- $tls := get $.Values.tls $side -}}
-  {{- if and $tls.enabled (not $tls.existingSecret) (not $.Values.tls.issuerRef) -}}
-    {{- fail (printf "tls.%s needs a certificate. Set its existingSecret, or tls.issuerRef." $side) -}}
+  {{- if and $tls.enabled (not $tls.existingSecret) (not $.Values.tls.issuerRef.name) -}}
+    {{- fail (printf "tls.%s needs a certificate. Set its existingSecret, or tls.issuerRef.name." $side) -}}
   {{- end -}}
   {{- if and $tls.enabled $tls.requireCertificates (not $tls.caFile) -}}
     {{- fail (printf "tls.%s.requireCertificates needs a caFile." $side) -}}
