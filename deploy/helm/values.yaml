@@ -20,6 +20,8 @@ existingCluster: false
 config:
   auto-compaction-mode: periodic
   auto-compaction-retention: 1h
+  # A new pod waits for its turn to join.
+  join-timeout: 1h
 
 auth:
   # A secret with root's password. A new cluster enables authentication with it, and the chart's jobs log in with it.

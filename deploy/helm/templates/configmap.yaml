@@ -16,7 +16,7 @@ data:
   {{- range list 1 3 }}
   shrink-to-{{ . }}: {{ gt (int $.Values.replicaCount) . | ternary "--timeout=80s" "--help" }}
   {{- end }}
-  # A file for each pod. One that joins has to list the cluster as it is then: the pods before it, and itself. Pod 0 joins
+  # A file for each pod. One that joins lists the cluster as it is then: the pods before it, and itself. Pod 0 joins
   # only when it has lost its data, and needs any other members.
   {{- range until 5 }}
   {{- $pod := print $name "-" . }}

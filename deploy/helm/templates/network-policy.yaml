@@ -18,6 +18,6 @@ spec:
       {{- end }}
     - ports: [{port: 2381}]
       {{- with .Values.networkPolicy.metrics }}
-      from: {{ concat (list $jobs) . | toJson }}
+      from: {{ toJson . }}
       {{- end }}
 {{- end }}

@@ -6,28 +6,39 @@ Scaling, in this order:
    do not exist, and one after it would never run with --wait, because the new pods are not ready until they vote.
 3. Hooks delete the claims of the removed members, with whose data no pod could join again. They run only after the cluster
    has confirmed its list of members: in step 1 of an upgrade, and once more after a rollback.
+
+No job of an earlier revision can change the membership once the hook of step 1 has begun:
+
+* All jobs have one name, so the hook's creation deletes the earlier job.
+* Helm does not wait for that job's pod. The scheduler does: it runs only one of these pods at a time in the whole cluster.
+* A pod that it has not placed yet could run later, but finds no list of members. The lists are in a ConfigMap under their size,
+  and a hook replaces that first.
 */}}
 
-{{/* Takes the context, a restart policy and the last argument of etcdctl. Gives a pod. */}}
+{{/* Takes the context, the name of the job, a restart policy and the last argument of etcdctl. Gives a pod. */}}
 {{- define "keelson.setMembers" -}}
-{{- $ := index . 0 }}{{ $argument := index . 2 }}{{ $name := include "keelson.name" $ -}}
+{{- $ := index . 0 }}{{ $job := index . 1 }}{{ $argument := index . 3 }}{{ $name := include "keelson.name" $ -}}
 {{- $endpoints := list -}}
 {{- range until (min $.Values.replicaCount 3 | int) -}}
   {{- $endpoints = append $endpoints (include "keelson.url" (list $ "client" (print $name "-" .))) -}}
 {{- end -}}
 {{- include "keelson.jobPod" $ }}
-  restartPolicy: {{ index . 1 }}
+  restartPolicy: {{ index . 2 }}
+  affinity:
+    podAntiAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        # All nodes that can run the image have the same value for this key.
+        - topologyKey: kubernetes.io/os
+          labelSelector:
+            matchLabels: {{- include "keelson.jobSelector" $ | nindent 14 }}
   containers:
     - name: member-set
       {{- include "keelson.container" $ | nindent 6 }}
       resources: {{ toJson $.Values.jobResources }}
-      command:
-        - /usr/local/bin/etcdctl
-        - member
-        - set
-        - {{ include "keelson.members" (list $ $.Values.replicaCount) }}
-        - {{ $argument }}
+      command: [/usr/local/bin/etcdctl, member, set, $(MEMBERS), {{ $argument }}]
       env:
+        - name: MEMBERS
+          valueFrom: {configMapKeyRef: {name: {{ $job }}, key: members-{{ $.Values.replicaCount }}}}
         - {name: ETCDCTL_ENDPOINTS, value: {{ join "," $endpoints | quote }}}
         {{- if eq $argument "$(ARGUMENT)" }}
         - name: ARGUMENT
@@ -51,56 +62,69 @@ Scaling, in this order:
 {{- $name := include "keelson.name" . }}
 {{- $wanted := int .Values.replicaCount }}
 {{- $shrinks := gt (int (include "keelson.state" . | fromJson).size) $wanted }}
-{{- $pod := include "keelson.setMembers" (list . "OnFailure" "--timeout=1h") | fromYaml }}
-{{- /*
-A new pod ends with an error until it has been added, and Helm 4 takes that for a failure unless it still waits for a job. So
-the job goes on until Kubernetes knows that the last pod is ready, which is when this service reaches it.
-*/}}
-{{- $command := list "/usr/local/bin/etcd" "healthcheck" (print "http://" $name "-last:2381") }}
-{{- $ready := merge (dict "name" "ready" "command" $command "resources" .Values.jobResources) (include "keelson.container" . | fromYaml) }}
-{{- $_ := set (set $pod.spec "initContainers" $pod.spec.containers) "containers" (list $ready) }}
+{{- $job := print $name "-scale" }}
+{{- /* The result is empty only if the tool does not ask Kubernetes. A list without items still has a kind. */}}
+{{- $hasHooks := lookup "batch/v1" "Job" .Release.Namespace "" }}
+{{- if not $hasHooks }}
+  {{- /* A job can't be changed, and a tool that only renders the chart has no hook to delete it. */}}
+  {{- $pod := include "keelson.setMembers" (list . $job "OnFailure" "--timeout=1h") }}
+  {{- $job = print $job "-" (print .Release.Revision $pod | sha256sum | trunc 8) }}
+{{- end }}
+{{- $grow := include "keelson.setMembers" (list . $job "OnFailure" "--timeout=1h") }}
+{{- $list := dict (print "members-" $wanted) (include "keelson.members" (list . $wanted)) }}
 ---
 apiVersion: v1
-kind: Service
+kind: ConfigMap
 metadata:
-  name: {{ $name }}-last
+  name: {{ $job }}
   {{- include "keelson.metadata" . | nindent 2 }}
-spec:
-  selector:
-    statefulset.kubernetes.io/pod-name: {{ $name }}-{{ sub $wanted 1 }}
-  ports:
-    - {name: ready, port: 2381}
+data: {{ toJson $list }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- /* A job can't be changed, so each revision has its own. Some tools always render revision 1. */}}
-  name: {{ $name }}-members-{{ print .Release.Revision (toJson $pod) | sha256sum | trunc 8 }}
+  name: {{ $job }}
   {{- include "keelson.metadata" . | nindent 2 }}
 spec:
   backoffLimit: 20
-  template: {{- toYaml $pod | nindent 4 }}
+  template: {{- $grow | nindent 4 }}
+{{- if $hasHooks }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $job }}
+  {{- include "keelson.metadata" . | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+data: {{ toJson $list }}
+{{- /* In a cluster of one, two new pods would restore a second cluster. So a rollback to a restore needs its members. */}}
+{{- $argument := ternary "--timeout=80s" "$(ARGUMENT)" .Values.restore.enabled }}
+{{- range $event, $mayShrink := dict "pre-upgrade" $shrinks "pre-rollback" (lt $wanted 5) }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $job }}
+  {{- include "keelson.metadata" $ | nindent 2 }}
+  annotations:
+    helm.sh/hook: {{ $event }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  # With nothing to remove, the hook starts no pod, and only takes the place of the earlier job.
+  completions: {{ ternary 1 0 $mayShrink }}
+  # All attempts end within Helm's default timeout.
+  backoffLimit: 2
+  template: {{- include "keelson.setMembers" (list $ $job "Never" $argument) | nindent 4 }}
+{{- end }}
 {{- if lt $wanted 5 }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-shrink
-  {{- include "keelson.metadata" . | nindent 2 }}
-  annotations:
-    helm.sh/hook: pre-rollback{{ if $shrinks }},pre-upgrade{{ end }}
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-spec:
-  # All attempts end within Helm's default timeout.
-  backoffLimit: 2
-  {{- /* In a cluster of one, two new pods would restore a second cluster. So a rollback to a restore needs its members. */}}
-  {{- $argument := ternary "--timeout=80s" "$(ARGUMENT)" .Values.restore.enabled }}
-  template: {{- include "keelson.setMembers" (list . "Never" $argument) | nindent 4 }}
----
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: {{ $name }}-confirm
+  name: {{ $job }}
   {{- include "keelson.metadata" . | nindent 2 }}
   annotations:
     helm.sh/hook: post-rollback
@@ -108,7 +132,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 20
-  template: {{- include "keelson.setMembers" (list . "OnFailure" "--timeout=1h") | nindent 4 }}
+  template: {{- $grow | nindent 4 }}
 {{- end }}
 {{- range untilStep $wanted 5 1 }}
 ---
@@ -128,5 +152,6 @@ spec:
   accessModes: [ReadWriteOnce]
   resources:
     requests: {storage: 1Mi}
+{{- end }}
 {{- end }}
 {{- end }}

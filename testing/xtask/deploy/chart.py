@@ -76,6 +76,7 @@ class Chart(unittest.TestCase):
             ("archive.url=s3://bucket", "needs archive.keySecret"),
             ("extraEnv[0].name=ETCD_LOG_LEVEL", "Move the setting to config"),
             ("tls.peer.enabled=true", "tls.peer needs a certificate"),
+            ("tls.peer.enabled=true,tls.issuerRef.kind=Issuer", "tls.issuerRef.name"),
             ("restore.enabled=true", "needs archive.url"),
             (f"{ARCHIVE},restore.enabled=true,restore.at=10m ago", "at"),
             (f"{ARCHIVE},restore.enabled=true,replicaCount=5", "1 or 3 members"),
@@ -110,7 +111,8 @@ class Chart(unittest.TestCase):
         clients = objects["NetworkPolicy/etcd"]["spec"]["ingress"][1]
         admitted = [source["podSelector"]["matchLabels"] for source in clients["from"]]
         self.assertEqual(clients["ports"], [{"port": 2379}])
-        self.assertIn(objects["Job/etcd-shrink"]["spec"]["template"]["metadata"]["labels"], admitted)
+        job = next(item for name, item in objects.items() if name.startswith("Job/etcd-scale-"))
+        self.assertIn(job["spec"]["template"]["metadata"]["labels"], admitted)
         self.assertIn({"app": "shop"}, admitted)
 
     def test_alerts_are_those_of_compose_for_this_release(self) -> None:

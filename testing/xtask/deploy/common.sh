@@ -93,7 +93,7 @@ leave_namespace() {
     namespace=
 }
 
-WAIT=(--wait --wait-for-jobs "--timeout=${TIMEOUT_SECS}s")
+WAIT=(--wait "--timeout=${TIMEOUT_SECS}s")
 
 # The release is always called etcd.
 install() { helm install etcd "$CHART" "${WAIT[@]}" "$@" >/dev/null; }
@@ -103,6 +103,7 @@ rolled_out() { kubectl rollout status statefulset/etcd --timeout=${TIMEOUT_SECS}
 
 ctl() { kubectl exec etcd-0 -c etcd -- etcdctl --dial-timeout=30s --command-timeout=30s "${etcdctl_options[@]}" "$@"; }
 pod_ids() { kubectl get pods "$@" -o 'jsonpath={..metadata.uid}'; }
+restarts() { kubectl get pods "$@" -o 'jsonpath={..restartCount}'; }
 claims() { kubectl get pvc -o 'jsonpath={.items[*].metadata.name}'; }
 member_id() { ctl member list | awk -F ', ' -v name="$1" '$3 == name {print $1}'; }
 

@@ -19,6 +19,7 @@ pods=$(pod_ids etcd-{0,1,2})
 step "up to five"
 upgrade --set replicaCount=5
 has_voters 5
+equal "$(restarts etcd-{3,4})" "0 0"
 check_cluster 5
 
 step "down to three, with the leader among those that go"
@@ -30,6 +31,7 @@ check_cluster 3
 
 step "a rollback to five"
 rollback 0
+equal "$(restarts etcd-{3,4})" "0 0"
 check_cluster 5
 equal "$(pod_ids etcd-{0,1,2})" "$pods"
 

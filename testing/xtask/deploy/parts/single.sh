@@ -12,6 +12,7 @@ start_writer http://etcd.single.svc.cluster.local:2379
 
 step "up to three"
 upgrade --set replicaCount=3
+equal "$(restarts etcd-{1,2})" "0 0"
 check_cluster 3
 
 step "the first member loses its volume"
@@ -31,6 +32,31 @@ step "a rollback to one"
 rollback 0
 equal "$(claims)" data-etcd-0
 check_cluster 1
+
+step "down to one, while the job still adds members"
+helm upgrade etcd "$CHART" --reuse-values --set replicaCount=3 >/dev/null
+eventually prints etcd-1 ctl member list
+upgrade --set replicaCount=1
+equal "$(claims)" data-etcd-0
+check_cluster 1
+
+# There is one node, so new pods stay pending.
+upgrade --set spreading=required
+for way_back in "upgrade --set replicaCount=1" "rollback 0"; do
+    step "growth is stuck, and its job ignores SIGTERM: $way_back"
+    helm upgrade etcd "$CHART" --reuse-values --set replicaCount=3 >/dev/null
+    eventually prints unstarted ctl member list
+    growth=$(kubectl get pods -l job-name=etcd-scale -o name)
+    container=$(kubectl get "$growth" -o 'jsonpath={..containerStatuses[0].containerID}')
+    ctr -a /run/k8s.sock -n k8s.io tasks kill --signal=SIGSTOP "${container#*//}"
+    kubectl delete events --all >/dev/null
+    $way_back
+    # The hook has waited for the job's pod, which was killed after its grace period.
+    prints 'FailedScheduling +pod/etcd-scale-.*anti-affinity' kubectl get events
+    refuses NotFound kubectl get "$growth"
+    equal "$(claims)" data-etcd-0
+    check_cluster 1
+done
 stop_writer
 
 step "a revision that does not start is rolled back"

@@ -47,7 +47,7 @@ for version in 3.6 3.5; do
     eventually ctl downgrade enable $version
     eventually has_version $version
 done
-upgrade --set returnToEtcd=3.5
+upgrade --wait-for-jobs --set returnToEtcd=3.5
 rollback 1
 check_cluster 3
 equal "$(kubectl get pod etcd-0 -o 'jsonpath={.spec.containers[0].image}')" go-etcd:1
