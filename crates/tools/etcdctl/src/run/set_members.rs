@@ -1,6 +1,6 @@
 //! `member set`: adds, promotes and removes members until the cluster has those of a list.
 //!
-//! Each step is [decided](plan) from the current state of the cluster alone. So the command can be interrupted and
+//! Each step is [decided](plan) from the current state of the cluster and its refusals. So the command can be interrupted and
 //! repeated, and a request whose response is lost needs no special care.
 
 mod plan;
@@ -17,7 +17,7 @@ use proto::etcdserverpb::{
 use types::ErrorKind;
 
 use super::cluster::is_not_ready;
-use super::context::{Context, one_argument, print, text};
+use super::context::{Context, print, text};
 use super::members::{self, Responding};
 use crate::failure::{Failure, Status};
 use crate::output::Output;
@@ -25,6 +25,10 @@ use plan::{Member, Slip, Step};
 
 /// Pause before a step that was not possible is decided again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// The refusals in a row after which a cluster counts as unhealthy. A healthy one refuses changes for 5 s after a member
+/// has connected.
+const REFUSALS_MAX: u32 = 14;
 
 const SYNTAX: &str = "List all members as in --initial-cluster: NAME=PEER_URL,NAME=PEER_URL.";
 
@@ -34,10 +38,10 @@ pub async fn run(
     dry_run: bool,
     timeout: Duration,
 ) -> Result<(), Failure> {
-    let wanted = parse(&text(one_argument(
-        words,
-        "the list of members is not provided",
-    )?)?)?;
+    let [list] = words else {
+        return Err(Failure::arguments("member set needs one argument, the list of members").advice(SYNTAX));
+    };
+    let wanted = parse(&text(list)?)?;
     let client = context.connect().await?;
     if dry_run {
         let members = Observed::of(&client).await?.members()?;
@@ -80,11 +84,12 @@ async fn reach(
     progress: &mut Progress,
 ) -> Result<MemberListResponse, Failure> {
     let given = client.endpoints();
+    let mut refusals = 0;
     loop {
         let outcome = match Observed::of(client).await {
             Ok(observed) => {
                 let members = observed.members()?;
-                let Some(step) = plan::next_step(wanted, &members)? else {
+                let Some(step) = plan::next_step(wanted, &members, refusals >= REFUSALS_MAX)? else {
                     return Ok(observed.list);
                 };
                 // The members at the given endpoints may all be removed.
@@ -97,8 +102,9 @@ async fn reach(
             Err(error) => Err(error),
         };
         match outcome {
-            Ok(()) => {}
+            Ok(()) => refusals = 0,
             Err(error) if is_temporary(&error) => {
+                refusals += u32::from(error.kind() == Some(ErrorKind::Unhealthy));
                 progress.error = Some(Failure::from(error).text);
                 tokio::time::sleep(RETRY_PAUSE).await;
             }

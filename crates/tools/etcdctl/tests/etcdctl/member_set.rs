@@ -44,31 +44,62 @@ fn member_set_grows_and_shrinks_a_cluster_of_etcd() {
     grow_and_shrink(tools::etcd());
 }
 
+#[test]
+fn member_set_removes_a_lost_voter_when_the_cluster_refuses_a_new_one() {
+    let runtime = Runtime::new().unwrap();
+    let ports = [(); 4].map(|()| Ports::free());
+    let mut servers = [0, 1, 2].map(|at| spawn(tools::ours(), &ports, at, &list(&ports, &[0, 1, 2])));
+    for server in &mut servers {
+        runtime.block_on(server.ready()).unwrap();
+    }
+    let [_first, _second, lost] = servers;
+    drop(lost);
+    let endpoint = format!("--endpoints={}", ports[0].at(ports[0].client));
+    let wanted = list(&ports, &[0, 1, 3]);
+    let mut command = etcdctl(&endpoint, &["member", "set", &wanted, "--timeout=2m"]);
+    let mut command = command.stderr(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(command.stderr.take().unwrap()).lines();
+    let lines = lines
+        .map_while(Result::ok)
+        .filter(|line| !line.starts_with("Wait"));
+    let mut steps: Vec<_> = lines.take_while(|line| !line.starts_with("Promote")).collect();
+    steps.dedup();
+    command.kill().unwrap();
+    command.wait().unwrap();
+    assert_eq!(steps, ["Add m3 as a learner", "Remove m2", "Add m3 as a learner"]);
+}
+
+/// These members in the form of `--initial-cluster`.
+fn list(ports: &[Ports], members: &[usize]) -> String {
+    let pairs = members
+        .iter()
+        .map(|&at| format!("m{at}={}", ports[at].peer_url()));
+    pairs.collect::<Vec<_>>().join(",")
+}
+
+/// The first three members are the founders.
+fn spawn(binary: &Path, ports: &[Ports], at: usize, initial_cluster: &str) -> Server {
+    let member = MemberConfig {
+        initial_cluster: initial_cluster.to_owned(),
+        joins: at >= 3,
+        ..MemberConfig::discovered(&format!("m{at}"), ports[at])
+    };
+    let mut server = Server::new(binary, &[], ports[at], member).unwrap();
+    server.spawn().unwrap();
+    server
+}
+
 fn grow_and_shrink(binary: &Path) {
     let runtime = Runtime::new().unwrap();
     let ports = [(); 5].map(|()| Ports::free());
-    let list = |members: &[usize]| {
-        let pairs = members
-            .iter()
-            .map(|&at| format!("m{at}={}", ports[at].peer_url()));
-        pairs.collect::<Vec<_>>().join(",")
-    };
+    let list = |members: &[usize]| list(&ports, members);
     let endpoints = |members: &[usize]| {
         let addresses = members
             .iter()
             .map(|&at| ports[at].at(ports[at].client).to_string());
         format!("--endpoints={}", addresses.collect::<Vec<_>>().join(","))
     };
-    let spawn = |at: usize, initial_cluster: &str| {
-        let member = MemberConfig {
-            initial_cluster: initial_cluster.to_owned(),
-            joins: at >= 3,
-            ..MemberConfig::discovered(&format!("m{at}"), ports[at])
-        };
-        let mut server = Server::new(binary, &[], ports[at], member).unwrap();
-        server.spawn().unwrap();
-        server
-    };
+    let spawn = |at: usize, initial_cluster: &str| spawn(binary, &ports, at, initial_cluster);
     let mut servers: Vec<_> = (0..3).map(|at| spawn(at, &list(&[0, 1, 2]))).collect();
     for server in &mut servers {
         runtime.block_on(server.ready()).unwrap();

@@ -2,11 +2,12 @@
 //!
 //! The order keeps as many running voters as possible:
 //!
-//! 1. Unlisted learners and unlisted voters that are down are removed. They add nothing to the quorum, and a cluster
-//!    refuses new members because of them.
+//! 1. Unlisted learners are removed.
 //! 2. Listed members are added as learners and promoted, one at a time.
-//! 3. The other unlisted voters are removed, if a majority of the listed ones responds. The leader is last, and hands
-//!    over first.
+//! 3. Unlisted voters are removed, if a majority of the listed ones responds. The leader is last, and hands over first.
+//!
+//! A cluster refuses new members while a voter is down. Only then is an unlisted voter that does not respond removed
+//! before step 2, because its silence may also mean that this machine can't reach its client URL.
 
 use std::fmt;
 
@@ -50,8 +51,13 @@ pub enum Slip {
     OtherName { listed: String, actual: String },
 }
 
-/// Returns `None` if the cluster has exactly the listed members, and all of them vote.
-pub fn next_step(wanted: &InitialCluster, members: &[Member]) -> Result<Option<Step>, Slip> {
+/// Returns `None` if the cluster has exactly the listed members, and all of them vote. `is_unhealthy` is whether the
+/// cluster keeps refusing the current step because a voter is down.
+pub fn next_step(
+    wanted: &InitialCluster,
+    members: &[Member],
+    is_unhealthy: bool,
+) -> Result<Option<Step>, Slip> {
     check(wanted, members)?;
     let (listed, unlisted): (Vec<&Member>, Vec<&Member>) = members
         .iter()
@@ -67,9 +73,10 @@ pub fn next_step(wanted: &InitialCluster, members: &[Member]) -> Result<Option<S
         return Ok(Some(Step::Wait(Condition::Leader)));
     };
     let followers = || unlisted.iter().copied().filter(|member| !member.is_leader);
+    let may_remove = is_unhealthy || learner.is_none() && missing.is_none();
     let step = if let Some(member) = followers().find(|member| member.is_learner) {
         Step::Remove(member.clone())
-    } else if let Some(down) = followers().find(|member| !member.responds) {
+    } else if let Some(down) = followers().find(|member| may_remove && !member.responds) {
         if has_quorum(members.iter().filter(|member| member.id != down.id)) {
             Step::Remove(down.clone())
         } else {
@@ -98,7 +105,7 @@ pub fn next_step(wanted: &InitialCluster, members: &[Member]) -> Result<Option<S
 pub fn all_steps(wanted: &InitialCluster, mut members: Vec<Member>) -> Result<Vec<Step>, Slip> {
     let mut steps = Vec::new();
     while !matches!(steps.last(), Some(Step::Wait(_)))
-        && let Some(step) = next_step(wanted, &members)?
+        && let Some(step) = next_step(wanted, &members, false)?
     {
         predict(wanted, &mut members, &step);
         steps.push(step);
@@ -284,13 +291,15 @@ mod tests {
     }
 
     #[test]
-    fn member_set_removes_a_lost_voter_before_it_adds() {
-        let lost = Member {
+    fn member_set_removes_a_silent_voter_first_only_if_the_cluster_is_unhealthy() {
+        let silent = Member {
             responds: false,
             ..voter(3)
         };
-        let steps = shown(&list([1, 2, 4]), vec![voter(1), voter(2), lost]);
-        assert_eq!(steps[..2], ["Remove m3", "Add m4 as a learner"]);
+        let members = [voter(1), voter(2), silent.clone()];
+        let step = |is_unhealthy| next_step(&list([1, 2, 4]), &members, is_unhealthy);
+        assert_eq!(step(false), Ok(Some(Step::Add("m4".into()))));
+        assert_eq!(step(true), Ok(Some(Step::Remove(silent))));
     }
 
     #[test]
@@ -302,7 +311,7 @@ mod tests {
             ..voter(2)
         };
         let (wanted, members) = (list(1..=3), [voter(1), new.clone()]);
-        assert_eq!(next_step(&wanted, &members), Ok(Some(Step::Promote(new))));
+        assert_eq!(next_step(&wanted, &members, false), Ok(Some(Step::Promote(new))));
         assert_eq!(
             initial_cluster(&wanted, &members),
             "m1=http://m1:2380,m2=http://m2:2380"
@@ -311,8 +320,14 @@ mod tests {
 
     #[test]
     fn member_set_refuses_slips() {
-        let slip =
-            |text| next_step(&parse_initial_cluster(text).unwrap(), &[voter(1), voter(2)]).unwrap_err();
+        let slip = |text| {
+            next_step(
+                &parse_initial_cluster(text).unwrap(),
+                &[voter(1), voter(2)],
+                false,
+            )
+            .unwrap_err()
+        };
         assert_eq!(slip("m3=http://m3:2380"), Slip::NoCommonMember);
         for text in [
             "m1=http://m1:2380,m2=https://m2:2380",
@@ -347,12 +362,13 @@ mod tests {
             .chain((2..=5).map(|last| list(2..=last)));
         for wanted in lists {
             for members in all_clusters() {
-                check_step(&wanted, &members);
+                check_step(&wanted, &members, false);
+                check_step(&wanted, &members, true);
             }
         }
     }
 
-    fn check_step(wanted: &InitialCluster, members: &[Member]) {
+    fn check_step(wanted: &InitialCluster, members: &[Member], is_unhealthy: bool) {
         let is_listed = |member: &Member| wanted.contains_key(&member.name);
         let has_majority = |members: &[Member]| {
             let votes = members.iter().filter(|member| !member.is_learner);
@@ -370,7 +386,7 @@ mod tests {
             };
             2 * wanted.len() as i32 + members.iter().map(of).sum::<i32>()
         };
-        let next = next_step(wanted, members);
+        let next = next_step(wanted, members, is_unhealthy);
         assert_eq!(next.is_ok(), members.iter().any(is_listed), "{members:?}");
         let Ok(next) = next else { return };
         assert_eq!(next.is_none(), distance(members) == 0, "{members:?}");
