@@ -6,6 +6,8 @@ use prost::encoding::{
     DecodeContext, WireType, decode_key, encode_key, encode_varint, encoded_len_varint, skip_field,
 };
 
+use crate::{Lookup, Unreadable};
+
 /// Field number of `WatchResponse.events`.
 pub(crate) const EVENTS: u32 = 11;
 /// Field numbers of `mvccpb.Event`.
@@ -84,6 +86,15 @@ impl Event {
     /// Approximate size of the event in a response, in bytes.
     pub(crate) fn size(&self) -> usize {
         self.kv.len()
+    }
+
+    /// The `KeyValue` before the event, if there is one and the watcher wants it.
+    pub(crate) fn previous(&self, is_wanted: bool, prev: Lookup<'_>) -> Result<Option<Bytes>, Unreadable> {
+        if is_wanted && self.kind != Kind::Create {
+            prev(&self.key, self.revision - 1)
+        } else {
+            Ok(None)
+        }
     }
 
     /// The event as one entry of `WatchResponse.events`, including its tag and length.

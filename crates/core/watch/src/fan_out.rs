@@ -6,12 +6,13 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use slab::Slab;
 
-use crate::event::Kind;
+use crate::deferred::Deferred;
 use crate::index::Index;
 use crate::stream::Watcher;
 use crate::{Event, Frame, Limits, StreamId};
@@ -32,6 +33,8 @@ pub(crate) struct FannedOut {
     pub refused: Vec<usize>,
     /// The streams of the watchers that need an unreadable value.
     pub unreadable: Vec<StreamId>,
+    /// Responses that count as queued, but are not encoded yet.
+    pub deferred: Vec<Deferred>,
 }
 
 /// Delivers `events` to the watchers in `index`. They are all changes up to the revision of `header`.
@@ -46,12 +49,13 @@ pub(crate) fn fan_out(
     prev: Lookup<'_>,
 ) -> FannedOut {
     let (mut queued, mut refused, mut unreadable) = (0, Vec::new(), Vec::new());
+    let mut deferred = Vec::new();
     for range in responses(events, limits.response_bytes) {
         let revision = events
             .get(range.end)
             .map_or(header.revision, |next| next.revision - 1);
         let header = ResponseHeader { revision, ..header };
-        let mut bodies = Bodies::new(&events[range], prev);
+        let mut bodies = Bodies::new(&events[range], limits.fan_out_bytes(), prev);
         let first_refused = refused.len();
         for hits in bodies.hits(index).chunk_by(|a, b| a.group == b.group) {
             let mut memo = Memo::default();
@@ -61,10 +65,24 @@ pub(crate) fn fan_out(
                     continue;
                 };
                 let (first_revision, last_revision) = (body.first_revision, body.last_revision);
-                if body.events.is_err() {
-                    unreadable.push(watcher.stream());
-                }
-                if watcher.send(header, body, limits) {
+                let weight = watcher.outbox.weight();
+                let is_queued = match body.events {
+                    Ok(events) if events.len() * weight <= limits.fan_out_bytes() => {
+                        watcher.send(header, events, body.count, limits)
+                    }
+                    Ok(_) | Err(NotEncoded::TooLarge) => {
+                        let has_begun = watcher.outbox.begin_parts();
+                        if has_begun {
+                            deferred.push(bodies.defer(hits, key, watcher, header));
+                        }
+                        has_begun
+                    }
+                    Err(NotEncoded::Unreadable) => {
+                        unreadable.push(watcher.stream());
+                        false
+                    }
+                };
+                if is_queued {
                     watcher.is_quiet = false;
                     watcher.resume_revision = last_revision + 1;
                     queued += 1;
@@ -83,6 +101,7 @@ pub(crate) fn fan_out(
         responses: queued,
         refused,
         unreadable,
+        deferred,
     }
 }
 
@@ -96,15 +115,14 @@ pub(crate) fn remove_from_index(index: &mut Index, watchers: &mut Slab<Watcher>,
 }
 
 impl Watcher {
-    /// Queues one response, in pieces if it is large; `false` when the outbox is full or the body is unreadable.
-    fn send(&self, header: ResponseHeader, body: Body, limits: &Limits) -> bool {
-        let Ok(events) = body.events else { return false };
+    /// Queues one response, in pieces if it is large; `false` when the outbox is full.
+    fn send(&self, header: ResponseHeader, events: Bytes, count: u32, limits: &Limits) -> bool {
         let head = WatchResponse {
             header: Some(header),
             watch_id: self.id,
             ..Default::default()
         };
-        let frame = Frame::new(head, events, body.count);
+        let frame = Frame::new(head, events, count);
         if self.options.fragment {
             self.outbox.push(frame.fragments(limits.fragment_bytes))
         } else {
@@ -133,10 +151,17 @@ fn responses(events: &[Event], max_bytes: usize) -> impl Iterator<Item = Range<u
 /// The encoded events of one response, `count` of them, which watchers share.
 #[derive(Clone)]
 struct Body {
-    events: Result<Bytes, Unreadable>,
+    events: Result<Bytes, NotEncoded>,
     count: u32,
     first_revision: i64,
     last_revision: i64,
+}
+
+#[derive(Clone, Copy)]
+enum NotEncoded {
+    Unreadable,
+    /// The bodies would exceed [`Limits::fan_out_bytes`].
+    TooLarge,
 }
 
 /// An event that concerns a group; ordered by group, then by event.
@@ -154,15 +179,21 @@ struct Bodies<'a, 'p> {
     single: [Vec<Option<Bytes>>; 2],
     /// Bodies with several events, by (whether previous values are included, indexes of the events).
     joined: HashMap<(bool, Vec<usize>), Bytes>,
+    /// Bytes that may still be encoded.
+    room: usize,
+    /// A copy of the events for deferred responses.
+    kept: Option<Arc<[Event]>>,
 }
 
 impl<'a, 'p> Bodies<'a, 'p> {
-    fn new(events: &'a [Event], prev: Lookup<'p>) -> Self {
+    fn new(events: &'a [Event], room: usize, prev: Lookup<'p>) -> Self {
         Bodies {
             events,
             prev,
             single: [vec![None; events.len()], Vec::new()],
             joined: HashMap::new(),
+            room,
+            kept: None,
         }
     }
 
@@ -176,15 +207,38 @@ impl<'a, 'p> Bodies<'a, 'p> {
         hits
     }
 
-    /// The events that `watcher` gets, out of the `hits` of its group; `None` if there are none.
-    fn body(&mut self, hits: &[Hit], watcher: &Watcher) -> Option<Body> {
+    /// Indexes of the events that `watcher` gets, out of the `hits` of its group.
+    fn list(&self, hits: &[Hit], watcher: &Watcher) -> Vec<usize> {
         let concerns =
             |event: &Event| event.revision >= watcher.next_revision && watcher.options.wants(event.kind);
-        let list: Vec<_> = hits
-            .iter()
+        hits.iter()
             .map(|hit| hit.event)
             .filter(|&event| concerns(&self.events[event]))
-            .collect();
+            .collect()
+    }
+
+    fn defer(&mut self, hits: &[Hit], key: usize, watcher: &Watcher, header: ResponseHeader) -> Deferred {
+        let events = self.events;
+        Deferred {
+            outbox: watcher.outbox.clone(),
+            watcher: Some(key),
+            watch_id: watcher.id,
+            options: watcher.options,
+            header,
+            events: self.kept.get_or_insert_with(|| Arc::from(events)).clone(),
+            rest: self.list(hits, watcher).into(),
+            next: None,
+        }
+    }
+
+    fn take_room(&mut self, bytes: usize) -> Result<(), NotEncoded> {
+        self.room = self.room.checked_sub(bytes).ok_or(NotEncoded::TooLarge)?;
+        Ok(())
+    }
+
+    /// `None` if the watcher gets no event.
+    fn body(&mut self, hits: &[Hit], watcher: &Watcher) -> Option<Body> {
+        let list = self.list(hits, watcher);
         let first_revision = self.events[*list.first()?].revision;
         let last_revision = self.events[*list.last()?].revision;
         let count = list.len() as u32;
@@ -201,7 +255,7 @@ impl<'a, 'p> Bodies<'a, 'p> {
         })
     }
 
-    fn join(&mut self, list: Vec<usize>, with_prev: bool) -> Result<Bytes, Unreadable> {
+    fn join(&mut self, list: Vec<usize>, with_prev: bool) -> Result<Bytes, NotEncoded> {
         let id = (with_prev, list);
         if let Some(bytes) = self.joined.get(&id) {
             return Ok(bytes.clone());
@@ -210,30 +264,26 @@ impl<'a, 'p> Bodies<'a, 'p> {
         for &event in &id.1 {
             parts.push(self.encode(event, with_prev)?);
         }
-        let mut whole = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
+        let len = parts.iter().map(Bytes::len).sum();
+        self.take_room(len)?;
+        let mut whole = BytesMut::with_capacity(len);
         parts.iter().for_each(|part| whole.extend_from_slice(part));
         Ok(self.joined.entry(id).or_insert(whole.freeze()).clone())
     }
 
-    fn encode(&mut self, event: usize, with_prev: bool) -> Result<Bytes, Unreadable> {
+    fn encode(&mut self, event: usize, with_prev: bool) -> Result<Bytes, NotEncoded> {
         let cells = &mut self.single[usize::from(with_prev)];
         cells.resize(self.events.len(), None);
         if let Some(bytes) = &cells[event] {
             return Ok(bytes.clone());
         }
-        let Event {
-            key, revision, kind, ..
-        } = &self.events[event];
-        let has_prev = with_prev && *kind != Kind::Create;
-        let prev = if has_prev {
-            (self.prev)(key, revision - 1)?
-        } else {
-            None
-        };
+        let prev = self.events[event].previous(with_prev, &mut *self.prev);
+        let prev = prev.map_err(|_| NotEncoded::Unreadable)?;
         let bytes = match prev {
             None if with_prev => self.encode(event, false)?,
             prev => self.events[event].encode(prev.as_deref()),
         };
+        self.take_room(bytes.len())?;
         self.single[usize::from(with_prev)][event] = Some(bytes.clone());
         Ok(bytes)
     }

@@ -8,7 +8,8 @@ use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use slab::Slab;
 use types::ErrorKind;
 
-use crate::fan_out::{FannedOut, Lookup, fan_out, remove_from_index};
+use crate::deferred::{Deferred, Progress};
+use crate::fan_out::{FannedOut, Lookup, Unreadable, fan_out, remove_from_index};
 use crate::index::{Index, Place};
 use crate::outbox::Opener;
 use crate::range::WatchRange;
@@ -37,6 +38,8 @@ pub struct Hub {
     ticks: BTreeSet<(u64, StreamId)>,
     /// The watchers that were created with a start beyond the store's next revision, by that start.
     future: BTreeSet<(i64, usize)>,
+    /// At most one for each stream, oldest first.
+    deferred: Vec<Deferred>,
 }
 
 /// The fields of a response header that don't depend on the revision.
@@ -142,6 +145,7 @@ impl Hub {
             ready: Ready::default(),
             ticks: BTreeSet::new(),
             future: BTreeSet::new(),
+            deferred: Vec::new(),
         }
     }
 
@@ -342,6 +346,7 @@ impl Hub {
             responses,
             refused,
             unreadable,
+            deferred,
         } = fan_out(
             &mut self.index,
             &mut self.watchers,
@@ -350,9 +355,23 @@ impl Hub {
             &self.options.limits,
             prev_kv,
         );
+        self.deferred.extend(deferred);
         self.handle_refused(refused);
         self.end_unreadable(unreadable);
         responses
+    }
+
+    /// Continues the responses that were too large for [`Limits::memory_bytes`] to be encoded at once. This has to be
+    /// called after events are delivered, and after the hub is woken.
+    pub fn send_deferred(&mut self, prev_kv: Lookup<'_>) {
+        for mut deferred in std::mem::take(&mut self.deferred) {
+            match deferred.advance(&self.options.limits, prev_kv) {
+                Ok(Progress::Waiting) => self.deferred.push(deferred),
+                Ok(Progress::Done) => deferred.outbox.end_parts(),
+                Ok(Progress::TooLarge(revision)) => self.cancel_too_large(&deferred, revision),
+                Err(Unreadable) => self.end_unreadable(vec![deferred.outbox.id()]),
+            }
+        }
     }
 
     /// Skips to `revision`, because the events up to it were lost, or because a snapshot at it has replaced
@@ -470,7 +489,10 @@ impl Hub {
             watcher.place = index.insert(&watcher.range, key);
         }
         let FannedOut {
-            refused, unreadable, ..
+            refused,
+            unreadable,
+            deferred,
+            ..
         } = fan_out(
             &mut index,
             &mut self.watchers,
@@ -482,6 +504,7 @@ impl Hub {
             &self.options.limits,
             prev_kv,
         );
+        self.deferred.extend(deferred);
         for key in served {
             let watcher = &mut self.watchers[key];
             if index.member_at(watcher.place) == Some(key) {
@@ -583,6 +606,28 @@ impl Hub {
         }
     }
 
+    /// Cancels a watcher because the events of `revision` don't fit. The header ends before them.
+    fn cancel_too_large(&mut self, deferred: &Deferred, revision: i64) {
+        if let Some(key) = deferred.watcher {
+            deferred.outbox.push_part(Frame::control(WatchResponse {
+                header: Some(ResponseHeader { revision: revision - 1, ..self.header }),
+                watch_id: deferred.watch_id,
+                canceled: true,
+                cancel_reason: format!(
+                    "etcdserver: response is too large for the member's memory limit: watch revision {revision} with \
+                     fragments or without previous values, or raise the limit"
+                ),
+                ..Default::default()
+            }));
+            if let Some(stream) = self.streams.get_mut(&deferred.outbox.id()) {
+                stream.watchers.remove(&deferred.watch_id);
+                stream.close_if_unused();
+            }
+            self.drop_watcher(key);
+        }
+        deferred.outbox.end_parts();
+    }
+
     /// Cancels the watchers of a stream whose next revision is compacted.
     fn cancel_all_compacted(&mut self, id: StreamId) {
         while let Some(stream) = self.streams.get_mut(&id) {
@@ -602,6 +647,9 @@ impl Hub {
     fn remove_watcher(&mut self, key: usize) -> Watcher {
         let watcher = self.watchers.remove(key);
         self.future.remove(&(watcher.progress_from, key));
+        for deferred in &mut self.deferred {
+            deferred.watcher.take_if(|watcher| *watcher == key);
+        }
         watcher
     }
 

@@ -92,6 +92,7 @@
 //!
 //! The server handles permissions and the loss of the leader ([`Hub::refuse`], [`Hub::end_stream`]).
 
+mod deferred;
 mod event;
 mod fan_out;
 mod frame;

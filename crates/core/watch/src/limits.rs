@@ -51,6 +51,9 @@ pub struct Limits {
     pub catch_up_bytes: usize,
     /// Watchers served from one read.
     pub catch_up_watchers: usize,
+    /// Bytes of all large responses in transit. A watcher that needs more for one revision is cancelled, unless it
+    /// takes fragments.
+    pub memory_bytes: usize,
 }
 
 impl Default for Limits {
@@ -64,12 +67,18 @@ impl Default for Limits {
             catch_up_revisions: CATCH_UP_REVISIONS,
             catch_up_bytes: CATCH_UP_BYTES,
             catch_up_watchers: CATCH_UP_WATCHERS,
+            memory_bytes: usize::MAX,
         }
         .with_max_request_bytes(MAX_REQUEST_BYTES)
     }
 }
 
 impl Limits {
+    /// Bytes that may be encoded at once for the watchers of some events. Further responses are deferred.
+    pub(crate) fn fan_out_bytes(&self) -> usize {
+        self.memory_bytes / 4
+    }
+
     /// Derives the size from which responses are fragmented from the server's `--max-request-bytes`.
     pub fn with_max_request_bytes(self, max_request_bytes: usize) -> Self {
         Limits {

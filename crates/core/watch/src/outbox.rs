@@ -17,10 +17,11 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use types::ErrorKind;
 
 use crate::{Frame, Limits, RuntimeWaker, lock};
@@ -55,6 +56,7 @@ impl Opener {
             next_id: AtomicU64::new(0),
             pending_events: AtomicU64::new(0),
             sent_events: AtomicU64::new(0),
+            counted_bytes: AtomicUsize::new(0),
         };
         Opener {
             limits,
@@ -84,6 +86,7 @@ impl Opener {
             limits,
             signals,
             runtime_waker,
+            weight: AtomicUsize::new(1),
             queue: Mutex::default(),
         }));
         (outbox.clone(), Frames(outbox))
@@ -105,6 +108,29 @@ pub(crate) struct Signals {
     next_id: AtomicU64,
     pending_events: AtomicU64,
     sent_events: AtomicU64,
+    /// The memory of all [`Counted`] events.
+    counted_bytes: AtomicUsize,
+}
+
+/// Encoded events that count against [`Limits::memory_bytes`] until they are dropped.
+struct Counted {
+    events: Vec<u8>,
+    bytes: usize,
+    signals: Arc<Signals>,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.events
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.events = Vec::new();
+        self.signals.counted_bytes.fetch_sub(self.bytes, Ordering::SeqCst);
+        self.signals.waker.wake_by_ref();
+    }
 }
 
 impl Signals {
@@ -145,6 +171,7 @@ struct Shared {
     limits: Limits,
     signals: Arc<Signals>,
     runtime_waker: Option<RuntimeWaker>,
+    weight: AtomicUsize,
     queue: Mutex<Queue>,
 }
 
@@ -155,6 +182,10 @@ struct Queue {
     bytes: usize,
     /// Whether a push was refused since the queue was last less than half full.
     refused: bool,
+    /// While a response is queued in parts: the responses to requests, which have to follow it.
+    after_parts: Option<Vec<Frame>>,
+    /// The events that the reader is converting, so that they count until it requests the next ones.
+    converting: Option<Bytes>,
     end: Option<End>,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -177,6 +208,10 @@ fn cost(frame: &Frame) -> usize {
 
 impl Queue {
     fn is_full(&self, limits: &Limits) -> bool {
+        self.after_parts.is_some() || self.is_at_limit(limits)
+    }
+
+    fn is_at_limit(&self, limits: &Limits) -> bool {
         self.frames.len() >= limits.outbox_frames || self.bytes >= limits.outbox_bytes
     }
 
@@ -200,6 +235,7 @@ impl Queue {
             .sum();
         signals.pending_events.fetch_sub(events, Ordering::Relaxed);
         (self.frames, self.bytes) = (VecDeque::new(), 0);
+        (self.after_parts, self.converting) = (None, None);
     }
 }
 
@@ -233,12 +269,90 @@ impl Outbox {
     /// Queues a response that must not be lost: the response to a request, or the cancellation of a watcher.
     pub(crate) fn push_unbounded(&self, frame: Frame) {
         let mut queue = lock(&self.0.queue);
-        if queue.end.is_none() {
+        if queue.end.is_some() {
+            return;
+        }
+        if let Some(later) = &mut queue.after_parts {
+            return later.push(frame);
+        }
+        queue.add(frame, &self.0.signals);
+        let reader = queue.reader.take();
+        drop(queue);
+        self.wake(reader);
+    }
+
+    /// Makes each byte of a response count this many times against the memory limit, because the reader converts it.
+    pub fn set_weight(&self, weight: usize) {
+        self.0.weight.store(weight.max(1), Ordering::Relaxed);
+    }
+
+    pub(crate) fn weight(&self) -> usize {
+        self.0.weight.load(Ordering::Relaxed)
+    }
+
+    /// Whether [`count`](Self::count) of this many bytes would stay within the memory limit.
+    pub(crate) fn has_memory_for(&self, bytes: usize) -> bool {
+        let counted = self.0.signals.counted_bytes.load(Ordering::SeqCst);
+        counted + bytes * self.weight() <= self.0.limits.memory_bytes
+    }
+
+    /// Counts events against the memory limit. The hub is woken when they are dropped.
+    pub(crate) fn count(&self, events: Vec<u8>) -> Bytes {
+        let (bytes, signals) = (events.len() * self.weight(), self.0.signals.clone());
+        signals.counted_bytes.fetch_add(bytes, Ordering::SeqCst);
+        Bytes::from_owner(Counted {
+            events,
+            bytes,
+            signals,
+        })
+    }
+
+    /// Like [`push`](Self::push), for a response whose parts follow. The queue is full until [`end_parts`](Self::end_parts).
+    #[must_use]
+    pub(crate) fn begin_parts(&self) -> bool {
+        let mut queue = lock(&self.0.queue);
+        if queue.end.is_some() {
+            return true;
+        }
+        if queue.is_full(&self.0.limits) {
+            queue.refused = true;
+            return false;
+        }
+        queue.after_parts = Some(Vec::new());
+        true
+    }
+
+    /// Whether the reader still expects parts.
+    pub(crate) fn is_in_parts(&self) -> bool {
+        lock(&self.0.queue).after_parts.is_some()
+    }
+
+    /// If there is no room, the hub is notified when there is.
+    pub(crate) fn has_room_for_part(&self) -> bool {
+        let mut queue = lock(&self.0.queue);
+        let is_at_limit = queue.is_at_limit(&self.0.limits);
+        queue.refused |= is_at_limit;
+        !is_at_limit
+    }
+
+    pub(crate) fn push_part(&self, frame: Frame) {
+        let mut queue = lock(&self.0.queue);
+        if queue.after_parts.is_some() {
             queue.add(frame, &self.0.signals);
             let reader = queue.reader.take();
             drop(queue);
             self.wake(reader);
         }
+    }
+
+    pub(crate) fn end_parts(&self) {
+        let mut queue = lock(&self.0.queue);
+        for frame in queue.after_parts.take().unwrap_or_default() {
+            queue.add(frame, &self.0.signals);
+        }
+        let wakers = [queue.reader.take(), queue.writer.take()];
+        drop(queue);
+        self.wake(wakers.into_iter().flatten());
     }
 
     /// Ends the stream. Queued responses are dropped, and the client resumes on another stream.
@@ -313,8 +427,10 @@ impl Frames {
             ..
         } = &*self.0.0;
         let mut queue = lock(queue);
+        queue.converting = None;
         let Some(frame) = queue.frames.pop_front() else {
-            return match queue.end {
+            let end = queue.end.filter(|_| queue.after_parts.is_none());
+            return match end {
                 None => {
                     queue.reader = Some(cx.waker().clone());
                     Poll::Pending
@@ -327,6 +443,9 @@ impl Frames {
             };
         };
         queue.bytes -= cost(&frame);
+        if self.0.weight() > 1 {
+            queue.converting = Some(frame.events().clone());
+        }
         if queue.frames.is_empty() {
             queue.frames.shrink_to(IDLE_FRAMES);
         }

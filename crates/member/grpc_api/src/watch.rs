@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use caller::access::{self, Access, Head};
+use caller::admission::response_memory::counted_bytes;
 use caller::status;
 use grpc::encoded::etcdserverpb::watch_server;
 use logging::Limit;
@@ -49,6 +50,7 @@ impl watch_server::Watch for Watches {
         let (head, requests) = access::split(request);
         self.access.admit(&head)?;
         let (stream, frames, counted) = self.replica.watches.open();
+        stream.outbox.set_weight(counted_bytes(&head, 1) as usize);
         let (fail, failure) = oneshot::channel();
         let responses = ResponseStream {
             frames,

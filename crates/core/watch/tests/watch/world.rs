@@ -357,6 +357,9 @@ impl World {
         while let Some(batch) = self.read_history(3) {
             self.deliver(&batch);
         }
+        let store = &self.store;
+        self.hub.send_deferred(&mut |key, at| Ok(store.lookup(key, at)));
+        self.hub.check().unwrap();
     }
 
     /// Lets the clients read and the hub deliver until nothing changes any more.

@@ -283,6 +283,9 @@ impl WatchLoop {
             if let Err(error) = self.catch_up() {
                 return self.failure.report("cannot read the history for watchers", error);
             }
+            let mvcc = &self.mvcc;
+            self.hub
+                .send_deferred(&mut |key, revision| previous(mvcc, key, revision));
             *self.shared.counts.lock() = self.hub.metrics();
             let pause = std::mem::take(&mut self.pause);
             // Watchers that are catching up get one piece of history in each round.

@@ -1,0 +1,130 @@
+//! A response that is too large to be encoded at once under a memory limit.
+//!
+//! It is encoded in parts while the client reads them: fragments if the watcher takes them, and otherwise whole
+//! revisions. Meanwhile the outbox takes no other response, because clients expect fragments to follow each other.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::etcdserverpb::{ResponseHeader, WatchResponse};
+
+use crate::request::EventOptions;
+use crate::{Event, Frame, Limits, Lookup, Outbox, Unreadable};
+
+#[derive(Debug)]
+pub(crate) struct Deferred {
+    pub outbox: Outbox,
+    /// The watcher's key; `None` once it is removed.
+    pub watcher: Option<usize>,
+    pub watch_id: i64,
+    pub options: EventOptions,
+    /// The header of the last part.
+    pub header: ResponseHeader,
+    pub events: Arc<[Event]>,
+    /// Indexes of the events that the watcher still has to get.
+    pub rest: VecDeque<usize>,
+    /// The next part, if it is measured and waits for memory.
+    pub next: Option<Part>,
+}
+
+/// The first events of the rest.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Part {
+    events: usize,
+    bytes: usize,
+}
+
+pub(crate) enum Progress {
+    /// The hub is woken when the response can continue.
+    Waiting,
+    Done,
+    /// The events of this revision can't be sent. All earlier ones are queued.
+    TooLarge(i64),
+}
+
+impl Deferred {
+    /// Queues as many parts as the outbox and the memory allow.
+    pub fn advance(&mut self, limits: &Limits, prev: Lookup<'_>) -> Result<Progress, Unreadable> {
+        let bytes_max = limits.memory_bytes / self.outbox.weight();
+        let target = limits.response_bytes.min(bytes_max);
+        while !self.rest.is_empty() && self.outbox.is_in_parts() {
+            if !self.outbox.has_room_for_part() {
+                return Ok(Progress::Waiting);
+            }
+            let part = match self.next.take() {
+                Some(part) => part,
+                None => self.measure(target, bytes_max, prev)?,
+            };
+            // Fragments and small parts never wait for memory, so a client that stops reading can't hold them up.
+            let is_counted = !self.options.fragment && part.bytes > target;
+            if is_counted && part.bytes > bytes_max {
+                return Ok(Progress::TooLarge(self.revision(0)));
+            }
+            if is_counted && !self.outbox.has_memory_for(part.bytes) {
+                self.next = Some(part);
+                return Ok(Progress::Waiting);
+            }
+            let mut events = Vec::with_capacity(part.bytes);
+            for nth in 0..part.events {
+                events.extend_from_slice(&self.encode(nth, prev)?);
+            }
+            self.rest.drain(..part.events);
+            let events = if is_counted {
+                self.outbox.count(events)
+            } else {
+                Bytes::from(events)
+            };
+            self.outbox
+                .push_part(Frame::new(self.head(), events, part.events as u32));
+        }
+        Ok(Progress::Done)
+    }
+
+    /// Finds the next part: as much as fits into `target` bytes, but at least what can't be split. That is measured only
+    /// until it exceeds `bytes_max`.
+    fn measure(&self, target: usize, bytes_max: usize, prev: Lookup<'_>) -> Result<Part, Unreadable> {
+        let (mut part, mut bytes) = (Part::default(), 0);
+        for nth in 0..self.rest.len() {
+            bytes += self.encode(nth, prev)?.len();
+            if part.events > 0 && bytes > target {
+                break;
+            }
+            let events = nth + 1;
+            let may_end = self.options.fragment
+                || events == self.rest.len()
+                || self.revision(events) > self.revision(nth);
+            if may_end || bytes > bytes_max {
+                part = Part { events, bytes };
+                if bytes > target {
+                    break;
+                }
+            }
+        }
+        Ok(part)
+    }
+
+    fn revision(&self, nth: usize) -> i64 {
+        self.events[self.rest[nth]].revision
+    }
+
+    fn encode(&self, nth: usize, prev: Lookup<'_>) -> Result<Bytes, Unreadable> {
+        let event = &self.events[self.rest[nth]];
+        Ok(event.encode(event.previous(self.options.prev_kv, prev)?.as_deref()))
+    }
+
+    /// The head of the part before the rest. Clients resume after the revision in it.
+    fn head(&self) -> WatchResponse {
+        let next = self.rest.front().map(|&event| self.events[event].revision);
+        let revision = next.map_or(self.header.revision, |next| next - 1);
+        WatchResponse {
+            header: Some(ResponseHeader {
+                revision,
+                ..self.header
+            }),
+            watch_id: self.watch_id,
+            fragment: self.options.fragment && next.is_some(),
+            ..Default::default()
+        }
+    }
+}
