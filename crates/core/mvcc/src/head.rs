@@ -184,6 +184,12 @@ impl WriteTxn<'_> {
     /// Deletes the keys of a range. Returns them in key order, with their state before.
     pub fn delete_range(&mut self, range: &KeyRange) -> Vec<(Key, KeyMeta)> {
         let mut deleted = vec![];
+        self.delete_in_slices(range, |slice| deleted.extend(slice));
+        deleted
+    }
+
+    /// Like [`delete_range`](Self::delete_range), but passes the keys on in slices, so that they need not be kept.
+    pub fn delete_in_slices(&mut self, range: &KeyRange, mut on_deleted: impl FnMut(Vec<(Key, KeyMeta)>)) {
         let mut cursor = Cursor::default();
         while !cursor.is_done() {
             let slice = self.live_keys(range, &mut cursor);
@@ -200,9 +206,8 @@ impl WriteTxn<'_> {
                 }
                 self.head.sub += keys.len() as u32;
             }
-            deleted.extend(slice);
+            on_deleted(slice);
         }
-        deleted
     }
 
     pub fn get(&self, key: &[u8]) -> Option<KeyMeta> {

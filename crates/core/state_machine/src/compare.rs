@@ -6,12 +6,16 @@
 
 use std::cmp::Ordering;
 
+use bytes::Bytes;
 use mvcc::{KvFields, KvRef, RangeError, RangeOptions, ReadError};
 use proto::etcdserverpb::Compare;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use types::KeyRange;
 
 use crate::state::State;
+
+/// Values that a compare of a range has in memory at once.
+const VALUES_AT_ONCE: usize = 8;
 
 /// Whether all compares hold in `state`.
 pub(crate) fn all_hold(state: &impl State, compares: &[Compare]) -> Result<bool, RangeError> {
@@ -36,20 +40,39 @@ fn holds(state: &impl State, compare: &Compare) -> Result<bool, RangeError> {
         });
         return Ok(holds_for(compare, &kv));
     }
+    let reads_values_later = !keys_only && !matches!(range, KeyRange::One(_));
     let found = state.range(&RangeOptions {
-        keys_only,
+        keys_only: keys_only || reads_values_later,
         ..RangeOptions::new(range)
     })?;
     if found.kvs.is_empty() {
         return Ok(target(compare) != Some(CompareTarget::Value) && holds_for(compare, &KvFields::default()));
     }
-    for kv in &found.kvs {
-        let kv = KvRef::parse(kv).map_err(|error| ReadError::Damaged(error.to_string()))?;
-        if !holds_for(compare, &kv.fields) {
+    if !reads_values_later {
+        return holds_for_all(compare, &found.kvs);
+    }
+    for keys in found.kvs.chunks(VALUES_AT_ONCE) {
+        let first = Bytes::copy_from_slice(parse(&keys[0])?.key());
+        let end = Bytes::from([parse(&keys[keys.len() - 1])?.key(), b"\0".as_slice()].concat());
+        let values = state.range(&RangeOptions::new(KeyRange::from_wire(first, end)))?;
+        if !holds_for_all(compare, &values.kvs)? {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+fn holds_for_all(compare: &Compare, kvs: &[Bytes]) -> Result<bool, RangeError> {
+    for kv in kvs {
+        if !holds_for(compare, &parse(kv)?.fields) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn parse(kv: &Bytes) -> Result<KvRef<'_>, ReadError> {
+    KvRef::parse(kv).map_err(|error| ReadError::Damaged(error.to_string()))
 }
 
 /// An unknown target compares as equal, and an unknown result always holds.

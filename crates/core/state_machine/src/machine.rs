@@ -196,13 +196,26 @@ impl Machine {
         entry: &Entry,
         now_ms: u64,
     ) -> Result<Applied, Fatal> {
+        self.apply_for(head, lessor, entry, now_ms, &|_| true)
+    }
+
+    /// Like [`apply`](Self::apply), with the same changes and errors. The response to a transaction or deletion has
+    /// keys and values only if `is_awaited` holds for its request ID.
+    pub fn apply_for(
+        &mut self,
+        head: &mut Head,
+        lessor: &Mutex<Lessor>,
+        entry: &Entry,
+        now_ms: u64,
+        is_awaited: &(dyn Fn(u64) -> bool + Sync),
+    ) -> Result<Applied, Fatal> {
         let depth = entry.data.as_deref().map_or(0, txn_depth);
         if depth <= TXN_DEPTH_MAX + 1 {
-            return self.apply_here(head, lessor, entry, now_ms);
+            return self.apply_here(head, lessor, entry, now_ms, is_awaited);
         }
         // Go members accept deeper nesting than ours, and each level needs stack space.
         let applied = with_stack(depth * STACK_BYTES_PER_LEVEL, || {
-            let mut applied = self.apply_here(head, lessor, entry, now_ms)?;
+            let mut applied = self.apply_here(head, lessor, entry, now_ms, is_awaited)?;
             // The response is nested just as deeply. It can be dropped: our members refuse such a request, so
             // it was proposed by another member, and no caller waits for the response here.
             applied.outcome = applied.outcome.map(|_| Outcome::Done);
@@ -222,6 +235,7 @@ impl Machine {
         lessor: &Mutex<Lessor>,
         entry: &Entry,
         now_ms: u64,
+        is_awaited: &(dyn Fn(u64) -> bool + Sync),
     ) -> Result<Applied, Fatal> {
         let data = entry.data.clone().unwrap_or_default();
         let not_understood = |reason| Fatal::NotUnderstood {
@@ -235,7 +249,7 @@ impl Machine {
                 let DecodedRequest {
                     id,
                     identity,
-                    request,
+                    mut request,
                 } = Request::decode(&data).map_err(not_understood)?;
                 kind = Some(request.kind());
                 let auth = &self.auth;
@@ -248,6 +262,12 @@ impl Machine {
                     },
                     &request,
                 );
+                // After the admission, because previous values need a permission.
+                match &mut request {
+                    Request::DeleteRange(delete) if delete.prev_kv => delete.prev_kv = is_awaited(id),
+                    Request::Txn(request) if !is_awaited(id) => txn::omit_results(request),
+                    _ => {}
+                }
                 let done = admitted.map_err(Stop::Refuse).and_then(|()| match request {
                     Request::Auth(request) => self.change_users(head, &identity, &request, entry.index),
                     request => self.execute(head, lessor, request, now_ms),

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use mvcc::{Mvcc, RangeError, RangeOptions, Wait};
+use mvcc::{Mvcc, Pieces, RangeError, RangeOptions, Wait};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
 use proto::raw;
@@ -14,6 +14,12 @@ use types::KeyRange;
 
 use crate::state::Published;
 use crate::txn;
+
+/// Memory that a change takes beside its bytes, in the batch, the index and the events for watchers.
+const CHANGE_BYTES: u64 = 300;
+
+/// Bytes that are read at once to measure changes.
+const MEASURED_PIECE_BYTES: u64 = 1 << 20;
 
 /// Reads a range that has passed [`crate::check::range`].
 pub fn range(mvcc: &Arc<Mvcc>, request: &RangeRequest, wait: Wait) -> Result<raw::RangeResponse, RangeError> {
@@ -39,6 +45,43 @@ pub fn txn_bytes_min(mvcc: &Arc<Mvcc>, request: &TxnRequest) -> u64 {
         txn::Plan::resolve(state, request).map(|plan| plan.bytes_min(state, &mut Vec::new()))
     };
     newest(mvcc, Wait::Yes, measure).unwrap_or(0)
+}
+
+/// Whether the changes of a transaction can be much larger than the request.
+pub fn may_change_much(request: &TxnRequest) -> bool {
+    request
+        .success
+        .iter()
+        .chain(&request.failure)
+        .any(|op| match &op.request {
+            Some(Op::RequestPut(put)) => put.ignore_value,
+            Some(Op::RequestDeleteRange(delete)) => !delete.range_end.is_empty(),
+            Some(Op::RequestTxn(nested)) => may_change_much(nested),
+            _ => false,
+        })
+}
+
+/// Whether the changes of a transaction would take more than `bytes_max` of memory if it ran now. Their bytes count
+/// twice, because a growing batch is copied. It may wait for the disk.
+pub fn changes_exceed(mvcc: &Arc<Mvcc>, request: &TxnRequest, bytes_max: u64) -> bool {
+    let measure = |state: &Published| {
+        let mut bytes = 0;
+        for options in txn::Plan::resolve(state, request)?.rewritten() {
+            let mut pieces = Pieces::new(mvcc, options)?;
+            while bytes <= bytes_max {
+                let kvs = pieces.read(MEASURED_PIECE_BYTES)?;
+                if kvs.is_empty() {
+                    break;
+                }
+                bytes += kvs
+                    .iter()
+                    .map(|kv| CHANGE_BYTES + 2 * kv.len() as u64)
+                    .sum::<u64>();
+            }
+        }
+        Ok(bytes > bytes_max)
+    };
+    newest(mvcc, Wait::Yes, measure).unwrap_or(false)
 }
 
 fn op_bytes(mvcc: &Arc<Mvcc>, op: &RequestOp) -> u64 {

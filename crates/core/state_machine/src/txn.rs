@@ -72,6 +72,20 @@ impl<'r> Plan<'r> {
         })
     }
 
+    /// The stored data that the operations write again: deleted keys, and values that a put keeps.
+    pub(crate) fn rewritten(&self) -> Vec<RangeOptions> {
+        let of_step = |step: &Step<'_>| match step {
+            Step::Put(put) if put.ignore_value => vec![RangeOptions::new(KeyRange::One(put.key.clone()))],
+            Step::DeleteRange(delete) => vec![RangeOptions {
+                keys_only: true,
+                ..RangeOptions::new(key_range(delete))
+            }],
+            Step::Txn(plan) => plan.rewritten(),
+            _ => vec![],
+        };
+        self.steps.iter().flat_map(of_step).collect()
+    }
+
     /// The least memory that the responses take. An operation on keys that earlier ones have `changed` may find less
     /// than `state` has, so it does not count.
     pub(crate) fn bytes_min(&self, state: &impl State, changed: &mut Vec<KeyRange>) -> u64 {
@@ -127,6 +141,19 @@ pub(crate) fn txn(
     let responses = execution.plan(&plan)?;
     let header = header(execution.state.revision());
     Ok(response(plan.succeeded, header, responses))
+}
+
+/// Makes a transaction return no keys and values. Its changes and errors stay the same.
+pub(crate) fn omit_results(request: &mut TxnRequest) {
+    for op in request.success.iter_mut().chain(&mut request.failure) {
+        match &mut op.request {
+            Some(Op::RequestRange(range)) => range.count_only = true,
+            Some(Op::RequestPut(put)) => put.prev_kv = false,
+            Some(Op::RequestDeleteRange(delete)) => delete.prev_kv = false,
+            Some(Op::RequestTxn(nested)) => omit_results(nested),
+            None => {}
+        }
+    }
 }
 
 /// Runs a transaction that only reads, on `state`.
@@ -332,15 +359,17 @@ impl Execution<'_> {
         } else {
             vec![]
         };
-        let deleted = self.state.txn.delete_range(&range);
-        let mut lessor = self.lessor.lock();
-        for (key, _) in &deleted {
-            lessor.detach(key);
-        }
-        drop(lessor);
+        let (lessor, mut deleted) = (self.lessor, 0);
+        self.state.txn.delete_in_slices(&range, |keys| {
+            deleted += keys.len() as i64;
+            let mut lessor = lessor.lock();
+            for (key, _) in &keys {
+                lessor.detach(key);
+            }
+        });
         Ok(raw::DeleteRangeResponse {
             header: header(self.state.revision()),
-            deleted: deleted.len() as i64,
+            deleted,
             prev_kvs,
         })
     }

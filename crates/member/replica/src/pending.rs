@@ -139,6 +139,10 @@ impl PendingRequests {
         receiver
     }
 
+    pub fn is_awaited(&self, id: RequestId) -> bool {
+        self.requests.lock().contains_key(&id)
+    }
+
     /// Removes a proposal whose result is no longer awaited.
     pub fn remove(&self, id: RequestId) {
         if let Some(Pending { runtime, .. }) = self.requests.lock().remove(&id) {

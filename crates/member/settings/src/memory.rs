@@ -71,6 +71,11 @@ impl MemoryLimit {
         self.0.map_or(u64::MAX, |_| self.response_bytes_max() / 2)
     }
 
+    /// The size above which the changes of one request are refused. The index of their keys needs memory too.
+    pub fn changes_bytes_max(self) -> u64 {
+        self.share(3)
+    }
+
     fn share(self, divisor: u64) -> u64 {
         self.0.map_or(u64::MAX, |limit| limit.max(LIMIT_MIN) / divisor)
     }

@@ -693,6 +693,85 @@ fn least_txn_response_size_counts_only_what_is_returned() {
 }
 
 #[test]
+fn changes_are_measured_by_deleted_keys_and_kept_values() {
+    let mut replica = Replica::new();
+    for number in 0..20 {
+        replica
+            .put(put(&format!("a{number}"), &"x".repeat(10_000)))
+            .unwrap();
+    }
+    let exceeds = |request: TxnRequest, bytes_max| {
+        read::may_change_much(&request) && read::changes_exceed(&replica.mvcc, &request, bytes_max)
+    };
+    let deletion = || vec![op(del("a", "b"))];
+    assert!(exceeds(all(deletion()), 5000));
+    assert!(!exceeds(all(deletion()), 10_000));
+    assert!(!exceeds(when(version_is("a1", 2), deletion(), vec![]), 5000));
+    let kept = PutRequest {
+        ignore_value: true,
+        ..put("a1", "")
+    };
+    assert!(exceeds(all([op(kept)]), 10_000));
+}
+
+#[test]
+fn compare_of_many_values_checks_each() {
+    let mut replica = Replica::new();
+    let key = |number: usize| format!("a{number:02}");
+    for number in 0..20 {
+        replica.put(put(&key(number), "same")).unwrap();
+    }
+    replica.put(put("b", "other")).unwrap();
+    let are_same = || Compare {
+        range_end: bytes("b"),
+        ..compare(
+            "a",
+            CompareTarget::Value,
+            CompareResult::Equal,
+            TargetUnion::Value(bytes("same")),
+        )
+    };
+    for number in 0..20 {
+        assert!(holds(&mut replica, are_same()));
+        replica.put(put(&key(number), "other")).unwrap();
+        assert!(!holds(&mut replica, are_same()));
+        replica.put(put(&key(number), "same")).unwrap();
+    }
+}
+
+#[test]
+fn response_that_nobody_awaits_has_no_values_and_changes_the_same() {
+    let deletion = DeleteRangeRequest {
+        prev_kv: true,
+        ..del("a", "b")
+    };
+    let plain = InternalRaftRequest {
+        delete_range: Some(deletion.clone()),
+        ..Default::default()
+    };
+    let nested = InternalRaftRequest {
+        txn: Some(all([op(get("a", "b")), op(all([op(deletion)]))])),
+        ..Default::default()
+    };
+    for request in [plain, nested] {
+        let digests = [true, false].map(|is_awaited| {
+            let mut replica = Replica::new();
+            replica.put(put("a1", "payload")).unwrap();
+            let lessor = parking_lot::Mutex::new(lease::Lessor::new(LESSOR));
+            let entry = entry(replica.applied + 1, &request);
+            let applied = replica
+                .machine
+                .apply_for(&mut replica.head, &lessor, &entry, 0, &|_| is_awaited)
+                .unwrap();
+            assert_eq!(format!("{:?}", applied.outcome).contains("payload"), is_awaited);
+            assert_eq!(applied.revision, 3);
+            applied.digest
+        });
+        assert_eq!(digests[0], digests[1]);
+    }
+}
+
+#[test]
 fn txn_response_size_is_that_of_the_larger_branch() {
     let mut replica = Replica::new();
     let large = "x".repeat(100_000);

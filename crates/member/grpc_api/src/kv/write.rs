@@ -41,6 +41,7 @@ impl KvCall<'_> {
         let requester = || self.requester(&identity, W::KIND);
         let bytes = request.response_bytes(access, &identity);
         self.check_fit(&request, bytes).await?;
+        self.check_changes(&request, &identity).await?;
         let reservation = self.reserve(requester, bytes).await?;
         let frees_space = request.cost() == 0;
         let _in_progress = admission
@@ -82,6 +83,34 @@ impl KvCall<'_> {
         Ok(())
     }
 
+    /// Refuses a request whose changes can't fit into the memory limit. Once it is in the log, it would get all members
+    /// killed, and again at each start.
+    async fn check_changes(&self, request: &impl Write, identity: &Principal) -> Result<(), Status> {
+        let Kv { replica, access, .. } = self.kv;
+        let limit = replica.config.memory_limit;
+        if limit.0.is_none() || !request.may_change_much() {
+            return Ok(());
+        }
+        let (mvcc, txn) = (replica.mvcc.clone(), request.to_txn());
+        // A request without permission gets its usual error, which reveals nothing about the keys.
+        if replica.status.auth_enabled()
+            && access
+                .caller(&replica.status.auth(), identity)
+                .may_run(&txn)
+                .is_err()
+        {
+            return Ok(());
+        }
+        let exceeds = move || read::changes_exceed(&mvcc, &txn, limit.changes_bytes_max());
+        if Box::pin(blocking(exceeds)).await? {
+            return Err(Status::resource_exhausted(
+                "etcdserver: request changes too much for the member's memory limit: delete or change fewer keys at \
+                 once, or raise the limit",
+            ));
+        }
+        Ok(())
+    }
+
     /// The checks that need no user, in etcd's order. Returns the span of the operation.
     pub(super) async fn admit(&self, request: &impl Write) -> Result<HandlerSpan, Status> {
         let Kv { replica, access, .. } = self.kv;
@@ -115,6 +144,11 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
 
     /// The expected size of the keys and values in the response.
     fn response_bytes(&self, access: &Access, identity: &Principal) -> u64;
+
+    /// Whether the changes can be much larger than the request.
+    fn may_change_much(&self) -> bool {
+        false
+    }
 
     /// A transaction that does the same.
     fn to_txn(&self) -> TxnRequest;
@@ -218,6 +252,10 @@ impl Write for DeleteRangeRequest {
         }
     }
 
+    fn may_change_much(&self) -> bool {
+        !self.range_end.is_empty()
+    }
+
     fn to_txn(&self) -> TxnRequest {
         txn_of(Operation::RequestDeleteRange(self.clone()))
     }
@@ -286,6 +324,10 @@ impl Write for TxnRequest {
             return 0;
         }
         read::txn_bytes(&access.replica.mvcc, self)
+    }
+
+    fn may_change_much(&self) -> bool {
+        read::may_change_much(self)
     }
 
     fn to_txn(&self) -> TxnRequest {

@@ -94,6 +94,7 @@ impl Loops {
             comparisons: replica.comparisons.clone(),
             snapshot_count: replica.config.snapshot_count,
             replay_bytes_max: replica.config.memory_limit.replay_bytes(),
+            has_memory_limit: replica.config.memory_limit.0.is_some(),
             snapshot_index,
             bytes_since_snapshot: 0,
             started: replica.started,

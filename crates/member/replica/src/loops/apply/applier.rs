@@ -77,6 +77,8 @@ pub struct Applier {
     pub snapshot_count: u64,
     /// Lowers the bytes of applied entries between two raft snapshots.
     pub replay_bytes_max: u64,
+    /// With a limit, values are read only for the responses that a caller of this member awaits.
+    pub has_memory_limit: bool,
     /// The index at which the last raft snapshot was requested.
     pub snapshot_index: Index,
     /// Bytes of the entries applied since then.
@@ -283,7 +285,11 @@ impl Applier {
         });
         let now_ms = (now - self.started).as_millis() as u64;
         let changes = self.head.pending_changes();
-        let applied = self.machine.apply(&mut self.head, &self.lessor, entry, now_ms);
+        let (pending, has_memory_limit) = (&self.pending, self.has_memory_limit);
+        let is_awaited = |id: u64| !has_memory_limit || pending.is_awaited(id);
+        let applied = self
+            .machine
+            .apply_for(&mut self.head, &self.lessor, entry, now_ms, &is_awaited);
         let mut applied = applied.map_err(|error| error.to_string())?;
         self.count_operations(&applied, self.head.pending_changes() - changes);
         if let Effect::ConfChange(change) = &applied.effect {
