@@ -369,7 +369,11 @@ impl Hub {
                 Ok(Progress::Waiting) => self.deferred.push(deferred),
                 Ok(Progress::Done) => deferred.outbox.end_parts(),
                 Ok(Progress::TooLarge(revision)) => self.cancel_too_large(&deferred, revision),
-                Err(Unreadable) => self.end_unreadable(vec![deferred.outbox.id()]),
+                Err(Unreadable) => {
+                    self.end_unreadable(vec![deferred.outbox.id()]);
+                    // A stream that was closed before would still wait for parts.
+                    deferred.outbox.end_parts();
+                }
             }
         }
     }

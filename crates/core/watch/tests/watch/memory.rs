@@ -31,7 +31,11 @@ fn with_previous(fragment: bool) -> Create {
 fn received(w: &mut World, client: usize) -> Vec<String> {
     w.settle();
     let short = |response: &WatchResponse| describe(response).replace(&"x".repeat(1000), "x");
-    w.clients[client].received.iter().map(short).collect()
+    // Responses count against the memory until they are dropped.
+    std::mem::take(&mut w.clients[client].received)
+        .iter()
+        .map(short)
+        .collect()
 }
 
 #[test]
