@@ -8,6 +8,7 @@
 // This crate does I/O, so it may use clocks, threads and files directly.
 #![allow(clippy::disallowed_methods)]
 
+mod allocator;
 mod check;
 mod config;
 mod flags;
@@ -85,6 +86,7 @@ fn main() -> ExitCode {
     if proxies::are_requested(&args) {
         return proxies::run(&args);
     }
+    allocator::execute_again_if_memory_is_small();
     match flags::parse(args.get(1..).unwrap_or_default(), &env, flags::read_file) {
         Ok(Invocation::Help) => {
             let _ = stderr().write_all(USAGE.as_bytes());
