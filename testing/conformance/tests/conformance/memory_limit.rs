@@ -9,13 +9,17 @@ use base64::engine::general_purpose::STANDARD;
 use conformance::grpc_client::channel;
 use conformance::trial::{self, Trial, TrialError};
 use futures_util::future::{join_all, try_join_all};
+use futures_util::stream;
 use grpc::etcdserverpb::kv_client::KvClient;
+use grpc::etcdserverpb::watch_client::WatchClient;
 use http::uri::PathAndQuery;
 use prost::Message;
 use proto::etcdserverpb::range_request::SortOrder;
 use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    WatchCreateRequest, WatchRequest,
 };
 use serde_json::json;
 use testkit::binaries::write_script;
@@ -101,6 +105,7 @@ async fn run_members(tools: &Tools, group: &Cgroup) -> Result<(), String> {
     try_join_all((0..12).map(|_| stream_list(&server, 15)))
         .await
         .map_err(failed)?;
+    watch_a_large_deletion(&server).await.map_err(failed)?;
     server.kill();
 
     let server = Server::start(&script, &[]).await?;
@@ -296,6 +301,46 @@ async fn compact_during_a_list(server: &Server) -> Result<(), Status> {
     let error = messages.message().await.err();
     let text = "etcdserver: mvcc: required revision has been compacted";
     assert_eq!(error.as_ref().map(Status::message), Some(text));
+    Ok(())
+}
+
+async fn watch_a_large_deletion(server: &Server) -> Result<(), Status> {
+    let watch = |fragment: bool| async move {
+        let create = WatchCreateRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            prev_kv: true,
+            fragment,
+            ..WatchCreateRequest::default()
+        };
+        let request = WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        };
+        let mut watches = WatchClient::new(channel(server.address()));
+        let mut responses = watches.watch(stream::iter([request])).await?.into_inner();
+        assert!(
+            responses
+                .message()
+                .await?
+                .is_some_and(|response| response.created)
+        );
+        Ok::<_, Status>(responses)
+    };
+    let (mut whole, mut fragments) = (watch(false).await?, watch(true).await?);
+    let deletion = DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        prev_kv: false,
+    };
+    client(server).delete_range(deletion).await?;
+    let cancelled = whole.message().await?.unwrap_or_default();
+    assert!(cancelled.canceled && cancelled.cancel_reason.contains("memory limit"));
+    for number in 0..KEYS {
+        let response = fragments.message().await?.unwrap_or_default();
+        assert_eq!((response.events.len(), response.fragment), (1, number + 1 < KEYS));
+        let previous = response.events[0].prev_kv.as_ref();
+        assert!(previous.is_some_and(|kv| kv.value == vec![number; VALUE_BYTES]));
+    }
     Ok(())
 }
 
