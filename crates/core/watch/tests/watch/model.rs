@@ -30,6 +30,7 @@ enum Step {
     Read(usize, usize),
     Reconnect(usize),
     Collect,
+    SendDeferred,
     /// Reads at most this many revisions of history, to be delivered later.
     ReadHistory(i64),
     /// Delivers history that was read before, and keeps it, so that it can be delivered again.
@@ -87,6 +88,7 @@ fn step() -> impl Strategy<Value = Step> {
         9 => (client.clone(), 1..6usize).prop_map(|(client, count)| Step::Read(client, count)),
         1 => client.prop_map(Step::Reconnect),
         5 => Just(Step::Collect),
+        8 => Just(Step::SendDeferred),
         6 => (0..8i64).prop_map(Step::ReadHistory),
         6 => (0..4usize).prop_map(Step::Deliver),
         1 => (0..12i64, any::<bool>()).prop_map(|(back, is_notified)| Step::Compact(back, is_notified)),
@@ -101,15 +103,17 @@ fn limits() -> impl Strategy<Value = Limits> {
         1..250usize,
         1..10i64,
         1..4usize,
+        prop_oneof![Just(usize::MAX), 60..600usize],
     )
         .prop_map(
-            |(frames, bytes, response, fragment, revisions, watchers)| Limits {
+            |(frames, bytes, response, fragment, revisions, watchers, memory)| Limits {
                 outbox_frames: frames,
                 outbox_bytes: bytes,
                 response_bytes: response,
                 fragment_bytes: fragment,
                 catch_up_revisions: revisions,
                 catch_up_watchers: watchers,
+                memory_bytes: memory,
                 ..Limits::default()
             },
         )
@@ -175,6 +179,7 @@ impl Run {
                 self.online[client] = self.connect();
             }
             Step::Collect => w.collect(),
+            Step::SendDeferred => w.send_deferred(),
             Step::ReadHistory(revisions) => self.batches.extend(w.read_history(revisions)),
             Step::Deliver(number) => {
                 if let Some(batch) = self.batches.iter().rev().nth(number) {
@@ -332,6 +337,10 @@ fn replay<'a>(client: &Client, requested: &'a [Create], store: &'a Store) -> BTr
                 let watcher = watcher.expect("only a living watcher is lost");
                 assert!(watcher.from() < response.compact_revision, "lost without need");
                 assert_eq!((header, response.cancel_reason.as_str()), (0, ""));
+            } else if !response.cancel_reason.is_empty() {
+                let watcher = watcher.expect("only a living watcher exceeds the memory");
+                assert!(!watcher.create.fragment, "fragments always fit");
+                assert_eq!(watcher.next(), Some(header + 1), "earlier events are missing");
             }
         } else if id == -1 {
             assert!(!alive.is_empty());
@@ -359,6 +368,7 @@ struct Seen {
     fragments: usize,
     refused: usize,
     lost: usize,
+    too_large: usize,
     progress_of_streams: usize,
     progress_of_watchers: usize,
     caught_up: usize,
@@ -375,6 +385,7 @@ impl Seen {
             self.fragments += usize::from(response.fragment);
             self.refused += usize::from(response.created && response.canceled);
             self.lost += usize::from(response.compact_revision != 0);
+            self.too_large += usize::from(response.cancel_reason.contains("memory limit"));
             self.progress_of_streams += usize::from(is_empty && response.watch_id == -1);
             self.progress_of_watchers += usize::from(is_empty && response.watch_id != -1);
         }
@@ -394,6 +405,7 @@ impl Seen {
         let Seen {
             progress_of_streams,
             progress_of_watchers,
+            too_large,
             ..
         } = *self;
         let all = [
@@ -406,7 +418,7 @@ impl Seen {
             caught_up,
         ];
         all.into_iter()
-            .chain([progress_of_streams, progress_of_watchers])
+            .chain([progress_of_streams, progress_of_watchers, too_large])
             .min()
             .unwrap()
     }
@@ -423,7 +435,7 @@ fn watchers_receive_the_filtered_history() {
         config.rng_seed = RngSeed::Fixed(15);
     }
     if std::env::var_os("PROPTEST_CASES").is_none() {
-        config.cases = 120;
+        config.cases = 240;
     }
     let seen = Cell::new(Seen::default());
     let schedules = (limits(), prop::collection::vec(step(), 1..250));

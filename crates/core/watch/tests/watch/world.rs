@@ -357,6 +357,10 @@ impl World {
         while let Some(batch) = self.read_history(3) {
             self.deliver(&batch);
         }
+        self.send_deferred();
+    }
+
+    pub fn send_deferred(&mut self) {
         let store = &self.store;
         self.hub.send_deferred(&mut |key, at| Ok(store.lookup(key, at)));
         self.hub.check().unwrap();
