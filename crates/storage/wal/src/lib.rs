@@ -7,7 +7,7 @@
 //! * `frame`: encodes and decodes records and the frames around them, without I/O;
 //! * `segment`: reads one file through the buffer in `buffered`, finds its end, and decides whether a torn
 //!   write or damage follows the last record;
-//! * `replay`: computes the member's state from the records;
+//! * `replay`: computes the member's state from the records, and collects its `entries`;
 //! * `log`: [`Wal`], the only part that writes segments;
 //! * `snap`: [`SnapDir`], the snapshot files.
 //!
@@ -37,12 +37,13 @@
 //!
 //! Guarantees: the next [`Wal::open`] returns everything that [`Wal::sync`] confirmed, or fails with the file
 //! and offset of the damage. No file content makes this crate panic, or allocate more memory than the file is
-//! long. Reading a healthy log takes the memory of its entries.
+//! long. Reading a healthy log takes the memory of its entries, or less with a [`DataLimit`].
 //!
 //! Deliberately missing: compression and encryption, which the format does not have, and repair of anything
 //! but a torn write at the end, which only the other members can do.
 
 mod buffered;
+mod entries;
 mod error;
 mod frame;
 mod log;
@@ -51,6 +52,7 @@ mod replay;
 mod segment;
 mod snap;
 
+pub use entries::DataLimit;
 pub use error::{Damage, OpenError, WriteError};
 pub use log::{Options, Synced, UnopenedWal, Wal};
 pub use preparer::Preparer;

@@ -14,7 +14,7 @@ use proto::{raftpb, walpb};
 use types::Index;
 
 use crate::{
-    OpenError, Repaired, Replay, WriteError,
+    DataLimit, OpenError, Repaired, Replay, WriteError,
     buffered::BufferedFile,
     frame::{Encoder, Kind},
     preparer::{self, Preparer},
@@ -178,6 +178,16 @@ impl Wal {
 
     /// The first half of [`open`](Self::open), which changes nothing: locks the log, reads it and checks it.
     pub fn read(disk: Arc<dyn Disk>, dir: &Path, start: &walpb::Snapshot) -> Result<UnopenedWal, OpenError> {
+        Wal::read_within(disk, dir, start, DataLimit::NONE)
+    }
+
+    /// Like [`read`](Self::read), but drops the data of entries beyond `limit`.
+    pub fn read_within(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        start: &walpb::Snapshot,
+        limit: DataLimit<'_>,
+    ) -> Result<UnopenedWal, OpenError> {
         let names = list_segments(&*disk, dir)?;
         let from = names
             .iter()
@@ -188,7 +198,7 @@ impl Wal {
             .map(|&name| Segment { name, file: None })
             .collect();
 
-        let mut replayer = Replayer::new(start);
+        let mut replayer = Replayer::new(start, limit);
         let mut tail = None;
         for &name in &names[from..] {
             let path = dir.join(name.file_name());
@@ -237,9 +247,13 @@ impl Wal {
         replayer
             .check()
             .map_err(|what| read_error(&tail.path)(ReadError::Damaged(at, what)))?;
+        let last = replayer.last;
+        let (replay, dropped) = replayer.finish();
         Ok(UnopenedWal {
-            replay: replayer.replay,
-            last: replayer.last,
+            replay,
+            dropped,
+            start: start.clone(),
+            last,
             disk,
             dir: dir.to_owned(),
             segments,
@@ -484,6 +498,9 @@ impl Wal {
 /// A log that is read and locked. Its files are unchanged.
 pub struct UnopenedWal {
     pub replay: Replay,
+    /// Entries up to this index may lack their data, because of a [`DataLimit`]. 0 if none does.
+    pub dropped: Index,
+    start: walpb::Snapshot,
     /// Index of the last entry or snapshot.
     last: Index,
     disk: Arc<dyn Disk>,
@@ -493,6 +510,27 @@ pub struct UnopenedWal {
 }
 
 impl UnopenedWal {
+    /// Reads the entries again with another limit. The log stays locked meanwhile.
+    pub fn reread(&mut self, limit: DataLimit<'_>) -> Result<(), OpenError> {
+        let mut replayer = Replayer::new(&self.start, limit);
+        let mut previous_crc = None;
+        for Segment { name, file } in &self.segments {
+            let Some(file) = file else { continue };
+            let path = self.dir.join(name.file_name());
+            let context = segment::Context {
+                previous_crc: previous_crc.or(name.initial_crc()),
+                is_last: path == self.tail.path,
+            };
+            let end = segment::read(&**file, context, |record, position| {
+                replayer.apply(record, position)
+            })
+            .map_err(read_error(&path))?;
+            previous_crc = Some(end.position.crc);
+        }
+        (self.replay, self.dropped) = replayer.finish();
+        Ok(())
+    }
+
     /// Cuts off a torn write at the end, and makes the rest durable.
     pub fn open(self, options: Options) -> Result<(Wal, Replay), OpenError> {
         let UnopenedWal {
@@ -502,6 +540,7 @@ impl UnopenedWal {
             dir,
             segments,
             tail,
+            ..
         } = self;
         // Leftovers are removed first, because the repair and the allocation may need their space.
         remove_leftovers(&*disk, &dir).map_err(io_error(&dir))?;

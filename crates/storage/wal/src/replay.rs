@@ -9,6 +9,7 @@ use types::{Index, Term};
 
 use crate::{
     Damage,
+    entries::{DataLimit, Entries},
     frame::{Fields, Kind, Record, Value},
     segment::Position,
 };
@@ -41,12 +42,14 @@ pub struct Repaired {
 
 /// Applies the records of a log one by one.
 ///
-/// Invariant: `replay.entries` start at index `start.index + 1` and have no gaps, and their terms never
+/// Invariant: `entries` start at index `start.index + 1` and have no gaps, and their terms never
 /// decrease.
-pub(crate) struct Replayer {
+pub(crate) struct Replayer<'a> {
     start: walpb::Snapshot,
-    pub replay: Replay,
-    /// Index of the last entry or snapshot read, even if it is not in `replay`.
+    /// The result, except for its entries.
+    replay: Replay,
+    entries: Entries<'a>,
+    /// Index of the last entry or snapshot read, even if it is not in `entries`.
     pub last: Index,
     /// Whether the record of the snapshot `start` has been read.
     pub found_start: bool,
@@ -68,11 +71,12 @@ pub(crate) struct Orphans {
     index: Index,
 }
 
-impl Replayer {
-    pub fn new(start: &walpb::Snapshot) -> Self {
+impl<'a> Replayer<'a> {
+    pub fn new(start: &walpb::Snapshot, limit: DataLimit<'a>) -> Self {
         Replayer {
             start: start.clone(),
             replay: Replay::default(),
+            entries: Entries::new(limit),
             last: 0,
             found_start: false,
             orphans: None,
@@ -114,17 +118,17 @@ impl Replayer {
             return Ok(());
         };
         let at = usize::try_from(behind - 1).unwrap_or(usize::MAX);
-        let follows = if at > self.replay.entries.len() {
+        let follows = if at > self.entries.len() {
             Err(Damage::Gap { index: entry.index })
         } else {
-            self.replay.entries.truncate(at);
-            let before = self.replay.entries.last();
+            self.entries.truncate(at);
+            let before = self.entries.last();
             check_term(before.map_or(self.start.term, |last| last.term), entry.term)
         };
         match follows {
-            Ok(()) => self.replay.entries.push(entry),
+            Ok(()) => self.entries.push(entry),
             // The snapshot `start` came from the leader and has replaced the entries before its record.
-            Err(_) if !self.found_start => self.replay.entries.clear(),
+            Err(_) if !self.found_start => self.entries.truncate(0),
             Err(Damage::Gap { index }) if self.uncommitted.is_some() => {
                 self.orphans = Some(Orphans { position, index });
                 self.last = last;
@@ -151,16 +155,24 @@ impl Replayer {
     /// Checks the result. To be called after the last record.
     pub fn check(&self) -> Result<(), Damage> {
         let commit = self.replay.hard_state.commit;
-        let last = self
-            .replay
-            .entries
-            .last()
-            .map_or(self.start.index, |entry| entry.index);
+        let last = self.entries.last().map_or(self.start.index, |entry| entry.index);
         if commit > last {
             Err(Damage::Commit { commit, last })
         } else {
             Ok(())
         }
+    }
+
+    /// Returns the result, and the index after which all entries have their data.
+    pub fn finish(self) -> (Replay, Index) {
+        let (entries, dropped) = self.entries.finish();
+        (
+            Replay {
+                entries,
+                ..self.replay
+            },
+            dropped,
+        )
     }
 }
 
