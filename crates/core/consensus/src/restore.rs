@@ -20,6 +20,8 @@ pub struct Restored {
     pub snapshot: SnapshotMetadata,
     /// All entries on disk after the snapshot.
     pub entries: Vec<raftpb::Entry>,
+    /// Entries up to this index may lack their data, and must be applied. A follower that needs them gets a snapshot.
+    pub dropped: Index,
     /// The last index that the state machine has applied, not before the snapshot.
     pub applied: Index,
     /// The configuration as of `applied`.
@@ -49,6 +51,7 @@ pub(crate) fn restore_log(restored: Restored) -> Result<(Log, raftpb::HardState)
         mut hard_state,
         snapshot,
         entries,
+        dropped,
         applied,
         conf_state,
     } = restored;
@@ -72,8 +75,8 @@ pub(crate) fn restore_log(restored: Restored) -> Result<(Log, raftpb::HardState)
         before = at;
     }
     let (last, last_term) = before;
-    if applied < snapshot.index {
-        let snapshot = snapshot.index;
+    if applied < snapshot.index.max(dropped) {
+        let snapshot = snapshot.index.max(dropped);
         return Err(RestoreError::StateTooOld { applied, snapshot });
     }
     // The commit index reaches the disk late, but what was applied was committed.
@@ -87,11 +90,72 @@ pub(crate) fn restore_log(restored: Restored) -> Result<(Log, raftpb::HardState)
         let needed = hard_state.commit;
         return Err(RestoreError::LogTooShort { last, needed });
     }
+    let at_applied = log_entries.iter().find(|entry| entry.index == applied);
+    let replacement = at_applied
+        .filter(|_| dropped > snapshot.index)
+        .map(|entry| SnapshotMetadata {
+            conf_state: Some(conf_state.clone()),
+            index: applied,
+            term: entry.term,
+        });
     let mut log = Log::new(
         convert::hard_state_to_eraftpb(hard_state),
         convert::conf_state_to_eraftpb(conf_state),
         convert::metadata_to_eraftpb(snapshot),
     );
     log.append(log_entries);
+    if let Some(snapshot) = replacement {
+        log.compact(convert::metadata_to_eraftpb(snapshot), dropped, None);
+    }
     Ok((log, hard_state))
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::Storage;
+
+    use super::*;
+
+    /// Restores the entries 1 to 6, each of its own term, of which 4 are applied.
+    fn restore(dropped: Index) -> Result<Log, RestoreError> {
+        let entry = |index| raftpb::Entry {
+            index,
+            term: index,
+            ..raftpb::Entry::default()
+        };
+        let restored = Restored {
+            entries: (1..=6).map(entry).collect(),
+            dropped,
+            applied: 4,
+            conf_state: ConfState {
+                voters: vec![1, 2],
+                ..ConfState::default()
+            },
+            ..Restored::default()
+        };
+        restore_log(restored).map(|(log, _)| log)
+    }
+
+    #[test]
+    fn restore_replaces_entries_with_dropped_data_by_a_snapshot() {
+        assert_eq!(restore(0).expect("a whole log").first(), 1);
+        for dropped in [2, 4] {
+            let log = restore(dropped).expect("they are applied");
+            log.check();
+            assert_eq!((log.first(), log.last()), (dropped + 1, 6));
+            let snapshot = log.snapshot(0, 2).expect("a snapshot for followers");
+            let metadata = snapshot.get_metadata();
+            assert_eq!((metadata.index, metadata.term), (4, 4));
+            assert_eq!(metadata.get_conf_state().voters, [1, 2]);
+        }
+    }
+
+    #[test]
+    fn restore_refuses_dropped_data_that_is_not_applied() {
+        let (applied, snapshot) = (4, 5);
+        assert_eq!(
+            restore(5).err(),
+            Some(RestoreError::StateTooOld { applied, snapshot })
+        );
+    }
 }

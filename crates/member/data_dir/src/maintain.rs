@@ -102,11 +102,12 @@ pub fn migrate(data_dir: &Path, target: Version, force: bool) -> Result<Outcome,
     let Some(db) = go_database(&*disk, data_dir)? else {
         return Err(MaintainError::NativeLayout(data_dir.to_owned(), target));
     };
-    let log = lock_log(&disk, &DataDir::new(data_dir, None))?;
+    let mut log = lock_log(&disk, &DataDir::new(data_dir, None))?;
     let version = (minor >= STORAGE_VERSION_SINCE).then(|| format!("{}.{}.0", target.major, target.minor));
     if snapshot_db::storage_version(&*disk, &db)? == version {
         return Ok(Outcome::Unchanged);
     }
+    log.load_data(|entry| !can_apply(entry, target))?;
     let newer = log
         .wal
         .replay

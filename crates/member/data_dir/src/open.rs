@@ -169,7 +169,16 @@ impl Storage {
             log,
             mut store,
         } = survey;
-        let log = log.ok_or_else(|| StorageError::LogVanished(dir.wal()))?;
+        let mut log = log.ok_or_else(|| StorageError::LogVanished(dir.wal()))?;
+        let state = if plan == Plan::ImportDatabase {
+            &facts.database
+        } else {
+            &facts.store
+        };
+        let applied = state.as_ref().map_or(0, |state| state.index);
+        if log.wal.dropped > applied {
+            log.load_data(|entry| entry.index > applied)?;
+        }
         for kept in removal::list_set_aside(&*disk, dir) {
             tracing::warn!(
                 path = %kept.path.display(),
@@ -196,6 +205,7 @@ impl Storage {
         create_pinned(pinned, &dir.store())?;
         let snaps = open_snapshots(&disk, dir, &log)?;
         let named = log.named_members();
+        let dropped = log.wal.dropped;
         let (wal, replay) = log.wal.open(options.of_log())?;
         if let Some(repaired) = &replay.repaired {
             tracing::warn!(
@@ -228,6 +238,7 @@ impl Storage {
             hard_state: replay.hard_state,
             snapshot: log.snapshot.metadata.unwrap_or_default(),
             entries: replay.entries,
+            dropped,
             applied: recovered.commit.applied_index,
             conf_state,
         };

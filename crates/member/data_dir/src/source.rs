@@ -8,6 +8,7 @@
 //! If the log is damaged or does not continue the store, as in a copy of a running member's files, the store is read alone.
 //! It is consistent by itself, but may lack the last writes.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -23,10 +24,12 @@ use state_machine::{Effect, Machine};
 use store::Store;
 use thiserror::Error;
 use tracing::subscriber::NoSubscriber;
+use types::Index;
 
 use crate::recover::{Copy, KnownEntry};
 use crate::removal::{NewDir, is_kept_copy};
 use crate::restore::{RestoreError, check_hash};
+use crate::survey::ReadLog;
 use crate::{
     DataDir, LineageFiles, LoadStateError, LoadedState, Options, StateOptions, Storage, StorageError,
     count_keys, load_state,
@@ -226,12 +229,16 @@ pub fn read_member(
         is_for_member: false,
         ..Options::default()
     };
-    let open = || Storage::open(disk, &dir, options, None, now);
+    let open = || -> Result<_, StorageError> {
+        // Read first, because the open directory locks the log.
+        let marks = dropped_marks(&disk, &dir);
+        Ok((Storage::open(disk, &dir, options, None, now)?, marks?))
+    };
     let storage = tracing::subscriber::with_default(NoSubscriber::default(), open);
     let lineage = LineageFiles::new(Arc::new(RealDisk), &dir).of_store();
     let lineage = lineage.map(|lineage| lineage.id);
-    let storage = match storage {
-        Ok(storage) => storage,
+    let (storage, marks) = match storage {
+        Ok(opened) => opened,
         Err(cause) => {
             let error = storage_error(&cause, &dir.member(), member);
             let Some(state) = state_of(member).filter(|_| is_log_unusable(&cause)) else {
@@ -245,7 +252,7 @@ pub fn read_member(
         }
     };
     Ok(Backup {
-        copy: apply_log(storage, lineage, &file)?,
+        copy: apply_log(storage, &marks, lineage, &file)?,
         written: last_written(wal, ".wal")?,
         file,
         has_hash: true,
@@ -298,8 +305,26 @@ fn written(file: &Path) -> Option<SystemTime> {
         .ok()
 }
 
+/// The marks of the entries whose data may be dropped when the directory is opened.
+pub(crate) fn dropped_marks(
+    disk: &Arc<dyn Disk>,
+    dir: &DataDir,
+) -> Result<BTreeMap<Index, KnownEntry>, StorageError> {
+    let marks = RefCell::new(BTreeMap::new());
+    ReadLog::of(disk, dir)?.load_data(|entry| {
+        marks.borrow_mut().insert(entry.index, KnownEntry::of(entry));
+        false
+    })?;
+    Ok(marks.into_inner())
+}
+
 /// Applies all entries of the log, and writes the result as a backup.
-fn apply_log(storage: Storage, lineage: Option<u64>, backup: &Path) -> Result<Copy, SourceError> {
+fn apply_log(
+    storage: Storage,
+    dropped: &BTreeMap<Index, KnownEntry>,
+    lineage: Option<u64>,
+    backup: &Path,
+) -> Result<Copy, SourceError> {
     let Storage {
         id,
         cluster_id,
@@ -343,12 +368,11 @@ fn apply_log(storage: Storage, lineage: Option<u64>, backup: &Path) -> Result<Co
         restored.snapshot.index,
         KnownEntry::of_term(restored.snapshot.term),
     )]);
-    marks.extend(
-        restored
-            .entries
-            .iter()
-            .map(|entry| (entry.index, KnownEntry::of(entry))),
-    );
+    for entry in &restored.entries {
+        let is_dropped = entry.index <= restored.dropped && entry.data.is_none();
+        let earlier = dropped.get(&entry.index).filter(|_| is_dropped).cloned();
+        marks.insert(entry.index, earlier.unwrap_or_else(|| KnownEntry::of(entry)));
+    }
     Ok(Copy {
         owner: Some((cluster_id.0, id.0)),
         lineage,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use cluster_policy::lineage;
 use disk::Disk;
 use prost::Message;
 use proto::{etcdserverpb, raftpb, walpb};
@@ -12,12 +13,16 @@ use state_machine::MemberChange;
 use state_transfer::Received;
 use store::{Store, UnopenedStore};
 use types::{ClusterId, MemberId, Revision};
-use wal::{SnapDir, UnopenedWal, Wal};
+use wal::{DataLimit, SnapDir, UnopenedWal, Wal};
 
 use crate::error::{Found, StorageError};
 use crate::judge::{Facts, Log, Misfit, Plan, Refusal, State, judge};
 use crate::overlap::{self, Overlap};
 use crate::{BOOTSTRAP_TERM, DataDir, LineageFiles, Options, exists, raft_group};
+
+/// Bytes of applied entries that are kept in memory for lagging followers when the log is read. The log can be much
+/// larger: Go etcd saves a snapshot after a number of entries, whatever their size.
+const APPLIED_BYTES_MAX: usize = 16 << 20;
 
 /// A data directory that is read. Its log and its store are locked.
 pub struct Survey {
@@ -122,6 +127,7 @@ impl Survey {
 }
 
 impl ReadLog {
+    /// Reads the log. Only the last requests have their data, until [`load_data`](Self::load_data) is called.
     pub fn of(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<ReadLog, StorageError> {
         let recorded = Wal::snapshots(&**disk, &dir.wal())?;
         let newest = SnapDir::find_newest(&**disk, &dir.snapshots(), &recorded);
@@ -132,7 +138,11 @@ impl ReadLog {
             term: metadata.term,
             conf_state: None,
         };
-        let wal = Wal::read(disk.clone(), &dir.wal(), &start)?;
+        let limit = DataLimit {
+            bytes: APPLIED_BYTES_MAX,
+            can_drop: &is_request,
+        };
+        let wal = Wal::read_within(disk.clone(), &dir.wal(), &start, limit)?;
         let owner = etcdserverpb::Metadata::decode(wal.replay.metadata.clone())
             .ok()
             .filter(|owner| owner.node_id != 0)
@@ -144,6 +154,15 @@ impl ReadLog {
             recorded,
             snapshot,
         })
+    }
+
+    /// Reads the log again, so that the entries that are `needed` have their data. Asks about each request before
+    /// its data is dropped.
+    pub fn load_data(&mut self, needed: impl Fn(&raftpb::Entry) -> bool) -> Result<(), StorageError> {
+        Ok(self.wal.reread(DataLimit {
+            bytes: APPLIED_BYTES_MAX,
+            can_drop: &|entry| is_request(entry) && !needed(entry),
+        })?)
     }
 
     /// The members of the newest snapshot and of a restore, unless an entry removes them.
@@ -189,6 +208,12 @@ impl ReadLog {
             is_restored: self.recorded.iter().any(is_of_restore),
         })
     }
+}
+
+/// Whether an entry changes neither the members nor the lineage. A start examines those that do, even if they are applied.
+fn is_request(entry: &raftpb::Entry) -> bool {
+    entry.r#type() == raftpb::EntryType::EntryNormal
+        && entry.data.clone().and_then(lineage::of_entry).is_none()
 }
 
 /// The snapshot of the log's last record. Its `file` is not needed: etcd 3.8 writes none, and it only adds the URLs of the

@@ -33,7 +33,7 @@ impl MemoryLimit {
         self.share(64)
     }
 
-    /// Entries after the last raft snapshot, which a start reads into memory.
+    /// Entries after the last raft snapshot, which a start may have to apply again.
     pub fn replay_bytes(self) -> u64 {
         self.share(8)
     }

@@ -247,6 +247,7 @@ impl Cluster {
             hard_state: node.disk.hard_state,
             snapshot: node.disk.snapshot.clone(),
             entries: node.disk.entries.clone(),
+            dropped: 0,
             applied: node.machine.applied,
             conf_state: node.machine.conf.clone(),
         };

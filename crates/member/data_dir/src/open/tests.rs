@@ -182,6 +182,47 @@ fn snapshot_install_error_names_missing_database() {
     assert!(error.to_string().contains(&*file.to_string_lossy()), "{error}");
 }
 
+#[test]
+fn start_keeps_the_data_of_the_last_entries_and_of_those_that_are_not_applied() {
+    let data = bytes::Bytes::from(vec![7; 1 << 20]);
+    let entry = |index| raftpb::Entry {
+        term: 1,
+        index,
+        data: Some(data.clone()),
+        ..raftpb::Entry::default()
+    };
+    let disk: Arc<dyn Disk> = Arc::new(member());
+    let mut storage = open(disk.clone()).unwrap();
+    let mut written = storage.restored.entries.clone();
+    written.extend((2..=21).map(entry));
+    for entries in written[1..].chunks(5) {
+        storage.wal.append(entries, None);
+        storage.wal.sync().unwrap();
+    }
+    for (applied, dropped) in [(3, 3), (21, 5)] {
+        let group = ConfState {
+            voters: vec![storage.id.0],
+            ..ConfState::default()
+        };
+        let commit = Head::new(storage.recovered.mvcc.clone()).seal(applied, 1, Some(group));
+        storage.store.append(commit);
+        storage.store.close().unwrap();
+        drop(storage);
+        storage = open(disk.clone()).unwrap();
+        assert_eq!(storage.restored.dropped, dropped);
+        // The first entry adds the member.
+        let mut expected = written.clone();
+        for entry in &mut expected[1..dropped as usize] {
+            entry.data = None;
+        }
+        assert!(storage.restored.entries == expected, "applied {applied}");
+    }
+    drop(storage);
+    let marks = crate::source::dropped_marks(&disk, &dir()).unwrap();
+    assert!(marks.keys().copied().eq(2..=5));
+    assert_eq!(marks[&5], crate::recover::KnownEntry::of(&entry(5)));
+}
+
 /// A directory as Go etcd leaves it: a log, and a database with all entries applied.
 fn go_data_dir() -> SimDisk {
     let disk = member();

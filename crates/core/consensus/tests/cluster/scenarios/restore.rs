@@ -91,6 +91,7 @@ fn restore_rejects_inconsistent_state() {
             conf_state: Some(voters(&[1])),
         },
         entries: vec![entry(3, 1), entry(4, 2), entry(5, 2)],
+        dropped: 0,
         applied: 4,
         conf_state: voters(&[1]),
     };
