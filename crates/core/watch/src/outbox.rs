@@ -350,9 +350,14 @@ impl Outbox {
         for frame in queue.after_parts.take().unwrap_or_default() {
             queue.add(frame, &self.0.signals);
         }
+        // Otherwise the reader notifies the hub, when it takes a frame.
+        let was_refused = queue.frames.is_empty() && std::mem::take(&mut queue.refused);
         let wakers = [queue.reader.take(), queue.writer.take()];
         drop(queue);
         self.wake(wakers.into_iter().flatten());
+        if was_refused {
+            self.0.signals.notify(self.0.id);
+        }
     }
 
     /// Ends the stream. Queued responses are dropped, and the client resumes on another stream.

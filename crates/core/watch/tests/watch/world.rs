@@ -353,6 +353,7 @@ impl World {
 
     /// Delivers history until no outbox has room for more.
     pub fn catch_up(&mut self) {
+        self.send_deferred();
         self.collect();
         while let Some(batch) = self.read_history(3) {
             self.deliver(&batch);
