@@ -161,7 +161,11 @@ impl Client {
         for _ in 0..count {
             let Some(frames) = &mut self.frames else { break };
             match frames.poll_next(&mut cx) {
-                Poll::Ready(Some(Ok(frame))) => self.received.push(frame.into_response().unwrap()),
+                Poll::Ready(Some(Ok(frame))) => {
+                    // Only a copy is kept, as with a socket, so that the frame's memory is released.
+                    let sent = frame.into_response().unwrap().encode_to_vec();
+                    self.received.push(WatchResponse::decode(&sent[..]).unwrap());
+                }
                 Poll::Ready(Some(Err(error))) => self.error = Some(error),
                 Poll::Ready(None) => self.frames = None,
                 Poll::Pending => break,
