@@ -115,6 +115,17 @@ fn default_trials() -> Vec<Trial> {
         "member_joins_beside_etcd_member_that_lags",
         3,
     ));
+    for (name, is_etcd) in [
+        ("follower_catches_up_from_a_restarted_leader", false),
+        ("etcd_follower_catches_up_from_a_restarted_leader", true),
+    ] {
+        let work = move |tools: &Tools| {
+            let follower = if is_etcd { &tools.reference } else { &tools.ours };
+            let binaries = [tools.ours.as_path(), &tools.ours, follower];
+            trial::runtime()?.block_on(lagging_peers::catch_up_from_restarted_leader(binaries))
+        };
+        trials.push(Trial::new(name, work).with_etcd_if(is_etcd));
+    }
     trials.push(
         Trial::new("snapshot_from_replaying_etcd_leader_is_used", |tools| {
             trial::runtime()?.block_on(lagging_peers::receive_snapshot_from_replaying_leader(tools))

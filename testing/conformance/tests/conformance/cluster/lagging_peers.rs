@@ -72,9 +72,36 @@ pub async fn receive_snapshot_from_replaying_leader(tools: &Tools) -> Result<(),
     cluster.wait_for_equal_hashes().await.map(drop)
 }
 
+/// After a start, a member has only the data of the last entries. A follower that needs earlier ones gets a snapshot.
+pub async fn catch_up_from_restarted_leader(binaries: [&Path; 3]) -> Result<(), String> {
+    const LAGGING: usize = 2;
+    let mut cluster = Cluster::start(Network::relayed()?, &binaries, &[]).await?;
+    cluster.stop(LAGGING).await?;
+    for number in 0..20 {
+        put_value(&cluster, &format!("large/{number}"), vec![number; 1 << 20]).await?;
+    }
+    for number in 0..LAGGING {
+        cluster.kill(number);
+    }
+    cluster.spawn(0).await?;
+    cluster.launch(1).await?;
+    cluster.launch(LAGGING).await?;
+    put(&cluster, "after").await?;
+    cluster.wait_for_equal_hashes().await?;
+    if cluster.snapshots_received(LAGGING).await? == 0 {
+        return Err("the follower got no snapshot".into());
+    }
+    Ok(())
+}
+
 async fn put(cluster: &Cluster, key: &str) -> Result<(), String> {
+    put_value(cluster, key, Vec::new()).await
+}
+
+async fn put_value(cluster: &Cluster, key: &str, value: Vec<u8>) -> Result<(), String> {
     let request = PutRequest {
         key: key.to_owned().into(),
+        value: value.into(),
         ..Default::default()
     };
     eventually("a key is written", async || {
