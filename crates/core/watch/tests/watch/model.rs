@@ -103,7 +103,7 @@ fn limits() -> impl Strategy<Value = Limits> {
         1..250usize,
         1..10i64,
         1..4usize,
-        prop_oneof![Just(usize::MAX), 60..600usize],
+        prop_oneof![2 => Just(usize::MAX), 1 => 40..100usize, 1 => 100..600usize],
     )
         .prop_map(
             |(frames, bytes, response, fragment, revisions, watchers, memory)| Limits {
