@@ -83,6 +83,9 @@ pub struct Global {
     /// The password of --user.
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     pub password: String,
+    /// File with the password of --user; line breaks at its end are ignored.
+    #[arg(long, global = true, default_value = "")]
+    pub password_file: String,
     /// Domain with SRV records that list the endpoints.
     #[arg(long, short, global = true, default_value = "")]
     pub discovery_srv: String,

@@ -422,7 +422,7 @@ mod tests {
             assert!(given.has(&flag.replace('-', "_")), "{variable}");
             count += 1;
         }
-        assert_eq!(count, 21);
+        assert_eq!(count, 22);
     }
 
     #[test]

@@ -41,8 +41,29 @@ pub struct Credentials<'a> {
     pub server_name: Option<String>,
 }
 
+/// The password in `--password-file`, by the rules of the server's `ETCD_ROOT_PASSWORD_FILE`, so that both can use one file.
+fn read_password(global: &Global) -> Result<String, Failure> {
+    if !global.password.is_empty() || global.user.contains(':') {
+        return Err(Failure::arguments(
+            "--password-file is given with another password; remove one of them",
+        ));
+    }
+    // The error omits the path, which may be a password that was given to the wrong flag.
+    let failure = |reason: String| Failure::arguments(format!("cannot use --password-file: {reason}"));
+    let text = std::fs::read(&global.password_file)
+        .and_then(|bytes| types::text::decode(&bytes))
+        .map_err(|error| failure(error.to_string()))?;
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(failure("it contains no password".to_owned())),
+        password => Ok(password.to_owned()),
+    }
+}
+
 impl Context {
-    pub fn new(global: Global, given: GivenFlags) -> Result<Self, Failure> {
+    pub fn new(mut global: Global, given: GivenFlags) -> Result<Self, Failure> {
+        if !global.password_file.is_empty() {
+            global.password = read_password(&global)?;
+        }
         let style = Style {
             format: Format::parse(&global.write_out).ok_or_else(|| {
                 Failure::new(Status::Feature, "unsupported output format").advice(Format::ADVICE)
@@ -180,6 +201,7 @@ impl Context {
             ("cacert", global.cacert.clone()),
             ("cert", global.cert.clone()),
             ("key", global.key.clone()),
+            ("password_file", global.password_file.clone()),
             ("user", user.unwrap_or(&global.user).to_owned()),
         ];
         let is_variable = |flag| std::env::var_os(variable_of(flag)).is_some_and(|value| !value.is_empty());

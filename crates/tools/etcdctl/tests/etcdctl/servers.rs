@@ -136,6 +136,31 @@ fn password_is_read_once_for_all_endpoints() {
 }
 
 #[test]
+fn password_file_is_read_like_the_servers() {
+    let (_runtime, _server, endpoint) = server();
+    for words in [&["user", "add", "root:pw"][..], &["auth", "enable"]] {
+        assert!(output(&endpoint, words).status.success());
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let flag = format!("--password-file={}", file.path().display());
+    let put = |user: &str, text: &str| {
+        std::fs::write(file.path(), text).unwrap();
+        let words = ["put", "k", "v", "--dial-timeout=60s", user, flag.as_str()];
+        output(&endpoint, &words)
+    };
+    let accepted = put("--user=root", "\u{feff}pw\r\n");
+    assert!(accepted.status.success(), "{accepted:?}");
+    for (user, text, reason) in [
+        ("--user=root", "\n", "contains no password"),
+        ("--user=root:pw", "pw", "another password"),
+    ] {
+        let refused = put(user, text);
+        let error = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && error.contains(reason), "{refused:?}");
+    }
+}
+
+#[test]
 fn empty_member_argument_changes_no_member() {
     let (_runtime, _server, endpoint) = server();
     let add = [
