@@ -14,7 +14,8 @@ auth:
   jwt:
     existingSecret: NAME-jwt-token-copy
 
-# That chart does not compact the history unless autoCompactionRetention is set.
+# That chart does not compact the history unless autoCompactionRetention is set. Add the ETCD_* variables of its extraEnvVars
+# as flags: quota-backend-bytes for ETCD_QUOTA_BACKEND_BYTES.
 config:
   auto-compaction-retention: "0"
 

@@ -16,7 +16,7 @@ clusterDomain: cluster.local
 # With a tool that renders the chart without asking Kubernetes, such as Argo CD, set it after the first installation.
 existingCluster: false
 
-# Settings of the server, as in its configuration file (docs/reference/flags.md). A change restarts the pods one by one.
+# Flags of the server (docs/reference/flags.md). A change restarts the pods one by one.
 config:
   auto-compaction-mode: periodic
   auto-compaction-retention: 1h
@@ -27,6 +27,8 @@ auth:
   # A secret with root's password. A new cluster enables authentication with it, and the chart's jobs log in with it.
   existingSecret: ""
   passwordKey: password
+  # To add the secret to a running cluster, first run `etcdctl user add root` and `etcdctl auth enable`.
+  enabledByHand: false
   # A secret with an RSA key, for tokens that stay valid when a member restarts.
   jwt:
     existingSecret: ""
@@ -45,10 +47,9 @@ tls:
     certFile: tls.crt
     keyFile: tls.key
     caFile: ca.crt
-  # This side is part of the members' addresses, so it is chosen at the installation.
+  # This side is part of the members' addresses, so it is chosen at the installation. With a caFile, it requires certificates.
   peer:
     enabled: false
-    requireCertificates: true
     existingSecret: ""
     certFile: tls.crt
     keyFile: tls.key

@@ -55,6 +55,9 @@ spec:
   podManagementPolicy: Parallel
   # In a rollout, the next one only once this one has kept up for a while.
   minReadySeconds: 10
+  # With the default, every deleted pod would return with the new revision, even while the rollout is stuck on it. The null
+  # removes that default from an existing StatefulSet.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: null}
   selector:
     matchLabels: {app.kubernetes.io/name: etcd}
   template:

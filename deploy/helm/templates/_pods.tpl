@@ -36,6 +36,17 @@ spec:
 {{- (get $.Values.tls $side).existingSecret | default (print (include "keelson.name" $) "-" $side "-tls") | quote -}}
 {{- end }}
 
+{{/* The quoted names of the members' secrets by their directory in /etc/etcd, as JSON. */}}
+{{- define "keelson.secrets" -}}
+{{- $secrets := dict -}}
+{{- with .Values.auth.existingSecret }}{{ $_ := set $secrets "root" (quote .) }}{{ end -}}
+{{- with .Values.auth.jwt.existingSecret }}{{ $_ := set $secrets "jwt" (quote .) }}{{ end -}}
+{{- range list "client" "peer" -}}
+  {{- if (get $.Values.tls .).enabled }}{{ $_ := set $secrets . (include "keelson.tlsSecret" (list $ .)) }}{{ end -}}
+{{- end -}}
+{{- toJson $secrets -}}
+{{- end }}
+
 {{/* The variables with which etcdctl uses TLS. */}}
 {{- define "keelson.etcdctlTls" -}}
 {{- with .Values.tls.client }}
@@ -49,12 +60,17 @@ spec:
 {{- end }}
 {{- end }}
 
-{{/* The fields with which a container reaches the archive. It ends within the list of mounts. */}}
-{{- define "keelson.archiveAccess" -}}
-{{- with .Values.archive.credentialsSecret }}
+{{/* The variables of a member that come from other objects. */}}
+{{- define "keelson.envFrom" -}}
 envFrom:
+  {{- with .Values.archive.credentialsSecret }}
   - secretRef: {name: {{ quote . }}}
+  {{- end }}
+  - configMapRef: {name: {{ include "keelson.name" . }}-initial-cluster}
 {{- end }}
+
+{{/* The mounts with which a container reaches the archive. More can follow. */}}
+{{- define "keelson.archiveMounts" -}}
 volumeMounts:
   - {name: tmp, mountPath: /tmp}
   {{- if .Values.archive.keySecret }}

@@ -1,27 +1,37 @@
-{{/* The settings that all members share, as YAML. The pods restart when they change. */}}
+{{/* The variables of the server, as JSON. They are part of the pod, so a pod keeps them until the rollout replaces it. */}}
 {{- define "keelson.settings" -}}
-{{- $own := dict
+{{- $flags := dict
+  "name" "$(POD_NAME)"
   "data-dir" "/var/lib/etcd/data"
+  "advertise-client-urls" (include "keelson.url" (list . "client" "$(POD_NAME)"))
+  "initial-advertise-peer-urls" (include "keelson.url" (list . "peer" "$(POD_NAME)"))
   "listen-client-urls" (print (ternary "https" "http" .Values.tls.client.enabled) "://0.0.0.0:2379")
   "listen-peer-urls" (print (ternary "https" "http" .Values.tls.peer.enabled) "://0.0.0.0:2380")
   "listen-metrics-urls" "http://0.0.0.0:2381"
   "initial-cluster-token" (include "keelson.name" .) -}}
-{{- range $side := list "client" "peer" -}}
+{{- range $side, $prefix := dict "client" "" "peer" "peer-" -}}
   {{- $tls := get $.Values.tls $side }}{{ $directory := print "/etc/etcd/" $side "/" -}}
   {{- if $tls.enabled -}}
-    {{- $group := dict "cert-file" (print $directory $tls.certFile) "key-file" (print $directory $tls.keyFile) -}}
-    {{- if $tls.requireCertificates -}}
-      {{- $group = merge $group (dict "client-cert-auth" true "trusted-ca-file" (print $directory $tls.caFile)) -}}
+    {{- $_ := set $flags (print $prefix "cert-file") (print $directory $tls.certFile) -}}
+    {{- $_ := set $flags (print $prefix "key-file") (print $directory $tls.keyFile) -}}
+    {{- /* A port with an authority requires certificates, and members need the authority to verify each other. */ -}}
+    {{- if and $tls.caFile (or $tls.requireCertificates (eq $side "peer")) -}}
+      {{- $_ := set $flags (print $prefix "trusted-ca-file") (print $directory $tls.caFile) -}}
+      {{- $_ := set $flags (print $prefix "client-cert-auth") "true" -}}
     {{- end -}}
-    {{- $_ := set $own (print $side "-transport-security") $group -}}
   {{- end -}}
 {{- end -}}
-{{- with .Values.archive.url }}{{ $_ := set $own "archive-url" . }}{{ end -}}
-{{- if .Values.archive.keySecret }}{{ $_ := set $own "archive-key-file" "/etc/etcd/archive/archive.key" }}{{ end -}}
-{{- $settings := merge $own (deepCopy .Values.config) -}}
+{{- with .Values.archive.url }}{{ $_ := set $flags "archive-url" . }}{{ end -}}
+{{- if .Values.archive.keySecret }}{{ $_ := set $flags "archive-key-file" "/etc/etcd/archive/archive.key" }}{{ end -}}
+{{- if .Values.auth.existingSecret }}{{ $_ := set $flags "root-password-file" (print "/etc/etcd/root/" .Values.auth.passwordKey) }}{{ end -}}
 {{- if .Values.auth.jwt.existingSecret -}}
-  {{- $token := print "jwt,priv-key=/etc/etcd/jwt/" .Values.auth.jwt.privateKey ",sign-method=RS256,ttl=10m" -}}
-  {{- $settings = merge $settings (dict "auth-token" $token) -}}
+  {{- $_ := set $flags "auth-token" (print "jwt,priv-key=/etc/etcd/jwt/" .Values.auth.jwt.privateKey ",sign-method=RS256,ttl=10m") -}}
 {{- end -}}
-{{- toYaml $settings -}}
+{{- range $flag, $value := .Values.config -}}
+  {{- /* JSON prints a large number without an exponent. Kubernetes expands $(NAME) unless the sign is doubled. */ -}}
+  {{- $_ := set $flags $flag (kindIs "string" $value | ternary $value (toJson $value) | replace "$" "$$") -}}
+{{- end -}}
+{{- $variables := dict -}}
+{{- range $flag, $value := $flags }}{{ $_ := set $variables (print "ETCD_" ($flag | upper | replace "-" "_")) $value }}{{ end -}}
+{{- toJson $variables -}}
 {{- end }}

@@ -23,7 +23,11 @@ spec:
             - list
             {{- include "keelson.archiveArguments" . | nindent 12 }}
           env: {{ toJson .Values.extraEnv }}
-          {{- include "keelson.archiveAccess" . | trim | nindent 10 }}
+          {{- with .Values.archive.credentialsSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
+          {{- include "keelson.archiveMounts" . | nindent 10 }}
       volumes:
         {{- include "keelson.archiveVolumes" . | nindent 8 }}
 {{- end }}

@@ -44,28 +44,41 @@ No job of an earlier revision can change the membership once the hook of step 1 
         - name: ARGUMENT
           valueFrom: {configMapKeyRef: {name: {{ $name }}-members, key: shrink-to-{{ $.Values.replicaCount }}}}
         {{- end }}
-        {{- with $.Values.auth.existingSecret }}
+        {{- if $.Values.auth.existingSecret }}
         - {name: ETCDCTL_USER, value: root}
-        - name: ETCDCTL_PASSWORD
-          valueFrom: {secretKeyRef: {name: {{ quote . }}, key: {{ quote $.Values.auth.passwordKey }}}}
+        - {name: ETCDCTL_PASSWORD_FILE, value: /etc/etcd/root/{{ $.Values.auth.passwordKey }}}
         {{- end }}
-  {{- if $.Values.tls.client.enabled }}
         {{- include "keelson.etcdctlTls" $ | trim | nindent 8 }}
+      {{- $secrets := pick (include "keelson.secrets" $ | fromJson) "root" "client" }}
       volumeMounts:
-        - {name: client, mountPath: /etc/etcd/client, readOnly: true}
+        {{- range $volume, $_ := $secrets }}
+        - {name: {{ $volume }}, mountPath: /etc/etcd/{{ $volume }}, readOnly: true}
+        {{- end }}
   volumes:
-    - {name: client, secret: {secretName: {{ include "keelson.tlsSecret" (list $ "client") }}}}
-  {{- end }}
+    {{- range $volume, $secret := $secrets }}
+    - {name: {{ $volume }}, secret: {secretName: {{ $secret }}}}
+    {{- end }}
 {{- end }}
 
-{{- if not .Values.returnToEtcd }}
 {{- $name := include "keelson.name" . }}
 {{- $wanted := int .Values.replicaCount }}
-{{- $shrinks := gt (int (include "keelson.state" . | fromJson).size) $wanted }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-members
+  {{- include "keelson.metadata" . | nindent 2 }}
+data:
+  # An argument for the hook of the next revision. The hook of a rollback was rendered long ago, and learns here whether it
+  # has members to remove. If not, it only prints its help, so that a cluster without a quorum can be rolled back too.
+  {{- range list 1 3 }}
+  shrink-to-{{ . }}: {{ gt $wanted . | ternary "--timeout=80s" "--help" }}
+  {{- end }}
+{{- if not .Values.returnToEtcd }}
+{{- $state := include "keelson.state" . | fromJson }}
+{{- $shrinks := gt (int $state.size) $wanted }}
 {{- $job := print $name "-scale" }}
-{{- /* The result is empty only if the tool does not ask Kubernetes. A list without items still has a kind. */}}
-{{- $hasHooks := lookup "batch/v1" "Job" .Release.Namespace "" }}
-{{- if not $hasHooks }}
+{{- if not $state.isKnown }}
   {{- /* A job can't be changed, and a tool that only renders the chart has no hook to delete it. */}}
   {{- $pod := include "keelson.setMembers" (list . $job "OnFailure" "--timeout=1h") }}
   {{- $job = print $job "-" (print .Release.Revision $pod | sha256sum | trunc 8) }}
@@ -88,7 +101,7 @@ metadata:
 spec:
   backoffLimit: 20
   template: {{- $grow | nindent 4 }}
-{{- if $hasHooks }}
+{{- if $state.isKnown }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -100,8 +113,6 @@ metadata:
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 data: {{ toJson $list }}
-{{- /* In a cluster of one, two new pods would restore a second cluster. So a rollback to a restore needs its members. */}}
-{{- $argument := ternary "--timeout=80s" "$(ARGUMENT)" .Values.restore.enabled }}
 {{- range $event, $mayShrink := dict "pre-upgrade" $shrinks "pre-rollback" (lt $wanted 5) }}
 ---
 apiVersion: batch/v1
@@ -117,7 +128,7 @@ spec:
   completions: {{ ternary 1 0 $mayShrink }}
   # All attempts end within Helm's default timeout.
   backoffLimit: 2
-  template: {{- include "keelson.setMembers" (list $ $job "Never" $argument) | nindent 4 }}
+  template: {{- include "keelson.setMembers" (list $ $job "Never" "$(ARGUMENT)") | nindent 4 }}
 {{- end }}
 {{- if lt $wanted 5 }}
 ---

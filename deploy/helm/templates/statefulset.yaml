@@ -1,22 +1,27 @@
+{{- include "keelson.check" . }}
 {{- $name := include "keelson.name" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   {{- include "keelson.metadata" . | nindent 2 }}
+  annotations:
+    # The next upgrade reads this. The number of replicas is 0 during a stop.
+    keelson/members: {{ quote .Values.replicaCount }}
 spec:
   serviceName: {{ $name }}-headless
   replicas: {{ empty .Values.returnToEtcd | ternary .Values.replicaCount 0 }}
   # No member is ready before two have met.
   podManagementPolicy: Parallel
   minReadySeconds: 10
+  # With the default, every deleted pod would return with the new revision, even while the rollout is stuck on it.
+  updateStrategy: {type: RollingUpdate}
   selector:
     matchLabels: {{- include "keelson.selector" . | nindent 6 }}
   template:
     metadata:
       labels: {{- merge (include "keelson.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
       {{- $annotations := dict "prometheus.io/scrape" (not .Values.monitoring.enabled | toString) "prometheus.io/port" "2381" }}
-      {{- $_ := set $annotations "checksum/settings" (include "keelson.settings" . | sha256sum) }}
       annotations: {{- mergeOverwrite $annotations .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
       {{- include "keelson.pod" . | nindent 6 }}
@@ -52,10 +57,10 @@ spec:
             - archive
             - restore
             {{- include "keelson.archiveArguments" . | nindent 12 }}
-            - --if-empty
+            - $(RESTORE_ARGUMENT)
             - --name=$(POD_NAME)
             - --data-dir=/var/lib/etcd/data
-            - --initial-cluster={{ include "keelson.members" (list . .Values.replicaCount) }}
+            - --initial-cluster=$(ETCD_INITIAL_CLUSTER)
             - --initial-cluster-token={{ $name }}
             - --initial-advertise-peer-urls={{ include "keelson.url" (list . "peer" "$(POD_NAME)") }}
             {{- with .Values.restore.at }}
@@ -73,14 +78,15 @@ spec:
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
-          {{- include "keelson.archiveAccess" . | trim | nindent 10 }}
+          {{- include "keelson.envFrom" . | nindent 10 }}
+          {{- include "keelson.archiveMounts" . | nindent 10 }}
             - {name: data, mountPath: /var/lib/etcd}
       {{- end }}
       containers:
         - name: etcd
           {{- include "keelson.container" . | nindent 10 }}
           resources: {{ toJson $.Values.resources }}
-          command: [/usr/local/bin/etcd, "--config-file=/etc/etcd/members/$(POD_NAME).yaml"]
+          command: [/usr/local/bin/etcd]
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -88,8 +94,8 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            {{- if .Values.auth.existingSecret }}
-            - {name: ETCD_ROOT_PASSWORD_FILE, value: /etc/etcd/root/{{ .Values.auth.passwordKey }}}
+            {{- range $variable, $value := include "keelson.settings" . | fromJson }}
+            - {name: {{ $variable }}, value: {{ toJson $value }}}
             {{- end }}
             {{- if .Values.tls.client.enabled }}
             # For `kubectl exec POD -- etcdctl`.
@@ -120,21 +126,15 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 15
             failureThreshold: 3
-          {{- include "keelson.archiveAccess" . | trim | nindent 10 }}
+          {{- include "keelson.envFrom" . | nindent 10 }}
+          {{- include "keelson.archiveMounts" . | nindent 10 }}
             - {name: data, mountPath: /var/lib/etcd}
-            - {name: members, mountPath: /etc/etcd/members, readOnly: true}
-            {{- $secrets := dict }}
-            {{- with .Values.auth.existingSecret }}{{ $_ := set $secrets "root" (quote .) }}{{ end }}
-            {{- with .Values.auth.jwt.existingSecret }}{{ $_ := set $secrets "jwt" (quote .) }}{{ end }}
-            {{- range list "client" "peer" }}
-            {{- if (get $.Values.tls .).enabled }}{{ $_ := set $secrets . (include "keelson.tlsSecret" (list $ .)) }}{{ end }}
-            {{- end }}
+            {{- $secrets := include "keelson.secrets" . | fromJson }}
             {{- range $volume, $_ := $secrets }}
             - {name: {{ $volume }}, mountPath: /etc/etcd/{{ $volume }}, readOnly: true}
             {{- end }}
       volumes:
         {{- include "keelson.archiveVolumes" . | nindent 8 }}
-        - {name: members, configMap: {name: {{ $name }}-members}}
         {{- range $volume, $secret := $secrets }}
         - {name: {{ $volume }}, secret: {secretName: {{ $secret }}}}
         {{- end }}

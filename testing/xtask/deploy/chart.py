@@ -40,8 +40,13 @@ def render(values: str) -> dict[str, Any]:
     return by_kind_and_name(result.stdout)
 
 
-def settings(objects: dict[str, Any], pod: int) -> Any:
-    return yaml.safe_load(objects["ConfigMap/etcd-members"]["data"][f"etcd-{pod}.yaml"])
+def settings(objects: dict[str, Any], pod: int) -> dict[str, str]:
+    """The server's variables in a pod."""
+    variables = objects["StatefulSet/etcd"]["spec"]["template"]["spec"]["containers"][0]["env"]
+    values = objects.get("ConfigMap/etcd-initial-cluster", {}).get("data", {})
+    values = values | {variable["name"]: variable.get("value", "$(POD_NAME)") for variable in variables}
+    own_name = r"\$\((POD|ETCD)_NAME\)"
+    return {name: re.sub(own_name, f"etcd-{pod}", it) for name, it in values.items() if name.startswith("ETCD_")}
 
 
 def fields(value: Any, path: str = "") -> dict[str, Any]:
@@ -79,7 +84,10 @@ class Chart(unittest.TestCase):
             ("tls.peer.enabled=true,tls.issuerRef.kind=Issuer", "tls.issuerRef.name"),
             ("restore.enabled=true", "needs archive.url"),
             (f"{ARCHIVE},restore.enabled=true,restore.at=10m ago", "at"),
-            (f"{ARCHIVE},restore.enabled=true,replicaCount=5", "1 or 3 members"),
+            (f"{ARCHIVE},restore.enabled=true,existingCluster=true", "existingCluster=false"),
+            ("tls.peer.requireCertificates=false", "requireCertificates"),
+            ("config.peer-auto-tls=true", "peer-auto-tls"),
+            ("config.client-transport-security.auto-tls=true", "client-transport-security"),
         ]:
             with self.subTest(values):
                 result = template(values)
@@ -87,20 +95,41 @@ class Chart(unittest.TestCase):
                 self.assertIn(reason, result.stderr)
 
     def test_scaling_changes_no_pod(self) -> None:
-        one, three, five = (render(f"replicaCount={count}") for count in [1, 3, 5])
+        one, three, five = (render(f"{EVERYTHING},replicaCount={count}") for count in [1, 3, 5])
         for other in [one, five]:
             self.assertEqual(*(objects["StatefulSet/etcd"]["spec"]["template"] for objects in [three, other]))
-        for pod in range(5):
-            self.assertEqual(settings(three, pod), settings(five, pod))
 
     def test_existing_cluster_has_no_founders(self) -> None:
-        objects = render("existingCluster=true")
-        self.assertEqual({settings(objects, pod)["initial-cluster-state"] for pod in range(5)}, {"existing"})
+        objects = render("existingCluster=true,replicaCount=1")
+        self.assertEqual(settings(objects, 0)["ETCD_INITIAL_CLUSTER_STATE"], "existing")
+        self.assertEqual(settings(objects, 0)["ETCD_INITIAL_CLUSTER"].count("="), 5)
+        self.assertEqual(objects["ConfigMap/etcd-initial-cluster"]["data"]["RESTORE_ARGUMENT"], "--help")
+
+    def test_settings_keep_their_values(self) -> None:
+        values = {"quota-backend-bytes": 8589934592, "enable-pprof": True, "log-outputs": "$(A)"}
+        result = helm("template", "etcd", str(CHART), f"--set-json=config={json.dumps(values)}")
+        found = settings(by_kind_and_name(result.stdout), 0)
+        names = ["ETCD_QUOTA_BACKEND_BYTES", "ETCD_ENABLE_PPROF", "ETCD_LOG_OUTPUTS"]
+        self.assertEqual([found[name] for name in names], ["8589934592", "true", "$$(A)"])
+
+    def test_members_trust_the_authority_of_their_peers(self) -> None:
+        peers = "tls.peer.enabled=true,tls.peer.existingSecret=peer"
+        self.assertEqual(settings(render(peers), 0)["ETCD_PEER_TRUSTED_CA_FILE"], "/etc/etcd/peer/ca.crt")
+        self.assertNotIn("ETCD_PEER_CLIENT_CERT_AUTH", settings(render(f"{peers},tls.peer.caFile="), 0))
+
+    def test_job_reads_the_password_file_of_the_members(self) -> None:
+        objects = render(EVERYTHING)
+        job = next(item for name, item in objects.items() if name.startswith("Job/etcd-scale-"))
+        pod = fields(job["spec"]["template"]["spec"])
+        file = pod["/containers/member-set/env/ETCDCTL_PASSWORD_FILE/value"]
+        self.assertEqual(file, settings(objects, 0)["ETCD_ROOT_PASSWORD_FILE"])
+        self.assertEqual(file, pod["/containers/member-set/volumeMounts/root/mountPath"] + "/password")
+        self.assertEqual(pod["/volumes/root/secret/secretName"], "root")
 
     def test_certificates_name_every_pod(self) -> None:
         objects = render(EVERYTHING)
         volumes = fields(objects["StatefulSet/etcd"]["spec"]["template"]["spec"]["volumes"])
-        for side, key in [("client", "advertise-client-urls"), ("peer", "initial-advertise-peer-urls")]:
+        for side, key in [("client", "ETCD_ADVERTISE_CLIENT_URLS"), ("peer", "ETCD_INITIAL_ADVERTISE_PEER_URLS")]:
             certificate = objects[f"Certificate/etcd-{side}"]["spec"]
             self.assertEqual(certificate["secretName"], volumes[f"/{side}/secret/secretName"])
             for pod in range(5):
@@ -130,7 +159,7 @@ class Chart(unittest.TestCase):
         chart = render(f"{ARCHIVE},image.tag=latest")
         labels = r"/app\.kubernetes\.io/(instance|component)$"
         # Its settings are variables, which are compared below. Its archive is optional, and its service has no type.
-        sources = r"/env/|/command/1$|/members/|/checksum/|/optional$|^/type$"
+        sources = r"/env/|/configMapRef/|/rollingUpdate$|/optional$|^/type$"
 
         def comparable(item: Any) -> dict[str, Any]:
             return {path: it for path, it in fields(item["spec"]).items() if not re.search(f"{labels}|{sources}", path)}
@@ -138,16 +167,8 @@ class Chart(unittest.TestCase):
         self.assertEqual(len(plain), 4)
         for name, item in plain.items():
             self.assertEqual(comparable(item), comparable(chart[name]), name)
-        variables = plain["StatefulSet/etcd"]["spec"]["template"]["spec"]["containers"][0]["env"]
-        flags = {
-            variable["name"].removeprefix("ETCD_").lower().replace("_", "-"): variable.get("value", "$(ETCD_NAME)")
-            for variable in variables
-            if variable["name"].startswith("ETCD_")
-        }
         # The URL of its archive is in a secret.
-        flags["archive-url"] = "s3://bucket/prefix"
-        for pod in range(3):
-            self.assertEqual(json.loads(json.dumps(flags).replace("$(ETCD_NAME)", f"etcd-{pod}")), settings(chart, pod))
+        self.assertEqual(settings(plain, 1) | {"ETCD_ARCHIVE_URL": "s3://bucket/prefix"}, settings(chart, 1))
 
 
 if __name__ == "__main__":

@@ -107,6 +107,12 @@ restarts() { kubectl get pods "$@" -o 'jsonpath={..restartCount}'; }
 claims() { kubectl get pvc -o 'jsonpath={.items[*].metadata.name}'; }
 member_id() { ctl member list | awk -F ', ' -v name="$1" '$3 == name {print $1}'; }
 
+signal() { # the name of a pod, a signal for its container
+    local container
+    container=$(kubectl get pod "${1#pod/}" -o 'jsonpath={..containerStatuses[0].containerID}')
+    ctr -a /run/k8s.sock -n k8s.io tasks kill --signal="$2" "${container#*//}"
+}
+
 has_voters() { # their number
     local members
     members=$(ctl member list | awk -F ', ' '{print $3, $2, $6}' | sort)

@@ -33,7 +33,7 @@ create_secrets() {
     openssl req -x509 "${new_key[@]}" -CA pki/ca.crt -CAkey ca.key -subj /O=etcd -addext "subjectAltName=$names" \
         -addext basicConstraints=CA:FALSE -keyout pki/tls.key -out pki/tls.crt 2>/dev/null
     kubectl create secret generic tls --from-file=pki
-    kubectl create secret generic root --from-literal=password="$PASSWORD"
+    kubectl create secret generic root --from-literal=password="$PASSWORD"$'\n'
     kubectl create secret generic archive-key --from-file=archive.key
     kubectl create secret generic s3 --from-literal={AWS_ACCESS_KEY_ID=id,AWS_SECRET_ACCESS_KEY=secret,AWS_REGION=any} \
         --from-literal=AWS_ENDPOINT_URL=http://192.0.2.11:8333

@@ -12,6 +12,7 @@ start_writer http://etcd.manifest.svc.cluster.local:2379
 
 step "a rollout to today's"
 kubectl apply -k "$REPOSITORY/deploy/kubernetes" >/dev/null
+equal "$(kubectl get statefulset etcd -o 'jsonpath={.spec.updateStrategy}')" '{"type":"RollingUpdate"}'
 check_cluster 3
 stop_writer
 

@@ -10,8 +10,25 @@ install
 start_writer http://etcd.scaling.svc.cluster.local:2379
 check_cluster 3
 
+step "down to one, and a rollback to the founders while that one hangs"
+refuses 'Keep persistence.size=8Gi' upgrade --set replicaCount=1,persistence.size=7Gi
+upgrade --set replicaCount=1
+signal etcd-0 SIGSTOP
+rollback 1 &
+rolling_back=$!
+for pod in etcd-{1,2}; do eventually prints 'waits for another member to respond' kubectl logs $pod; done
+signal etcd-0 SIGCONT
+wait $rolling_back
+check_cluster 3
+
+step "a setting that the server refuses stays in the first pod of the rollout"
+helm upgrade etcd "$CHART" --reuse-values --set config.election-timeout=1 >/dev/null
+eventually prints 'should be at least as 5 times' kubectl logs etcd-2
+kubectl delete pod etcd-0 >/dev/null
+eventually ctl endpoint health
+
 step "a changed setting restarts the pods"
-upgrade --set config.quota-backend-bytes=3000000000
+upgrade --set config.election-timeout=1000,config.quota-backend-bytes=3000000000
 check_cluster 3
 prints '^etcd_server_quota_backend_bytes 3(e\+09|0{9})$' curl -fsS http://etcd-0.etcd-headless.scaling.svc.cluster.local:2381/metrics
 pods=$(pod_ids etcd-{0,1,2})
@@ -59,6 +76,7 @@ check_cluster 3
 
 step "values that would harm the cluster are refused"
 refuses 'Keep tls.peer.enabled' upgrade --set tls.peer.enabled=true,tls.peer.existingSecret=peer
+refuses 'only in a new cluster' upgrade --set auth.existingSecret=root
 refuses 'new release without claims' upgrade --set restore.enabled=true,archive.url=s3://a/b,archive.keySecret=key
 helm uninstall etcd --wait >/dev/null
 kubectl wait --for=delete pod/etcd-{0,1,2} --timeout=${TIMEOUT_SECS}s >/dev/null

@@ -47,8 +47,7 @@ for way_back in "upgrade --set replicaCount=1" "rollback 0"; do
     helm upgrade etcd "$CHART" --reuse-values --set replicaCount=3 >/dev/null
     eventually prints unstarted ctl member list
     growth=$(kubectl get pods -l job-name=etcd-scale -o name)
-    container=$(kubectl get "$growth" -o 'jsonpath={..containerStatuses[0].containerID}')
-    ctr -a /run/k8s.sock -n k8s.io tasks kill --signal=SIGSTOP "${container#*//}"
+    signal "$growth" SIGSTOP
     kubectl delete events --all >/dev/null
     $way_back
     # The hook has waited for the job's pod, which was killed after its grace period.
@@ -65,7 +64,9 @@ eventually prints CrashLoopBackOff kubectl get pod etcd-0
 rollback 0
 check_cluster 1
 
-step "a new release of three is refused on the claim of one"
+step "a new release of three joins the claim of one"
 helm uninstall etcd --wait >/dev/null
-refuses 'found a second cluster' install
+kubectl wait --for=delete pod/etcd-0 --timeout=${TIMEOUT_SECS}s >/dev/null
+install
+check_cluster 3
 leave_namespace

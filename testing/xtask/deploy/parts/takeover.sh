@@ -17,7 +17,7 @@ eventually kubectl exec etcd-0 -- etcdctl user add root:secret
 kubectl exec etcd-0 -- etcdctl auth enable >/dev/null 2>&1
 start_writer http://etcd.takeover.svc.cluster.local:2379
 ids=$(member_ids)
-sed 's/\bNAME\b/etcd/' "$CHART/bitnami.yaml" >takeover.yaml
+sed 's/\bNAME\b/etcd/; /^config:/a\  quota-backend-bytes: 4294967296' "$CHART/bitnami.yaml" >takeover.yaml
 take_over() { helm upgrade etcd "$CHART" --reset-values -f takeover.yaml "${WAIT[@]}" "$@" >/dev/null; }
 
 step "values that do not fit are refused"
@@ -28,8 +28,11 @@ for secret in etcd etcd-jwt-token; do
 done
 refuses replicaCount=3 take_over
 refuses 'existingCluster=true' take_over --set replicaCount=3,existingCluster=false
-refuses 'Set auth.existingSecret' take_over --set replicaCount=3,auth.existingSecret=
+refuses 'would change ETCD_ROOT_PASSWORD_FILE\.' take_over --set replicaCount=3,auth.existingSecret=
 refuses 'addresses like http://etcd-0.etcd-headless.takeover' take_over --set replicaCount=3,clusterDomain=other.local
+refuses 'Keep persistence.size=8Gi' take_over --set replicaCount=3,persistence.size=7Gi
+refuses 'would change ETCD_QUOTA_BACKEND_BYTES\.' take_over --set replicaCount=3,config.quota-backend-bytes=1
+refuses 'would change ETCD_LISTEN_CLIENT_URLS\.' take_over --set replicaCount=3,tls.client.enabled=true,tls.client.existingSecret=tls
 
 step "the takeover, under writes"
 take_over --set replicaCount=3

@@ -54,6 +54,7 @@ spec:
             - {name: ETCD_DATA_DIR, value: /bitnami/etcd/data}
             - {name: ETCD_ROOT_PASSWORD, valueFrom: {secretKeyRef: {name: etcd, key: etcd-root-password}}}
             - {name: ETCD_AUTH_TOKEN, value: "jwt,priv-key=/token/jwt-token.pem,sign-method=RS256,ttl=10m"}
+            - {name: ETCD_QUOTA_BACKEND_BYTES, value: "4294967296"}
             - {name: ETCD_LISTEN_CLIENT_URLS, value: "http://0.0.0.0:2379"}
             - {name: ETCD_LISTEN_PEER_URLS, value: "http://0.0.0.0:2380"}
             - {name: ETCD_ADVERTISE_CLIENT_URLS, value: "http://$(MY_POD_NAME).{{ $domain }}:2379"}

@@ -1,0 +1,75 @@
+{{/* Refuses values that would stop the cluster or begin a second one. */}}
+{{- define "keelson.check" -}}
+{{- $name := include "keelson.name" . }}{{ $namespace := .Release.Namespace }}{{ $wanted := int .Values.replicaCount -}}
+{{- $state := include "keelson.state" . | fromJson }}{{ $size := int $state.size }}{{ $set := $state.set -}}
+
+{{- if gt (len $name) 45 -}}
+  {{- fail (printf "The name %s has more than 45 characters. Set fullnameOverride." $name) -}}
+{{- end -}}
+{{- range $side := list "client" "peer" -}}
+  {{- $tls := get $.Values.tls $side -}}
+  {{- if and $tls.enabled (not $tls.existingSecret) (not $.Values.tls.issuerRef.name) -}}
+    {{- fail (printf "tls.%s needs a certificate. Set its existingSecret, or tls.issuerRef.name." $side) -}}
+  {{- end -}}
+  {{- if and $tls.enabled $tls.requireCertificates (not $tls.caFile) -}}
+    {{- fail (printf "tls.%s.requireCertificates needs a caFile." $side) -}}
+  {{- end -}}
+{{- end -}}
+{{- range .Values.extraEnv -}}
+  {{- if hasPrefix "ETCD_" .name -}}
+    {{- fail (printf "%s does not belong in extraEnv. Move the setting to config." .name) -}}
+  {{- end -}}
+{{- end -}}
+{{- if and .Values.archive.url (not .Values.archive.keySecret) (not (get .Values.config "archive-unencrypted")) -}}
+  {{- fail "archive.url needs archive.keySecret, or config.archive-unencrypted." -}}
+{{- end -}}
+
+{{- $unused := list -}}
+{{- range until 5 -}}
+  {{- $pod := lookup "v1" "Pod" $namespace (print $name "-" .) }}{{ $claim := print "data-" $name "-" . -}}
+  {{- if and (has $claim $state.claims) (not $pod) (ge . ($size | default $wanted)) }}{{ $unused = append $unused $claim }}{{ end -}}
+  {{- if and $pod (not $size) (dig "lifecycle" "preStop" "exec" "" (first $pod.spec.containers)) -}}
+    {{- fail (printf "Pod %s has a preStop command, which may remove its member. Upgrade the old release with removeMemberOnContainerTermination=false first." $pod.metadata.name) -}}
+  {{- end -}}
+{{- end -}}
+{{- if and $unused (ne $wanted $size) -}}
+  {{- fail (printf "Claims are left of other members. If the cluster still has these members, install or roll back to its size. If they were removed, run: kubectl -n %s delete pvc %s" $namespace (join " " $unused)) -}}
+{{- end -}}
+
+{{- if $set -}}
+  {{- if not $size }}{{ include "keelson.checkTakeover" (list . $set) }}{{ end -}}
+  {{- /* Kubernetes would refuse a change of these only after the hooks have removed members. */ -}}
+  {{- $claim := first ($set.spec.volumeClaimTemplates | default (list dict)) -}}
+  {{- $oldSize := dig "spec" "resources" "requests" "storage" "" $claim }}{{ $oldClass := dig "spec" "storageClassName" "" $claim -}}
+  {{- if and $claim (or (ne $oldSize .Values.persistence.size) (ne $oldClass .Values.persistence.storageClass)) -}}
+    {{- fail (printf "Kubernetes can't change the claims of a StatefulSet. Keep persistence.size=%s and persistence.storageClass=%q." $oldSize $oldClass) -}}
+  {{- end -}}
+  {{- $fixed := list $set.spec.serviceName $set.spec.podManagementPolicy $set.spec.selector.matchLabels (len ($set.spec.volumeClaimTemplates | default list))
+    (omit ($claim.metadata | default dict) "creationTimestamp") (omit ($claim.spec | default dict) "resources" "storageClassName" "volumeMode") -}}
+  {{- $ours := list (print $name "-headless") "Parallel" (include "keelson.selector" . | fromYaml) 1 (dict "name" "data") (dict "accessModes" (list "ReadWriteOnce")) -}}
+  {{- if ne (toJson $fixed) (toJson $ours) -}}
+    {{- fail (printf "Kubernetes can't change %s of the StatefulSet %s to %s. Take it over with a stop." (toJson $fixed) $name (toJson $ours)) -}}
+  {{- end -}}
+
+  {{- $old := dict -}}
+  {{- range (first $set.spec.template.spec.containers).env }}{{ $_ := set $old .name (.value | default "") }}{{ end -}}
+  {{- $oldUrl := get $old "ETCD_INITIAL_ADVERTISE_PEER_URLS" | replace "MY_POD_NAME" "POD_NAME" | replace "$(POD_NAME)" (print $name "-0") -}}
+  {{- $peerUrl := include "keelson.url" (list . "peer" (print $name "-0")) -}}
+  {{- if ne $oldUrl $peerUrl -}}
+    {{- fail (printf "The members have addresses like %s, not %s. Keep tls.peer.enabled and clusterDomain as they were." $oldUrl $peerUrl) -}}
+  {{- end -}}
+  {{- if and .Values.auth.existingSecret (not .Values.auth.enabledByHand) (not (pick $old "ETCD_ROOT_PASSWORD" "ETCD_ROOT_PASSWORD_FILE")) -}}
+    {{- fail "auth.existingSecret enables authentication only in a new cluster. Run `etcdctl user add root` with its password and `etcdctl auth enable`, then set auth.enabledByHand=true." -}}
+  {{- end -}}
+{{- end -}}
+
+{{- if .Values.restore.enabled -}}
+  {{- if not .Values.archive.url }}{{ fail "restore.enabled needs archive.url." }}{{ end -}}
+  {{- if and (or $state.claims .Values.existingCluster) (not (dig "spec" "template" "spec" "initContainers" "" $set)) -}}
+    {{- fail "A restore needs a new release without claims, and existingCluster=false." -}}
+  {{- end -}}
+{{- end -}}
+{{- if and .Values.returnToEtcd $size (ne $wanted $size) -}}
+  {{- fail (printf "returnToEtcd converts all members. Keep replicaCount=%d." $size) -}}
+{{- end -}}
+{{- end }}
