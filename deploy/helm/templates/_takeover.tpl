@@ -11,7 +11,7 @@
     {{- fail (printf "The secret %s has to be a copy that exists outside the old release, whose secrets Helm deletes." .) -}}
   {{- end -}}
 {{- end -}}
-{{- if or $container.args (contains "/opt/bitnami/etcd/conf" (toJson $container.volumeMounts)) -}}
+{{- if or $container.args (contains `"name":"configuration"` (toJson $container.volumeMounts)) -}}
   {{- fail (printf "The StatefulSet %s has settings in arguments or a file. Copy them to config, and take it over with a stop." $name) -}}
 {{- end -}}
 

@@ -16,7 +16,7 @@ upgrade --set replicaCount=1
 signal etcd-0 SIGSTOP
 rollback 1 &
 rolling_back=$!
-for pod in etcd-{1,2}; do eventually prints 'waits for another member to respond' kubectl logs $pod; done
+for pod in etcd-{1,2}; do eventually prints 'waits for another member to respond' kubectl logs "$pod"; done
 signal etcd-0 SIGCONT
 wait $rolling_back
 check_cluster 3

@@ -67,6 +67,6 @@ check_cluster 1
 step "a new release of three joins the claim of one"
 helm uninstall etcd --wait >/dev/null
 kubectl wait --for=delete pod/etcd-0 --timeout=${TIMEOUT_SECS}s >/dev/null
-install
+install --set replicaCount=3
 check_cluster 3
 leave_namespace
