@@ -45,6 +45,8 @@ No job of an earlier revision can change the membership once the hook of step 1 
           valueFrom: {configMapKeyRef: {name: {{ $name }}-members, key: shrink-to-{{ $.Values.replicaCount }}}}
         {{- end }}
         {{- if $.Values.auth.existingSecret }}
+        # This limits the login, for which a busy member needs more than the default.
+        - {name: ETCDCTL_DIAL_TIMEOUT, value: 20s}
         - {name: ETCDCTL_USER, value: root}
         - {name: ETCDCTL_PASSWORD_FILE, value: /etc/etcd/root/{{ $.Values.auth.passwordKey }}}
         {{- end }}
