@@ -30,7 +30,7 @@ No job of an earlier revision can change the membership once the hook of step 1 
         # All nodes that can run the image have the same value for this key.
         - topologyKey: kubernetes.io/os
           labelSelector:
-            matchLabels: {{- include "keelson.jobSelector" $ | nindent 14 }}
+            matchLabels: {job-name: {{ $job }}}
   containers:
     - name: member-set
       {{- include "keelson.container" $ | nindent 6 }}
