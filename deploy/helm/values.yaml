@@ -27,7 +27,8 @@ auth:
   # A secret with root's password. A new cluster enables authentication with it, and the chart's jobs log in with it.
   existingSecret: ""
   passwordKey: password
-  # To add the secret to a running cluster, first run `etcdctl user add root` and `etcdctl auth enable`.
+  # Confirms that the cluster of existing pods or claims has authentication enabled. If it has not, first run
+  # `etcdctl user add root` and `etcdctl auth enable`.
   enabledByHand: false
   # A secret with an RSA key, for tokens that stay valid when a member restarts.
   jwt:

@@ -27,7 +27,8 @@
 {{- $unused := list -}}
 {{- range until 5 -}}
   {{- $pod := lookup "v1" "Pod" $namespace (print $name "-" .) }}{{ $claim := print "data-" $name "-" . -}}
-  {{- if and (has $claim $state.claims) (not $pod) (ge . ($size | default $wanted)) }}{{ $unused = append $unused $claim }}{{ end -}}
+  {{- $isInUse := and $set $pod (not (dig "metadata" "deletionTimestamp" "" $pod)) -}}
+  {{- if and (has $claim $state.claims) (not $isInUse) (ge . ($size | default $wanted)) }}{{ $unused = append $unused $claim }}{{ end -}}
   {{- if and $pod (not $size) (dig "lifecycle" "preStop" "exec" "" (first $pod.spec.containers)) -}}
     {{- fail (printf "Pod %s has a preStop command, which may remove its member. Upgrade the old release with removeMemberOnContainerTermination=false first." $pod.metadata.name) -}}
   {{- end -}}
@@ -60,6 +61,35 @@
   {{- end -}}
   {{- if and .Values.auth.existingSecret (not .Values.auth.enabledByHand) (not (pick $old "ETCD_ROOT_PASSWORD" "ETCD_ROOT_PASSWORD_FILE")) -}}
     {{- fail "auth.existingSecret enables authentication only in a new cluster. Run `etcdctl user add root` with its password and `etcdctl auth enable`, then set auth.enabledByHand=true." -}}
+  {{- end -}}
+{{- else if and $state.claims .Values.auth.existingSecret (not .Values.auth.enabledByHand) (not (include "keelson.founds" .)) -}}
+  {{- fail "auth.existingSecret enables authentication only in a new cluster, and claims exist. If their cluster has it enabled, set auth.enabledByHand=true. If not, install without the secret first." -}}
+{{- end -}}
+
+{{- $checksum := dig "metadata" "annotations" "keelson/pod-checksum" "" $set -}}
+{{- $restarts := and $checksum (ne $checksum (include "keelson.memberPodChecksum" .)) -}}
+{{- /* A rollout begins with the last pod, whether or not the others are ready. */ -}}
+{{- if and $restarts (gt $size 1) (eq (int $state.ready) (div $size 2 | add1 | int)) -}}
+  {{- $last := printf "%s-%d" $name (sub $size 1) -}}
+  {{- range lookup "v1" "Pod" $namespace $last | dig "status" "conditions" list -}}
+    {{- if and (eq .type "Ready") (eq .status "True") -}}
+      {{- fail (printf "This restarts %s, which the quorum needs. Wait until the other pods are ready. To accept an outage, run: kubectl -n %s annotate statefulset %s keelson/pod-checksum-" $last $namespace $name) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+
+{{- if and $size (ne $wanted $size) -}}
+  {{- /* A rollout waits for every pod to be ready, and scaling waits for the members that the rollout restarts. */ -}}
+  {{- if $restarts -}}
+    {{- fail (printf "This changes both the pods and their number, from %d to %d. Do it in two upgrades, the first with replicaCount=%d." $size $wanted $size) -}}
+  {{- end -}}
+  {{- if ne (dig "status" "currentRevision" "" $set) (dig "status" "updateRevision" "" $set) -}}
+    {{- fail (printf "A rollout is not finished. Keep replicaCount=%d until it is, or roll back." $size) -}}
+  {{- end -}}
+  {{- /* --reuse-values takes the size of the last revision that succeeded, also if a later one has added members. */ -}}
+  {{- $previous := lookup "v1" "Secret" $namespace (printf "sh.helm.release.v1.%s.v%d" .Release.Name (sub .Release.Revision 1)) -}}
+  {{- if and (gt (int $state.ready) $wanted) (ne (dig "metadata" "labels" "status" "deployed" $previous) "deployed") -}}
+    {{- fail (printf "The last revision did not succeed, so replicaCount=%d may be an old value. It would delete members that are ready. Upgrade with replicaCount=%d and without --wait first, or roll back." $wanted $size) -}}
   {{- end -}}
 {{- end -}}
 

@@ -4,6 +4,7 @@ The state of the release in Kubernetes, as JSON. `helm template` sees none of it
   isKnown   whether the tool asks Kubernetes, and so is Helm with its hooks. A list without items still has a kind.
   set       the StatefulSet
   size      its replicaCount; 0 before the installation, and for another chart's release
+  ready     the number of its ready pods
   claims    the names of the members' claims
 */}}
 {{- define "keelson.state" -}}
@@ -13,5 +14,6 @@ The state of the release in Kubernetes, as JSON. `helm template` sees none of it
   {{- with lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (print "data-" $name "-" .) }}{{ $claims = append $claims .metadata.name }}{{ end -}}
 {{- end -}}
 {{- $isKnown := lookup "batch/v1" "Job" .Release.Namespace "" | empty | not -}}
-{{- dict "isKnown" $isKnown "set" $set "size" (dig "metadata" "annotations" "keelson/members" 0 $set | int) "claims" $claims | toJson -}}
+{{- $ready := dig "status" "readyReplicas" 0 $set -}}
+{{- dict "isKnown" $isKnown "set" $set "size" (dig "metadata" "annotations" "keelson/members" 0 $set | int) "ready" $ready "claims" $claims | toJson -}}
 {{- end }}

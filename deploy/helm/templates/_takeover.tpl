@@ -1,7 +1,14 @@
-{{/* Takes the context and the StatefulSet of another chart. Refuses a takeover that would change its size or a setting. */}}
+{{/* Takes the context and the StatefulSet of another chart. Refuses a takeover that would lose data, or change its size or a setting. */}}
 {{- define "keelson.checkTakeover" -}}
 {{- $ := index . 0 }}{{ $set := index . 1 }}{{ $name := $set.metadata.name }}{{ $namespace := $.Release.Namespace -}}
 {{- $container := first $set.spec.template.spec.containers -}}
+{{- /* These come first, because later errors advise a stop. */ -}}
+{{- if not $set.spec.volumeClaimTemplates -}}
+  {{- fail (printf "The StatefulSet %s has no claims, so a takeover or a stop would delete its data. Install a release with another name, and copy the keys with `etcdctl make-mirror`." $name) -}}
+{{- end -}}
+{{- if has "Delete" (values ($set.spec.persistentVolumeClaimRetentionPolicy | default dict)) -}}
+  {{- fail (printf "A stop of the StatefulSet %s would delete its claims. Upgrade the old release with whenDeleted=Retain and whenScaled=Retain in persistentVolumeClaimRetentionPolicy first." $name) -}}
+{{- end -}}
 {{- if or (not $.Values.existingCluster) (ne (int $set.spec.replicas) (int $.Values.replicaCount)) -}}
   {{- fail (printf "To take over the StatefulSet %s, set existingCluster=true and replicaCount=%d." $name (int $set.spec.replicas)) -}}
 {{- end -}}

@@ -132,15 +132,18 @@ spec:
   backoffLimit: 2
   template: {{- include "keelson.setMembers" (list $ $job "Never" "$(ARGUMENT)") | nindent 4 }}
 {{- end }}
-{{- if lt $wanted 5 }}
+{{- $events := lt $wanted 5 | ternary (list "post-rollback") list }}
+{{- if include "keelson.founds" . }}{{ $events = concat $events (list "post-install" "post-upgrade") }}{{ end }}
+{{- if $events }}
 ---
+# Later hooks rely on the cluster having these members: they delete claims, or end the permission to found.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $job }}
   {{- include "keelson.metadata" . | nindent 2 }}
   annotations:
-    helm.sh/hook: post-rollback
+    helm.sh/hook: {{ join "," $events }}
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:

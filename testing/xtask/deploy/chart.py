@@ -99,6 +99,13 @@ class Chart(unittest.TestCase):
         for other in [one, five]:
             self.assertEqual(*(objects["StatefulSet/etcd"]["spec"]["template"] for objects in [three, other]))
 
+    def test_checksum_follows_the_pod_but_not_the_size(self) -> None:
+        def checksum(values: str) -> Any:
+            return render(values)["StatefulSet/etcd"]["metadata"]["annotations"]["keelson/pod-checksum"]
+
+        self.assertEqual(checksum("replicaCount=1"), checksum("replicaCount=5"))
+        self.assertNotEqual(checksum("replicaCount=1"), checksum("replicaCount=1,config.log-level=debug"))
+
     def test_existing_cluster_has_no_founders(self) -> None:
         objects = render("existingCluster=true,replicaCount=1")
         self.assertEqual(settings(objects, 0)["ETCD_INITIAL_CLUSTER_STATE"], "existing")

@@ -105,6 +105,7 @@ ctl() { kubectl exec etcd-0 -c etcd -- etcdctl --dial-timeout=30s --command-time
 pod_ids() { kubectl get pods "$@" -o 'jsonpath={..metadata.uid}'; }
 restarts() { kubectl get pods "$@" -o 'jsonpath={..restartCount}'; }
 claims() { kubectl get pvc -o 'jsonpath={.items[*].metadata.name}'; }
+initial_state() { kubectl get configmap etcd-initial-cluster -o 'jsonpath={.data.ETCD_INITIAL_CLUSTER_STATE}'; }
 member_id() { ctl member list | awk -F ', ' -v name="$1" '$3 == name {print $1}'; }
 
 signal() { # the name of a pod, a signal for its container
@@ -128,11 +129,12 @@ check_cluster() {
     check_writes "${urls[@]}"
 }
 
-lose_volume() { # the name of a pod
+lose_volume() { # the name of a pod, and optionally a command to run while its member is missing
     local old_id
     old_id=$(member_id "$1")
     kubectl delete pvc "data-$1" --wait=false >/dev/null
     kubectl delete pod "$1" >/dev/null
+    "${@:2}"
     eventually has_other_id "$1" "$old_id"
 }
 

@@ -67,6 +67,7 @@ helm uninstall etcd >/dev/null
 
 step "a restore into an empty release"
 install -f values.yaml --set restore.enabled=true
+equal "$(initial_state)" existing
 check_cluster 3
 refuses 'permission denied' kubectl exec etcd-0 -c etcd -- etcdctl get key
 

@@ -7,11 +7,13 @@ enter_namespace scaling
 
 step "install"
 install
+equal "$(initial_state)" existing
 start_writer http://etcd.scaling.svc.cluster.local:2379
 check_cluster 3
 
 step "down to one, and a rollback to the founders while that one hangs"
 refuses 'Keep persistence.size=8Gi' upgrade --set replicaCount=1,persistence.size=7Gi
+refuses 'two upgrades' upgrade --set replicaCount=1,config.election-timeout=1
 upgrade --set replicaCount=1
 signal etcd-0 SIGSTOP
 rollback 1 &
@@ -24,6 +26,7 @@ check_cluster 3
 step "a setting that the server refuses stays in the first pod of the rollout"
 helm upgrade etcd "$CHART" --reuse-values --set config.election-timeout=1 >/dev/null
 eventually prints 'should be at least as 5 times' kubectl logs etcd-2
+refuses 'rollout is not finished' upgrade --set replicaCount=1
 kubectl delete pod etcd-0 >/dev/null
 eventually ctl endpoint health
 
@@ -79,8 +82,9 @@ refuses 'Keep tls.peer.enabled' upgrade --set tls.peer.enabled=true,tls.peer.exi
 refuses 'only in a new cluster' upgrade --set auth.existingSecret=root
 refuses 'new release without claims' upgrade --set restore.enabled=true,archive.url=s3://a/b,archive.keySecret=key
 helm uninstall etcd --wait >/dev/null
-kubectl wait --for=delete pod/etcd-{0,1,2} --timeout=${TIMEOUT_SECS}s >/dev/null
 refuses 'Claims are left' install --set replicaCount=1
+kubectl wait --for=delete pod/etcd-{0,1,2} --timeout=${TIMEOUT_SECS}s >/dev/null
+refuses 'and claims exist' install --set auth.existingSecret=root
 
 step "a new release of five on the claims of three"
 install --set replicaCount=5

@@ -5,18 +5,26 @@
 enter_namespace single
 
 step "an installation that fails is corrected"
-helm install etcd "$CHART" --set replicaCount=1,image.tag=missing,image.pullPolicy=Never >/dev/null
+refuses post-install helm install etcd "$CHART" --timeout=10s --set replicaCount=1,image.tag=missing,image.pullPolicy=Never
 eventually kubectl get pod etcd-0
+equal "$(initial_state)" new
 upgrade --set image.tag=
+equal "$(initial_state)" existing
 start_writer http://etcd.single.svc.cluster.local:2379
 
-step "up to three"
+step "up to three, with a wait that ends early"
+signal etcd-0 SIGSTOP
+refuses 'UPGRADE FAILED' upgrade --timeout=10s --set replicaCount=3
+signal etcd-0 SIGCONT
+equal "$(kubectl get statefulset etcd -o 'jsonpath={.spec.replicas}')" 3
+rolled_out
+refuses 'may be an old value' upgrade
 upgrade --set replicaCount=3
 equal "$(restarts etcd-{1,2})" "0 0"
 check_cluster 3
 
 step "the first member loses its volume"
-lose_volume etcd-0
+lose_volume etcd-0 refuses 'which the quorum needs' upgrade --set config.log-level=debug
 check_cluster 3
 
 step "down to one"

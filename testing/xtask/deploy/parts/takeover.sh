@@ -21,6 +21,10 @@ sed 's/\bNAME\b/etcd/; /^config:/a\  quota-backend-bytes: 4294967296' "$CHART/bi
 take_over() { helm upgrade etcd "$CHART" --reset-values -f takeover.yaml "${WAIT[@]}" "$@" >/dev/null; }
 
 step "values that do not fit are refused"
+when_deleted() { kubectl patch statefulset etcd -p "spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: $1}}" >/dev/null; }
+when_deleted Delete
+refuses 'would delete its claims' take_over
+when_deleted Retain
 refuses 'has to be a copy' take_over --set replicaCount=3,auth.existingSecret=etcd
 for secret in etcd etcd-jwt-token; do
     kubectl patch secret $secret --dry-run=client -o yaml --type=json \
@@ -50,7 +54,7 @@ for version in 3.6 3.5; do
     eventually ctl downgrade enable $version
     eventually has_version $version
 done
-upgrade --wait-for-jobs --set returnToEtcd=3.5
+take_over --wait-for-jobs --set replicaCount=3,returnToEtcd=3.5
 rollback 1
 check_cluster 3
 equal "$(kubectl get pod etcd-0 -o 'jsonpath={.spec.containers[0].image}')" go-etcd:1
@@ -64,6 +68,6 @@ refuses removeMemberOnContainerTermination take_over
 step "the takeover with a stop, as for the dependency of another chart"
 helm uninstall etcd --wait >/dev/null
 kubectl wait --for=delete pod/etcd-{0,1,2} --timeout=${TIMEOUT_SECS}s >/dev/null
-install -f takeover.yaml --set replicaCount=3
+install -f takeover.yaml --set replicaCount=3,auth.enabledByHand=true
 check_cluster 3
 leave_namespace
