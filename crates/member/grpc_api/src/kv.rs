@@ -1,6 +1,7 @@
 //! `etcdserverpb.KV`.
 
 mod call;
+mod changes;
 mod chunks;
 mod long_range;
 mod read;
@@ -29,6 +30,7 @@ use chunks::RangeChunks;
 use read::range_attributes;
 
 pub use call::Kv;
+pub use changes::ChangeLimits;
 pub use read::{Encoder, Found};
 pub use write::Write;
 

@@ -53,7 +53,7 @@ use crate::direct::DirectHandlers;
 use crate::election::Election;
 use crate::health::Health;
 use crate::job_progress::JobProgress;
-use crate::kv::Kv;
+use crate::kv::{ChangeLimits, Kv};
 use crate::lease::Leases;
 use crate::lock::Lock;
 use crate::lock_steps::LockSteps;
@@ -118,6 +118,7 @@ impl Services {
             access: access(),
             admission: parts.admission.clone(),
             slow_requests,
+            change_limits: ChangeLimits::default(),
         });
         let leases = Arc::new(Leases {
             replica: replica(),

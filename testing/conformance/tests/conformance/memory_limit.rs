@@ -11,6 +11,7 @@ use conformance::trial::{self, Trial, TrialError};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream;
 use grpc::etcdserverpb::kv_client::KvClient;
+use grpc::etcdserverpb::lease_client::LeaseClient;
 use grpc::etcdserverpb::watch_client::WatchClient;
 use http::uri::PathAndQuery;
 use prost::Message;
@@ -18,8 +19,8 @@ use proto::etcdserverpb::range_request::SortOrder;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-    WatchCreateRequest, WatchRequest,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse,
+    RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 use serde_json::json;
 use testkit::binaries::write_script;
@@ -106,6 +107,10 @@ async fn run_members(tools: &Tools, group: &Cgroup) -> Result<(), String> {
         .await
         .map_err(failed)?;
     watch_a_large_deletion(&server).await.map_err(failed)?;
+    server.kill();
+
+    let mut server = Server::start(&script, &[]).await?;
+    delete_keys_and_fill_a_lease(&server).await.map_err(failed)?;
     server.kill();
 
     let server = Server::start(&script, &[]).await?;
@@ -341,6 +346,55 @@ async fn watch_a_large_deletion(server: &Server) -> Result<(), Status> {
         let previous = response.events[0].prev_kv.as_ref();
         assert!(previous.is_some_and(|kv| kv.value == vec![number; VALUE_BYTES]));
     }
+    Ok(())
+}
+
+/// Long keys fill a lease as well as many do, and faster.
+async fn delete_keys_and_fill_a_lease(server: &Server) -> Result<(), Status> {
+    const KEY_BYTES: usize = 200_000;
+    const KEYS_MAX: u8 = 111;
+    let grant = LeaseGrantRequest {
+        ttl: 3600,
+        ..LeaseGrantRequest::default()
+    };
+    let mut leases = LeaseClient::new(channel(server.address()));
+    let lease = leases.lease_grant(grant).await?.into_inner().id;
+    let put = |number: u8| PutRequest {
+        key: vec![number; KEY_BYTES].into(),
+        lease,
+        ..PutRequest::default()
+    };
+    let mut kv = client(server);
+    for number in 0..12 {
+        kv.put(put(number)).await?;
+    }
+
+    // Each of these is large, so they take turns.
+    let deletions = [0u8, 4, 8].map(|first| {
+        let deletion = DeleteRangeRequest {
+            key: vec![first].into(),
+            range_end: vec![first + 4].into(),
+            prev_kv: false,
+        };
+        async move { client(server).delete_range(deletion).await }
+    });
+    for response in try_join_all(deletions).await? {
+        assert_eq!(response.into_inner().deleted, 4);
+    }
+
+    for number in 0..KEYS_MAX {
+        kv.put(put(number)).await?;
+    }
+    let txn = TxnRequest {
+        success: vec![RequestOp {
+            request: Some(Operation::RequestPut(put(KEYS_MAX))),
+        }],
+        ..TxnRequest::default()
+    };
+    for error in [kv.put(put(KEYS_MAX)).await.err(), kv.txn(txn).await.err()] {
+        assert!(error.is_some_and(|error| error.message().contains("lease has too many keys")));
+    }
+    kv.put(put(0)).await?;
     Ok(())
 }
 

@@ -16,11 +16,14 @@ use replica::Replica;
 use tonic::Status;
 use types::print::size;
 
+use super::changes::ChangeLimits;
+
 pub struct Kv {
     pub replica: Arc<Replica>,
     pub access: Arc<Access>,
     pub admission: Arc<Admission>,
     pub slow_requests: Arc<Mutex<SlowRequests>>,
+    pub change_limits: ChangeLimits,
 }
 
 /// One call. Direct calls and tonic's service use the same methods.

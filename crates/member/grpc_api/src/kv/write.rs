@@ -19,7 +19,7 @@ use replica::pending::Done;
 use settings::Config;
 use state_machine::{Outcome, Proposable, check, read, wrapped};
 use tonic::Status;
-use types::{ErrorKind, KeyRange};
+use types::{ErrorKind, KeyRange, LeaseId};
 
 use super::call::{Kv, KvCall, too_large};
 use crate::encode::UnaryResponse;
@@ -41,7 +41,7 @@ impl KvCall<'_> {
         let requester = || self.requester(&identity, W::KIND);
         let bytes = request.response_bytes(access, &identity);
         self.check_fit(&request, bytes).await?;
-        self.check_changes(&request, &identity).await?;
+        let _turn = self.check_changes(&request, &identity).await?;
         let reservation = self.reserve(requester, bytes).await?;
         let frees_space = request.cost() == 0;
         let _in_progress = admission
@@ -79,34 +79,6 @@ impl KvCall<'_> {
         let bytes = Box::pin(blocking(move || read::txn_bytes_min(&mvcc, &txn))).await?;
         if bytes > bytes_max {
             return Err(too_large(bytes, bytes_max));
-        }
-        Ok(())
-    }
-
-    /// Refuses a request whose changes can't fit into the memory limit. Once it is in the log, it would get all members
-    /// killed, and again at each start.
-    async fn check_changes(&self, request: &impl Write, identity: &Principal) -> Result<(), Status> {
-        let Kv { replica, access, .. } = self.kv;
-        let limit = replica.config.memory_limit;
-        if limit.0.is_none() || !request.may_change_much() {
-            return Ok(());
-        }
-        let (mvcc, txn) = (replica.mvcc.clone(), request.to_txn());
-        // A request without permission gets its usual error, which reveals nothing about the keys.
-        if replica.status.auth_enabled()
-            && access
-                .caller(&replica.status.auth(), identity)
-                .may_run(&txn)
-                .is_err()
-        {
-            return Ok(());
-        }
-        let exceeds = move || read::changes_exceed(&mvcc, &txn, limit.changes_bytes_max());
-        if Box::pin(blocking(exceeds)).await? {
-            return Err(Status::resource_exhausted(
-                "etcdserver: request changes too much for the member's memory limit: delete or change fewer keys at \
-                 once, or raise the limit",
-            ));
         }
         Ok(())
     }
@@ -150,6 +122,11 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
         false
     }
 
+    /// The keys that the request may attach to a lease.
+    fn leased_keys(&self) -> Vec<(LeaseId, &[u8])> {
+        Vec::new()
+    }
+
     /// A transaction that does the same.
     fn to_txn(&self) -> TxnRequest;
 
@@ -190,6 +167,13 @@ impl Write for PutRequest {
         }
         let previous = RangeOptions::new(KeyRange::One(self.key.clone()));
         access.replica.mvcc.memory_bytes(&previous)
+    }
+
+    fn leased_keys(&self) -> Vec<(LeaseId, &[u8])> {
+        if self.lease == 0 {
+            return Vec::new();
+        }
+        vec![(LeaseId(self.lease), &self.key[..])]
     }
 
     fn to_txn(&self) -> TxnRequest {
@@ -328,6 +312,17 @@ impl Write for TxnRequest {
 
     fn may_change_much(&self) -> bool {
         read::may_change_much(self)
+    }
+
+    fn leased_keys(&self) -> Vec<(LeaseId, &[u8])> {
+        let operations = self.success.iter().chain(&self.failure);
+        operations
+            .flat_map(|operation| match &operation.request {
+                Some(Operation::RequestPut(put)) => put.leased_keys(),
+                Some(Operation::RequestTxn(nested)) => nested.leased_keys(),
+                _ => Vec::new(),
+            })
+            .collect()
     }
 
     fn to_txn(&self) -> TxnRequest {
