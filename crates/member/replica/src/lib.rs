@@ -25,6 +25,7 @@ pub mod comparisons;
 mod disk_pace;
 mod gauges;
 pub mod job_progress;
+mod large_changes;
 pub mod lineages;
 pub mod loops;
 mod network_metrics;

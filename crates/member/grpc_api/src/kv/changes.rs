@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use proto::etcdserverpb::TxnRequest;
 use state_machine::read;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::Status;
 use types::{ErrorKind, LeaseId};
 
@@ -24,10 +24,6 @@ const SMALL_DIVISOR: u64 = 32;
 
 /// The longest wait of large changes for earlier ones.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// The longest wait for the store to sync earlier changes. It must end, because a deletion may be the cure for a full disk.
-const SYNC_WAIT_MAX: Duration = Duration::from_secs(2);
-const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Memory that the deletion of a key takes beside its bytes, as in [`read::changes_exceed`].
 const DELETION_BYTES: u64 = 300;
@@ -123,7 +119,7 @@ impl Kv {
         };
         // Earlier changes may come from another member, or from a caller that has given up.
         self.replica.read_barrier().await.map_err(status)?;
-        let _ = timeout(SYNC_WAIT_MAX, self.wait_for_sync(bytes_max / SMALL_DIVISOR)).await;
+        self.replica.wait_for_large_changes().await;
         let used = diagnostics::process::resident_bytes().unwrap_or(0);
         if self.changes_exceed(txn, room(bytes_max, limit, used)).await? {
             return Err(Status::resource_exhausted(
@@ -137,16 +133,6 @@ impl Kv {
     async fn changes_exceed(&self, txn: TxnRequest, bytes_max: u64) -> Result<bool, Status> {
         let mvcc = self.replica.mvcc.clone();
         blocking(move || read::changes_exceed(&mvcc, &txn, bytes_max)).await
-    }
-
-    /// Waits until the applied changes are synced, unless they are small. Until then they are in memory, and a start
-    /// would apply them again.
-    async fn wait_for_sync(&self, small_bytes: u64) {
-        let store = &self.replica.store;
-        let applied = store.appended().revision;
-        while store.synced().revision < applied && store.backlog().bytes > small_bytes {
-            sleep(SYNC_POLL_INTERVAL).await;
-        }
     }
 }
 

@@ -17,6 +17,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 const EXPIRED_PER_INTERVAL: usize = 500;
 /// Maximum number of revocations at the same time.
 const REVOKES_IN_FLIGHT: usize = 16;
+/// Under a memory limit, leases that together have more keys are revoked one at a time.
+const KEYS_IN_FLIGHT: usize = 3000;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Number of leases that are examined for one log entry with checkpoints.
 const CHECKPOINTS_PER_ENTRY: usize = 1000;
@@ -32,8 +34,23 @@ pub async fn expire_leases(replica: Arc<Replica>, report: impl Fn(LeaseId, &Prop
             .expired(replica.now_ms(), EXPIRED_PER_INTERVAL);
         for leases in expired.chunks(REVOKES_IN_FLIGHT) {
             let revokes = leases.iter().map(|lease| revoke(&replica, term, *lease, &report));
-            tasks::join_all(revokes).await;
+            if may_revoke_together(&replica, leases) {
+                tasks::join_all(revokes).await;
+                continue;
+            }
+            for revoke in revokes {
+                replica.wait_for_large_changes().await;
+                revoke.await;
+            }
         }
+    }
+}
+
+fn may_revoke_together(replica: &Replica, leases: &[LeaseId]) -> bool {
+    replica.config.memory_limit.0.is_none() || {
+        let lessor = replica.lessor.lock();
+        let mut keys = leases.iter().flat_map(|lease| lessor.keys(*lease));
+        keys.nth(KEYS_IN_FLIGHT).is_none()
     }
 }
 
