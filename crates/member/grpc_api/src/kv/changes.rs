@@ -18,8 +18,8 @@ use super::call::{Kv, KvCall};
 use super::write::Write;
 use crate::responses::blocking;
 
-/// Changes up to this fraction of the largest are small. They never wait and always pass, because deleting is the cure
-/// for a full member.
+/// Changes up to this fraction of the largest are small. They never wait, and need no free memory, because deleting
+/// is the cure for a full member.
 const SMALL_DIVISOR: u64 = 32;
 
 /// The longest wait of large changes for earlier ones.
@@ -27,6 +27,9 @@ const TURN_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Memory that the deletion of a key takes beside its bytes, as in [`read::changes_exceed`].
 const DELETION_BYTES: u64 = 300;
+
+/// Memory that a key takes in addition once it is deleted, until a compaction.
+const TOMBSTONE_BYTES: u64 = 100;
 
 /// A lease with fewer keys is measured at each put. Others are measured once in [`MEASURE_INTERVAL`].
 const FEW_KEYS: usize = 32;
@@ -108,6 +111,10 @@ impl Kv {
         limit: u64,
     ) -> Result<Option<SemaphorePermit<'_>>, Status> {
         let bytes_max = self.replica.config.memory_limit.changes_bytes_max();
+        let live = self.replica.metrics.debugging_mvcc_keys_total.get() as usize;
+        if needs_compaction(self.replica.mvcc.keys().saturating_sub(live), limit, used_bytes) {
+            return Err(too_many_changes());
+        }
         if !self
             .changes_exceed(txn.clone(), bytes_max / SMALL_DIVISOR)
             .await?
@@ -120,12 +127,11 @@ impl Kv {
         // Earlier changes may come from another member, or from a caller that has given up.
         self.replica.read_barrier().await.map_err(status)?;
         self.replica.wait_for_large_changes().await;
-        let used = diagnostics::process::resident_bytes().unwrap_or(0);
-        if self.changes_exceed(txn, room(bytes_max, limit, used)).await? {
-            return Err(Status::resource_exhausted(
-                "etcdserver: request changes too much for the member's memory limit: delete or change fewer keys at \
-                 once, compact to free the memory of deleted keys, or raise the limit",
-            ));
+        if self
+            .changes_exceed(txn, room(bytes_max, limit, used_bytes()))
+            .await?
+        {
+            return Err(too_many_changes());
         }
         Ok(Some(turn))
     }
@@ -134,6 +140,22 @@ impl Kv {
         let mvcc = self.replica.mvcc.clone();
         blocking(move || read::changes_exceed(&mvcc, &txn, bytes_max)).await
     }
+}
+
+fn too_many_changes() -> Status {
+    Status::resource_exhausted(
+        "etcdserver: request changes too much for the member's memory limit: compact to free the memory of deleted \
+         keys, delete or change fewer keys at once, or raise the limit",
+    )
+}
+
+fn used_bytes() -> u64 {
+    diagnostics::process::resident_bytes().unwrap_or(0)
+}
+
+/// Whether memory is short, and deleted keys take so much of it that a compaction has to precede further deletions.
+fn needs_compaction(deleted_keys: usize, limit: u64, used: impl FnOnce() -> u64) -> bool {
+    deleted_keys as u64 * TOMBSTONE_BYTES > limit / 8 && used() > limit / 4 * 3
 }
 
 /// The bytes that changes may take while `used` bytes of `limit` are in use.
@@ -193,6 +215,15 @@ mod tests {
     fn room_for_changes_follows_the_free_memory() {
         let rooms = [0, 900, 999, 2000].map(|used| room(320, 1000, used));
         assert_eq!(rooms, [320, 100, 10, 10]);
+    }
+
+    #[test]
+    fn deletions_need_a_compaction_only_if_it_frees_much_of_scarce_memory() {
+        let needs = |(deleted_keys, used)| needs_compaction(deleted_keys, 8000, || used);
+        assert_eq!(
+            [(11, 6001), (10, 7999), (11, 6000)].map(needs),
+            [true, false, false]
+        );
     }
 
     #[test]
