@@ -24,6 +24,15 @@
   {{- fail "archive.url needs archive.keySecret, or config.archive-unencrypted." -}}
 {{- end -}}
 
+{{- /* Claims are taken for a cluster. If they turn out to be empty, the pods wait for it for ever. */ -}}
+{{- if and (not $set) $state.deleted -}}
+  {{- fail (printf "Claims are being deleted: %s. Install when they are gone." (join " " $state.deleted)) -}}
+{{- end -}}
+{{- $founders := lookup "v1" "ConfigMap" $namespace (print $name "-initial-cluster") | dig "data" "FOUNDERS" 0 | int -}}
+{{- if and $founders $state.claims (not (or $state.ready .Values.existingCluster (include "keelson.founds" .))) -}}
+  {{- fail (printf "An installation with replicaCount=%d did not finish. If its claims may hold data, keep that size and set existingCluster=true. To begin without data, uninstall it and run: kubectl -n %s delete pvc %s" $founders $namespace (join " " $state.claims)) -}}
+{{- end -}}
+
 {{- $unused := list -}}
 {{- range until 5 -}}
   {{- $pod := lookup "v1" "Pod" $namespace (print $name "-" .) }}{{ $claim := print "data-" $name "-" . -}}
@@ -67,13 +76,15 @@
 {{- end -}}
 
 {{- $checksum := dig "metadata" "annotations" "keelson/pod-checksum" "" $set -}}
-{{- $restarts := and $checksum (ne $checksum (include "keelson.memberPodChecksum" .)) -}}
+{{- $restarts := and $set (ne $checksum (include "keelson.memberPodChecksum" .)) -}}
+{{- $members := $size | default $wanted -}}
+{{- $isAccepted := eq (dig "metadata" "annotations" "keelson/outage-in-revision" "" $set) (toString .Release.Revision) -}}
 {{- /* A rollout begins with the last pod, whether or not the others are ready. */ -}}
-{{- if and $restarts (gt $size 1) (eq (int $state.ready) (div $size 2 | add1 | int)) -}}
-  {{- $last := printf "%s-%d" $name (sub $size 1) -}}
+{{- if and $restarts (not $isAccepted) (gt $members 1) (eq (int $state.ready) (div $members 2 | add1 | int)) -}}
+  {{- $last := printf "%s-%d" $name (sub $members 1) -}}
   {{- range lookup "v1" "Pod" $namespace $last | dig "status" "conditions" list -}}
     {{- if and (eq .type "Ready") (eq .status "True") -}}
-      {{- fail (printf "This restarts %s, which the quorum needs. Wait until the other pods are ready. To accept an outage, run: kubectl -n %s annotate statefulset %s keelson/pod-checksum-" $last $namespace $name) -}}
+      {{- fail (printf "This restarts %s, which the quorum needs. Get the other pods ready first. To accept an outage, run: kubectl -n %s annotate --overwrite statefulset %s keelson/outage-in-revision=%d" $last $namespace $name $.Release.Revision) -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}

@@ -2,7 +2,9 @@
 
 import json
 import re
+import shutil
 import subprocess
+import tempfile
 import tomllib
 import unittest
 from pathlib import Path
@@ -25,8 +27,29 @@ def helm(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(["helm", *arguments], capture_output=True, text=True, check=False)
 
 
-def template(values: str) -> subprocess.CompletedProcess[str]:
-    return helm("template", "etcd", str(CHART), "--kube-version=1.34.0", f"--set={values}")
+def template(values: str, chart: Path = CHART) -> subprocess.CompletedProcess[str]:
+    return helm("template", "etcd", str(chart), "--kube-version=1.34.0", f"--set={values}")
+
+
+def template_among(objects: dict[str, Any], values: str) -> subprocess.CompletedProcess[str]:
+    """Renders a copy of the chart whose `lookup` finds these objects, which are given by kind and name."""
+    absent = ["StatefulSet/etcd", "ConfigMap/etcd-initial-cluster", "Secret/sh.helm.release.v1.etcd.v0"]
+    absent += [f"{prefix}etcd-{pod}" for prefix in ["Pod/", "PersistentVolumeClaim/data-"] for pod in range(5)]
+    kinds: dict[str, Any] = {"Job": {"default": {"": {"kind": "JobList"}}}}
+    for key, item in ({key: {} for key in absent} | objects).items():
+        kind, name = key.split("/")
+        kinds.setdefault(kind, {"default": {}})["default"][name] = item
+    groups = json.dumps(dict.fromkeys(["v1", "apps/v1", "batch/v1"], kinds))
+    with tempfile.TemporaryDirectory() as folder:
+        chart = shutil.copytree(CHART, Path(folder) / "chart")
+        for file in (chart / "templates").iterdir():
+            file.write_text(file.read_text().replace('lookup "', f'index (fromJson {json.dumps(groups)}) "'))
+        return template(values, chart)
+
+
+def claims(count: int, **metadata: str) -> dict[str, Any]:
+    names = [f"data-etcd-{pod}" for pod in range(count)]
+    return {f"PersistentVolumeClaim/{name}": {"metadata": {"name": name} | metadata} for name in names}
 
 
 def by_kind_and_name(text: str) -> dict[str, Any]:
@@ -93,6 +116,43 @@ class Chart(unittest.TestCase):
                 result = template(values)
                 self.assertNotEqual(result.returncode, 0)
                 self.assertIn(reason, result.stderr)
+
+    def test_claims_that_may_be_empty_are_not_taken_for_a_cluster(self) -> None:
+        failed = {"ConfigMap/etcd-initial-cluster": {"data": {"FOUNDERS": "3"}}}
+        running = {"StatefulSet/etcd": render("replicaCount=3")["StatefulSet/etcd"]}
+        deleted = claims(3, deletionTimestamp="2026-01-01T00:00:00Z")
+        for objects, values, reason in [
+            (deleted, "replicaCount=3", "are being deleted"),
+            (failed | claims(3), "replicaCount=1", "delete pvc data-etcd-0 data-etcd-1 data-etcd-2"),
+            (failed | claims(3) | running, "replicaCount=1", "did not finish"),
+            (failed | claims(3), "replicaCount=5", "did not finish"),
+            (failed | claims(1), "replicaCount=1", "did not finish"),
+            (failed | claims(1), "replicaCount=3", "did not finish"),
+        ]:
+            self.assertIn(reason, template_among(objects, values).stderr)
+        for objects, values, state in [
+            (failed, "replicaCount=1", "new"),
+            (failed | claims(3), "replicaCount=3", "new"),
+            (failed | claims(1), "existingCluster=true", "existing"),
+            (claims(1), "replicaCount=3", "existing"),
+            (deleted | running, "replicaCount=3", "existing"),
+        ]:
+            result = template_among(objects, values)
+            self.assertEqual(result.stderr, "")
+            self.assertEqual("ETCD_INITIAL_CLUSTER_STATE: new" in result.stdout, state == "new")
+
+    def test_restart_that_costs_the_quorum_is_refused(self) -> None:
+        ours = render("replicaCount=3")["StatefulSet/etcd"]
+        last = {"spec": {"containers": [{}]}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+        # The StatefulSet of another chart has none of our annotations.
+        for annotations in [ours["metadata"]["annotations"], {}]:
+            for ready, accepted, is_refused in [(3, "", False), (2, "", True), (2, "1", False), (2, "7", True)]:
+                metadata = {"name": "etcd", "annotations": annotations | {"keelson/outage-in-revision": accepted}}
+                found = ours | {"metadata": metadata, "status": {"readyReplicas": ready}}
+                objects = {"StatefulSet/etcd": found, "Pod/etcd-2": last}
+                result = template_among(objects, "existingCluster=true,image.tag=other")
+                self.assertEqual(result.returncode != 0, is_refused, result.stderr)
+                self.assertEqual("keelson/outage-in-revision=1" in result.stderr, is_refused)
 
     def test_scaling_changes_no_pod(self) -> None:
         one, three, five = (render(f"{EVERYTHING},replicaCount={count}") for count in [1, 3, 5])

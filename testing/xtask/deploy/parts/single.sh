@@ -8,6 +8,7 @@ step "an installation that fails is corrected"
 refuses post-install helm install etcd "$CHART" --timeout=10s --set replicaCount=1,image.tag=missing,image.pullPolicy=Never
 eventually kubectl get pod etcd-0
 equal "$(initial_state)" new
+refuses 'did not finish' upgrade --set replicaCount=3
 upgrade --set image.tag=
 equal "$(initial_state)" existing
 start_writer http://etcd.single.svc.cluster.local:2379
