@@ -46,6 +46,15 @@
   {{- fail (printf "Claims are left of other members. If the cluster still has these members, install or roll back to its size. If they were removed, run: kubectl -n %s delete pvc %s" $namespace (join " " $unused)) -}}
 {{- end -}}
 
+{{- /* Helm never deletes the jobs of a revision that failed, and a claim can't be deleted while their pods exist. */ -}}
+{{- $conversions := list -}}
+{{- range (lookup "batch/v1" "Job" $namespace "").items -}}
+  {{- if regexMatch (printf "^%s-convert-[0-4]-[0-9]+$" $name) .metadata.name }}{{ $conversions = append $conversions .metadata.name }}{{ end -}}
+{{- end -}}
+{{- if $conversions -}}
+  {{- fail (printf "Jobs of an earlier returnToEtcd hold the claims. When none of their pods is running, run: kubectl -n %s delete job %s" $namespace (join " " $conversions)) -}}
+{{- end -}}
+
 {{- if $set -}}
   {{- if not $size }}{{ include "keelson.checkTakeover" (list . $set) }}{{ end -}}
   {{- /* Kubernetes would refuse a change of these only after the hooks have removed members. */ -}}

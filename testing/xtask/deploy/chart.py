@@ -154,6 +154,12 @@ class Chart(unittest.TestCase):
                 self.assertEqual(result.returncode != 0, is_refused, result.stderr)
                 self.assertEqual("keelson/outage-in-revision=1" in result.stderr, is_refused)
 
+    def test_jobs_of_an_earlier_conversion_are_refused(self) -> None:
+        names = [name.removeprefix("Job/") for name in render("returnToEtcd=3.5") if name.startswith("Job/")]
+        jobs = [{"metadata": {"name": name}} for name in [*names, "etcd-scale", "other-etcd-convert-0-1"]]
+        result = template_among({"Job/": {"items": jobs}}, "replicaCount=3")
+        self.assertIn("delete job etcd-convert-0-1 etcd-convert-1-1 etcd-convert-2-1\n", result.stderr)
+
     def test_scaling_changes_no_pod(self) -> None:
         one, three, five = (render(f"{EVERYTHING},replicaCount={count}") for count in [1, 3, 5])
         for other in [one, five]:
