@@ -108,7 +108,10 @@ impl BootstrapError {
     /// The reason to wait, if a change in the cluster can end this error.
     fn reason_to_wait(&self) -> Option<&'static str> {
         match self {
-            Self::NoResponse(_) => Some("this member has no data, and waits for another member to respond"),
+            Self::NoResponse(_) => Some(
+                "this member has no data, and waits for another member to respond; if no member has data, \
+                 restore a backup or start a new cluster",
+            ),
             Self::UnequalCount { .. } | Self::NoMatch(_) => {
                 Some("this member has no data, and waits to be added to the cluster")
             }
