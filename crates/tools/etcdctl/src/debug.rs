@@ -57,6 +57,7 @@ fn flags(global: &Global) -> Vec<(&'static str, String)> {
         ("ETCDCTL_MAX_RECV_BYTES", global.max_recv_bytes.to_string()),
         ("ETCDCTL_MAX_REQUEST_BYTES", global.max_request_bytes.to_string()),
         ("ETCDCTL_PASSWORD", secret(&global.password)),
+        ("ETCDCTL_PASSWORD_FILE", secret(&global.password_file)),
         ("ETCDCTL_USER", user.to_owned()),
         ("ETCDCTL_WRITE_OUT", global.write_out.clone()),
     ]
