@@ -6,7 +6,13 @@ use prost::encoding::{
     DecodeContext, WireType, decode_key, encode_key, encode_varint, encoded_len_varint, skip_field,
 };
 
-use crate::{Lookup, Unreadable};
+/// Looks up the `KeyValue` of a key as of a revision: the stored bytes, or `None` when the key did
+/// not exist then or that revision is compacted.
+pub type Lookup<'a> = &'a mut dyn FnMut(&Bytes, i64) -> Result<Option<Bytes>, Unreadable>;
+
+/// A value exists, but its record is damaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unreadable;
 
 /// Field number of `WatchResponse.events`.
 pub(crate) const EVENTS: u32 = 11;

@@ -15,15 +15,7 @@ use slab::Slab;
 use crate::deferred::Deferred;
 use crate::index::Index;
 use crate::stream::Watcher;
-use crate::{Event, Frame, Limits, StreamId};
-
-/// Looks up the `KeyValue` of a key as of a revision: the stored bytes, or `None` when the key did
-/// not exist then or that revision is compacted.
-pub type Lookup<'a> = &'a mut dyn FnMut(&Bytes, i64) -> Result<Option<Bytes>, Unreadable>;
-
-/// A value exists, but its record is damaged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unreadable;
+use crate::{Event, Frame, Limits, Lookup, StreamId};
 
 pub(crate) struct FannedOut {
     /// Number of responses that were queued.

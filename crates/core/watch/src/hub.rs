@@ -9,13 +9,13 @@ use slab::Slab;
 use types::ErrorKind;
 
 use crate::deferred::{Deferred, Progress};
-use crate::fan_out::{FannedOut, Lookup, Unreadable, fan_out, remove_from_index};
+use crate::fan_out::{FannedOut, fan_out, remove_from_index};
 use crate::index::{Index, Place};
 use crate::outbox::Opener;
 use crate::range::WatchRange;
 use crate::ready::Ready;
 use crate::stream::{Stream, Watcher};
-use crate::{Create, Event, Frame, Limits, Outbox, StreamId};
+use crate::{Create, Event, Frame, Limits, Lookup, Outbox, StreamId, Unreadable};
 
 /// The id in responses that concern no single watcher: refused creates, and progress of a stream.
 const NO_WATCHER: i64 = -1;

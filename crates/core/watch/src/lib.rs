@@ -109,8 +109,7 @@ mod stream;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use event::Event;
-pub use fan_out::{Lookup, Unreadable};
+pub use event::{Event, Lookup, Unreadable};
 pub use frame::Frame;
 pub use hub::{CatchUp, HeaderFields, Hub, Metrics, MissedEvents, Options, skips_changes};
 pub use limits::Limits;
