@@ -538,36 +538,56 @@ pub async fn check_older_copy(tools: &Tools, binaries: [&Path; 3]) -> Result<(),
     }
 }
 
-/// Old copies of the first two members elect a leader for a term that the last member has seen with another one. The last
-/// member has the longer log, so it leads when it meets the first.
+/// Starts the members, puts the key several times, and kills them. Returns the term of the last entry.
+async fn write_in_a_new_term(
+    tools: &Tools,
+    members: &mut [Server],
+    key: &str,
+    times: usize,
+) -> Result<u64, String> {
+    members.iter_mut().try_for_each(Server::spawn)?;
+    for member in &mut *members {
+        member.ready().await?;
+    }
+    let (first, last) = (members[0].address(), members[members.len() - 1].address());
+    for _ in 0..times {
+        etcdctl(tools, first, &["put", key, "yes"]).await?;
+    }
+    let read = etcdctl(tools, last, &["get", key, "--write-out=json"]).await?;
+    members.iter_mut().for_each(Server::kill);
+    let response: serde_json::Value = serde_json::from_str(&read).map_err(|error| error.to_string())?;
+    response["header"]["raft_term"].as_u64().ok_or(read)
+}
+
+/// Stopped members, of which the first two have had one leader in their last term, and the third another. The third has the
+/// longer log.
+async fn members_with_a_repeated_term(tools: &Tools) -> Result<Members, String> {
+    // An election can take several terms, so the two do not always end in the same.
+    eventually("two elections end in the same term", async || {
+        let mut members = Members::start([tools.ours.as_path(); 3]).await?;
+        members.0.iter_mut().for_each(Server::kill);
+        let mut copies = Vec::new();
+        for member in &members.0[..LAST] {
+            let saved = tempfile::tempdir().map_err(|error| error.to_string())?;
+            copy(&member.data_dir(), saved.path())?;
+            copies.push(saved);
+        }
+        let first = write_in_a_new_term(tools, &mut members.0, "first", 20).await?;
+        for (member, saved) in members.0.iter_mut().zip(&copies) {
+            member.remove_data()?;
+            copy(saved.path(), &member.data_dir())?;
+        }
+        let second = write_in_a_new_term(tools, &mut members.0[..LAST], "second", 3).await?;
+        (first == second)
+            .then_some(members)
+            .ok_or(format!("terms {first} and {second}"))
+    })
+    .await
+}
+
+/// The last member leads when it meets the first, and must not continue that one's log.
 pub async fn check_repeated_term(tools: &Tools) -> Result<(), String> {
-    async fn write(tools: &Tools, members: &mut [Server], key: &str, times: usize) -> Result<(), String> {
-        members.iter_mut().try_for_each(Server::spawn)?;
-        for member in &mut *members {
-            member.ready().await?;
-        }
-        let (first, last) = (members[0].address(), members[members.len() - 1].address());
-        for _ in 0..times {
-            etcdctl(tools, first, &["put", key, "yes"]).await?;
-        }
-        etcdctl(tools, last, &["get", key]).await?;
-        members.iter_mut().for_each(Server::kill);
-        Ok(())
-    }
-    let mut members = Members::start([tools.ours.as_path(); 3]).await?;
-    members.0.iter_mut().for_each(Server::kill);
-    let mut copies = Vec::new();
-    for member in &members.0[..LAST] {
-        let saved = tempfile::tempdir().map_err(|error| error.to_string())?;
-        copy(&member.data_dir(), saved.path())?;
-        copies.push(saved);
-    }
-    write(tools, &mut members.0, "first", 20).await?;
-    for (member, saved) in members.0.iter_mut().zip(&copies) {
-        member.remove_data()?;
-        copy(saved.path(), &member.data_dir())?;
-    }
-    write(tools, &mut members.0[..LAST], "second", 3).await?;
+    let mut members = members_with_a_repeated_term(tools).await?;
     members.0[0].spawn()?;
     members.0[LAST].spawn()?;
     let report = "the raft logs of two members contradict each other";
