@@ -137,6 +137,17 @@ pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<boo
     Ok(confirmations.contains(&true))
 }
 
+/// Whether every other founder confirms a member, or one member of a cluster that has served. Fewer may be a majority
+/// that has lost its data, while the member that still has it is away.
+pub fn is_confirmed_by_all(member: &UnconfirmedMember, reports: &[PeerReport]) -> bool {
+    let confirms = |report: &&PeerReport| report.confirm_first_start(member) == Ok(true);
+    let confirming: Vec<_> = reports.iter().filter(confirms).collect();
+    let has_confirmed = |id| confirming.iter().any(|report| report.reporter() == Some(id));
+    let mut listed = confirming.iter().flat_map(|report| &report.members);
+    let has_served = listed.clone().any(has_published);
+    !confirming.is_empty() && (has_served || listed.all(|it| it.id == member.id || has_confirmed(it.id)))
+}
+
 impl PeerReport {
     fn find(&self, id: MemberId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
@@ -378,6 +389,29 @@ mod tests {
             assert_eq!(verdict(data, &[all(false)]), Ok(true));
             assert_eq!(verdict(data, &[all(true)]), Ok(true), "the others are running");
         }
+    }
+
+    #[test]
+    fn wait_for_all_founders_ends_with_every_report_or_a_cluster_that_has_served() {
+        let founders = |served| {
+            vec![
+                member(1, "http://a", served),
+                member(2, "http://b", served),
+                member(3, "http://c", false),
+            ]
+        };
+        let from = |url: &str, members| PeerReport {
+            url: url.into(),
+            ..report(members)
+        };
+        let is_confirmed =
+            |reports: &[PeerReport]| is_confirmed_by_all(&unconfirmed(LocalData::New), reports);
+        let first = from("http://a", founders(false));
+        assert!(!is_confirmed(&[]));
+        assert!(!is_confirmed(&[first.clone(), first.clone()]));
+        assert!(!is_confirmed(&[first.clone(), from("http://b", vec![])]));
+        assert!(is_confirmed(&[first, from("http://b", founders(false))]));
+        assert!(is_confirmed(&[from("http://a", founders(true))]));
     }
 
     #[test]

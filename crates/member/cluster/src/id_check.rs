@@ -5,7 +5,9 @@ use std::slice;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use cluster_policy::id_check::{LocalData, PeerReport, Progress, Refusal, UnconfirmedMember, confirm};
+use cluster_policy::id_check::{
+    LocalData, PeerReport, Progress, Refusal, UnconfirmedMember, confirm, is_confirmed_by_all,
+};
 use cluster_policy::lineage::LineageIdentity;
 use futures_util::future::LocalBoxFuture;
 use replica::Replica;
@@ -20,6 +22,9 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 const UNCONFIRMED_FOUNDER: &str = "no other member has confirmed the ID of this one; start the others, and open the \
     peer ports between them. The log has each address and error. If all members have lost their data, begin with an \
     empty cluster: give each a new --data-dir and the same --initial-cluster";
+const MISSING_FOUNDER: &str = "with --wait-for-all-founders, a new cluster begins only when all members of \
+    --initial-cluster run, because a missing one may have the data of an earlier cluster; start them, and open the peer \
+    ports between them. The log has each address and error";
 const UNCONFIRMED_URLS: &str = "the peer URLs of this member have changed, and no other member has confirmed its ID; \
     start the others and run `etcdctl member update`. If all members have new addresses, stop them and run \
     `etcdutl recover DIRECTORY... --data-dir=NEW`. The log has each address and error";
@@ -73,7 +78,7 @@ impl<'a> IdCheck<'a> {
                 }
                 if !replica.peers.takes_part() && reminder.is_due(Instant::now()) {
                     let received = self.request_reports(RUNNING_TIMEOUT).await;
-                    log_delay(&self.member, replica.lineages.identity(), &received);
+                    log_delay(&self.member, replica.lineages.identity(), &received, self.cure());
                 }
                 tokio::time::sleep(ROUND_PAUSE).await;
             }
@@ -120,12 +125,29 @@ impl<'a> IdCheck<'a> {
                 replica.lineages.confirmers().add(id, has_replayed);
             }
         }
-        if confirms(&reports) {
+        let is_confirmed = if self.waits_for_all() {
+            is_confirmed_by_all(member, &reports)
+        } else {
+            confirms(&reports)
+        };
+        if is_confirmed {
             self.take_part();
         } else if !replica.peers.takes_part() {
-            self.waiting.set(cure(member));
+            self.waiting.set(self.cure());
         }
         Ok(())
+    }
+
+    fn waits_for_all(&self) -> bool {
+        self.replica.config.wait_for_all_founders && self.is_of_founder() && !self.replica.peers.takes_part()
+    }
+
+    fn cure(&self) -> &'static str {
+        match self.member.data {
+            LocalData::UrlsChanged => UNCONFIRMED_URLS,
+            _ if self.waits_for_all() => MISSING_FOUNDER,
+            _ => UNCONFIRMED_FOUNDER,
+        }
     }
 
     fn take_part(&self) {
@@ -148,6 +170,7 @@ impl<'a> IdCheck<'a> {
         let wants_current = has_moved && self.urls.len() > 1;
         let query = ReportQuery {
             recorded_urls,
+            wants_all: self.waits_for_all(),
             ..ReportQuery::of(replica, timeout, wants_current)
         };
         let urls: Vec<String> = self.urls.iter().chain(recorded_urls).cloned().collect();
@@ -184,15 +207,8 @@ pub fn wait_for_stalled_founding(replica: &Replica) -> LocalBoxFuture<'_, ()> {
     })
 }
 
-fn cure(member: &UnconfirmedMember) -> &'static str {
-    match member.data {
-        LocalData::UrlsChanged => UNCONFIRMED_URLS,
-        _ => UNCONFIRMED_FOUNDER,
-    }
-}
-
 /// Logs why this member is not confirmed yet.
-fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Reports) {
+fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Reports, cure: &str) {
     let mut lineages = received.reports.iter().filter_map(|report| report.lineage);
     let has_other_origin = lineages.any(|other| other.is_founding() && other.differs_from(own));
     let is_other = |report: &&PeerReport| report.cluster_id != member.cluster_id;
@@ -210,7 +226,7 @@ fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Report
         None => tracing::warn!(
             "local-member-id" = %member.id,
             error = received.describe_failures(),
-            cure = if has_other_origin { OTHER_ORIGIN } else { cure(member) },
+            cure = if has_other_origin { OTHER_ORIGIN } else { cure },
             "waiting for another member to confirm this member's ID"
         ),
     }

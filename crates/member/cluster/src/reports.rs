@@ -75,6 +75,8 @@ pub struct ReportQuery<'a> {
     pub timeout: Duration,
     /// Whether to wait for a report that is up to date.
     pub wants_current: bool,
+    /// Whether to wait for every report, although one has arrived.
+    pub wants_all: bool,
 }
 
 #[derive(Debug, Default)]
@@ -126,6 +128,7 @@ impl<'a> ReportQuery<'a> {
             process: None,
             timeout,
             wants_current,
+            wants_all: false,
         }
     }
 
@@ -137,6 +140,7 @@ impl<'a> ReportQuery<'a> {
             process: Some(replica.process),
             timeout,
             wants_current,
+            wants_all: false,
         }
     }
 
@@ -147,7 +151,7 @@ impl<'a> ReportQuery<'a> {
         let mut received = Reports::default();
         loop {
             let is_enough = |report: &PeerReport| report.is_current || !self.wants_current;
-            let next = if received.reports.iter().any(is_enough) {
+            let next = if !self.wants_all && received.reports.iter().any(is_enough) {
                 tokio::time::timeout(OTHERS_TIMEOUT, requests.next()).await
             } else {
                 Ok(requests.next().await)

@@ -111,6 +111,8 @@ pub struct Config {
     /// Whether to remove all other members from the cluster and to keep its data, after the others were lost.
     pub force_new_cluster: bool,
     pub max_learners: usize,
+    /// Whether a new cluster begins only when all its founders run, instead of a majority.
+    pub wait_for_all_founders: bool,
     /// Time for which a member without data waits to be added to an existing cluster. `None`: it ends with an error at once.
     pub join_timeout: Option<Duration>,
     /// Time after which a member that has lost its data has itself replaced by a new one.
@@ -247,6 +249,7 @@ impl Default for Config {
             initial_cluster_token: "etcd-cluster".into(),
             force_new_cluster: false,
             max_learners: 1,
+            wait_for_all_founders: false,
             join_timeout: None,
             auto_replace_delay: Some(Duration::from_secs(30)),
             auto_replace_interval: Some(Duration::from_secs(3600)),

@@ -18,6 +18,7 @@ use crate::replacement::wipe;
 const ADD_AT_ONCE: &str = "--strict-reconfig-check=false";
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 const NEW_TOKEN: &str = "--initial-cluster-token=again";
+const WAIT_FOR_ALL: &str = "--wait-for-all-founders";
 const WAIT_TO_JOIN: &str = "--join-timeout=1h";
 
 pub fn trials() -> Vec<Trial> {
@@ -64,7 +65,54 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("join_timeout_ends_with_the_usual_error", |tools| {
             trial::runtime()?.block_on(start_without_an_addition(tools))
         }),
+        Trial::new("wait_for_all_founders_prevents_a_second_cluster", |tools| {
+            trial::runtime()?.block_on(lose_two_directories_while_the_third_is_away(tools))
+        }),
     ]
+}
+
+async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> Result<(), String> {
+    const REMINDER: &str = "waiting for another member to confirm this member's ID";
+    async fn start_without_the_first(members: &mut Members) -> Result<(), String> {
+        // A member logs the flag after many rounds of requests. Without the flag, it would take part after one.
+        let reminders = |server: &Server| {
+            let lines = server.log_lines().into_iter();
+            lines
+                .filter(|line| line.contains(REMINDER) && line.contains(WAIT_FOR_ALL))
+                .count()
+        };
+        let before: Vec<usize> = members.0[1..].iter().map(reminders).collect();
+        members.0[1..].iter_mut().try_for_each(Server::spawn)?;
+        for (server, before) in members.0[1..].iter().zip(before) {
+            eventually("the member logs what it waits for", async || {
+                expect(reminders(server) > before, &server.log_end())
+            })
+            .await?;
+            wait_for_health(server, &[WAIT_FOR_ALL]).await?;
+        }
+        Ok(())
+    }
+    let mut members = Members::new([tools.ours.as_path(); 3], &[WAIT_FOR_ALL.to_owned()])?;
+    start_without_the_first(&mut members).await?;
+    members.0[0].spawn()?;
+    for server in &mut members.0 {
+        server.ready().await?;
+    }
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+
+    // Members with data need only a majority.
+    members.0.iter_mut().for_each(Server::kill);
+    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
+    members.0[1].ready().await?;
+    has_keys(tools, &members, 1, "before\nkept\n").await?;
+
+    members.0[1..].iter_mut().try_for_each(wipe)?;
+    start_without_the_first(&mut members).await?;
+    members.0[0].spawn()?;
+    for server in &members.0[1..] {
+        wait_for_health(server, &["this member has lost its data"]).await?;
+    }
+    Ok(())
 }
 
 /// A member that is not started yet, whose flags list `first` and itself.

@@ -67,6 +67,7 @@ fn flag_table_has_etcds_flags_and_ours() {
         "public-prefix-metrics",
         "slow-disk-handover",
         "strict-flags",
+        "wait-for-all-founders",
     ]);
     theirs.sort();
     assert_eq!(ours, theirs);
