@@ -9,6 +9,19 @@ ctl() { docker exec etcd1 etcdctl "$@"; }
 utl() { docker exec etcd1 etcdutl "$@"; }
 urls=(http://127.0.0.1:{2379,2389,2399})
 
+step "both Dockerfiles build with the classic builder and with BuildKit"
+# Rust's image needs a registry. The shell of its stand-in does nothing, and the context has the results of the compilation.
+mkdir -p stand-in/bin sources/deploy
+echo 'int main(void) { return 0; }' | gcc -static -xc -o stand-in/bin/sh -
+tar -C stand-in -c bin | docker import - "$(awk '/^FROM .* AS build/ {print $2}' "$REPOSITORY/deploy/docker/Dockerfile")" >/dev/null
+cp -al image sources/deploy/docker
+for buildkit in 0 1; do
+    for pair in Dockerfile:sources prebuilt.Dockerfile:image; do
+        built=$(DOCKER_BUILDKIT=$buildkit docker build -q -f "$REPOSITORY/deploy/docker/${pair%:*}" "${pair#*:}")
+        prints 'etcd Version' docker run --rm --user=1234 "$built" etcd --version
+    done
+done
+
 step "three members answer on their ports"
 up
 prints '^OK$' ctl --endpoints=http://etcd2:2379 put mykey myvalue
