@@ -17,7 +17,8 @@
 //!
 //! Several members without data confirm each other. So a founder goes on asking, and accepts messages only from the members
 //! that have confirmed it ([`Confirmers`]), until its lineage has an identity. If it is restarted before, it asks anew
-//! ([`Progress`]).
+//! ([`Progress`]). A majority without data still founds a second cluster while the others are away, unless it waits for them
+//! ([`is_confirmed_by_all`]).
 //!
 //! Reports of other members may be outdated, and those of Go members have less information. The reasons to
 //! refuse an ID stay true: a member that has published its client URLs has taken part in raft. Only the owner
