@@ -18,6 +18,8 @@ pub(crate) struct Facts {
     leases: BTreeMap<LeaseId, Ttl>,
     keys_of: BTreeSet<(LeaseId, AttachedKey)>,
     lease_of: BTreeMap<AttachedKey, LeaseId>,
+    /// The sum of the lengths of all attached keys.
+    key_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +73,7 @@ impl Facts {
         }
         if self.lease_of(key) != Some(id) {
             self.detach(key);
+            self.key_bytes += key.len();
             let key = AttachedKey::from(key);
             self.keys_of.insert((id, AttachedKey::clone(&key)));
             self.lease_of.insert(key, id);
@@ -80,6 +83,7 @@ impl Facts {
 
     pub(crate) fn detach(&mut self, key: &[u8]) {
         if let Some((key, id)) = self.lease_of.remove_entry(key) {
+            self.key_bytes -= key.len();
             self.keys_of.remove(&(id, key));
         }
     }
@@ -115,9 +119,16 @@ impl Facts {
         self.leases.len()
     }
 
+    pub(crate) fn attached(&self) -> (usize, usize) {
+        (self.lease_of.len(), self.key_bytes)
+    }
+
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.keys_of.len() != self.lease_of.len() {
             return Err("the two directions of the attachments differ in size".into());
+        }
+        if self.key_bytes != self.lease_of.keys().map(|key| key.len()).sum::<usize>() {
+            return Err("the bytes of the attached keys are miscounted".into());
         }
         for (id, key) in &self.keys_of {
             if self.lease_of.get(key) != Some(id) {

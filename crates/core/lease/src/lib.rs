@@ -224,6 +224,11 @@ impl Lessor {
         self.facts.keys(id)
     }
 
+    /// The number of keys that are attached to any lease, and the sum of their lengths.
+    pub fn attached(&self) -> (usize, usize) {
+        self.facts.attached()
+    }
+
     /// All leases, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = Lease> {
         self.facts.iter()
@@ -448,11 +453,14 @@ mod tests {
         lessor.attach(b"d", id(1)).unwrap();
         assert_eq!(lessor.lease_of(b"b"), Some(id(2)));
         assert_eq!(lessor.attach(b"x", id(3)), Err(ErrorKind::LeaseNotFound));
+        lessor.attach(b"long", id(2)).unwrap();
+        assert_eq!(lessor.attached(), (4, 7));
 
         let keys = lessor.revoke(id(1)).unwrap();
         assert_eq!(keys.iter().map(|key| &key[..]).collect::<Vec<_>>(), [b"a", b"d"]);
         assert_eq!(lessor.revoke(id(1)), Err(ErrorKind::LeaseNotFound));
         assert_eq!(lessor.lease_of(b"a"), None);
+        assert_eq!(lessor.attached(), (2, 5));
         lessor.check().unwrap();
     }
 

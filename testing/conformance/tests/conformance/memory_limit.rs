@@ -19,8 +19,8 @@ use proto::etcdserverpb::range_request::SortOrder;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse,
-    RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
+    RangeResponse, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 use serde_json::json;
 use testkit::binaries::write_script;
@@ -352,7 +352,6 @@ async fn watch_a_large_deletion(server: &Server) -> Result<(), Status> {
 /// Long keys fill a lease as well as many do, and faster.
 async fn delete_keys_and_fill_a_lease(server: &Server) -> Result<(), Status> {
     const KEY_BYTES: usize = 200_000;
-    const KEYS_MAX: u8 = 111;
     let grant = LeaseGrantRequest {
         ttl: 3600,
         ..LeaseGrantRequest::default()
@@ -382,18 +381,33 @@ async fn delete_keys_and_fill_a_lease(server: &Server) -> Result<(), Status> {
         assert_eq!(response.into_inner().deleted, 4);
     }
 
-    for number in 0..KEYS_MAX {
-        kv.put(put(number)).await?;
+    // The memory in use varies, so a transaction may still fit after a put has been refused.
+    let mut numbers = 0..u8::MAX;
+    for is_txn in [false, true] {
+        let refusal = loop {
+            let request = put(numbers.next().expect("so many keys can't fit"));
+            let error = if is_txn {
+                let txn = TxnRequest {
+                    success: vec![RequestOp {
+                        request: Some(Operation::RequestPut(request)),
+                    }],
+                    ..TxnRequest::default()
+                };
+                kv.txn(txn).await.err()
+            } else {
+                kv.put(request).await.err()
+            };
+            if let Some(error) = error {
+                break error;
+            }
+        };
+        assert!(refusal.message().contains("too many leased keys"), "{refusal}");
     }
-    let txn = TxnRequest {
-        success: vec![RequestOp {
-            request: Some(Operation::RequestPut(put(KEYS_MAX))),
-        }],
-        ..TxnRequest::default()
-    };
-    for error in [kv.put(put(KEYS_MAX)).await.err(), kv.txn(txn).await.err()] {
-        assert!(error.is_some_and(|error| error.message().contains("lease has too many keys")));
-    }
+    kv.put(put(0)).await?;
+
+    leases.lease_revoke(LeaseRevokeRequest { id: lease }).await?;
+    let grant_again = LeaseGrantRequest { id: lease, ttl: 3600 };
+    leases.lease_grant(grant_again).await?;
     kv.put(put(0)).await?;
     Ok(())
 }

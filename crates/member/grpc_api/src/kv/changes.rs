@@ -1,18 +1,17 @@
 //! Keeps changes within the memory limit. They have to be refused before they are in the log: an entry that does not
 //! fit gets all members killed, and again at each start.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use auth::Principal;
 use caller::status;
-use parking_lot::Mutex;
 use proto::etcdserverpb::TxnRequest;
 use state_machine::read;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use tonic::Status;
-use types::{ErrorKind, LeaseId};
+use types::ErrorKind;
 
 use super::call::{Kv, KvCall};
 use super::write::Write;
@@ -31,41 +30,46 @@ const DELETION_BYTES: u64 = 300;
 /// Memory that a key takes in addition once it is deleted, until a compaction.
 const TOMBSTONE_BYTES: u64 = 100;
 
-/// A lease with fewer keys is measured at each put. Others are measured once in [`MEASURE_INTERVAL`].
-const FEW_KEYS: usize = 32;
-const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+/// The free memory is measured again when leased keys with this many [`deletion_bytes`] have passed.
+const UNMEASURED_BYTES_MAX: u64 = 256 << 10;
 
 /// The state that the checks of all requests share.
 pub struct ChangeLimits {
     /// One permit, which a request with large changes holds from its check to its response.
     turn: Semaphore,
-    leases: Mutex<LeaseSizes>,
+    leased_puts: LeasedPuts,
 }
 
 impl Default for ChangeLimits {
     fn default() -> Self {
         ChangeLimits {
             turn: Semaphore::new(1),
-            leases: Mutex::default(),
+            leased_puts: LeasedPuts::default(),
         }
     }
 }
 
+/// The admission of a request, which has to be held until its changes are applied.
+#[derive(Default)]
+pub(super) struct Admitted<'a> {
+    _leased_keys: Option<InFlight<'a>>,
+    _turn: Option<SemaphorePermit<'a>>,
+}
+
 impl<'a> KvCall<'a> {
-    /// Refuses a request whose changes can't fit, now or when a lease ends. Large changes get a permit, which has to be
-    /// held until they are applied.
+    /// Refuses a request whose changes can't fit, now or when leases end.
     pub(super) async fn check_changes(
         self,
         request: &impl Write,
         identity: &Principal,
-    ) -> Result<Option<SemaphorePermit<'a>>, Status> {
+    ) -> Result<Admitted<'a>, Status> {
         let Kv { replica, access, .. } = self.kv;
         let Some(limit) = replica.config.memory_limit.0 else {
-            return Ok(None);
+            return Ok(Admitted::default());
         };
         let leased_keys = request.leased_keys();
         if leased_keys.is_empty() && !request.may_change_much() {
-            return Ok(None);
+            return Ok(Admitted::default());
         }
         // A request without permission gets its usual error, which reveals nothing about the keys.
         if replica.status.auth_enabled()
@@ -74,35 +78,53 @@ impl<'a> KvCall<'a> {
                 .may_run(&request.to_txn())
                 .is_err()
         {
-            return Ok(None);
+            return Ok(Admitted::default());
         }
-        self.kv.check_leases(&leased_keys)?;
-        if !request.may_change_much() {
-            return Ok(None);
-        }
-        // In a box, because few calls need this future.
-        Box::pin(self.kv.admit_changes(request.to_txn(), limit)).await
+        let in_flight = self.kv.admit_leased_keys(&leased_keys, limit)?;
+        let turn = if request.may_change_much() {
+            // In a box, because few calls need this future.
+            Box::pin(self.kv.admit_changes(request.to_txn(), limit)).await?
+        } else {
+            None
+        };
+        Ok(Admitted {
+            _leased_keys: in_flight,
+            _turn: turn,
+        })
     }
 }
 
 impl Kv {
-    /// Refuses to attach more keys to a lease than one request may delete, because an expiry can't be refused.
-    fn check_leases(&self, leased_keys: &[(LeaseId, &[u8])]) -> Result<(), Status> {
-        let bytes_max = self.replica.config.memory_limit.changes_bytes_max();
-        for &(lease, key) in leased_keys {
-            let mut sizes = self.change_limits.leases.lock();
-            let lessor = self.replica.lessor.lock();
-            let key_lens = lessor.keys(lease).map(|attached| attached.len());
-            if lessor.lease_of(key) != Some(lease)
-                && !sizes.add(lease, key.len(), key_lens, bytes_max, Instant::now())
-            {
-                return Err(Status::resource_exhausted(
-                    "etcdserver: lease has too many keys for the member's memory limit: they are all deleted at once \
-                     when it ends; use another lease, or raise the limit",
-                ));
-            }
+    /// Refuses more leased keys unless the free memory covers deleting all of them at once. An expiry can't be refused,
+    /// and a lagging or starting member applies many without a pause.
+    fn admit_leased_keys(&self, keys: &[&[u8]], limit: u64) -> Result<Option<InFlight<'_>>, Status> {
+        if keys.is_empty() {
+            return Ok(None);
         }
-        Ok(())
+        let lessor = &self.replica.lessor;
+        let measure_room = || {
+            if self.needs_compaction(limit) {
+                return 0;
+            }
+            let (count, key_bytes) = lessor.lock().attached();
+            let bytes_max = self.replica.config.memory_limit.changes_bytes_max();
+            free_bytes(bytes_max, limit, used_bytes()).saturating_sub(deletion_bytes(count, key_bytes))
+        };
+        let bytes = deletion_bytes(keys.len(), keys.iter().map(|key| key.len()).sum());
+        let in_flight = self.change_limits.leased_puts.admit(bytes, measure_room);
+        // A key that has a lease already adds nothing to the expiries.
+        if in_flight.is_none() && keys.iter().any(|key| lessor.lock().lease_of(key).is_none()) {
+            return Err(Status::resource_exhausted(
+                "etcdserver: too many leased keys for the member's memory limit: their expiry would not fit; revoke \
+                 leases and compact, or raise the limit",
+            ));
+        }
+        Ok(in_flight)
+    }
+
+    fn needs_compaction(&self, limit: u64) -> bool {
+        let live = self.replica.metrics.debugging_mvcc_keys_total.get() as usize;
+        needs_compaction(self.replica.mvcc.keys().saturating_sub(live), limit, used_bytes)
     }
 
     async fn admit_changes(
@@ -111,8 +133,7 @@ impl Kv {
         limit: u64,
     ) -> Result<Option<SemaphorePermit<'_>>, Status> {
         let bytes_max = self.replica.config.memory_limit.changes_bytes_max();
-        let live = self.replica.metrics.debugging_mvcc_keys_total.get() as usize;
-        if needs_compaction(self.replica.mvcc.keys().saturating_sub(live), limit, used_bytes) {
+        if self.needs_compaction(limit) {
             return Err(too_many_changes());
         }
         if !self
@@ -127,10 +148,8 @@ impl Kv {
         // Earlier changes may come from another member, or from a caller that has given up.
         self.replica.read_barrier().await.map_err(status)?;
         self.replica.wait_for_large_changes().await;
-        if self
-            .changes_exceed(txn, room(bytes_max, limit, used_bytes()))
-            .await?
-        {
+        let room = free_bytes(bytes_max, limit, used_bytes()).min(bytes_max);
+        if self.changes_exceed(txn, room).await? {
             return Err(too_many_changes());
         }
         Ok(Some(turn))
@@ -158,63 +177,61 @@ fn needs_compaction(deleted_keys: usize, limit: u64, used: impl FnOnce() -> u64)
     deleted_keys as u64 * TOMBSTONE_BYTES > limit / 8 && used() > limit / 4 * 3
 }
 
-/// The bytes that changes may take while `used` bytes of `limit` are in use.
-fn room(bytes_max: u64, limit: u64, used: u64) -> u64 {
-    limit
-        .saturating_sub(used)
-        .clamp(bytes_max / SMALL_DIVISOR, bytes_max)
+/// The memory that is left for changes while `used` bytes of `limit` are in use. Small changes always fit.
+fn free_bytes(bytes_max: u64, limit: u64, used: u64) -> u64 {
+    limit.saturating_sub(used).max(bytes_max / SMALL_DIVISOR)
 }
 
-/// The memory that deleting the keys of a lease would take, for the leases with many keys that got one recently.
+/// The memory that deleting `count` keys at once takes, if their lengths add up to `key_bytes`.
+fn deletion_bytes(count: usize, key_bytes: usize) -> u64 {
+    count as u64 * DELETION_BYTES + 2 * key_bytes as u64
+}
+
+/// The [`deletion_bytes`] of leased puts that the last measurement has not seen.
 #[derive(Default)]
-struct LeaseSizes {
-    bytes: BTreeMap<LeaseId, u64>,
-    cleared_at: Option<Instant>,
+struct LeasedPuts {
+    /// Those that are admitted but not applied.
+    in_flight: AtomicU64,
+    /// Those since the last measurement that found room.
+    unmeasured: AtomicU64,
 }
 
-impl LeaseSizes {
-    /// Counts one more key of a lease, unless that would exceed `bytes_max`. `key_lens` are those of its present keys.
-    fn add(
-        &mut self,
-        lease: LeaseId,
-        key_len: usize,
-        key_lens: impl Iterator<Item = usize>,
-        bytes_max: u64,
-        now: Instant,
-    ) -> bool {
-        if self.cleared_at.is_none_or(|at| now >= at + MEASURE_INTERVAL) {
-            self.bytes.clear();
-            self.cleared_at = Some(now);
-        }
-        let cost = |len: usize| DELETION_BYTES + 2 * len as u64;
-        let (is_kept, before) = match self.bytes.get(&lease) {
-            Some(&bytes) => (true, bytes),
-            None => {
-                let (count, bytes) = key_lens.fold((0, 0), |(count, bytes): (usize, u64), len| {
-                    (count + 1, bytes + cost(len))
-                });
-                (count >= FEW_KEYS, bytes)
+/// Counts leased keys as in flight until it is dropped.
+struct InFlight<'a> {
+    puts: &'a LeasedPuts,
+    bytes: u64,
+}
+
+impl LeasedPuts {
+    /// `measure_room` returns the free memory that deleting the applied keys would leave.
+    fn admit(&self, bytes: u64, measure_room: impl FnOnce() -> u64) -> Option<InFlight<'_>> {
+        let all_in_flight = self.in_flight.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let admitted = InFlight { puts: self, bytes };
+        if self.unmeasured.fetch_add(bytes, Ordering::Relaxed) + bytes > UNMEASURED_BYTES_MAX {
+            // They count twice, because storing a leased key takes about as much as deleting it.
+            if 2 * all_in_flight > measure_room() {
+                return None;
             }
-        };
-        let after = before + cost(key_len);
-        let fits = after <= bytes_max;
-        if is_kept {
-            self.bytes.insert(lease, if fits { after } else { before });
+            self.unmeasured.store(0, Ordering::Relaxed);
         }
-        fits
+        Some(admitted)
+    }
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.puts.in_flight.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::iter::repeat_n;
-
     use super::*;
 
     #[test]
     fn room_for_changes_follows_the_free_memory() {
-        let rooms = [0, 900, 999, 2000].map(|used| room(320, 1000, used));
-        assert_eq!(rooms, [320, 100, 10, 10]);
+        let rooms = [0, 900, 999, 2000].map(|used| free_bytes(320, 1000, used));
+        assert_eq!(rooms, [1000, 100, 10, 10]);
     }
 
     #[test]
@@ -226,18 +243,39 @@ mod tests {
         );
     }
 
+    /// The sizes were measured with keys of 60 bytes.
     #[test]
-    fn full_lease_takes_keys_again_after_deletions() {
-        let (mut sizes, start) = (LeaseSizes::default(), Instant::now());
-        // 100 keys of this length fit.
-        let mut add = |lease, keys, now| sizes.add(LeaseId(lease), 50, repeat_n(50, keys), 40_000, now);
-        assert!(add(1, 98, start));
-        // Keys count before they are applied.
-        assert!(add(1, 98, start));
-        assert!(!add(1, 98, start));
-        assert!(add(2, 0, start));
-        assert!(!add(3, 100, start));
-        assert!(add(1, 99, start + MEASURE_INTERVAL));
-        assert_eq!(sizes.bytes.len(), 1);
+    fn leased_keys_are_admitted_while_their_expiry_fits() {
+        const LIMIT: u64 = 128 << 20;
+        const EXPIRY_BYTES: u64 = 250;
+        const ETCD_KEYS_MAX: usize = 133_000;
+        let used = |keys: usize| (30 << 20) + 300 * keys as u64;
+        for (keys_per_txn, callers) in [(1, 1), (128, 1), (1, 1000), (128, 5000)] {
+            let (puts, mut keys) = (LeasedPuts::default(), 0);
+            while used(keys) < LIMIT {
+                let room = || {
+                    free_bytes(LIMIT / 3, LIMIT, used(keys)).saturating_sub(deletion_bytes(keys, 60 * keys))
+                };
+                let in_flight: Vec<_> = (0..callers)
+                    .filter_map(|_| puts.admit(deletion_bytes(keys_per_txn, 60 * keys_per_txn), room))
+                    .collect();
+                if in_flight.is_empty() {
+                    break;
+                }
+                keys += in_flight.len() * keys_per_txn;
+            }
+            assert!(keys > ETCD_KEYS_MAX, "{keys} keys");
+            assert!(used(keys) + EXPIRY_BYTES * (keys as u64) < LIMIT, "{keys} keys");
+        }
+    }
+
+    #[test]
+    fn leased_puts_are_measured_rarely_unless_memory_is_short() {
+        let puts = LeasedPuts::default();
+        assert!(puts.admit(UNMEASURED_BYTES_MAX, || unreachable!()).is_some());
+        assert!(puts.admit(1, || 1).is_none());
+        assert!(puts.admit(1, || 1).is_none());
+        assert!(puts.admit(1, || 2).is_some());
+        assert!(puts.admit(1, || unreachable!()).is_some());
     }
 }

@@ -19,7 +19,7 @@ use replica::pending::Done;
 use settings::Config;
 use state_machine::{Outcome, Proposable, check, read, wrapped};
 use tonic::Status;
-use types::{ErrorKind, KeyRange, LeaseId};
+use types::{ErrorKind, KeyRange};
 
 use super::call::{Kv, KvCall, too_large};
 use crate::encode::UnaryResponse;
@@ -41,7 +41,7 @@ impl KvCall<'_> {
         let requester = || self.requester(&identity, W::KIND);
         let bytes = request.response_bytes(access, &identity);
         self.check_fit(&request, bytes).await?;
-        let _turn = self.check_changes(&request, &identity).await?;
+        let _admitted = self.check_changes(&request, &identity).await?;
         let reservation = self.reserve(requester, bytes).await?;
         let frees_space = request.cost() == 0;
         let _in_progress = admission
@@ -123,7 +123,7 @@ pub trait Write: Subject + Send + Sync + Sized + 'static {
     }
 
     /// The keys that the request may attach to a lease.
-    fn leased_keys(&self) -> Vec<(LeaseId, &[u8])> {
+    fn leased_keys(&self) -> Vec<&[u8]> {
         Vec::new()
     }
 
@@ -169,11 +169,11 @@ impl Write for PutRequest {
         access.replica.mvcc.memory_bytes(&previous)
     }
 
-    fn leased_keys(&self) -> Vec<(LeaseId, &[u8])> {
+    fn leased_keys(&self) -> Vec<&[u8]> {
         if self.lease == 0 {
             return Vec::new();
         }
-        vec![(LeaseId(self.lease), &self.key[..])]
+        vec![&self.key[..]]
     }
 
     fn to_txn(&self) -> TxnRequest {
@@ -314,7 +314,7 @@ impl Write for TxnRequest {
         read::may_change_much(self)
     }
 
-    fn leased_keys(&self) -> Vec<(LeaseId, &[u8])> {
+    fn leased_keys(&self) -> Vec<&[u8]> {
         let operations = self.success.iter().chain(&self.failure);
         operations
             .flat_map(|operation| match &operation.request {
