@@ -22,6 +22,8 @@ config:
   auto-compaction-retention: 1h
   # A new pod waits for its turn to join.
   join-timeout: 1h
+  # A new cluster begins when all its pods run, so pods that have lost their volumes can't found a second one.
+  wait-for-all-founders: true
 
 auth:
   # A secret with root's password. A new cluster enables authentication with it, and the chart's jobs log in with it.
