@@ -50,7 +50,8 @@ tls:
     certFile: tls.crt
     keyFile: tls.key
     caFile: ca.crt
-  # This side is part of the members' addresses, so it is chosen at the installation. With a caFile, it requires certificates.
+  # This side is part of the members' addresses, so it is chosen at the installation. With a caFile, it requires certificates:
+  # those of cert-manager with the common name NAME-peer, or any of an existingSecret's authority (see --peer-cert-allowed-cn).
   peer:
     enabled: false
     existingSecret: ""

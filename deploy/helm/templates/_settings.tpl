@@ -18,6 +18,8 @@
     {{- if and $tls.caFile (or $tls.requireCertificates (eq $side "peer")) -}}
       {{- $_ := set $flags (print $prefix "trusted-ca-file") (print $directory $tls.caFile) -}}
       {{- $_ := set $flags (print $prefix "client-cert-auth") "true" -}}
+      {{- /* One issuer signs for both sides, so its signature does not tell a member from a client. */ -}}
+      {{- if and (eq $side "peer") (not $tls.existingSecret) }}{{ $_ := set $flags "peer-cert-allowed-cn" (print (include "keelson.name" $) "-peer") }}{{ end -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}

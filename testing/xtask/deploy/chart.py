@@ -190,6 +190,13 @@ class Chart(unittest.TestCase):
         self.assertEqual(settings(render(peers), 0)["ETCD_PEER_TRUSTED_CA_FILE"], "/etc/etcd/peer/ca.crt")
         self.assertNotIn("ETCD_PEER_CLIENT_CERT_AUTH", settings(render(f"{peers},tls.peer.caFile="), 0))
 
+    def test_peers_refuse_other_certificates_of_the_issuer(self) -> None:
+        objects = render(EVERYTHING)
+        client, peer = (objects[f"Certificate/etcd-{side}"]["spec"]["commonName"] for side in ["client", "peer"])
+        self.assertEqual(settings(objects, 0)["ETCD_PEER_CERT_ALLOWED_CN"], peer)
+        self.assertNotEqual(client, peer)
+        self.assertNotIn("ETCD_PEER_CERT_ALLOWED_CN", settings(render(f"{EVERYTHING},tls.peer.existingSecret=own"), 0))
+
     def test_job_reads_the_password_file_of_the_members(self) -> None:
         objects = render(EVERYTHING)
         job = next(item for name, item in objects.items() if name.startswith("Job/etcd-scale-"))
