@@ -61,7 +61,7 @@ groups:
           description: More is written than the disks of a quorum take.
       - alert: etcdFsyncSlow
         expr: >-
-          histogram_quantile(0.99, sum by (instance, le)
+          histogram_quantile(0.99, sum by (job, instance, le)
           (rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*etcd.*"}[5m]))) > 0.5
         for: 10m
         labels: {severity: warning}
@@ -70,7 +70,7 @@ groups:
           description: Every write waits for this. Give the member a disk of its own.
       - alert: etcdFsyncVerySlow
         expr: >-
-          histogram_quantile(0.99, sum by (instance, le)
+          histogram_quantile(0.99, sum by (job, instance, le)
           (rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*etcd.*"}[5m]))) > 1
         for: 10m
         labels: {severity: critical}
@@ -79,7 +79,7 @@ groups:
           description: Leaders will be lost over this.
       - alert: etcdMembersFarApart
         expr: >-
-          histogram_quantile(0.99, sum by (instance, To, le)
+          histogram_quantile(0.99, sum by (job, instance, To, le)
           (rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*etcd.*"}[5m]))) > 0.15
         for: 10m
         labels: {severity: warning}
@@ -95,9 +95,9 @@ groups:
           description: The member is down or the way to its peer port is closed.
       - alert: etcdCallsFail
         expr: >-
-          100 * sum by (instance, grpc_method)
+          100 * sum by (job, instance, grpc_method)
           (rate(grpc_server_handled_total{job=~".*etcd.*", grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
-          / sum by (instance, grpc_method) (rate(grpc_server_handled_total{job=~".*etcd.*"}[5m])) > 5
+          / sum by (job, instance, grpc_method) (rate(grpc_server_handled_total{job=~".*etcd.*"}[5m])) > 5
         for: 10m
         labels: {severity: critical}
         annotations:
