@@ -229,7 +229,12 @@ class Chart(unittest.TestCase):
         job = objects["PodMonitor/etcd"]["spec"]["podMetricsEndpoints"][0]["relabelings"][0]["replacement"]
         alerts = (REPOSITORY / "deploy/compose/alerts.yml").read_text().replace('job=~".*etcd.*"', f'job="{job}"')
         cure = "copy deploy/compose/alerts.yml to deploy/helm/files"
-        self.assertEqual(objects["PrometheusRule/etcd"]["spec"], yaml.safe_load(alerts), cure)
+        self.assertEqual(objects["PrometheusRule/etcd"]["spec"]["groups"][:-1], yaml.safe_load(alerts)["groups"], cure)
+
+    def test_alerts_count_the_pods(self) -> None:
+        rules = render("monitoring.enabled=true,replicaCount=5")["PrometheusRule/etcd"]["spec"]["groups"][-1]["rules"]
+        targets = 'up{job="etcd/default/etcd"}'
+        self.assertEqual([rule["expr"] for rule in rules], [f"count by (job) ({targets}) < 5", f"absent({targets})"])
 
     def test_plain_manifest_equals_the_defaults(self) -> None:
         # The manifest keeps the names, labels and token that its released versions gave to objects and members.
