@@ -563,7 +563,8 @@ async fn write_in_a_new_term(
 /// longer log.
 async fn members_with_a_repeated_term(tools: &Tools) -> Result<Members, String> {
     // An election can take several terms, so the two do not always end in the same.
-    eventually("two elections end in the same term", async || {
+    const ATTEMPTS_MAX: usize = 20;
+    for _ in 0..ATTEMPTS_MAX {
         let mut members = Members::start([tools.ours.as_path(); 3]).await?;
         members.0.iter_mut().for_each(Server::kill);
         let mut copies = Vec::new();
@@ -578,11 +579,11 @@ async fn members_with_a_repeated_term(tools: &Tools) -> Result<Members, String> 
             copy(saved.path(), &member.data_dir())?;
         }
         let second = write_in_a_new_term(tools, &mut members.0[..LAST], "second", 3).await?;
-        (first == second)
-            .then_some(members)
-            .ok_or(format!("terms {first} and {second}"))
-    })
-    .await
+        if first == second {
+            return Ok(members);
+        }
+    }
+    Err("no two elections have ended in the same term".into())
 }
 
 /// The last member leads when it meets the first, and must not continue that one's log.
