@@ -165,7 +165,8 @@ async fn start_before_the_addition(tools: &Tools) -> Result<(), String> {
     first.launch().await?;
     wait_for_reason(&new, REASONS[1]).await?;
     let list = [&first, &new].map(|server| format!("{}={}", server.name(), server.peer_url()));
-    etcdctl(tools, first.address(), &["member", "set", &list.join(",")]).await?;
+    let words = ["member", "set", &list.join(",")];
+    etcdctl(&tools.with_our_tools(), first.address(), &words).await?;
     new.ready().await?;
     let lines = new.log_lines();
     let counts = REASONS.map(|reason| lines.iter().filter(|line| line.contains(reason)).count());
