@@ -117,7 +117,7 @@ pub struct Summary {
     pub identity: LineageIdentity,
     pub revision: i64,
     pub keys: i64,
-    /// Whether it has had a key or a change of users, or has a lease.
+    /// Whether it has had a key or a change of users, or has a lease. Entries of the log that are not applied count too.
     pub is_written: bool,
 }
 

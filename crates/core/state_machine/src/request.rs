@@ -18,6 +18,7 @@ use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest,
 };
 use proto::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
+use proto::raftpb::{Entry, EntryType};
 use types::MemberId;
 
 use crate::check;
@@ -249,6 +250,19 @@ impl Request {
     }
 }
 
+/// Whether applying this entry may add a key, a lease, a user or a role. It does not decode the request itself.
+pub fn may_add_data(entry: &Entry) -> bool {
+    let data = entry
+        .data
+        .as_ref()
+        .filter(|_| entry.r#type() == EntryType::EntryNormal);
+    let request = data.and_then(|data| read::<entry::Request>(data).ok());
+    matches!(
+        request.and_then(|request| request.kind),
+        Some(Kind::Put(_) | Kind::Txn(_) | Kind::LeaseGrant(_) | Kind::AuthUserAdd(_) | Kind::AuthRoleAdd(_))
+    )
+}
+
 fn parse_version(text: &str) -> Result<Version, String> {
     let version = Version::parse(text).ok_or_else(|| format!("{text:?} is not a version"))?;
     version.check_cluster()
@@ -287,6 +301,42 @@ mod tests {
             stream: Some(false),
             refresh: None,
         }
+    }
+
+    #[test]
+    fn only_keys_leases_users_and_roles_may_add_data() {
+        let entry = |kind, r#type: EntryType| {
+            let request = entry::Request {
+                kind: Some(kind),
+                ..Default::default()
+            };
+            Entry {
+                r#type: r#type.into(),
+                data: Some(request.encode_to_vec().into()),
+                ..Entry::default()
+            }
+        };
+        for adds in [
+            Kind::Put,
+            Kind::Txn,
+            Kind::LeaseGrant,
+            Kind::AuthUserAdd,
+            Kind::AuthRoleAdd,
+        ] {
+            assert!(may_add_data(&entry(adds(Bytes::new()), EntryType::EntryNormal)));
+            assert!(!may_add_data(&entry(
+                adds(Bytes::new()),
+                EntryType::EntryConfChange
+            )));
+        }
+        for other in [
+            Kind::DeleteRange,
+            Kind::ClusterMemberAttrSet,
+            Kind::ClusterVersionSet,
+        ] {
+            assert!(!may_add_data(&entry(other(Bytes::new()), EntryType::EntryNormal)));
+        }
+        assert!(!may_add_data(&Entry::default()));
     }
 
     #[test]

@@ -152,12 +152,15 @@ impl Lineages {
 
     pub fn summary(&self) -> Summary {
         let (identity, sources) = (self.identity(), &self.sources);
+        // Before the state is read, so that a write that is applied meanwhile is seen in one of the two.
+        let has_unapplied_write = sources.status.has_unapplied_write();
         let revision = sources.mvcc.current();
         Summary {
             identity,
             revision,
             keys: sources.metrics.debugging_mvcc_keys_total.get(),
-            is_written: revision > Revision::FIRST
+            is_written: has_unapplied_write
+                || revision > Revision::FIRST
                 || sources.status.auth().revision() > auth::Auth::default().revision()
                 || !sources.lessor.lock().is_empty(),
         }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use auth::Auth;
 use parking_lot::RwLock;
 use proto::etcdserverpb::{AlarmMember, Member};
+use proto::raftpb::Entry;
 use raft_node::Stall;
-use state_machine::{ClusterVersion, Downgrade, Membership};
+use state_machine::{ClusterVersion, Downgrade, Membership, may_add_data};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use types::{Index, MemberId, Term};
@@ -22,6 +23,8 @@ pub struct SharedStatus {
     last: AtomicU64,
     committed: AtomicU64,
     applied: AtomicU64,
+    /// No later entry of the log may add data.
+    last_write: AtomicU64,
     logged_bytes: AtomicU64,
     is_disk_full: AtomicBool,
     is_halted: AtomicBool,
@@ -140,6 +143,22 @@ impl SharedStatus {
     /// just promoted or removed, and that one may have acknowledged it.
     pub fn has_every_acknowledged_write(&self) -> bool {
         self.lone_leader.load(Ordering::SeqCst) && self.committed.load(Ordering::Acquire) <= self.applied()
+    }
+
+    /// Only for the raft loop. The entries replace those from their first index on.
+    pub fn record_entries(&self, entries: &[Entry]) {
+        if let Some(write) = entries.iter().rfind(|entry| may_add_data(entry)) {
+            self.last_write.store(write.index, Ordering::Release);
+        } else if let Some(first) = entries.first() {
+            self.last_write
+                .fetch_min(first.index.saturating_sub(1), Ordering::Release);
+        }
+    }
+
+    /// Whether the log may have a write that is not applied. A member learns late that an entry is committed, and a crash
+    /// can make it forget that, so such a write may have been acknowledged.
+    pub fn has_unapplied_write(&self) -> bool {
+        self.last_write.load(Ordering::Acquire) > self.applied()
     }
 
     pub fn add_logged_bytes(&self, bytes: u64) {
@@ -302,6 +321,9 @@ impl SharedStatus {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+    use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
+
     use super::*;
 
     #[test]
@@ -316,6 +338,36 @@ mod tests {
             status.set_applied(applied);
             assert_eq!(status.has_every_acknowledged_write(), skips);
         }
+    }
+
+    #[test]
+    fn write_is_unapplied_until_it_is_applied_or_replaced() {
+        let put = InternalRaftRequest {
+            put: Some(PutRequest::default()),
+            ..Default::default()
+        };
+        let empty = |index| Entry {
+            index,
+            ..Entry::default()
+        };
+        let write = |index| Entry {
+            data: Some(put.encode_to_vec().into()),
+            ..empty(index)
+        };
+        let status = SharedStatus::default();
+        status.record_entries(&[empty(1)]);
+        assert!(!status.has_unapplied_write());
+        status.record_entries(&[write(2), write(3), empty(4)]);
+        status.record_entries(&[empty(5)]);
+        status.set_applied(2);
+        assert!(status.has_unapplied_write());
+        status.set_applied(3);
+        assert!(!status.has_unapplied_write());
+        status.record_entries(&[write(6)]);
+        status.set_applied(5);
+        assert!(status.has_unapplied_write());
+        status.record_entries(&[empty(6)]);
+        assert!(!status.has_unapplied_write());
     }
 
     #[tokio::test]

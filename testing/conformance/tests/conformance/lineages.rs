@@ -10,7 +10,7 @@ use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
 use testkit::{eventually, http};
 
-use crate::lost_data::{LAST, Members};
+use crate::lost_data::{LAST, Members, append_uncommitted};
 
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 
@@ -22,6 +22,9 @@ pub fn trials() -> Vec<Trial> {
         ),
         Trial::new("lineage_founded_again_yields_if_it_is_empty", |tools| {
             trial::runtime()?.block_on(found_again(tools, false))
+        }),
+        Trial::new("lineage_with_only_an_uncommitted_write_does_not_yield", |tools| {
+            trial::runtime()?.block_on(found_again_after_the_first_write(tools))
         }),
         Trial::new("lineage_founded_after_a_restore_reports_the_backup", |tools| {
             trial::runtime()?.block_on(found_after_a_restore(tools))
@@ -150,6 +153,27 @@ async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
             wait_for_health(server, &["the other voters have no quorum", "etcdutl recover"]).await?;
         }
     }
+    members.0[0].stop().await?;
+    members.0[1..].iter_mut().for_each(Server::kill);
+    members.0[0].add_flag("--force-new-cluster".to_owned());
+    members.0[0].launch().await?;
+    has_keys(tools, &members, 0, "old\n1\n").await
+}
+
+/// The same, but the first member was killed before it knew that the first write of its cluster was committed.
+async fn found_again_after_the_first_write(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.0[0].stop().await?;
+    append_uncommitted(&members.0[0], Some("old"))?;
+    for server in &mut members.0[1..] {
+        server.kill();
+        server.remove_data()?;
+    }
+    members.0[1].spawn()?;
+    members.0[LAST].launch().await?;
+    members.etcdctl(tools, LAST, &["put", "new", "1"]).await?;
+    members.0[0].spawn()?;
+    wait_for_health(&members.0[0], &["TWO HISTORIES"]).await?;
     members.0[0].stop().await?;
     members.0[1..].iter_mut().for_each(Server::kill);
     members.0[0].add_flag("--force-new-cluster".to_owned());

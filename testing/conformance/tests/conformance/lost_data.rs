@@ -11,6 +11,9 @@ use std::sync::Arc;
 
 use conformance::command::{etcdctl, run};
 use conformance::trial::{self, Trial};
+use prost::Message;
+use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
+use proto::raftpb::{Entry, HardState};
 use testkit::ports::{MEMBER_NAME, Ports};
 use testkit::server::{MemberConfig, Server};
 use testkit::tools::Tools;
@@ -53,11 +56,14 @@ pub fn trials() -> Vec<Trial> {
         ),
         Trial::new(
             "founder_without_data_is_refused_after_it_was_killed_in_an_election",
-            |tools| trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, true)),
+            |tools| trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, true, None)),
         ),
+        Trial::new("refused_founder_keeps_a_log_with_an_uncommitted_write", |tools| {
+            trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, true, Some("key")))
+        }),
         Trial::new(
             "founder_keeps_its_id_after_it_was_killed_in_the_first_election",
-            |tools| trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, false)),
+            |tools| trial::runtime()?.block_on(check_founder_killed_in_an_election(tools, false, None)),
         ),
     ];
     for (beside, ours) in [("ours", 3), ("etcd", 1)] {
@@ -196,15 +202,21 @@ pub async fn check_refusal_and_replacement(
 }
 
 /// The last member founds the cluster again, and is killed with a vote in its log. If the others have no data either, that
-/// is an ordinary first start.
-async fn check_founder_killed_in_an_election(tools: &Tools, others_have_data: bool) -> Result<(), String> {
+/// is an ordinary first start. With a write of `key` in its log, it must not give that log up to be replaced.
+async fn check_founder_killed_in_an_election(
+    tools: &Tools,
+    others_have_data: bool,
+    key: Option<&'static str>,
+) -> Result<(), String> {
     let mut members = Members::start(binaries(tools, 3)).await?;
     members.0.iter_mut().for_each(Server::kill);
     for server in &members.0[if others_have_data { LAST } else { 0 }..] {
         server.remove_data()?;
     }
     let founder = &mut members.0[LAST];
-    founder.add_flag("--auto-replace-delay=0s".to_owned());
+    if key.is_none() {
+        founder.add_flag("--auto-replace-delay=0s".to_owned());
+    }
     founder.spawn()?;
     let data = founder.data_dir().join("member");
     eventually("the member is founding", async || {
@@ -212,7 +224,7 @@ async fn check_founder_killed_in_an_election(tools: &Tools, others_have_data: bo
     })
     .await?;
     founder.kill();
-    append_vote(&data.join("wal")).map_err(|error| error.to_string())?;
+    append_uncommitted(founder, key)?;
     for server in &mut members.0[..LAST] {
         server.spawn()?;
     }
@@ -231,16 +243,35 @@ async fn check_founder_killed_in_an_election(tools: &Tools, others_have_data: bo
     }
 }
 
-fn append_vote(log: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    let (disk, options) = (Arc::new(disk::RealDisk), wal::Options::default());
-    let (mut log, replay) = wal::Wal::open(disk, log, &Default::default(), options)?;
-    let voted = proto::raftpb::HardState {
-        term: 2,
-        vote: 1,
-        ..replay.hard_state
+/// Appends to the log of a stopped member what a crash can leave: a vote, and perhaps a put that is not known to be committed.
+pub fn append_uncommitted(server: &Server, key: Option<&'static str>) -> Result<(), String> {
+    let append = || -> Result<(), Box<dyn std::error::Error>> {
+        let (disk, options) = (Arc::new(disk::RealDisk), wal::Options::default());
+        let dir = server.data_dir().join("member/wal");
+        let (mut log, replay) = wal::Wal::open(disk, &dir, &Default::default(), options)?;
+        let voted = HardState {
+            term: replay.hard_state.term + 1,
+            vote: 1,
+            ..replay.hard_state
+        };
+        let put = key.map(|key| InternalRaftRequest {
+            put: Some(PutRequest {
+                key: key.into(),
+                value: "1".into(),
+                ..PutRequest::default()
+            }),
+            ..InternalRaftRequest::default()
+        });
+        let entry = put.map(|put| Entry {
+            term: voted.term,
+            index: replay.entries.last().map_or(0, |last| last.index) + 1,
+            data: Some(put.encode_to_vec().into()),
+            ..Entry::default()
+        });
+        log.append(entry.as_slice(), Some(&voted));
+        Ok(log.sync().map(drop)?)
     };
-    log.append(&[], Some(&voted));
-    Ok(log.sync().map(drop)?)
+    append().map_err(|error| error.to_string())
 }
 
 /// A stand-in for a member in Go lists no client URLs at first, as one does that has just begun to replay its log.

@@ -391,6 +391,7 @@ async fn wait_for_end(running: &Running, parts: &Parts, id_check: Option<IdCheck
 
 /// Decides how the process continues after its member has stopped.
 fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
+    let is_written = replica.lineages.summary().is_written;
     let affiliation = match end {
         End::Stopped => return Ok(Next::Exit),
         // The other members may have compacted the value that the entry needs.
@@ -401,11 +402,11 @@ fn conclude(replica: &Replica, end: End) -> Result<Next, RunError> {
         End::Ordered(why) => return Ok(Next::Fetch(why)),
         End::FoundingStalled => return Ok(Next::Restart),
         // A write came before the member had halted.
-        End::Yielded(_) if replica.lineages.summary().is_written => return Ok(Next::Restart),
+        End::Yielded(_) if is_written => return Ok(Next::Restart),
         End::Yielded(report) => bootstrap::affiliate_reported(&report),
         End::Refused(refusal, urls) => match refusal.member.data {
-            LocalData::Empty | LocalData::New => bootstrap::affiliate_refused(&refusal, urls),
-            LocalData::Restored | LocalData::UrlsChanged => return Err(RunError::Bootstrap(refusal.into())),
+            LocalData::Empty | LocalData::New if !is_written => bootstrap::affiliate_refused(&refusal, urls),
+            _ => return Err(RunError::Bootstrap(refusal.into())),
         },
     };
     empty_data_dir::leave(replica, &affiliation)?;

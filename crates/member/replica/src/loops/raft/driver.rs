@@ -102,6 +102,7 @@ impl Driver {
             disk_comparison: settings.disk_comparison.filter(|_| config.slow_disk_handover),
             ..settings
         };
+        outputs.status.record_entries(&restored.entries);
         let mut node = RaftNode::new(settings, restored)?;
         if config.initial_election_tick_advance {
             for _ in 1..election_ticks {
@@ -280,6 +281,7 @@ impl Driver {
         self.outputs.peers.send_snapshots(effects.send_snapshots);
         if let Some(append) = effects.append {
             self.last_append = append.number;
+            self.outputs.status.record_entries(&append.entries);
             // Regardless of the capacity: the log thread may be running this round, and would wait for
             // itself. The number of appends is limited by the number of pending requests.
             self.outputs.log.push_unbounded(LogWrite::Append(append));
