@@ -250,8 +250,9 @@ impl Request {
     }
 }
 
-/// Whether applying this entry may add a key, a lease, a user or a role. It does not decode the request itself.
-pub fn may_add_data(entry: &Entry) -> bool {
+/// Whether applying this entry may create a key, a lease, a user or a role. Only the request's kind is decoded, because
+/// this runs for every append to the log.
+pub fn may_create_data(entry: &Entry) -> bool {
     let data = entry
         .data
         .as_ref()
@@ -304,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn only_keys_leases_users_and_roles_may_add_data() {
+    fn only_keys_leases_users_and_roles_may_create_data() {
         let entry = |kind, r#type: EntryType| {
             let request = entry::Request {
                 kind: Some(kind),
@@ -323,8 +324,11 @@ mod tests {
             Kind::AuthUserAdd,
             Kind::AuthRoleAdd,
         ] {
-            assert!(may_add_data(&entry(adds(Bytes::new()), EntryType::EntryNormal)));
-            assert!(!may_add_data(&entry(
+            assert!(may_create_data(&entry(
+                adds(Bytes::new()),
+                EntryType::EntryNormal
+            )));
+            assert!(!may_create_data(&entry(
                 adds(Bytes::new()),
                 EntryType::EntryConfChange
             )));
@@ -334,9 +338,12 @@ mod tests {
             Kind::ClusterMemberAttrSet,
             Kind::ClusterVersionSet,
         ] {
-            assert!(!may_add_data(&entry(other(Bytes::new()), EntryType::EntryNormal)));
+            assert!(!may_create_data(&entry(
+                other(Bytes::new()),
+                EntryType::EntryNormal
+            )));
         }
-        assert!(!may_add_data(&Entry::default()));
+        assert!(!may_create_data(&Entry::default()));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use proto::etcdserverpb::{AlarmMember, Member};
 use proto::raftpb::Entry;
 use raft_node::Stall;
-use state_machine::{ClusterVersion, Downgrade, Membership, may_add_data};
+use state_machine::{ClusterVersion, Downgrade, Membership, may_create_data};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use types::{Index, MemberId, Term};
@@ -23,7 +23,7 @@ pub struct SharedStatus {
     last: AtomicU64,
     committed: AtomicU64,
     applied: AtomicU64,
-    /// No later entry of the log may add data.
+    /// An upper bound for the index of the log's last entry that may create data.
     last_write: AtomicU64,
     logged_bytes: AtomicU64,
     is_disk_full: AtomicBool,
@@ -147,7 +147,7 @@ impl SharedStatus {
 
     /// Only for the raft loop. The entries replace those from their first index on.
     pub fn record_entries(&self, entries: &[Entry]) {
-        if let Some(write) = entries.iter().rfind(|entry| may_add_data(entry)) {
+        if let Some(write) = entries.iter().rfind(|entry| may_create_data(entry)) {
             self.last_write.store(write.index, Ordering::Release);
         } else if let Some(first) = entries.first() {
             self.last_write
