@@ -657,11 +657,14 @@ impl Disk for SimDisk {
             // No interruption here: the check and the creation are one system call.
             let mut state = self.0.lock();
             let powered = state.begin(|| Op::CreateDir(path.clone()))?;
-            let (dir, name) = state.parent_and_name(&path)?;
+            let (parent, name) = state.parent_and_name(&path)?;
             let ino = state.new_node(Node::Dir(Dir::default()));
-            state.change_name(None, Some((dir, name, ino)));
+            state.change_name(None, Some((parent, name, ino)));
             if !powered {
                 return Err(no_power());
+            }
+            if path == dir {
+                return Ok(());
             }
         }
         let state = self.enter();

@@ -39,8 +39,14 @@ pub enum StorageError {
     )]
     LogMissing { data_dir: PathBuf, wal: PathBuf },
     /// There is no log, and no `bootstrap` was passed to create one.
-    #[error("the raft log in {0} was removed while the member was starting")]
+    #[error(
+        "the raft log in {0} was moved or removed while the member was starting: start the member again when its \
+         data is in place"
+    )]
     LogVanished(PathBuf),
+    /// The error of [`disk::Pinned::check`].
+    #[error("cannot access data directory: {0}")]
+    Exchanged(std::io::Error),
     #[error(
         "this member started without data, but {0} has data now, which it has left unchanged: start the member \
          again when all of it is in place"

@@ -104,12 +104,15 @@ impl Storage {
     /// Returns an error if the directory has data. A member that has started without a log calls this before each step
     /// that can't be undone: its log may be in another directory than `--wal-dir`, or a volume may be mounted late.
     pub fn check_no_data(disk: &Arc<dyn Disk>, dir: &DataDir) -> Result<(), StorageError> {
-        let has_log = Self::is_initialized(&**disk, dir).map_err(StorageError::unchecked(dir))?;
-        if has_log || Survey::of(disk, dir, &Options::default())?.plan(dir)? != Plan::Create {
-            Err(StorageError::DataAppeared(dir.path.clone()))
-        } else {
-            Ok(())
+        let has_log = || Self::is_initialized(&**disk, dir).map_err(StorageError::unchecked(dir));
+        if !has_log()? {
+            let plan = Survey::of(disk, dir, &Options::default()).and_then(|survey| survey.plan(dir));
+            // If the data has appeared during the survey, that has seen a store without its log.
+            if !has_log()? && plan? == Plan::Create {
+                return Ok(());
+            }
         }
+        Err(StorageError::DataAppeared(dir.path.clone()))
     }
 
     /// Opens the data directory. With a `bootstrap`, it must have no data, and gets the log of that new member. `now` is
@@ -121,24 +124,35 @@ impl Storage {
         bootstrap: Option<&Bootstrap>,
         now: SystemTime,
     ) -> Result<Storage, StorageError> {
-        let pinned = Arc::new(Pinned::new(disk));
-        if let Some(bootstrap) = bootstrap {
-            let disk: Arc<dyn Disk> = pinned.clone();
-            Self::check_no_data(&disk, dir)?;
-            create_pinned(&pinned, &dir.member())?;
-            // `cp` copies in the order of creation, and the copy of a running member needs a log that is not older than its store.
-            create_pinned(&pinned, &dir.store())?;
-            create_pinned(&pinned, &dir.wal())?;
-            // A volume with data may have been mounted between the first check and the pins.
-            Self::check_no_data(&disk, dir)?;
-            removal::clear_for_new_log(&*disk, dir, now)?;
-            create_log(&disk, &dir.wal(), bootstrap, options.of_log())?;
-        }
-        let (mut storage, _) = Self::open_pinned(&pinned, dir, &options, now)?;
-        if options.force_new_cluster {
-            storage.force_new_cluster()?;
-        }
-        Ok(storage)
+        with_pins(disk, |pinned| {
+            if let Some(bootstrap) = bootstrap {
+                Self::create(pinned, dir, &options, bootstrap, now)?;
+            }
+            let (mut storage, _) = Self::open_pinned(pinned, dir, &options, now)?;
+            if options.force_new_cluster {
+                storage.force_new_cluster()?;
+            }
+            Ok(storage)
+        })
+    }
+
+    fn create(
+        pinned: &Arc<Pinned>,
+        dir: &DataDir,
+        options: &Options,
+        bootstrap: &Bootstrap,
+        now: SystemTime,
+    ) -> Result<(), StorageError> {
+        let disk: Arc<dyn Disk> = pinned.clone();
+        Self::check_no_data(&disk, dir)?;
+        create_pinned(pinned, &dir.member())?;
+        // `cp` copies in the order of creation, and the copy of a running member needs a log that is not older than its store.
+        create_pinned(pinned, &dir.store())?;
+        create_pinned(pinned, &dir.wal())?;
+        // A volume with data may have been mounted between the first check and the pins.
+        Self::check_no_data(&disk, dir)?;
+        removal::clear_for_new_log(&*disk, dir, now)?;
+        create_log(&disk, &dir.wal(), bootstrap, options.of_log())
     }
 
     /// Opens a directory with a log. Also returns the new path of Go's database, if there was one.
@@ -148,7 +162,7 @@ impl Storage {
         options: &Options,
         now: SystemTime,
     ) -> Result<(Storage, Option<PathBuf>), StorageError> {
-        Self::open_pinned(&Arc::new(Pinned::new(disk)), dir, options, now)
+        with_pins(disk, |pinned| Self::open_pinned(pinned, dir, options, now))
     }
 
     fn open_pinned(
@@ -302,9 +316,21 @@ impl Storage {
     }
 }
 
+/// Runs `work`, which pins directories. If it fails after one was exchanged, the exchange is the error: `work` has read
+/// files of two directories, and may have taken them for damaged.
+fn with_pins<T>(
+    disk: Arc<dyn Disk>,
+    work: impl FnOnce(&Arc<Pinned>) -> Result<T, StorageError>,
+) -> Result<T, StorageError> {
+    let pinned = Arc::new(Pinned::new(disk));
+    work(&pinned).map_err(|error| pinned.check().map_or_else(StorageError::Exchanged, |()| error))
+}
+
 /// Creates a directory if it is missing, makes its name durable, and pins it.
 fn create_pinned(disk: &Pinned, dir: &Path) -> Result<(), StorageError> {
     let create = || {
+        // An existing directory is pinned first, so that no step fails without the reason if it is moved.
+        disk.pin(dir)?;
         disk.create_dir_all(dir)?;
         // Also if it existed: a process that was killed may have created it.
         disk.sync_dir(disk::parent(dir))?;

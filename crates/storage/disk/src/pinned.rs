@@ -7,6 +7,8 @@
 //! a file is opened, and callers use [`Disk::rename_new`] unless they mean to replace a file.
 //! The removal of an obsolete file and the replacement of a manifest or checkpoint follow the check at once, but are not
 //! atomic with it.
+//!
+//! A call that fails after an exchange reports the exchange. Its own error would make a healthy file look missing.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -48,17 +50,34 @@ impl Pinned {
         self.pins.lock().remove(dir);
     }
 
-    fn checked(&self) -> io::Result<&dyn Disk> {
+    /// Returns an error if a pinned path no longer leads to its directory.
+    pub fn check(&self) -> io::Result<()> {
         let pins = self.pins.lock().clone();
-        for (dir, inode) in pins {
-            if self.disk.inode(&dir).map_err(error_at(&dir))? != inode {
-                return Err(io::Error::other(format!(
-                    "{} was exchanged for another directory, which this process leaves unchanged; restart it",
-                    dir.display()
-                )));
-            }
+        for (dir, pinned) in pins {
+            let change = match self.disk.inode(&dir) {
+                Ok(inode) if inode == pinned => continue,
+                Ok(_) => {
+                    "was exchanged for another directory, which this process leaves unchanged; restart it"
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    "was moved or removed while this process used it; restart it when the data is in place"
+                }
+                Err(error) => return Err(error_at(&dir)(error)),
+            };
+            return Err(io::Error::other(format!("{} {change}", dir.display())));
         }
-        Ok(&*self.disk)
+        Ok(())
+    }
+
+    /// Replaces an error by that of [`check`](Self::check), if that fails.
+    fn explain<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        result.or_else(|error| self.check().and(Err(error)))
+    }
+
+    /// Makes a call that changes names.
+    fn change<T>(&self, call: impl FnOnce(&dyn Disk) -> io::Result<T>) -> io::Result<T> {
+        self.check()?;
+        self.explain(call(&*self.disk))
     }
 }
 
@@ -75,53 +94,53 @@ impl Disk for Pinned {
     }
 
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let file = self.checked()?.create_new(path)?;
-        self.checked().map(|_| file)
+        let file = self.change(|disk| disk.create_new(path))?;
+        self.check().map(|()| file)
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.disk.open(path)
+        self.explain(self.disk.open(path))
     }
 
     fn open_writable(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let file = self.disk.open_writable(path)?;
-        self.checked().map(|_| file)
+        let file = self.disk.open_writable(path);
+        self.check().and(file)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.disk.list(dir)
+        self.explain(self.disk.list(dir))
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.checked()?.create_dir_all(dir)
+        self.change(|disk| disk.create_dir_all(dir))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.disk.exists(path)
+        self.explain(self.disk.exists(path))
     }
 
     fn inode(&self, path: &Path) -> io::Result<Inode> {
-        self.disk.inode(path)
+        self.explain(self.disk.inode(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.checked()?.rename(from, to)
+        self.change(|disk| disk.rename(from, to))
     }
 
     fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.checked()?.rename_new(from, to)
+        self.change(|disk| disk.rename_new(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.checked()?.remove(path)
+        self.change(|disk| disk.remove(path))
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.checked()?.remove_dir_all(dir)
+        self.change(|disk| disk.remove_dir_all(dir))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.disk.sync_dir(dir)
+        self.explain(self.disk.sync_dir(dir))
     }
 
     fn free_bytes(&self, dir: &Path) -> u64 {

@@ -561,14 +561,14 @@ fn data_dir_that_was_exchanged_is_not_changed_by_the_open_store() {
     assert!(contents(&disk, "/data/") == contents(&real, "/data/"));
 }
 
-/// Starts a member on `before`. After a number of calls, `part` of it is exchanged for that of `arriving`. Returns `None` if
-/// the start has fewer calls.
+/// Starts a member on `before`. After a number of calls, `part` of it is exchanged for that of `arriving`. Returns the
+/// resulting disk and the error of the start, or `None` if the start has fewer calls.
 fn start_with_exchange(
     before: &SimDisk,
     arriving: &SimDisk,
     part: &'static str,
     calls: u64,
-) -> Option<SimDisk> {
+) -> Option<(SimDisk, Option<StorageError>)> {
     let (disk, arriving) = (before.after_crash(Keep::All), arriving.clone());
     let hidden = Path::new("/hidden");
     disk.interrupt_after(calls, {
@@ -579,9 +579,9 @@ fn start_with_exchange(
             copy(&arriving, part, &disk);
         }
     });
-    drop(open(Arc::new(disk.clone())));
+    let error = open(Arc::new(disk.clone())).err();
     let after = disk.after_crash(Keep::All);
-    after.exists(hidden).unwrap().then_some(after)
+    after.exists(hidden).unwrap().then_some((after, error))
 }
 
 #[test]
@@ -599,7 +599,7 @@ fn data_dir_that_is_exchanged_at_any_step_of_a_start_loses_nothing() {
     for (before, name) in [(empty, "empty"), (member(), "new"), (used("old", 2, 1).0, "used")] {
         for part in ["/data", "/data/member", "/data/member/wal", "/data/member/kv"] {
             for calls in 0.. {
-                let Some(after) = start_with_exchange(&before, &real, part, calls) else {
+                let Some((after, _)) = start_with_exchange(&before, &real, part, calls) else {
                     assert!(calls > 20, "{calls}");
                     break;
                 };
@@ -614,6 +614,26 @@ fn data_dir_that_is_exchanged_at_any_step_of_a_start_loses_nothing() {
             }
         }
     }
+}
+
+/// `mv` needs two steps for an exchange, and a start may fall between them.
+#[test]
+fn start_error_advises_a_restart_if_the_data_dir_is_moved_or_exchanged_at_any_step() {
+    let empty = SimDisk::new();
+    empty.create_dir_all(Path::new("/data")).unwrap();
+    let mut unexplained = BTreeSet::new();
+    for before in [empty.clone(), member(), used("old", 2, 1).0, go_data_dir()] {
+        for arriving in [&empty, &used("real", 3, 3).0] {
+            let starts =
+                (0..).map_while(|calls| start_with_exchange(&before, arriving, "/data/member", calls));
+            let errors: Vec<_> = starts.filter_map(|(_, error)| Some(error?.to_string())).collect();
+            assert!(errors.len() > 20, "{errors:?}");
+            let has_advice =
+                |error: &String| error.contains("restart it") || error.contains("the member again");
+            unexplained.extend(errors.into_iter().filter(|error| !has_advice(error)));
+        }
+    }
+    assert!(unexplained.is_empty(), "{unexplained:#?}");
 }
 
 #[test]
