@@ -447,9 +447,13 @@ impl Site {
             return checks::accept_disk(&mut self[member]);
         }
         self.check_disks()?;
-        // The files that a mount hides still exist.
-        self[member].move_data_aside()?;
-        disks::move_content(&volume, &self[member].data_dir())?;
+        let exchange = |machine: &mut Machine| {
+            // The files that a mount hides still exist.
+            machine.move_data_aside()?;
+            disks::move_content(&volume, &machine.data_dir())
+        };
+        // Between the two moves, a member that is starting may create its directory again.
+        exchange(&mut self[member]).or_else(|_| exchange(&mut self[member]))?;
         self.put_back(member, data);
         Ok(())
     }
