@@ -194,7 +194,7 @@ fn expect_error(result: Result<String, String>, part: &str) -> Result<(), String
 }
 
 /// The flags with which a restore makes the data of this server.
-fn member_flags(server: &Server) -> [String; 4] {
+pub fn member_flags(server: &Server) -> [String; 4] {
     [
         format!("--data-dir={}", server.data_dir().display()),
         format!("--name={}", server.name()),

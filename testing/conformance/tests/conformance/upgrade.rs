@@ -1,11 +1,12 @@
 //! Data of released versions. `released/COMMIT` has a data directory that the release of that commit has
-//! written, and the output of its `etcdctl`. This version has to read all of it: as it is, after its migration to the
-//! current format, and after the documented way back.
+//! written, and the output of its `etcdctl`. This version has to read all of it. Store format 1 is also checked after its
+//! migration to the current format, and after the documented way back.
+
+mod format_2;
 
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use conformance::command::{etcdctl, run};
 use conformance::trial::{self, Trial};
@@ -20,19 +21,39 @@ use testkit::tools::Tools;
 const OLD_REVISION: &str = "--rev=4200";
 
 pub fn trials() -> Vec<Trial> {
-    vec![Trial::new(
-        "data_of_release_1201a22_is_complete_after_migration_and_back",
-        |tools| {
-            let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/1201a22");
-            trial::runtime()?.block_on(check_data(&tools.with_our_tools(), &release))
-        },
-    )]
+    let data_is_complete = |commit: &'static str| {
+        Trial::new(format!("data_of_release_{commit}_is_complete"), move |tools| {
+            trial::runtime()?.block_on(format_2::check_data(&tools.with_our_tools(), commit))
+        })
+    };
+    vec![
+        Trial::new(
+            "data_of_release_1201a22_is_complete_after_migration_and_back",
+            |tools| trial::runtime()?.block_on(check_data(&tools.with_our_tools(), &release_dir("1201a22"))),
+        ),
+        data_is_complete("5a6b4db"),
+        data_is_complete("e0dc78a6"),
+        Trial::new(
+            "archive_of_release_e0dc78a6_restores_its_end_and_an_earlier_time",
+            |tools| trial::runtime()?.block_on(format_2::restore_archive(&tools.with_our_tools())),
+        ),
+        Trial::new(
+            "archive_of_release_e0dc78a6_is_continued_without_a_gap",
+            |tools| trial::runtime()?.block_on(format_2::continue_archive(&tools.with_our_tools())),
+        ),
+    ]
+}
+
+fn release_dir(commit: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("released")
+        .join(commit)
 }
 
 async fn check_data(tools: &Tools, release: &Path) -> Result<(), String> {
     let ports = Ports::free();
     let mut server = Server::new(&tools.ours, &[], ports, MemberConfig::alone(ports))?;
-    unpack(&release.join("data.tgz"), &server.data_dir())?;
+    unpack(release, &server)?;
     if segment_versions(&server)?.iter().any(|version| *version != 1) {
         return Err("the release had only version 1".to_owned());
     }
@@ -64,10 +85,7 @@ async fn check_data(tools: &Tools, release: &Path) -> Result<(), String> {
 
 /// Compares all keys, a part of the history, users, roles and leases with those of the release.
 async fn compare(tools: &Tools, server: &Server, release: &Path) -> Result<(), String> {
-    let etcdctl_as_root = async |words: &[&str]| {
-        let words = [&["--user=root:rootpw"], words].concat();
-        etcdctl(tools, server.address(), &words).await
-    };
+    let etcdctl_as_root = async |words: &[&str]| as_root(tools, server, words).await;
     let mut all = String::new();
     let packed = fs::File::open(release.join("want.json.gz")).map_err(text)?;
     GzDecoder::new(packed).read_to_string(&mut all).map_err(text)?;
@@ -92,6 +110,15 @@ async fn compare(tools: &Tools, server: &Server, release: &Path) -> Result<(), S
     Ok(())
 }
 
+async fn as_root(tools: &Tools, server: &Server, words: &[&str]) -> Result<String, String> {
+    etcdctl(
+        tools,
+        server.address(),
+        &[&["--user=root:rootpw"], words].concat(),
+    )
+    .await
+}
+
 /// The format versions of all segments of the store.
 fn segment_versions(server: &Server) -> Result<Vec<u8>, String> {
     let files = fs::read_dir(server.data_dir().join("member/kv")).map_err(text)?;
@@ -102,18 +129,11 @@ fn segment_versions(server: &Server) -> Result<Vec<u8>, String> {
     Ok(versions.collect())
 }
 
-/// Unpacks an archive that contains one directory.
-fn unpack(archive: &Path, to: &PathBuf) -> Result<(), String> {
-    fs::create_dir_all(to).map_err(text)?;
-    let tar = Command::new("tar")
-        .args(["--strip-components=1", "-xzf"])
-        .args([archive, Path::new("-C"), to])
-        .status();
-    if tar.map_err(text)?.success() {
-        Ok(())
-    } else {
-        Err(format!("cannot unpack {}", archive.display()))
-    }
+/// Unpacks a sample into the directory of a server. Its `d` becomes the data directory.
+fn unpack(release: &Path, server: &Server) -> Result<(), String> {
+    let [packed, to] = [&release.join("data.tgz"), server.directory()].map(|path| path.display().to_string());
+    run(Path::new("tar"), &["-xzf", &packed, "-C", &to])?;
+    fs::rename(server.directory().join("d"), server.data_dir()).map_err(text)
 }
 
 fn compare_keys(found: &str, expected: &str) -> Result<(), String> {
