@@ -218,15 +218,30 @@ pub fn affiliate_reported(report: &PeerReport) -> Affiliation {
     )
 }
 
-/// Warns if the flags list several founders, but the data is of a cluster of one.
-pub fn warn_if_list_is_ignored(replica: &Replica) {
-    let config = &replica.config;
-    if founder(config).is_some() && config.initial_cluster.len() > 1 && replica.members().len() == 1 {
+/// Warns if the data is of a cluster of one, and the flags describe another cluster. No other member could report that.
+pub fn warn_if_flags_are_ignored(replica: &Replica) {
+    let (config, members) = (&replica.config, replica.members());
+    let [own] = &members[..] else { return };
+    if founder(config).is_some() && config.initial_cluster.len() > 1 {
         tracing::warn!(
             "initial-cluster" = show_cluster(&config.initial_cluster),
             cure = "the flag counts only for an empty data directory. To form one cluster, keep the data of one \
                     member, and add the others to it with `etcdctl member add` and empty data directories",
             "this member is a cluster of one, although --initial-cluster lists others"
+        );
+    }
+    let advertised = config.initial_advertise_peer_urls.iter();
+    let advertised: Vec<String> = advertised.map(ToString::to_string).collect();
+    if BTreeSet::from_iter(&advertised) != BTreeSet::from_iter(&own.peer_urls) {
+        tracing::warn!(
+            "listed-peer-urls" = own.peer_urls.join(","),
+            cure = format!(
+                "new members call the listed URLs. If those are outdated, run `etcdctl member update {} \
+                 --peer-urls={}` before you add one",
+                own.id,
+                advertised.join(",")
+            ),
+            "this member is listed with other URLs than --initial-advertise-peer-urls"
         );
     }
 }

@@ -27,6 +27,9 @@ pub const CHOOSE_A_HISTORY: &str = "move their data directories away";
 /// This advice comes with [`Advice::Restart`].
 pub const LIST_THE_MEMBERS: &str = "list the members that `etcdctl member list` shows";
 
+/// A cluster of one prints this before it can take other members.
+pub const UPDATE_THE_URL: &str = "new members call the listed URLs";
+
 const PHRASES: &[(&str, Advice)] = &[
     ("start the member again", Advice::Restart),
     ("start it again", Advice::Restart),

@@ -279,6 +279,9 @@ async fn disarm(site: &mut Site, at: Member) -> Result<(), String> {
 
 async fn replace(site: &mut Site, members: &[Member], at: Member) -> Result<(), String> {
     move_away(site, members).await?;
+    if site[at].log().concat().contains(advice::UPDATE_THE_URL) {
+        site.update_url(at).await?;
+    }
     for member in members {
         site.remove(*member, at).await?;
     }

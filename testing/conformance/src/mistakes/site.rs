@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use grpc::etcdserverpb::cluster_client::ClusterClient;
-use proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberListResponse, MemberRemoveRequest};
+use proto::etcdserverpb::{
+    MemberAddRequest, MemberListRequest, MemberListResponse, MemberRemoveRequest, MemberUpdateRequest,
+};
 use tempfile::TempDir;
 use testkit::ports::Ports;
 use testkit::tools::Tools;
@@ -313,6 +315,19 @@ impl Site {
             removed.map_err(|status| format!("member remove: {status}"))?;
         }
         Ok(())
+    }
+
+    /// Makes a member list itself with the peer URL in its flags.
+    pub async fn update_url(&self, member: Member) -> Result<(), String> {
+        let header = self.member_list(member).await?.header;
+        let request = MemberUpdateRequest {
+            id: header.map_or(0, |header| header.member_id),
+            peer_ur_ls: vec![self[member].ports.peer_url()],
+        };
+        let updated = with_timeout(self.cluster_client(member).member_update(request)).await;
+        updated
+            .map(drop)
+            .map_err(|status| format!("member update: {status}"))
     }
 
     pub async fn member_list(&self, at: Member) -> Result<MemberListResponse, String> {

@@ -48,6 +48,9 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("cluster_of_one_warns_of_other_members_in_its_flags", |tools| {
             trial::runtime()?.block_on(list_others_after_running_alone(tools))
         }),
+        Trial::new("cluster_of_one_that_has_moved_advises_member_update", |tools| {
+            trial::runtime()?.block_on(move_a_cluster_of_one(tools))
+        }),
         Trial::new("force_new_cluster_is_refused_beside_a_quorum", |tools| {
             trial::runtime()?.block_on(force_beside_a_quorum(tools))
         }),
@@ -245,6 +248,25 @@ async fn list_others_after_running_alone(tools: &Tools) -> Result<(), String> {
         expect(server.has_logged(WARNING), &server.log_end())
     })
     .await
+}
+
+/// The printed command is run as it is.
+async fn move_a_cluster_of_one(tools: &Tools) -> Result<(), String> {
+    const WARNING: &str = "this member is listed with other URLs";
+    let mut old = Server::start(&tools.ours, &[]).await?;
+    old.stop().await?;
+    expect(!old.has_logged(WARNING), "it warns before it has moved")?;
+    let moved = Server::start_with_data(&tools.ours, &old.data_dir(), Ports::free()).await?;
+    let warning = eventually("the member warns", async || {
+        let mut lines = moved.log_lines().into_iter();
+        lines.find(|line| line.contains(WARNING)).ok_or(moved.log_end())
+    })
+    .await?;
+    let command = warning.split('`').nth(1).ok_or("it prints no command")?;
+    let words: Vec<_> = command.split(' ').skip(1).collect();
+    etcdctl(tools, moved.address(), &words).await?;
+    let listed = etcdctl(tools, moved.address(), &["member", "list"]).await?;
+    expect(listed.contains(&moved.peer_url()), &listed)
 }
 
 /// Each machine in turn is emptied, and started with the new token.

@@ -351,7 +351,7 @@ async fn get_ready(
             archiver.start(&parts.replica, &shell.runtimes.handle(0));
         }
         corruption::warn_about_alarm(&parts.replica);
-        bootstrap::warn_if_list_is_ignored(&parts.replica);
+        bootstrap::warn_if_flags_are_ignored(&parts.replica);
         if parts.replica.status.auth_enabled() {
             monitoring::warn_about_peer_port_beside_users(&parts.replica.config);
         }
