@@ -164,6 +164,11 @@ impl PeerReport {
         has_published(member) || self.promised_by.contains(&member.id)
     }
 
+    /// Whether a member of the cluster has published its client URLs.
+    pub fn has_served(&self) -> bool {
+        self.members.iter().any(has_published)
+    }
+
     /// The ID of the reporting member.
     pub fn reporter(&self) -> Option<MemberId> {
         let mut members = self.members.iter();

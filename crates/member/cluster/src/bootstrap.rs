@@ -6,6 +6,7 @@
 //!   requests its ID and the cluster ID from the members in `--initial-cluster`, which must list the members
 //!   of the cluster. The log begins empty and the leader fills it. With `--join-timeout` the member may start before
 //!   it is added: it repeats the request until the cluster lists its peer URLs, whichever other members that has.
+//!   Such a member also joins if its flags say "new", but the listed members turn out to belong to a running cluster.
 //!
 //! Instead of `--initial-cluster`, DNS or a discovery service may provide the members (crate [`discovery`]).
 //! DNS is queried first of all. Only founders use the discovery service. They do so after all other checks,
@@ -37,9 +38,11 @@ use state_machine::Member;
 use thiserror::Error;
 use types::{ClusterId, MemberId};
 
+use crate::id_check::MISSING_FOUNDER;
 use crate::member_client::MemberClient;
 use crate::rejoin::rejoin;
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
+use crate::waiting::Reminder;
 use crate::{Context, affiliation, versions};
 
 pub use discovery::service::JoinError;
@@ -165,8 +168,10 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
         let bootstrap = loop {
             let contact = match (stored.take(), founder(config)) {
                 (Some(affiliation), _) => Contact::Rejoin(affiliation),
-                (None, Some(founder)) => found_cluster(context, founder).await?,
-                (None, None) => join_cluster(context).await?,
+                (None, Some(founder)) if !finds_cluster(context, founder.id).await => {
+                    found_cluster(context, founder).await?
+                }
+                (None, _) => join_cluster(context).await?,
             };
             match contact {
                 Contact::Start(bootstrap) => break bootstrap,
@@ -300,6 +305,49 @@ fn parse_registrations(members: &[String]) -> Result<InitialCluster, BootstrapEr
         Err(BootstrapError::DiscoveredUrlTwice(show_cluster(&cluster)))
     } else {
         Ok(cluster)
+    }
+}
+
+/// Whether a member with `--join-timeout` finds a cluster that has served without the ID from its flags. All
+/// pods of a StatefulSet have the same flags, and those do not describe a cluster that has grown or shrunk.
+async fn finds_cluster(context: &Context, id: MemberId) -> bool {
+    let config = &*context.config;
+    if config.join_timeout.is_none() {
+        return false;
+    }
+    let query = ReportQuery {
+        wants_all: true,
+        ..ReportQuery::before_start(context, RUNNING_TIMEOUT, false)
+    };
+    let (urls, mut reminder) = (other_peer_urls(config), Reminder::new(Instant::now()));
+    loop {
+        let received = query.send(&urls).await;
+        let reports = || {
+            received
+                .reports
+                .iter()
+                .filter(|it| it.has_replayed != Some(false))
+        };
+        if let Some(report) = reports().find(|it| it.has_served()) {
+            return report.members.iter().all(|member| member.id != id);
+        }
+        let mut responding = received.without_data();
+        responding.extend(reports().map(|it| it.url.clone()));
+        let responds = |(name, urls): (&String, &Vec<Url>)| {
+            *name == config.name || urls.iter().any(|url| responding.contains(url.as_str()))
+        };
+        if !config.wait_for_all_founders || config.initial_cluster.iter().all(responds) {
+            return false;
+        }
+        context.waiting.set(MISSING_FOUNDER);
+        if reminder.is_due(Instant::now()) {
+            tracing::warn!(
+                error = received.describe_failures(),
+                cure = MISSING_FOUNDER,
+                "waiting for another member to confirm this member's ID"
+            );
+        }
+        tokio::time::sleep(JOIN_PAUSE).await;
     }
 }
 

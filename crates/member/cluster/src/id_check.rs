@@ -22,7 +22,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 const UNCONFIRMED_FOUNDER: &str = "no other member has confirmed the ID of this one; start the others, and open the \
     peer ports between them. The log has each address and error. If all members have lost their data, begin with an \
     empty cluster: give each a new --data-dir and the same --initial-cluster";
-const MISSING_FOUNDER: &str = "with --wait-for-all-founders, a new cluster begins only when all members of \
+pub(crate) const MISSING_FOUNDER: &str = "with --wait-for-all-founders, a new cluster begins only when all members of \
     --initial-cluster run, because a missing one may have the data of an earlier cluster; start them, and open the peer \
     ports between them. The log has each address and error";
 const UNCONFIRMED_URLS: &str = "the peer URLs of this member have changed, and no other member has confirmed its ID; \

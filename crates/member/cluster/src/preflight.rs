@@ -1,17 +1,22 @@
 //! Asks the other members before a start changes a data directory in a way that is hard to undo.
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use cluster_policy::id_check::{LocalData, PeerReport, confirm};
-use data_dir::LoggedCluster;
+use data_dir::{LoggedCluster, Storage, removal};
 use disk::{Disk, RealDisk};
 use futures_util::future::LocalBoxFuture;
 use initial_cluster::has_peer_urls;
-use replica::{data_dir_of, unconfirmed_member};
+use replica::{StartError, data_dir_of, unconfirmed_member};
 
+use crate::bootstrap::other_peer_urls;
 use crate::member_client::MemberClient;
 use crate::reports::{ReportQuery, STARTING_TIMEOUT};
 use crate::{Context, versions};
+
+/// Timeout for the members that may have replaced this one. It delays a start while all of them hang.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks a start with `--force-new-cluster`, or from a directory of etcd. The error is a message for the operator.
 pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), String>> {
@@ -28,6 +33,39 @@ pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), String>> {
             Err(_) => Ok(()),
         }
     })
+}
+
+/// With `--join-timeout`, moves the data of a removed member aside, once its cluster has added a new member at the
+/// same peer URLs. A StatefulSet that shrinks and grows again gives its new pods the old volumes.
+pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError> {
+    let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir_of(&context.config));
+    if context.config.join_timeout.is_none() || !Storage::is_initialized(&*disk, &dir)? {
+        return Ok(());
+    }
+    // The first round is quick even without a quorum. The second rules out outdated reports.
+    for wants_current in [false, true] {
+        let query = ReportQuery::before_start(context, SUCCESSOR_TIMEOUT, wants_current);
+        let reports = query.send(&other_peer_urls(&context.config)).await.reports;
+        let has_replaced = |report: &PeerReport| {
+            let is_removed = |logged: LoggedCluster| {
+                logged.cluster_id == report.cluster_id && report.members.iter().all(|it| it.id != logged.id)
+            };
+            report.is_current == wants_current
+                && report.at_own_urls().is_some_and(|it| !report.has_taken_part(it))
+                && LoggedCluster::read(&disk, &dir).is_ok_and(is_removed)
+        };
+        if !reports.iter().any(has_replaced) {
+            return Ok(());
+        }
+    }
+    const REASON: &str = "this member was removed, and the cluster has added a new one at its peer URLs";
+    removal::check_room_aside(&*disk, &dir)?;
+    Ok(removal::move_member_aside(
+        &*disk,
+        &dir,
+        REASON,
+        SystemTime::now(),
+    )?)
 }
 
 /// A flag that was left in place would remove the healthy members, with the writes that this one lacks.

@@ -156,7 +156,9 @@ impl Driver<'_> {
         let Some(delay) = config.auto_replace_delay else {
             return Err(self.refusal(Reason::DataLost(lost.id)));
         };
-        let founded = founder(config).map(|founder| founder.cluster_id);
+        // The flags of a member that may wait to be added need not describe its cluster.
+        let founder = founder(config).filter(|_| config.join_timeout.is_none());
+        let founded = founder.map(|founder| founder.cluster_id);
         let is_permitted = may_replace(&config.name, founded, lost, report.cluster_id);
         if self.lost_since.is_none() && is_permitted {
             tracing::warn!(

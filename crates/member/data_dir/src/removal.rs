@@ -207,13 +207,23 @@ pub fn give_up(
 ) -> Result<(), StorageError> {
     const REASON: &str = "this member has given up the empty cluster that it had bootstrapped";
     check_unwritten(disk, dir, lineage)?;
+    move_member_aside(&**disk, dir, REASON, now)
+}
+
+/// Moves all data of a stopped member aside, and logs the `reason`.
+pub fn move_member_aside(
+    disk: &dyn Disk,
+    dir: &DataDir,
+    reason: &str,
+    now: SystemTime,
+) -> Result<(), StorageError> {
     // Without its snapshots, the log is replayed from its beginning after a crash.
     if disk.list(&dir.snapshots()).is_ok_and(|names| !names.is_empty()) {
-        set_aside(&**disk, &dir.snapshots(), REASON, now)?;
+        set_aside(disk, &dir.snapshots(), reason, now)?;
     }
-    let moved = move_store_and_log(&**disk, dir, now)?;
+    let moved = move_store_and_log(disk, dir, now)?;
     for (path, aside) in [dir.store(), dir.wal()].iter().zip(&moved) {
-        log_move(&**disk, path, aside, REASON);
+        log_move(disk, path, aside, reason);
     }
     Ok(())
 }

@@ -65,6 +65,9 @@ pub fn trials() -> Vec<Trial> {
             "join_timeout_accepts_other_members_than_the_flags_list",
             |tools| trial::runtime()?.block_on(join_after_another_addition(tools)),
         ),
+        Trial::new("join_timeout_joins_a_cluster_of_another_size", |tools| {
+            trial::runtime()?.block_on(scale_like_a_stateful_set(tools))
+        }),
         Trial::new("join_timeout_ends_with_the_usual_error", |tools| {
             trial::runtime()?.block_on(start_without_an_addition(tools))
         }),
@@ -116,6 +119,57 @@ async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> Result<(
         wait_for_health(server, &["this member has lost its data"]).await?;
     }
     Ok(())
+}
+
+/// The cluster begins with one member. All later ones have flags that would bootstrap a cluster of three.
+async fn scale_like_a_stateful_set(tools: &Tools) -> Result<(), String> {
+    let flags = [WAIT_TO_JOIN, WAIT_FOR_ALL, REPLACE_AT_ONCE, ADD_AT_ONCE].map(String::from);
+    let mut members = Members::new([tools.ours.as_path(); 3], &flags)?;
+    let (tools, three) = (&tools.with_our_tools(), members.initial_cluster());
+    let (first, ports) = (members.0[0].address(), members.0[0].ports);
+    let one = format!("m1={}", ports.peer_url());
+    let set = async |list: &str| etcdctl(tools, first, &["member", "set", list]).await;
+    members.0[0].set_member(MemberConfig {
+        initial_cluster: one.clone(),
+        ..MemberConfig::discovered("m1", ports)
+    });
+    members.0[0].launch().await?;
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+
+    // The new members and `member set` start while the only voter is away.
+    members.0[0].kill();
+    for server in &mut members.0[1..] {
+        server.spawn()?;
+        wait_for_reason(server, "a new cluster begins only when all").await?;
+    }
+    tokio::try_join!(set(&three), members.0[0].launch())?;
+    members.0[2].ready().await?;
+
+    wipe(&mut members.0[1])?;
+    members.0[1].launch().await?;
+    has_keys(tools, &members, 1, "before\nkept\n").await?;
+
+    // A removed member keeps its data until its address is added again.
+    set(&one).await?;
+    members.0[2].wait_for_exit().await?;
+    let stores_aside = |server: &Server| {
+        let entries = fs::read_dir(server.data_dir().join("member"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        entries
+            .filter(|it| it.file_name().to_string_lossy().starts_with("kv.set-aside"))
+            .count()
+    };
+    members.0[2].spawn()?;
+    members.0[2].wait_for_exit().await?;
+    expect(stores_aside(&members.0[2]) == 0, "the data was moved early")?;
+    add_learner(tools, &members.0[0], &members.0[2].peer_url()).await?;
+    members.0[2].spawn()?;
+    set(&format!("{one},m3={}", members.0[2].peer_url())).await?;
+    members.0[2].ready().await?;
+    has_keys(tools, &members, 2, "before\nkept\n").await?;
+    expect(stores_aside(&members.0[2]) == 1, "the old data is not kept")
 }
 
 /// A member that is not started yet, whose flags list `first` and itself.
