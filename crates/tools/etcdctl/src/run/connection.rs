@@ -37,6 +37,19 @@ pub async fn open(config: Config, wait: Wait) -> Result<Client, Failure> {
     Ok(client)
 }
 
+/// Repeats the login of a client with a password while its cluster is down, for at most `limit`.
+pub async fn wait_for_login(config: &Config, limit: Duration) {
+    let began = Instant::now();
+    let proxy = || HttpProxy::from_variables(|name| std::env::var(name).ok());
+    while began.elapsed() < limit
+        && let Err(error) = Client::connect_through(proxy(), config.clone()).await
+        && super::cluster::is_not_ready(&error)
+    {
+        eprintln!("etcdctl: {error}; still trying");
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
 async fn wait_for(client: &Client, wait: Wait) -> Result<(), Failure> {
     let began = Instant::now();
     let mut is_reported = false;

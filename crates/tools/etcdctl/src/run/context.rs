@@ -109,6 +109,13 @@ impl Context {
         Ok(self.connect_without_leader().await?.requiring_leader())
     }
 
+    /// Like [`connect`](Self::connect), but it waits at least `while_down` for a server that is down.
+    pub async fn connect_within(&self, while_down: Duration) -> Result<Client, Failure> {
+        let config = self.config(self.endpoints().await?, true, &self.credentials())?;
+        connection::wait_for_login(&config, while_down).await;
+        Ok(self.open(config, while_down).await?.requiring_leader())
+    }
+
     /// Like [`connect`](Self::connect), but only the server limits the size of requests, unless `--max-request-bytes` is given.
     pub async fn connect_for_any_size(&self) -> Result<Client, Failure> {
         let mut config = self.config(self.endpoints().await?, true, &self.credentials())?;

@@ -6,7 +6,7 @@
 mod plan;
 
 use std::ffi::OsString;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::Client;
 use initial_cluster::{InitialCluster, has_duplicate_url, parse_initial_cluster};
@@ -42,7 +42,10 @@ pub async fn run(
         return Err(Failure::arguments("member set needs one argument, the list of members").advice(SYNTAX));
     };
     let wanted = parse(&text(list)?)?;
-    let client = context.connect().await?;
+    let began = Instant::now();
+    // The members may start after this command, as the pods of a chart do.
+    let while_down = if dry_run { Duration::ZERO } else { timeout };
+    let client = context.connect_within(while_down).await?;
     if dry_run {
         let members = Observed::of(&client).await?.members()?;
         let steps = plan::all_steps(&wanted, members)?;
@@ -51,7 +54,11 @@ pub async fn run(
             .try_for_each(|step| print(format!("{step}\n").as_bytes()));
     }
     let mut progress = Progress::default();
-    let reached = tokio::time::timeout(timeout, reach(&client, &wanted, &mut progress)).await;
+    let reached = tokio::time::timeout(
+        timeout.saturating_sub(began.elapsed()),
+        reach(&client, &wanted, &mut progress),
+    )
+    .await;
     let Ok(list) = reached else {
         let text = format!(
             "the cluster does not have the listed members after --timeout{}",
