@@ -1,6 +1,8 @@
 //! The database that a command reads. If the user names a data directory, it is a temporary backup of that.
 
 use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, IsTerminal};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -20,6 +22,9 @@ impl Database {
     /// As in etcd, the error for a missing file names the `operation` that was about to follow. `data_dir` is the
     /// directory that the command will create, or empty.
     pub fn at(path: &Path, operation: &str, data_dir: &str) -> Result<Database, Failure> {
+        if path == Path::new("-") && !io::stdin().is_terminal() {
+            return Database::from_stdin(data_dir);
+        }
         check_no_stream(path)?;
         let mut source = Source::at(path);
         if let Some(alone) = source.without_log() {
@@ -46,6 +51,18 @@ impl Database {
         }
         Ok(Database {
             file: backup.file,
+            _scratch: Some(scratch),
+        })
+    }
+
+    /// Copies standard input to a file. That is the only way into a container without `tar`.
+    fn from_stdin(data_dir: &str) -> Result<Database, Failure> {
+        let scratch = scratch(data_dir)?;
+        let file = scratch.path().join("stdin");
+        let copied = File::create(&file).and_then(|mut copy| io::copy(&mut io::stdin(), &mut copy));
+        copied.map_err(disk::error_at(&file))?;
+        Ok(Database {
+            file,
             _scratch: Some(scratch),
         })
     }
@@ -99,7 +116,7 @@ pub fn check_no_stream(file: &Path) -> Result<(), Failure> {
     if is_stream {
         Err(
             Failure::new(1, format!("{} is not a regular file", file.display())).advice(Some(
-                "A backup is not read in order, so it can't come from a pipe. Write it to a file first.",
+                "A backup is not read in order, so it can't come from a pipe. Write it to a file first, or name `-`.",
             )),
         )
     } else {

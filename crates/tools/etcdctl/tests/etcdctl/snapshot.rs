@@ -61,7 +61,10 @@ fn backup_in_a_pipe_is_not_called_truncated() {
         &["hashkv"],
         &["recover"],
     ] {
-        for path in ["/dev/stdin", "-"] {
+        for path in ["/dev/stdin", "-"]
+            .into_iter()
+            .filter(|path| *path != "-" || words == ["recover"])
+        {
             let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
             etcdutl.args(words).arg(path).current_dir(&directory);
             let output = with_input(etcdutl, b"a backup");
@@ -71,6 +74,22 @@ fn backup_in_a_pipe_is_not_called_truncated() {
                 "{text}"
             );
         }
+    }
+}
+
+#[test]
+fn snapshot_restore_reads_standard_input_and_checks_its_hash() {
+    let (_runtime, _server, endpoint) = server();
+    let backup = etcdctl(&endpoint, &["snapshot", "save", "-"])
+        .output()
+        .unwrap()
+        .stdout;
+    let directory = tempfile::tempdir().unwrap();
+    for (input, is_whole) in [(&backup[..backup.len() - 512], false), (&backup[..], true)] {
+        let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
+        etcdutl.args(["snapshot", "restore", "-"]).current_dir(&directory);
+        assert_eq!(with_input(etcdutl, input).status.success(), is_whole);
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), usize::from(is_whole));
     }
 }
 
