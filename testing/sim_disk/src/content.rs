@@ -24,6 +24,16 @@ pub(super) enum Change {
     Len(usize),
 }
 
+impl Change {
+    /// The operation of a write.
+    pub fn op(&self) -> Option<u64> {
+        match self {
+            Change::Sectors { op, .. } => Some(*op),
+            Change::Len(_) => None,
+        }
+    }
+}
+
 impl Content {
     pub fn write(&mut self, op: u64, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
@@ -48,6 +58,32 @@ impl Content {
     pub fn sync(&mut self) {
         for change in std::mem::take(&mut self.pending) {
             apply_change(&mut self.durable, &change, |_| true);
+        }
+    }
+
+    /// Writes some of the pending sectors, and forgets that the others are pending.
+    pub fn fail_sync(&mut self, written: &mut Survival) {
+        let cached = std::mem::take(&mut self.pending);
+        let last_write = cached.iter().filter_map(Change::op).max();
+        for change in &cached {
+            // A truncation must not undo the sectors that were written after it.
+            let is_length = matches!(change, Change::Len(_));
+            let sectors = written.sectors_of(change, last_write);
+            apply_change(&mut self.durable, change, |sector| {
+                is_length || sector < sectors && written.next()
+            });
+        }
+        self.pending.push(Change::Len(self.live.len()));
+    }
+
+    /// Reads the sectors from the disk again that neither are pending nor stay in the cache.
+    pub fn evict(&mut self, cached: &mut Survival) {
+        let mut stored = self.after_crash(None, &mut Survival::new(Keep::All));
+        stored.resize(self.live.len(), 0);
+        for (live, stored) in self.live.chunks_mut(SECTOR).zip(stored.chunks(SECTOR)) {
+            if live != stored && !cached.next() {
+                live.copy_from_slice(stored);
+            }
         }
     }
 
@@ -83,14 +119,7 @@ impl Content {
     pub fn after_crash(&self, last_write: Option<u64>, survival: &mut Survival) -> Vec<u8> {
         let mut bytes = self.durable.clone();
         for change in &self.pending {
-            let sectors = match change {
-                Change::Sectors { op, bytes, .. }
-                    if survival.keep == Keep::TornLast && Some(*op) == last_write =>
-                {
-                    bytes.len().div_ceil(SECTOR) / 2
-                }
-                _ => usize::MAX,
-            };
+            let sectors = survival.sectors_of(change, last_write);
             apply_change(&mut bytes, change, |sector| sector < sectors && survival.next());
         }
         bytes
@@ -130,6 +159,16 @@ impl Survival {
         Survival {
             keep,
             state: if let Keep::Subset(seed) = keep { seed } else { 0 },
+        }
+    }
+
+    /// The number of sectors at the beginning of a change that may survive.
+    fn sectors_of(&self, change: &Change, last_write: Option<u64>) -> usize {
+        match change {
+            Change::Sectors { op, bytes, .. } if self.keep == Keep::TornLast && Some(*op) == last_write => {
+                bytes.len().div_ceil(SECTOR) / 2
+            }
+            _ => usize::MAX,
         }
     }
 

@@ -25,6 +25,10 @@
 //! them, and [`crash_everywhere`] does so at each in turn. Nothing depends on time or chance: the same calls
 //! result in the same disk.
 //!
+//! A sync can fail as on Linux ([`SimDisk::fail_sync`]): the sectors that were not written stay in the cache, and count as
+//! clean. The next process reads them, and its syncs succeed without writing them. They are gone after
+//! [`SimDisk::evict_cache`], and after a clean reboot, which is a crash with [`Keep::All`].
+//!
 //! Invariant: if no sync has failed, the durable bytes plus all pending changes are the live bytes.
 //!
 //! Deliberately missing: torn sectors, symbolic links, timestamps, and paths with `..`. The only permission
@@ -147,7 +151,8 @@ struct State {
     crashed: bool,
     trace: Option<Vec<Op>>,
     handles: u64,
-    syncs_until_failure: Option<u64>,
+    /// The number of the sync that fails, counted from the next one, and what it writes.
+    failing_sync: Option<(u64, Keep)>,
     capacity: Option<u64>,
     cold: bool,
     denied: Option<PathBuf>,
@@ -193,7 +198,7 @@ impl SimDisk {
             crashed: false,
             trace: None,
             handles: 0,
-            syncs_until_failure: None,
+            failing_sync: None,
             capacity: None,
             cold: false,
             denied: None,
@@ -280,10 +285,21 @@ impl SimDisk {
         (result, self.0.lock().trace.take().unwrap_or_default())
     }
 
-    /// Makes the `nth` sync from now (1: the next one) fail with EIO. The changes that it covered are lost,
-    /// and later syncs do not cover them.
-    pub fn fail_sync(&self, nth: u64) {
-        self.0.lock().syncs_until_failure = Some(nth);
+    /// Makes the `nth` sync from now (1: the next one) fail with EIO. Of the sectors that it covers, only those in `written`
+    /// reach the disk, and later syncs do not cover the others. Lengths and names are not lost in this way: a file
+    /// system whose journal fails accepts no more changes, which is like a crash.
+    pub fn fail_sync(&self, nth: u64, written: Keep) {
+        self.0.lock().failing_sync = Some((nth, written));
+    }
+
+    /// Drops clean sectors from the cache, except those in `keep`. This changes only what a failed sync has not written.
+    pub fn evict_cache(&self, keep: Keep) {
+        let mut survival = Survival::new(keep);
+        for node in &mut self.0.lock().nodes {
+            if let Node::File(content) = node {
+                content.evict(&mut survival);
+            }
+        }
     }
 
     /// Limits the total size of all files. An operation that exceeds the limit fails with ENOSPC; a write
@@ -432,10 +448,9 @@ impl State {
         if !self.begin(op)? {
             return Err(no_power());
         }
-        self.syncs_until_failure = self.syncs_until_failure.map(|n| n.saturating_sub(1));
-        if self.syncs_until_failure == Some(0) {
-            self.syncs_until_failure = None;
-            return Ok(SyncOutcome::Fails);
+        match self.failing_sync.take() {
+            Some((..=1, written)) => return Ok(SyncOutcome::Fails(written)),
+            later => self.failing_sync = later.map(|(nth, written)| (nth - 1, written)),
         }
         Ok(SyncOutcome::Works)
     }
@@ -458,13 +473,8 @@ impl State {
             Node::File(content) => Some(content),
             Node::Dir(_) => None,
         });
-        let writes = files
-            .flat_map(|content| &content.pending)
-            .filter_map(|change| match change {
-                Change::Sectors { op, .. } => Some(*op),
-                Change::Len(_) => None,
-            });
-        writes.max()
+        let changes = files.flat_map(|content| &content.pending);
+        changes.filter_map(Change::op).max()
     }
 
     fn resolve(&self, path: &Path) -> io::Result<Ino> {
@@ -606,7 +616,7 @@ impl State {
 
 enum SyncOutcome {
     Works,
-    Fails,
+    Fails(Keep),
 }
 
 fn no_power() -> io::Error {
@@ -729,7 +739,9 @@ impl Disk for SimDisk {
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.enter();
         state.check_access(path)?;
-        let sync = state.begin_sync(|| Op::SyncDir(path.into()))?;
+        if let SyncOutcome::Fails(_) = state.begin_sync(|| Op::SyncDir(path.into()))? {
+            return Err(io_error());
+        }
         let ino = state.resolve(path)?;
         state.dir(ino)?;
         let touches = |change: &NameChange| {
@@ -741,14 +753,10 @@ impl Disk for SimDisk {
             .partition(touches);
         state.pending_names = later;
         let now: Vec<NameChange> = now;
-        match sync {
-            SyncOutcome::Works => {
-                now.iter()
-                    .for_each(|change| state.apply_name(change, |dir| &mut dir.durable));
-                Ok(())
-            }
-            SyncOutcome::Fails => Err(io_error()),
+        for change in &now {
+            state.apply_name(change, |dir| &mut dir.durable);
         }
+        Ok(())
     }
 }
 
@@ -791,8 +799,8 @@ impl SimFile {
                 covered(content);
                 Ok(())
             }
-            SyncOutcome::Fails => {
-                content.pending.clear();
+            SyncOutcome::Fails(written) => {
+                content.fail_sync(&mut Survival::new(written));
                 Err(io_error())
             }
         }

@@ -152,10 +152,27 @@ fn sim_disk_fails_all_operations_after_power_loss() {
 fn sim_disk_loses_changes_of_a_failed_sync() {
     let (disk, file) = with_file(1);
     put(&*file, 0, b"x");
-    disk.fail_sync(1);
+    disk.fail_sync(1, Keep::None);
     assert_eq!(file.sync_data().unwrap_err().raw_os_error(), Some(5));
     file.sync_data().unwrap();
     assert_eq!(disk.after_crash(Keep::All).contents(Path::new("/f"))[0], 0xaa);
+}
+
+#[test]
+fn sim_disk_keeps_the_sectors_of_a_failed_sync_in_its_cache_until_they_are_evicted() {
+    let (disk, file) = with_file(2);
+    let first_bytes = |disk: &SimDisk| [0, SECTOR].map(|at| disk.contents(Path::new("/f"))[at]);
+    put(&*file, 0, &[1; 2 * SECTOR]);
+    disk.fail_sync(1, Keep::TornLast);
+    file.sync_data().unwrap_err();
+    drop(file);
+    let file = disk.open_writable(Path::new("/f")).unwrap();
+    file.sync_data().unwrap();
+    assert_eq!(first_bytes(&disk), [1, 1]);
+    assert_eq!(first_bytes(&disk.after_crash(Keep::All)), [1, 0xaa]);
+    put(&*file, 0, &[2]);
+    disk.evict_cache(Keep::None);
+    assert_eq!(first_bytes(&disk), [2, 0xaa]);
 }
 
 #[test]

@@ -25,7 +25,7 @@ use crate::counts::Counts;
 use crate::faults::End;
 use crate::network::Network;
 use crate::plan::{Fault, Plan};
-use crate::process::{Process, ProcessError, Start, Work, Write, description, failed, unless_full};
+use crate::process::{Process, ProcessError, Start, Work, Write, description, failed, unless_retried};
 use crate::rng::Rng;
 use crate::trace::{Note, Trace};
 use crate::transfer::{self, Arrival};
@@ -284,7 +284,7 @@ impl Cluster {
     }
 
     /// Handles a process that has ended by itself: its machine lost power during a disk operation, or the
-    /// disk is full or damaged.
+    /// disk is full, damaged, or has failed a sync.
     fn process_failed(&mut self, id: u64, error: ProcessError) {
         self.kill(id);
         if self.host(id).disk.crashed() {
@@ -293,6 +293,13 @@ impl Cluster {
         } else if error.is_full() {
             self.note("stops because the disk is full", id, [0; 3]);
             self.counts.full_disks += 1;
+        } else if error.is_failed_sync() {
+            self.note("stops because a sync has failed", id, [0; 3]);
+            self.counts.failed_syncs += 1;
+            if self.rng.one_in(3) {
+                let cached = self.survivors();
+                self.host(id).disk.evict_cache(cached);
+            }
         } else if matches!(error, ProcessError::DamagedTransfer(_)) && self.damaged.contains(&id) {
             self.note("stops because a received state is damaged", id, [0; 3]);
         } else if matches!(error, ProcessError::UnusableStore(_)) && self.damaged.contains(&id) {
@@ -389,7 +396,7 @@ impl Cluster {
                     broken => {
                         world.counts.interrupted += 1;
                         world.snapshot_sent(message.from, id, false);
-                        return unless_full(broken.map(drop));
+                        return unless_retried(broken.map(drop));
                     }
                 }
                 let index = transfer::metadata(&image.snapshot).index;

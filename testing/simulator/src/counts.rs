@@ -41,6 +41,8 @@ counts! {
     lost: "messages lost",
     processes: "processes started",
     power_losses: "machines that lost power",
+    reboots: "machines that were rebooted",
+    failed_syncs: "processes ended by a failed sync",
     full_disks: "processes ended by a full disk",
     lost_disks: "disks lost with all data",
     replaced: "members replaced after that",

@@ -165,6 +165,14 @@ impl Cluster {
                 let op = self.rng.within(1, 30);
                 self.host(id).disk.crash_at(op);
             }
+            Fault::FailedSync => {
+                let (nth, written) = (self.rng.within(1, 10), self.survivors());
+                self.host(id).disk.fail_sync(nth, written);
+            }
+            Fault::Reboot => {
+                self.reboot(id);
+                self.after(lasts, Event::End(End::Restart(id)));
+            }
             Fault::Pause => {
                 self.note("paused", id, [lasts, 0, 0]);
                 self.host(id).paused.get_or_insert_default();
@@ -254,14 +262,33 @@ impl Cluster {
         }
     }
 
-    /// Cuts the power of a machine, and determines which unsynced writes survive.
-    pub fn lose_power(&mut self, id: u64) {
-        let keep = match self.rng.below(5) {
+    /// Chooses which of the endangered writes survive a fault.
+    pub fn survivors(&mut self) -> Keep {
+        match self.rng.below(5) {
             0 => Keep::None,
             1 => Keep::All,
             2 => Keep::TornLast,
             _ => Keep::Subset(self.rng.number()),
-        };
+        }
+    }
+
+    /// Closes the store, and lets the machine write all that is pending before it forgets its cache.
+    fn reboot(&mut self, id: u64) {
+        self.note("reboots", id, [0; 3]);
+        self.counts.reboots += 1;
+        let host = self.host(id);
+        if let Some(process) = &host.process {
+            // The process ends whether or not this fails.
+            let _ = process.data.store.close();
+        }
+        self.kill(id);
+        let host = self.host(id);
+        host.disk = host.disk.after_crash(Keep::All);
+    }
+
+    /// Cuts the power of a machine, and determines which unsynced writes survive.
+    pub fn lose_power(&mut self, id: u64) {
+        let keep = self.survivors();
         self.note("loses power", id, [0; 3]);
         self.counts.power_losses += 1;
         self.kill(id);

@@ -16,6 +16,10 @@ pub enum Fault {
     PowerLoss,
     /// A machine loses power during one of the next operations of its disk.
     TornWrite,
+    /// One of the next syncs of a disk fails. What it has not written stays in the machine's memory for a while.
+    FailedSync,
+    /// A process stops in order, and its machine reboots.
+    Reboot,
     /// A process is paused.
     Pause,
     /// A disk is very slow.
@@ -44,10 +48,12 @@ pub enum Fault {
     LogBit,
 }
 
-pub const FAULTS: [Fault; 16] = [
+pub const FAULTS: [Fault; 18] = [
     Fault::Kill,
     Fault::PowerLoss,
     Fault::TornWrite,
+    Fault::FailedSync,
+    Fault::Reboot,
     Fault::Pause,
     Fault::SlowDisk,
     Fault::FullDisk,

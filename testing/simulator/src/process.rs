@@ -72,14 +72,23 @@ impl ProcessError {
         self.mentions("StorageFull") || self.mentions(&ErrorKind::StorageFull.to_string())
     }
 
+    pub fn is_failed_sync(&self) -> bool {
+        self.mentions("Input/output error")
+    }
+
     pub fn is_damage(&self) -> bool {
         self.mentions("Damaged")
     }
 }
 
-/// Ignores the error if the disk is full, because the server would just retry later.
-pub fn unless_full(result: Result<(), ProcessError>) -> Result<(), ProcessError> {
-    result.or_else(|error| if error.is_full() { Ok(()) } else { Err(error) })
+/// Ignores the error of background work that the server would try again later: the disk is full, or the sync of a new
+/// file has failed. After a `SyncError::Disk`, the store accepts no more writes.
+pub fn unless_retried(result: Result<(), ProcessError>) -> Result<(), ProcessError> {
+    let is_fatal = |error: &ProcessError| error.mentions("Sync(Disk") || error.mentions("the store: Disk");
+    match result {
+        Err(error) if error.is_full() || error.is_failed_sync() && !is_fatal(&error) => Ok(()),
+        result => result,
+    }
 }
 
 /// Returns a function that makes an error out of another one. `what` says what has failed.

@@ -7,7 +7,7 @@ use snapshot_db::v2store;
 
 use super::{Cluster, Task};
 use crate::check::storage::Backup;
-use crate::process::{Chore, Process, ProcessError, Write, failed, unless_full};
+use crate::process::{Chore, Process, ProcessError, Write, failed, unless_retried};
 use crate::transfer;
 
 /// A step takes no time.
@@ -26,13 +26,13 @@ impl Cluster {
     pub(super) fn chore(&mut self, id: u64, process: &mut Process) -> Result<(), ProcessError> {
         let wait = self.rng.within(1_000, 10_000);
         self.task(wait, id, process.number, Task::Chore);
-        unless_full(self.continue_backup(id, process))?;
+        unless_retried(self.continue_backup(id, process))?;
         self.continue_archive(id, process);
         if self.rng.one_in(8) {
-            unless_full(self.repair_segments(id, process))?;
+            unless_retried(self.repair_segments(id, process))?;
         }
         let Some(chore) = process.chores.pop_front() else {
-            return unless_full(self.maintain_files(id, process));
+            return unless_retried(self.maintain_files(id, process));
         };
         process.maintenance.wake();
         match chore {
@@ -45,7 +45,7 @@ impl Cluster {
                 }
                 Ok(())
             }
-            Chore::RaftSnapshot => unless_full(self.raft_snapshot(id, process)),
+            Chore::RaftSnapshot => unless_retried(self.raft_snapshot(id, process)),
         }
     }
 

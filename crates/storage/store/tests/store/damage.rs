@@ -415,7 +415,7 @@ fn failed_sync_stops_all_writes() {
     for nth in 1..60 {
         let disk = SimDisk::new();
         let mut fixture = open(&disk, small_options()).unwrap();
-        disk.fail_sync(nth);
+        disk.fail_sync(nth, Keep::None);
         let mut failed = false;
         while !failed {
             fixture.apply(2);

@@ -610,9 +610,10 @@ fn wal_without_record_of_the_snapshot_is_refused() {
 
 #[test]
 fn wal_stops_after_first_write_error() {
-    for fail in [(|disk: &SimDisk| disk.fail_sync(1)) as fn(&SimDisk), |disk| {
-        disk.set_capacity(Some(OPTIONS.segment_bytes + 1000))
-    }] {
+    for fail in [
+        (|disk: &SimDisk| disk.fail_sync(1, Keep::None)) as fn(&SimDisk),
+        |disk| disk.set_capacity(Some(OPTIONS.segment_bytes + 1000)),
+    ] {
         let disk = disk();
         let mut wal = create(&disk, OPTIONS);
         wal.append(&[entry(1, 1, 100)], Some(&state(1, 1, 0)));
