@@ -147,6 +147,16 @@ pub fn put_cost(request: &PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + request.key.len() as u64 + request.value.len() as u64
 }
 
+/// Counts the operations of a large transaction before it is decoded, because an empty one grows a hundredfold.
+pub fn encoded_txn(message: &[u8], ops_max: usize) -> Check {
+    const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
+    // The decoder refuses deeper messages.
+    const LEVELS_MAX: usize = 100;
+    let has_too_many =
+        message.len() > UNCOUNTED_BYTES_MAX && crate::wire::has_too_many_ops(message, ops_max, LEVELS_MAX);
+    refuse_if(has_too_many, ErrorKind::TooManyOps)
+}
+
 /// Bytes that a transaction counts against the quota: those of its larger branch, nested puts included.
 pub fn txn_cost(request: &TxnRequest) -> u64 {
     let branch = |ops: &[RequestOp]| ops.iter().map(op_cost).sum();
@@ -317,4 +327,39 @@ impl<'a> Deletes<'a> {
 
 fn refuse_if(condition: bool, kind: ErrorKind) -> Check {
     if condition { Err(kind) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn operations_of_a_large_txn_are_counted_alike_before_and_after_decoding() {
+        let of = |request, count| TxnRequest {
+            failure: vec![
+                RequestOp {
+                    request: Some(request)
+                };
+                count
+            ],
+            ..TxnRequest::default()
+        };
+        let read = Op::RequestRange(RangeRequest {
+            key: vec![b'k'; 4 << 10].into(),
+            ..RangeRequest::default()
+        });
+        let nested = |count| of(Op::RequestTxn(of(read.clone(), count)), 2);
+        let too_many = Err(ErrorKind::TooManyOps);
+        for (request, expected) in [
+            (of(read.clone(), 10), Ok(())),
+            (of(read.clone(), 11), too_many),
+            (nested(8), Ok(())),
+            (nested(9), too_many),
+        ] {
+            assert_eq!(encoded_txn(&request.encode_to_vec(), 10), expected);
+            assert_eq!(txn(&request, 10), expected);
+        }
+    }
 }

@@ -65,6 +65,17 @@ pub(crate) fn txn_depth(entry: &[u8]) -> usize {
     depth
 }
 
+/// Whether a transaction has more operations than `check::txn` permits. Only `levels` of nesting are counted.
+pub(crate) fn has_too_many_ops(txn: &[u8], ops_max: usize, levels: usize) -> bool {
+    let counts = [COMPARE, SUCCESS, FAILURE].map(|list| values(txn, |number| number == list).count());
+    let Some(budget) = ops_max.checked_sub(counts.into_iter().fold(0, usize::max)) else {
+        return true;
+    };
+    let ops = values(txn, |number| number == SUCCESS || number == FAILURE);
+    let mut nested = ops.flat_map(|op| values(op, |number| number == REQUEST_TXN));
+    levels > 1 && nested.any(|nested| has_too_many_ops(nested, budget, levels - 1))
+}
+
 /// Values of the wanted fields, up to the first byte that does not belong to a field.
 fn values(message: &[u8], is_wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = &[u8]> {
     let fields = Fields(message).map_while(|field| field);

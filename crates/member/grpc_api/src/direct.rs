@@ -165,6 +165,8 @@ impl DirectService for DirectHandlers {
             DirectMethod::Txn => {
                 let kv = self.kv.clone();
                 Box::pin(async move {
+                    state_machine::check::encoded_txn(&message, kv.replica.config.max_txn_ops)
+                        .map_err(caller::status)?;
                     let response = kv.call(&head, client.as_deref()).txn(decode(message)?).await?;
                     respond(&kv.admission, response).await
                 })
