@@ -147,6 +147,12 @@ impl Cluster {
 
     /// Carries out a command on the member with this number, which counts from 1.
     pub fn carry_out(&mut self, verb: Verb, number: usize) -> Result<(), String> {
+        let others = self
+            .members
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| *at != number - 1);
+        let is_replaceable = others.filter(|(_, it)| it.has_leader()).count() > self.members.len() / 2;
         let member = &mut self.members[number - 1];
         match verb {
             Verb::Kill | Verb::Stop if member.child.is_none() => {
@@ -194,8 +200,12 @@ impl Cluster {
                 let name = &self.plan.planned_members[number - 1].name;
                 self.news.push(match self.plan.planned_members.len() {
                     1 => format!("the data of {name} is deleted; it starts as a new cluster"),
-                    _ => format!(
+                    _ if is_replaceable => format!(
                         "the data of {name} is deleted; the cluster will replace it with a new member"
+                    ),
+                    _ => format!(
+                        "the data of {name} is deleted, and the quorum is lost; restart the members that are down, \
+                         or if most have lost their data, quit and start the demo again"
                     ),
                 });
                 member.signal(Signal::KILL)
@@ -218,6 +228,11 @@ impl Member {
             store_bytes: 0,
             is_full: false,
         }
+    }
+
+    /// Whether it knows a leader, and is not about to end.
+    pub fn has_leader(&self) -> bool {
+        matches!(self.role, Role::Leader | Role::Follower) && !self.is_to_end
     }
 
     fn read_metrics(&mut self, metrics: &str) {

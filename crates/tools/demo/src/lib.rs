@@ -175,7 +175,11 @@ async fn control(
                 Input::Command(Command::Fill) => {
                     screen.add_news("> fill");
                     screen.set_pending_verb(None);
-                    writer.fill();
+                    if cluster.members().iter().any(|member| member.has_leader()) {
+                        writer.fill();
+                    } else {
+                        screen.add_news("the store can't be filled without a leader");
+                    }
                 }
                 Input::Command(Command::Erase) => {
                     screen.add_news("> erase");
