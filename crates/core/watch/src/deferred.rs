@@ -46,8 +46,10 @@ pub(crate) enum Progress {
 impl Deferred {
     /// Queues as many parts as the outbox and the memory allow.
     pub fn advance(&mut self, limits: &Limits, prev: Lookup<'_>) -> Result<Progress, Unreadable> {
-        let bytes_max = limits.memory_bytes / self.outbox.weight();
-        let target = limits.response_bytes.min(bytes_max);
+        let bytes_max = limits.revision_bytes / self.outbox.weight();
+        let target = limits
+            .response_bytes
+            .min(limits.memory_bytes / self.outbox.weight());
         while !self.rest.is_empty() && self.outbox.is_in_parts() {
             if !self.outbox.has_room_for_part() {
                 return Ok(Progress::Waiting);

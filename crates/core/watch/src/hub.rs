@@ -164,6 +164,11 @@ impl Hub {
         self.header.raft_term = raft_term;
     }
 
+    /// Changes [`Limits::revision_bytes`].
+    pub fn set_revision_bytes(&mut self, bytes: usize) {
+        self.options.limits.revision_bytes = bytes;
+    }
+
     pub fn metrics(&self) -> Metrics {
         let latest_start = self.future.last().map(|&(start, _)| start);
         Metrics {

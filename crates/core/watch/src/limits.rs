@@ -51,9 +51,11 @@ pub struct Limits {
     pub catch_up_bytes: usize,
     /// Watchers served from one read.
     pub catch_up_watchers: usize,
-    /// Bytes of all large responses in transit. A watcher that needs more for one revision is cancelled, unless it
-    /// takes fragments.
+    /// Bytes of all large responses in transit. A larger response is sent alone.
     pub memory_bytes: usize,
+    /// Bytes of one revision's events that can't fit into memory. A watcher that needs more is cancelled, unless
+    /// it takes fragments.
+    pub revision_bytes: usize,
 }
 
 impl Default for Limits {
@@ -68,6 +70,7 @@ impl Default for Limits {
             catch_up_bytes: CATCH_UP_BYTES,
             catch_up_watchers: CATCH_UP_WATCHERS,
             memory_bytes: usize::MAX,
+            revision_bytes: usize::MAX,
         }
         .with_max_request_bytes(MAX_REQUEST_BYTES)
     }

@@ -290,10 +290,10 @@ impl Outbox {
         self.0.weight.load(Ordering::Relaxed)
     }
 
-    /// Whether [`count`](Self::count) of this many bytes would stay within the memory limit.
+    /// Whether [`count`](Self::count) of this many bytes would stay within the budget, or be alone.
     pub(crate) fn has_memory_for(&self, bytes: usize) -> bool {
         let counted = self.0.signals.counted_bytes.load(Ordering::SeqCst);
-        counted + bytes * self.weight() <= self.0.limits.memory_bytes
+        counted == 0 || counted + bytes * self.weight() <= self.0.limits.memory_bytes
     }
 
     /// Counts events against the memory limit. The hub is woken when they are dropped.

@@ -2,6 +2,7 @@
 //!
 //! A request reserves its whole size at once, before the rest of it is read, and waits in order of arrival if that is
 //! not free. A request that has memory never waits for more, so partly read ones can't block each other.
+//! While a request waits, one whose client has stopped sending is ended early.
 //!
 //! Flow control stops the client of a waiting request: TCP's, or the window of its HTTP/2 stream, which is as small as
 //! [`UNCOUNTED_BYTES_MAX`] on ports with this bound. The bytes that arrive until then have a bound of their own. A request
@@ -27,6 +28,9 @@ pub(crate) const WAITING_BYTES_MAX: u32 = 32 << 20;
 /// The longest wait. A request whose client has stopped sending loses its memory earlier.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Shorter than the usual timeouts of clients, and longer than TCP needs to repeat a packet.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The bytes that one permit stands for.
 const UNIT_BYTES: u64 = 1 << 10;
 
@@ -36,6 +40,8 @@ pub struct RequestMemory {
     free: Arc<Semaphore>,
     free_for_waiting: Semaphore,
     refusal: Status,
+    /// The time for which a client may stop sending while requests wait.
+    pub stall_timeout: Duration,
 }
 
 impl RequestMemory {
@@ -45,9 +51,14 @@ impl RequestMemory {
             bytes,
             waiting_bytes,
             free: Arc::new(Semaphore::new(units(bytes) as usize)),
-            free_for_waiting: Semaphore::new(units(waiting_bytes.min(WAITING_BYTES_MAX.into())) as usize),
+            free_for_waiting: Semaphore::new(waiting_units(waiting_bytes)),
             refusal,
+            stall_timeout: STALL_TIMEOUT,
         }
+    }
+
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.free_for_waiting.available_permits() < waiting_units(self.waiting_bytes)
     }
 
     /// A request that is larger than the memory takes all of it.
@@ -71,6 +82,10 @@ impl RequestMemory {
         REQUEST_MEMORY.reached(None);
         self.refusal.clone()
     }
+}
+
+fn waiting_units(bytes: u64) -> usize {
+    units(bytes.min(WAITING_BYTES_MAX.into())) as usize
 }
 
 fn units(bytes: u64) -> u32 {
@@ -180,6 +195,22 @@ mod tests {
         assert_eq!(poll(&oversized, 10 * BYTES), Poll::Ready(true));
         drop(oversized);
         assert_eq!(poll(&third, BYTES / 2), Poll::Ready(true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_request_ends_early_only_while_another_waits_for_memory() {
+        let [holder, waiter] = shares();
+        let uploads = crate::request_body::Uploads::new(TIMEOUT, Some(Arc::clone(&holder.memory)));
+        let (began, now) = (tokio::time::Instant::now(), tokio::time::Instant::now);
+        assert_eq!(poll(&holder, BYTES), Poll::Ready(true));
+        tokio::time::advance(2 * STALL_TIMEOUT).await;
+        assert!(uploads.deadline(began) > now());
+        assert_eq!(poll(&waiter, BYTES), Poll::Pending);
+        assert!(uploads.deadline(began) <= now() && uploads.deadline(now()) > now());
+        drop(waiter);
+        assert!(uploads.deadline(began) > now());
+        tokio::time::advance(TIMEOUT).await;
+        assert!(uploads.deadline(began) <= now());
     }
 
     #[tokio::test(start_paused = true)]

@@ -62,7 +62,7 @@ async fn serve(
         socket,
         load: client.load.clone(),
     };
-    let uploads = Uploads::new(limits.stall_timeout);
+    let uploads = Uploads::new(limits.stall_timeout, service.request_memory().cloned());
 
     let detected = tokio::select! {
         detected = timeout_at(deadline, detect_http2(&mut socket)) => detected,
@@ -73,7 +73,7 @@ async fn serve(
         Ok(Err(_disconnected)) => return,
         Err(_) => return log_unused(client.address),
     };
-    if is_http2 {
+    if is_http2 && service.accepts_http2() {
         // gRPC clients connect before they have a call, and may keep spare connections.
         let deadline = Some(deadline).filter(|_| !may_stay_unused);
         let (address, has_request) = (client.address, Arc::default());
@@ -88,8 +88,8 @@ async fn serve(
         );
         return serve_http2(&mut connection, address, &has_request, limits, guard, deadline).await;
     }
-    if client.tls.as_ref().is_some_and(|tls| tls.selected_http2) {
-        // An invalid preface. The client closes its side too, so there is nothing to do about an error.
+    if is_http2 || client.tls.as_ref().is_some_and(|tls| tls.selected_http2) {
+        // The client closes its side too, so there is nothing to do about an error.
         let _closed = socket.shutdown().await;
         return;
     }

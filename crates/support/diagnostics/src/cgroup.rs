@@ -1,4 +1,5 @@
-//! The memory limit of this process: the lowest one of its control group and the groups above it.
+//! The memory limit of this process: the lowest one of its control group and the groups above it. `memory.high`
+//! counts too, because the kernel throttles a process there.
 //!
 //! `/proc/self/cgroup` names the group in each hierarchy, and `/proc/self/mountinfo` says where a part of that hierarchy
 //! is mounted. The memory controller is either in a hierarchy of version 1, or in the one of version 2.
@@ -23,12 +24,13 @@ fn limit(read: ReadFile<'_>) -> Option<u64> {
         .directory
         .ancestors()
         .take_while(|path| path.starts_with(&group.mount_point));
-    let file = if group.is_version_1 {
-        "memory.limit_in_bytes"
+    let files: &[&str] = if group.is_version_1 {
+        &["memory.limit_in_bytes"]
     } else {
-        "memory.max"
+        &["memory.max", "memory.high"]
     };
-    let limits = visible.filter_map(|directory| number(&read(&directory.join(file))?));
+    let paths = visible.flat_map(|directory| files.iter().map(|file| directory.join(file)));
+    let limits = paths.filter_map(|path| number(&read(&path)?));
     // Version 1 also reports the limit of groups above the mount point.
     let statistics = read(&group.directory.join("memory.stat")).unwrap_or_default();
     let inherited = statistics
@@ -118,6 +120,14 @@ mod tests {
         assert_eq!(limit_of("0::/pods/a/b\n", VERSION_2, &files), Some(500));
         assert_eq!(limit_of("0::/pods/c\n", VERSION_2, &files), Some(900));
         assert_eq!(limit_of("0::/other\n", VERSION_2, &files), None);
+    }
+
+    #[test]
+    fn cgroup_limit_is_the_lower_of_memory_high_and_memory_max() {
+        for (high, max, expected) in [("500", "max", 500), ("500", "700", 500), ("max", "700", 700)] {
+            let files = [("memory.high", high), ("memory.max", max)];
+            assert_eq!(limit_of("0::/\n", VERSION_2, &files), Some(expected));
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 fn world() -> World {
     let mut w = World::new(Limits {
         memory_bytes: 3500,
+        revision_bytes: 3500,
         response_bytes: 500,
         outbox_bytes: 1000,
         ..Limits::default()
@@ -84,6 +85,15 @@ fn watcher_without_fragments_is_cancelled_at_the_revision_that_does_not_fit() {
         assert!(all[3].starts_with("#0@4: canceled") && all[3].contains("revision 5 with fragments"));
         assert_eq!(w.hub.metrics().watchers, 0);
     }
+}
+
+#[test]
+fn response_beyond_the_budget_is_sent_if_it_fits_into_the_present_limit() {
+    let mut w = world();
+    w.hub.set_revision_bytes(10_000);
+    w.create(0, with_previous(false));
+    w.commit(&KEYS.map(delete));
+    assert_eq!(received(&mut w, 0)[1].matches("DELETE").count(), KEYS.len());
 }
 
 #[test]

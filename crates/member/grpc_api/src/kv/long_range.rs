@@ -20,6 +20,7 @@ use mvcc::{Pieces, RangeError, RangeOptions};
 use prost::Message;
 use proto::raw;
 use tonic::Status;
+use types::ErrorKind;
 
 use super::call::Kv;
 use crate::encode::{encode_kvs, encoded_kv_len, prefix};
@@ -53,6 +54,7 @@ impl LongRange {
         let reserving = kv.admission.response_memory.reserve(&requester, RESERVED_BYTES);
         let reservation = reserving.await.map_err(status)?;
         let mut source = Source {
+            is_latest: options.revision <= 0,
             pieces: Pieces::new(&kv.replica.mvcc, options).map_err(range_failed)?,
             admission: kv.admission.clone(),
             requester,
@@ -157,6 +159,8 @@ impl Rest {
 
 /// Reads pieces on the threads for large reads.
 struct Source {
+    /// Whether the client has named no revision, so that a repeated call is not affected by a compaction.
+    is_latest: bool,
     pieces: Pieces,
     admission: Arc<Admission>,
     requester: Requester,
@@ -175,7 +179,12 @@ impl Source {
             .run(&self.requester, PIECE_BYTES as u64, work);
         let (result, pieces) = running.await?;
         self.pieces = pieces;
-        result.map_err(range_failed)
+        result.map_err(|error| match error.kind() {
+            Some(ErrorKind::Compacted) if self.is_latest => {
+                Status::unavailable("keelson: the list was compacted while it was sent; request it again")
+            }
+            _ => range_failed(error),
+        })
     }
 }
 

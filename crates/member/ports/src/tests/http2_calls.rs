@@ -442,7 +442,8 @@ impl GrpcService for BoundedServices {
 
 #[test]
 fn large_request_waits_for_the_memory_of_a_silent_one_while_small_ones_pass() {
-    let memory = RequestMemory::new(LARGE_BYTES as u64, 1 << 20, tonic::Status::unknown("full"));
+    let mut memory = RequestMemory::new(LARGE_BYTES as u64, 1 << 20, tonic::Status::unknown("full"));
+    memory.stall_timeout = std::time::Duration::from_secs(3600);
     let (_server, mut client) = serve_with(BoundedServices(Arc::new(memory)));
     let next_of_a_call = |client: &mut RawClient| frames(client).find(|(_, stream)| *stream != 0);
     let large = framed(&vec![b'x'; LARGE_BYTES]);
