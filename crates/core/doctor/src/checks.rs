@@ -56,6 +56,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         damaged_stores,
         split::histories,
         split::contents,
+        split::hashes,
         split::leaders,
         split::member_lists,
         responses,
@@ -68,6 +69,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         clients::future_watches,
         audit_log,
         quota,
+        quota_for_etcd,
         certificates,
         disks,
         open_files,
@@ -278,6 +280,16 @@ fn quota(facts: &Facts) -> Vec<Finding> {
             },
         ))
     })
+}
+
+/// etcd does not compress, and its pages can be half empty.
+fn quota_for_etcd(facts: &Facts) -> Vec<Finding> {
+    let needed = facts.members.iter().filter_map(|member| {
+        let (status, bytes) = (member.status.as_ref()?, member.plain_bytes.saturating_mul(2));
+        (member.plain_bytes > status.db_size && (1..bytes).contains(&status.quota)).then_some(bytes)
+    });
+    let finding = |bytes| Finding::new(Note, Vec::new(), Problem::EtcdNeedsQuota { bytes });
+    needed.max().map(finding).into_iter().collect()
 }
 
 fn certificates(facts: &Facts) -> Vec<Finding> {

@@ -54,6 +54,11 @@ pub struct Member {
     /// The latest start of one of its watchers, if that is beyond its next revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub future_watch: Option<i64>,
+    /// The size of its store without compression. 0 if it does not report it.
+    pub plain_bytes: u64,
+    /// Its hash of all keys, at a revision that all members were asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash: Option<KeyHash>,
     /// The IDs in its own member list.
     pub listed: Option<BTreeSet<u64>>,
     pub status: Option<Status>,
@@ -68,6 +73,13 @@ pub struct Member {
     pub set_aside: Vec<SetAside>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<Archive>,
+}
+
+/// A response to `HashKV`. Hashes can be compared only if their compact revisions are equal.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct KeyHash {
+    pub hash: u32,
+    pub compact_revision: i64,
 }
 
 /// A member's view of its archive. Times are seconds since 1970, and 0 if they are not known.

@@ -56,6 +56,10 @@ pub enum Problem {
         /// What differs from which members, in English, as the member reports it.
         how: String,
     },
+    HashesDiffer {
+        /// Each member, and its hash.
+        hashes: Vec<(String, String)>,
+    },
     ArchiveFails {
         /// `None` if an upload does not end.
         error: Option<String>,
@@ -139,6 +143,9 @@ pub enum Problem {
         in_use: u64,
         quota: u64,
     },
+    EtcdNeedsQuota {
+        bytes: u64,
+    },
     NoCompaction {
         revisions: i64,
     },
@@ -203,6 +210,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::TwoHistories { .. } => "two-histories",
         Problem::DamagedStore => "damaged-store",
         Problem::ContentsDiffer { .. } => "contents-differ",
+        Problem::HashesDiffer { .. } => "hashes-differ",
         Problem::ArchiveFails { .. } => "archive-fails",
         Problem::ArchiveUnconfirmed { .. } => "archive-unconfirmed",
         Problem::ArchiveDamaged { .. } => "archive-damaged",
@@ -226,6 +234,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::SeveralVersions { .. } => "several-versions",
         Problem::EvenMembers { .. } => "even-members",
         Problem::QuotaNearlyFull { .. } => "quota-nearly-full",
+        Problem::EtcdNeedsQuota { .. } => "quota-for-etcd",
         Problem::NoCompaction { .. } => "no-compaction",
         Problem::LearnerLeft { .. } => "learner-left",
         Problem::LocalAddress { .. } => "local-address",

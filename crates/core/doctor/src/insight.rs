@@ -33,6 +33,8 @@ pub struct MemberReport {
     pub compacted_secs: i64,
     pub db_size: u64,
     pub db_size_in_use: u64,
+    /// The size of the store without compression. 0 in older releases.
+    pub db_size_plain: u64,
     /// 0 if there is no quota.
     pub quota: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -84,6 +86,7 @@ impl Member {
         self.flags = report.flags.clone().or(self.flags.take());
         self.archive = report.archive.clone().or(self.archive.take());
         self.set_aside.clone_from(&report.set_aside);
+        self.plain_bytes = report.db_size_plain;
         self.future_watch = report.future_watch;
         self.is_root_password_unused = report.is_root_password_unused;
     }

@@ -28,8 +28,8 @@ mod texts;
 
 pub use checks::{examine, relies_on_connections};
 pub use facts::{
-    Alarm, Archive, Certificate, Clock, Directory, Facts, Measurements, Member, Port, SetAside, Status,
-    UrlFailure,
+    Alarm, Archive, Certificate, Clock, Directory, Facts, KeyHash, Measurements, Member, Port, SetAside,
+    Status, UrlFailure,
 };
 pub use finding::{Finding, Gravity, Problem};
 pub use flags::{comparable_flags, setting};

@@ -68,6 +68,8 @@ pub struct Report {
     pub old_database: Option<PathBuf>,
     /// The cluster version. Older releases refuse to start from the directory.
     pub cluster_version: Option<Version>,
+    /// The size of a new database for etcd.
+    pub etcd_bytes: Option<u64>,
 }
 
 impl fmt::Display for Report {
@@ -84,6 +86,14 @@ impl fmt::Display for Report {
                 "Nothing to convert: the database is already {}",
                 self.database.display()
             )?,
+        }
+        if let Some(bytes) = self.etcd_bytes {
+            write!(
+                f,
+                "\nUncompressed, it has {bytes} bytes: give etcd a --quota-backend-bytes of at least {}, because a \
+                 member at its quota stops the writes of all",
+                2 * bytes
+            )?;
         }
         match self.cluster_version {
             Some(version) => write!(
@@ -123,6 +133,7 @@ pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Resul
     if storage.restored.applied > 0 {
         storage.begin_log_after_store()?;
     }
+    let etcd_bytes = Some(export.len());
     write_db(&*disk, export, &db)?;
     // The log stays locked.
     drop((storage.store, storage.recovered));
@@ -131,6 +142,7 @@ pub fn to_bolt(dir: &DataDir, target: Option<Version>, now: SystemTime) -> Resul
         database: db,
         old_database: Some(old),
         cluster_version,
+        etcd_bytes,
     })
 }
 
@@ -151,6 +163,7 @@ pub fn to_native(dir: &DataDir, now: SystemTime) -> Result<Report, ConvertError>
         database: dir.store(),
         old_database,
         cluster_version: None,
+        etcd_bytes: None,
     })
 }
 
@@ -177,6 +190,7 @@ fn nothing_to_do(disk: &dyn Disk, dir: &DataDir, database: PathBuf) -> Result<Re
             database,
             old_database: None,
             cluster_version: None,
+            etcd_bytes: None,
         })
     } else {
         Err(ConvertError::NoDatabase(dir.path.clone()))

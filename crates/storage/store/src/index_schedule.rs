@@ -32,7 +32,7 @@ impl Writer {
         let kept = self.kept_tombstone_bytes(store)?;
         let (bytes, negligible) = (self.index_coverage.bytes, store.options.segment_bytes_min);
         // A change takes less space in a checkpoint than in its record, so most of these changes are gone.
-        let is_oversized = bytes > negligible + 2 * plain_bytes(store);
+        let is_oversized = bytes > negligible + 2 * store.plain_bytes();
         let frees_space = is_oversized || kept >= negligible;
         // A new checkpoint is worth its cost if it frees about as much as it takes.
         let is_due = is_oversized
@@ -93,15 +93,4 @@ impl Writer {
             store.options.index_checkpoint_min.max(self.index_coverage.bytes)
         }
     }
-}
-
-/// Bytes that the changes in all segments would have without compression.
-fn plain_bytes(store: &Store) -> u64 {
-    let state = store.state.read();
-    state
-        .sealed
-        .iter()
-        .map(|segment| segment.plain_bytes)
-        .sum::<u64>()
-        + state.open.plain_bytes
 }

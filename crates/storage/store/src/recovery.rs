@@ -447,6 +447,7 @@ impl StoreFiles {
             size: AtomicU64::new(size),
             live: AtomicU64::new(live),
             dead_marks: AtomicU64::new(0),
+            examined_before: 0.into(),
             snapshots: Arc::default(),
             removed: RemovedFiles::default(),
             lock: lock.map_or_else(OnceLock::new, OnceLock::from),

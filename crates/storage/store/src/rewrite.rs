@@ -256,7 +256,10 @@ impl Writer {
         };
         let compressible = || match policy {
             RewritePolicy::HalfDead if store.options.compression => {
-                first_compressible(&extents, target, &self.incompressible, free_bytes)
+                let next = first_compressible(&extents, target, &self.incompressible, free_bytes);
+                let first = next.as_ref().map_or(open_first, |run| sealed[run.start].first);
+                store.examined_before.store(first, Ordering::Relaxed);
+                next
             }
             _ => None,
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -99,6 +99,8 @@ pub struct Store {
     pub(crate) live: AtomicU64,
     /// Number of calls of [`mark_dead`](Self::mark_dead) that have ended.
     pub(crate) dead_marks: AtomicU64,
+    /// Segments that begin before this revision are compressed, or are not going to be.
+    pub(crate) examined_before: AtomicI64,
     /// Cloned by each snapshot, so that the reference count is the number of snapshots plus one.
     pub(crate) snapshots: Arc<()>,
     pub(crate) removed: RemovedFiles,
@@ -177,6 +179,26 @@ impl Store {
     /// Never 0, because tools divide by it.
     pub fn size_in_use(&self) -> u64 {
         u64::from(SEGMENT_HEADER) + self.live.load(Ordering::Relaxed)
+    }
+
+    /// Bytes that the changes in all segments would have without compression.
+    pub fn plain_bytes(&self) -> u64 {
+        let state = self.state.read();
+        let sealed = state.sealed.iter().map(|segment| segment.plain_bytes);
+        sealed.sum::<u64>() + state.open.plain_bytes
+    }
+
+    /// Bytes of the segments that begin up to this revision, and still wait for their compression.
+    pub fn uncompressed_bytes(&self, revision: i64) -> u64 {
+        let (waiting, state) = (
+            self.examined_before.load(Ordering::Relaxed)..=revision,
+            self.state.read(),
+        );
+        let segments = state
+            .sealed
+            .iter()
+            .filter(|it| waiting.contains(&it.first) && it.file.dictionary.is_empty());
+        segments.map(|segment| segment.len).sum()
     }
 
     /// Number of snapshots in use. Each keeps the files that it was taken from, even if they were rewritten

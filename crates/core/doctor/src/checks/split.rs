@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::facts::{Facts, Member, Status};
+use crate::facts::{Facts, KeyHash, Member, Status};
 use crate::finding::Gravity::{Critical, Warning};
 use crate::finding::{Finding, Problem};
 use crate::notice::{CHOOSE_HISTORY, Notice};
@@ -30,6 +30,25 @@ pub fn contents(facts: &Facts) -> Vec<Finding> {
         Some(super::about(member, Critical, Problem::ContentsDiffer { how }))
     };
     facts.members.iter().filter_map(finding).collect()
+}
+
+pub fn hashes(facts: &Facts) -> Vec<Finding> {
+    let known = || {
+        facts
+            .members
+            .iter()
+            .filter_map(|member| Some((member, member.hash?)))
+    };
+    let differs = |one: KeyHash| {
+        known().any(|(_, it)| it.compact_revision == one.compact_revision && it.hash != one.hash)
+    };
+    let differing = known().filter(|(_, it)| differs(*it));
+    let hashes: Vec<_> = differing
+        .map(|(member, it)| (member.label(), it.hash.to_string()))
+        .collect();
+    Vec::from_iter(
+        (!hashes.is_empty()).then(|| Finding::new(Critical, Vec::new(), Problem::HashesDiffer { hashes })),
+    )
 }
 
 /// Finds two leaders that can't belong to one cluster. Leaders of different terms can, during an election.

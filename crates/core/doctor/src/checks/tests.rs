@@ -162,6 +162,31 @@ fn disk_and_open_files_are_judged_by_their_measurements() {
 }
 
 #[test]
+fn hashes_are_compared_only_at_the_same_compact_revision() {
+    let with = |hash, compact_revision| {
+        found(move |facts, at| {
+            facts.members[0].hash = Some(crate::KeyHash {
+                hash: 1,
+                compact_revision: 5,
+            });
+            facts.members[at].hash = Some(crate::KeyHash {
+                hash,
+                compact_revision,
+            });
+        })
+    };
+    assert_eq!((with(1, 5), with(2, 6)), (vec![], vec![]));
+    assert_eq!(with(2, 5), [("hashes-differ", Critical, vec![])]);
+}
+
+#[test]
+fn quota_that_etcd_would_need_is_named_for_a_compressed_store() {
+    let with = |mib: u64| found(move |facts, at| facts.members[at].plain_bytes = mib << 20);
+    assert_eq!(with(1024), []);
+    assert_eq!(with(1025), [("quota-for-etcd", Note, vec![])]);
+}
+
+#[test]
 fn memory_is_reported_near_its_limit() {
     let limited = |mib: u64| {
         found(move |facts, at| facts.members[at].measurements.memory_limit_bytes = Some(mib << 20))

@@ -49,6 +49,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             format!("用戶端會從它們得到不同的結果。它回報：{how}"),
             "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料；多數不代表正確。再對每個錯誤的成員執行：etcdctl endpoint refetch --from=NAME".to_owned(),
         ),
+        Problem::HashesDiffer { hashes } => (
+            "各成員的資料不同".to_owned(),
+            format!("它們在同一修訂版本的雜湊值為：{}。", pairs(hashes)),
+            "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料。再替換每個錯誤的成員；若所有成員都是 Keelson，也可對它執行：etcdctl endpoint refetch --from=NAME".to_owned(),
+        ),
         Problem::DamagedStore => (
             format!("{member} 的儲存區已損壞"),
             "磁碟上有紀錄未通過校驗。讀取這些鍵會傳回錯誤，它也無法備份，或將狀態傳送給其他成員。".to_owned(),
@@ -231,6 +236,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             if is_fragmented(*used, *in_use) { "逐一對成員釋放空間：etcdctl defrag".to_owned() } else {
                 "查看佔用空間的鍵（etcdctl du），刪除或壓縮，或提高 --quota-backend-bytes。".to_owned()
             },
+        ),
+        Problem::EtcdNeedsQuota { bytes } => (
+            "資料可能只因經過壓縮才未超出配額".to_owned(),
+            "etcd 不壓縮資料，而只要一個成員達到配額，所有成員都無法寫入。".to_owned(),
+            format!("在 etcd 加入此叢集、接手其資料或還原備份之前，請為它設定 --quota-backend-bytes={bytes} 或更高。"),
         ),
         Problem::NoCompaction { revisions } => (
             format!("歷史有 {revisions} 個修訂版本，沒有壓縮"),

@@ -56,6 +56,13 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
              wrong one: etcdctl endpoint refetch --from=NAME"
                 .to_owned(),
         ),
+        Problem::HashesDiffer { hashes } => (
+            "The members have different data".to_owned(),
+            format!("Their hashes at the same revision are: {}.", pairs(hashes)),
+            "Find the right data with `etcdctl get --consistency=s` at each member. Then replace each wrong member, or if \
+             all run Keelson, run at it: etcdctl endpoint refetch --from=NAME"
+                .to_owned(),
+        ),
         Problem::DamagedStore => (
             format!("The store of {member} is damaged"),
             "Records on its disk fail their checksums. It returns errors for their keys, and can neither be backed up \
@@ -272,6 +279,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             if is_fragmented(*used, *in_use) { "Free the space, one member after the other: etcdctl defrag".to_owned() } else { "See what fills it (etcdctl du), delete or compact, or raise \
             --quota-backend-bytes."
                .to_owned() },
+        ),
+        Problem::EtcdNeedsQuota { bytes } => (
+            "The data may fit the quota only because it is compressed".to_owned(),
+            "etcd does not compress, and one member at its quota stops the writes of all.".to_owned(),
+            format!("Before etcd joins this cluster, or gets its data or a backup, give it --quota-backend-bytes={bytes} or more."),
         ),
         Problem::NoCompaction { revisions } => (
             format!("The history has {revisions} revisions and is not compacted"),
