@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
@@ -24,4 +26,15 @@ pub async fn with_timeout<T>(call: impl Future<Output = Result<Response<T>, Stat
         Ok(response) => response.map(Response::into_inner),
         Err(_) => Err(Status::deadline_exceeded("no answer comes")),
     }
+}
+
+/// Whether a gRPC client would count a connection to this address as ready, and send calls to it.
+pub async fn is_ready_for_grpc(address: SocketAddr) -> bool {
+    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let first_byte = async {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(PREFACE).await?;
+        stream.read_u8().await
+    };
+    matches!(timeout(CONNECT_TIMEOUT, first_byte).await, Ok(Ok(0)))
 }

@@ -11,7 +11,7 @@
 //! | empty | first start; lost disk | the ID has taken part in raft before |
 //! | a new log, with only the founding members | interrupted first start, perhaps after a lost disk | the same |
 //! | a restored backup | | the same, because a backup has to be restored on all members or on none |
-//! | data of a member with other peer URLs than in the flags | the member has moved; the directory is a copy from another member | the URLs belong to another member, or a process with this ID runs at the old URLs |
+//! | data of a member with other peer URLs than in the flags | the member has moved; the directory is a copy from another member | a process with this ID runs at the old URLs |
 //!
 //! In all other cases, the log has what the member has promised, and it asks nobody.
 //!
@@ -21,8 +21,7 @@
 //! ([`is_confirmed_by_all`]).
 //!
 //! Reports of other members may be outdated, and those of Go members have less information. The reasons to
-//! refuse an ID stay true: a member that has published its client URLs has taken part in raft. Only the owner
-//! of a peer URL can change, so [`most_current`] selects the reports to use for that.
+//! refuse an ID stay true: a member that has published its client URLs has taken part in raft.
 
 use std::fmt;
 
@@ -77,6 +76,8 @@ pub struct UnconfirmedMember {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerReport {
     pub cluster_id: ClusterId,
+    /// The ID of the process that has responded. Go members and older releases do not report this.
+    pub id: Option<MemberId>,
     pub members: Vec<Member>,
     /// The member that has the peer URLs of the unconfirmed member.
     pub owner_of_urls: Option<MemberId>,
@@ -107,10 +108,8 @@ pub enum Reason {
     FoundedAgain(MemberId),
     /// The cluster is running, and has removed the member. It may have added it again under another ID.
     Removed(Option<MemberId>),
-    /// It has the data of the member at these URLs, and its own peer URLs belong to the member with this ID.
-    DataOfOtherMember(Vec<String>, MemberId),
-    /// It has the data of a member that is running at these URLs.
-    RunsAlready(Vec<String>),
+    /// It has the data of a member that is running at these URLs. Its own URLs may belong to another member.
+    RunsAlready(Vec<String>, Option<MemberId>),
     /// It has no data, and the flags of the member with this ID, which is running.
     IdIsAlive(MemberId),
 }
@@ -130,8 +129,11 @@ pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<boo
     } else if let Some(duplicate) = reports.iter().find_map(|it| it.find_duplicate(member)) {
         Err(duplicate)
     } else {
-        let current = most_current(reports);
-        current.iter().map(|it| it.confirm_new_urls(member)).collect()
+        // If the member was removed, it learns that when it takes part in raft.
+        Ok(reports
+            .iter()
+            .map(|it| it.cluster_id == member.cluster_id)
+            .collect())
     };
     let member = member.clone();
     let confirmations = confirmations.map_err(|reason| Refusal { member, reason })?;
@@ -218,32 +220,16 @@ impl PeerReport {
         }
     }
 
-    /// Whether this report confirms a member whose peer URLs have changed.
-    fn confirm_new_urls(&self, member: &UnconfirmedMember) -> Result<bool, Reason> {
-        if self.cluster_id != member.cluster_id {
-            return Ok(false);
-        }
-        match (self.find(member.id), self.owner_of_urls) {
-            (Some(own), Some(owner)) if owner != own.id => {
-                Err(Reason::DataOfOtherMember(own.peer_urls.clone(), owner))
-            }
-            // If the member was removed, it learns that when it takes part in raft.
-            _ => Ok(true),
-        }
-    }
-
     /// Returns a reason if another process is running under this ID.
     fn find_duplicate(&self, member: &UnconfirmedMember) -> Option<Reason> {
         let own = self
             .find(member.id)
             .filter(|_| self.cluster_id == member.cluster_id)?;
         // The recorded URL may belong to another member by now.
-        let is_own_process = self.is_at_recorded_url && self.reporter().is_none_or(|id| id == own.id);
-        match self.owner_of_urls {
-            _ if !is_own_process => None,
-            Some(owner) if owner != own.id => Some(Reason::DataOfOtherMember(own.peer_urls.clone(), owner)),
-            _ => Some(Reason::RunsAlready(own.peer_urls.clone())),
-        }
+        let is_own_process =
+            self.is_at_recorded_url && self.id.or(self.reporter()).is_none_or(|id| id == own.id);
+        let owner = self.owner_of_urls.filter(|owner| *owner != own.id);
+        is_own_process.then(|| Reason::RunsAlready(own.peer_urls.clone(), owner))
     }
 }
 
@@ -297,14 +283,12 @@ impl fmt::Display for Refusal {
                 f,
                 "cluster {cluster_id} is already running and has removed member {id}. To add it again: {add}"
             ),
-            Reason::DataOfOtherMember(urls, owner) => write!(
+            Reason::RunsAlready(urls, Some(owner)) => write!(
                 f,
-                "the data directory belongs to member {id}, whose address is {}; the member at {} is {owner}. \
-                 Two processes with the data of one member would lose acknowledged writes. If the \
-                 directories of two members were exchanged, exchange them again. If this one was copied, \
-                 replace this member: `etcdctl member remove {owner}`, {add}",
-                urls.join(","),
-                peer_urls.join(",")
+                "the data directory belongs to member {id}, which is already running at {}. Two processes \
+                 with the data of one member would lose acknowledged writes. Replace the member of this \
+                 machine: `etcdctl member remove {owner}`, {add}",
+                urls.join(",")
             ),
             Reason::IdIsAlive(id) => write!(
                 f,
@@ -313,7 +297,7 @@ impl fmt::Display for Refusal {
                  own and add it with `etcdctl member add`. If it is to take the place of that member, stop the member \
                  first"
             ),
-            Reason::RunsAlready(urls) => write!(
+            Reason::RunsAlready(urls, None) => write!(
                 f,
                 "the data directory belongs to member {id}, which is already running at {}. Two processes \
                  with the data of one member would lose acknowledged writes. If the member has moved here, \
@@ -398,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_for_all_founders_ends_with_every_report_or_a_cluster_that_has_served() {
+    fn wait_for_all_bootstrap_members_ends_with_every_report_or_a_cluster_that_has_served() {
         let founders = |served| {
             vec![
                 member(1, "http://a", served),
@@ -518,11 +502,21 @@ mod tests {
         );
 
         let old = vec!["http://old".to_owned()];
-        let copied = report(vec![member(3, "http://old", true), member(4, "http://c", true)]);
-        assert_eq!(
-            verdict(LocalData::UrlsChanged, &[copied]),
-            Err(Reason::DataOfOtherMember(old.clone(), MemberId(4)))
-        );
+        let exchanged = report(vec![member(3, "http://old", true), member(4, "http://c", true)]);
+        for (id, expected) in [
+            (Some(MemberId(4)), Ok(true)),
+            (Some(C), Err(Reason::RunsAlready(old.clone(), Some(MemberId(4))))),
+            (None, Err(Reason::RunsAlready(old.clone(), Some(MemberId(4))))),
+        ] {
+            let at_old_url = PeerReport {
+                id,
+                url: "http://old".into(),
+                is_at_recorded_url: true,
+                ..exchanged.clone()
+            };
+            assert_eq!(verdict(LocalData::UrlsChanged, &[at_old_url]), expected);
+        }
+        assert_eq!(verdict(LocalData::UrlsChanged, &[exchanged]), Ok(true));
         let at_recorded_url = PeerReport {
             is_at_recorded_url: true,
             ..not_updated.clone()
@@ -533,7 +527,7 @@ mod tests {
         };
         assert_eq!(
             verdict(LocalData::UrlsChanged, &[current, at_recorded_url]),
-            Err(Reason::RunsAlready(old)),
+            Err(Reason::RunsAlready(old, None)),
             "even if it is not connected to the others"
         );
     }
@@ -550,7 +544,7 @@ mod tests {
         let own = at_old_url(vec![member(1, "http://a", true), member(3, "http://old", true)]);
         assert_eq!(
             verdict(LocalData::UrlsChanged, &[own]),
-            Err(Reason::RunsAlready(vec!["http://old".into()]))
+            Err(Reason::RunsAlready(vec!["http://old".into()], None))
         );
     }
 
@@ -579,7 +573,7 @@ mod tests {
         for text in [
             refusal(Reason::DataLost(C)),
             refusal(Reason::FoundedAgain(C)),
-            refusal(Reason::DataOfOtherMember(url(), MemberId(4))),
+            refusal(Reason::RunsAlready(url(), Some(MemberId(4)))),
         ] {
             assert!(text.contains("`etcdctl member remove "), "{text}");
             assert!(

@@ -1,7 +1,12 @@
 //! A member's reaction to a caller of another lineage or cluster.
 //!
-//! The two exchange nothing in any case. Beyond that, only the caller's list of members counts: no clock, origin or revision
-//! can tell which side an operator wants.
+//! The two exchange nothing in any case. Beyond that, only the caller's list of members counts: no clock,
+//! origin or revision can tell which side an operator wants. The rule is:
+//!
+//! 1. A member without data **yields** to a cluster that counts on it.
+//! 2. A sole voter with data **halts** beside a quorum that lists its name and its peer URL.
+//!
+//! So an address alone stops no member that has data, and nothing stops several voters that have data.
 
 use types::{ClusterId, MemberId};
 
@@ -20,28 +25,14 @@ pub struct Called<'a> {
     /// See [`Summary::is_written`](crate::lineage::Summary::is_written).
     pub is_written: bool,
     pub is_sole_voter: bool,
-}
-
-/// The entry that the caller's member list has for the called member's peer URLs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Claim {
-    /// Nothing that concerns this member.
-    None,
-    /// A member that it still waits for. It has the same cluster ID.
-    Added,
-    /// The same with another cluster ID.
-    Awaited,
-    /// A started member with this one's name, from the same token.
-    Member,
-    /// A started member with this one's name, from another token.
-    Namesake,
+    pub is_halted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reaction {
     /// Go on serving.
     Report,
-    /// Refuse writes and linearizable reads.
+    /// Go out of service.
     Halt,
     /// Give up the own lineage, and join the other one as a member without data does.
     Yield,
@@ -57,44 +48,29 @@ impl Called<'_> {
             && report.reporter().is_some_and(|id| self.members.contains(&id))
     }
 
-    /// Reads the caller's report. `is_written` is about the caller's lineage.
-    ///
-    /// A cluster with another ID may be a remnant that an operator has given up, as after a restore or with a new token. So its
-    /// started members count only while it has a quorum.
-    pub fn claim(&self, report: &PeerReport, is_written: bool) -> Claim {
+    /// `is_written` is about the caller's lineage. `is_member`: this member lists the caller's ID or URL.
+    pub fn reaction(&self, report: &PeerReport, is_written: bool, is_member: bool) -> Reaction {
         let listed = report.at_own_urls().filter(|_| !self.is_of_own_member(report));
+        // An added member has no name until it starts.
         let Some(listed) = listed.filter(|it| it.name.is_empty() || it.name == self.name) else {
-            return Claim::None;
+            return Reaction::Report;
         };
-        let is_same_cluster = report.cluster_id == self.cluster_id;
-        let is_same_token = is_same_cluster || listed.id == self.id;
-        // Founders whose lists differ would otherwise yield to each other.
-        let exists = is_written || report.members.iter().any(has_published);
-        // An added member has no name or token yet. Only a founder that still waits for others can be meant by its URL alone.
-        let may_be_meant =
-            is_same_token || report.is_current && self.identity.is_founding() && !self.is_sole_voter;
-        // An entry that an earlier process has added for itself says nothing about what the operator wants now.
-        let has_started = report.has_taken_part(listed) || !is_same_cluster && Stamp::of(listed).is_some();
-        match (has_started, is_same_token) {
-            (false, _) if exists && is_same_cluster => Claim::Added,
-            (false, _) if exists && may_be_meant => Claim::Awaited,
-            (true, true) if is_same_cluster || report.is_current => Claim::Member,
-            (true, false) if report.is_current => Claim::Namesake,
-            _ => Claim::None,
+        let is_same_token = report.cluster_id == self.cluster_id || listed.id == self.id;
+        if self.is_written {
+            // A halt outlasts an election in the other cluster, and the replacement of this member there.
+            let is_named = report.is_current && (is_same_token || !listed.name.is_empty());
+            let halts = self.is_sole_voter && (is_named || self.is_halted);
+            return if halts { Reaction::Halt } else { Reaction::Report };
         }
-    }
-
-    /// Only a lineage that was never written to yields, and only a sole voter halts. A caller without the ID or the URL of a
-    /// member never stops a cluster of several voters.
-    pub fn reaction(&self, claim: Claim, is_caller_member: bool) -> Reaction {
-        match claim {
-            Claim::Added | Claim::Awaited | Claim::Member
-                if !self.is_written && (self.is_sole_voter || is_caller_member) =>
-            {
-                Reaction::Yield
-            }
-            Claim::Added | Claim::Member | Claim::Namesake if self.is_sole_voter => Reaction::Halt,
-            _ => Reaction::Report,
+        // Bootstrap members whose lists differ would otherwise yield to each other.
+        let exists = is_written || report.members.iter().any(has_published);
+        // With another token, several members bootstrap on purpose, unless an operator has added one elsewhere.
+        let is_added = !report.has_taken_part(listed) && Stamp::of(listed).is_none();
+        let counts_on_this = is_same_token || report.is_current && (self.is_sole_voter || is_added);
+        if exists && counts_on_this && (self.is_sole_voter || is_member) {
+            Reaction::Yield
+        } else {
+            Reaction::Report
         }
     }
 }
@@ -103,11 +79,12 @@ impl Called<'_> {
 mod tests {
     use state_machine::Member;
 
+    use super::Reaction::{Halt, Report, Yield};
     use super::*;
     use crate::lineage::Origin;
     use crate::replacement::Replacement;
 
-    const CALLED: Called<'_> = Called {
+    const SEVERAL: Called<'_> = Called {
         id: MemberId(1),
         cluster_id: ClusterId(10),
         name: "a",
@@ -115,13 +92,23 @@ mod tests {
         members: &[MemberId(1), MemberId(3)],
         is_written: false,
         is_sole_voter: false,
+        is_halted: false,
+    };
+    const SOLE: Called<'_> = Called {
+        is_sole_voter: true,
+        ..SEVERAL
+    };
+    const WRITTEN: Called<'_> = Called {
+        is_written: true,
+        ..SOLE
     };
 
-    fn report(cluster_id: u64, id: u64, name: &str, is_started: bool, is_current: bool) -> PeerReport {
+    /// The listed member has started if it has a name.
+    fn report(cluster_id: u64, id: u64, name: &str, is_current: bool) -> PeerReport {
         let listed = Member {
             id: MemberId(id),
             name: name.into(),
-            client_urls: is_started.then(String::new).into_iter().collect(),
+            client_urls: (!name.is_empty()).then(String::new).into_iter().collect(),
             ..Member::default()
         };
         PeerReport {
@@ -133,43 +120,57 @@ mod tests {
         }
     }
 
+    /// The reactions to a caller without a quorum, and with one.
+    fn reactions(called: Called<'_>, cluster_id: u64, id: u64, name: &str) -> [Reaction; 2] {
+        [false, true].map(|it| called.reaction(&report(cluster_id, id, name, it), true, true))
+    }
+
     #[test]
-    fn meeting_has_a_claim_only_for_the_same_name_and_a_cluster_that_counts() {
-        use Claim::{Added, Awaited, Member, Namesake, None};
-        // The cluster ID, the listed ID, whether it has started; the claim without and with a quorum.
-        for (cluster_id, id, is_started, expected) in [
-            (10, 1, true, [Member, Member]),
-            (10, 2, true, [Member, Member]),
-            (11, 1, true, [None, Member]),
-            (11, 2, true, [None, Namesake]),
-            (10, 1, false, [Added, Added]),
-            (10, 2, false, [Added, Added]),
-            (11, 1, false, [Awaited, Awaited]),
-            (11, 2, false, [None, Awaited]),
+    fn meeting_makes_a_member_without_data_yield_to_a_cluster_that_counts_on_it() {
+        for (cluster_id, id, name, sole, several) in [
+            (10, 2, "a", [Yield, Yield], [Yield, Yield]),
+            (10, 2, "", [Yield, Yield], [Yield, Yield]),
+            (11, 1, "a", [Yield, Yield], [Yield, Yield]),
+            (11, 2, "a", [Report, Yield], [Report, Report]),
+            (11, 2, "", [Report, Yield], [Report, Yield]),
+            (10, 1, "b", [Report, Report], [Report, Report]),
         ] {
-            let claims = |name| {
-                [false, true].map(|it| CALLED.claim(&report(cluster_id, id, name, is_started, it), true))
-            };
-            assert_eq!(claims("a"), expected, "{cluster_id} {id} {is_started}");
-            assert_eq!(claims(""), expected);
-            assert_eq!(claims("b"), [None; 2]);
+            let found = [SOLE, SEVERAL].map(|called| reactions(called, cluster_id, id, name));
+            assert_eq!(found, [sole, several], "{cluster_id} {id} {name}");
         }
-        let has_served = Called {
-            identity: LineageIdentity::Unknown,
-            ..CALLED
+        assert_eq!(SEVERAL.reaction(&report(10, 1, "a", true), true, false), Report);
+        assert_eq!(SOLE.reaction(&report(11, 1, "", false), false, true), Report);
+        assert_eq!(SOLE.reaction(&PeerReport::default(), true, true), Report);
+    }
+
+    #[test]
+    fn meeting_halts_only_a_sole_voter_with_data_that_a_quorum_names() {
+        let several = Called {
+            is_written: true,
+            ..SEVERAL
         };
-        assert_eq!(has_served.claim(&report(11, 2, "", false, true), true), None);
-        let founds_alone = Called {
-            is_sole_voter: true,
-            ..CALLED
+        for (cluster_id, id, name, beside_quorum) in [
+            (10, 1, "a", Halt),
+            (10, 2, "", Halt),
+            (11, 2, "a", Halt),
+            (11, 2, "", Report),
+            (10, 1, "b", Report),
+        ] {
+            assert_eq!(reactions(WRITTEN, cluster_id, id, name), [Report, beside_quorum]);
+            assert_eq!(reactions(several, cluster_id, id, name), [Report; 2]);
+        }
+    }
+
+    #[test]
+    fn meeting_keeps_a_member_halted_while_the_other_cluster_lists_it() {
+        let halted = Called {
+            is_halted: true,
+            ..WRITTEN
         };
-        assert_eq!(founds_alone.claim(&report(11, 2, "", false, true), true), None);
-        assert_eq!(CALLED.claim(&PeerReport::default(), true), None);
-        assert_eq!(
-            CALLED.claim(&report(11, 1, "a", false, false), false),
-            None,
-            "it is only being founded"
-        );
+        assert_eq!(reactions(halted, 11, 2, "a"), [Halt; 2]);
+        assert_eq!(reactions(halted, 11, 2, ""), [Halt; 2]);
+        assert_eq!(reactions(halted, 11, 2, "b"), [Report; 2]);
+        assert_eq!(halted.reaction(&PeerReport::default(), true, true), Report);
     }
 
     #[test]
@@ -177,67 +178,31 @@ mod tests {
         let added = Replacement::new(&Member::default(), vec!["a".into()], 1).new;
         let report = PeerReport {
             members: vec![added.clone()],
-            ..report(11, added.id.0, "", false, true)
+            ..report(11, added.id.0, "", true)
         };
-        assert_eq!(
-            CALLED.reaction(CALLED.claim(&report, true), true),
-            Reaction::Report
-        );
+        assert_eq!(SEVERAL.reaction(&report, true, true), Report);
     }
 
     #[test]
-    fn meeting_has_no_claim_if_an_own_member_responds_in_place_of_the_caller() {
+    fn meeting_ignores_an_own_member_that_responds_in_place_of_the_caller() {
         let restored = LineageIdentity::Founding(Origin::Backup { revision: 2, keys: 1 });
         for (cluster_id, reporter, lineage, expected) in [
-            (10, 3, Some(CALLED.identity), Claim::None),
-            (10, 3, None, Claim::None),
-            (10, 3, Some(restored), Claim::Member),
-            (10, 4, None, Claim::Member),
-            (11, 3, None, Claim::Member),
+            (10, 3, Some(SEVERAL.identity), Report),
+            (10, 3, None, Report),
+            (10, 3, Some(restored), Yield),
+            (10, 4, None, Yield),
+            (11, 3, None, Yield),
         ] {
             let mut report = PeerReport {
                 lineage,
-                ..report(cluster_id, 1, "a", true, true)
+                ..report(cluster_id, 1, "a", true)
             };
             report.members.push(Member {
                 id: MemberId(reporter),
                 peer_urls: vec![report.url.clone()],
                 ..Member::default()
             });
-            assert_eq!(CALLED.claim(&report, true), expected, "{report:?}");
-        }
-    }
-
-    #[test]
-    fn meeting_never_gives_up_writes_and_never_halts_several_voters() {
-        use Reaction::{Halt, Report, Yield};
-        let claims = [
-            Claim::None,
-            Claim::Awaited,
-            Claim::Added,
-            Claim::Member,
-            Claim::Namesake,
-        ];
-        for (is_written, is_sole_voter, is_caller_member, expected) in [
-            (true, false, false, [Report; 5]),
-            (true, false, true, [Report; 5]),
-            (false, false, false, [Report; 5]),
-            (false, false, true, [Report, Yield, Yield, Yield, Report]),
-            (true, true, false, [Report, Report, Halt, Halt, Halt]),
-            (true, true, true, [Report, Report, Halt, Halt, Halt]),
-            (false, true, false, [Report, Yield, Yield, Yield, Halt]),
-            (false, true, true, [Report, Yield, Yield, Yield, Halt]),
-        ] {
-            let called = Called {
-                is_written,
-                is_sole_voter,
-                ..CALLED
-            };
-            assert_eq!(
-                claims.map(|it| called.reaction(it, is_caller_member)),
-                expected,
-                "{called:?}"
-            );
+            assert_eq!(SEVERAL.reaction(&report, true, true), expected, "{report:?}");
         }
     }
 }

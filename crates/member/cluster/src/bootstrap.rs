@@ -74,6 +74,8 @@ pub enum BootstrapError {
          --initial-cluster-state=new on all to begin with an empty cluster"
     )]
     NoResponse(String),
+    #[error("{0}. Then start it again")]
+    CannotBeReplaced(String),
     #[error(
         "--initial-cluster-state is \"existing\", but --initial-cluster lists only this member; list all members, \
          as `etcdctl member add` prints them, or set the state to \"new\" to start a new cluster"
@@ -235,20 +237,28 @@ pub fn warn_if_flags_are_ignored(replica: &Replica) {
             "this member is a cluster of one, although --initial-cluster lists others"
         );
     }
-    let advertised = config.initial_advertise_peer_urls.iter();
-    let advertised: Vec<String> = advertised.map(ToString::to_string).collect();
-    if BTreeSet::from_iter(&advertised) != BTreeSet::from_iter(&own.peer_urls) {
+    if is_listed_with_other_urls(replica) {
         tracing::warn!(
             "listed-peer-urls" = own.peer_urls.join(","),
             cure = format!(
                 "new members call the listed URLs. If those are outdated, run `etcdctl member update {} \
                  --peer-urls={}` before you add one",
                 own.id,
-                advertised.join(",")
+                config.peer_urls().join(",")
             ),
             "this member is listed with other URLs than --initial-advertise-peer-urls"
         );
     }
+}
+
+/// Whether the cluster has other peer URLs for this member than its flag.
+pub fn is_listed_with_other_urls(replica: &Replica) -> bool {
+    let (membership, advertised) = (
+        &replica.status.replicated().membership,
+        replica.config.peer_urls(),
+    );
+    let own = membership.get(replica.id);
+    own.is_some_and(|own| BTreeSet::from_iter(&own.peer_urls) != BTreeSet::from_iter(&advertised))
 }
 
 /// Looks up the members in DNS.
@@ -336,7 +346,7 @@ async fn finds_cluster(context: &Context, id: MemberId) -> bool {
         let responds = |(name, urls): (&String, &Vec<Url>)| {
             *name == config.name || urls.iter().any(|url| responding.contains(url.as_str()))
         };
-        if !config.wait_for_all_founders || config.initial_cluster.iter().all(responds) {
+        if !config.wait_for_all_bootstrap_members || config.initial_cluster.iter().all(responds) {
             return false;
         }
         context.waiting.set(MISSING_FOUNDER);

@@ -89,7 +89,7 @@ pub async fn run(replica: Arc<Replica>, client: MemberClient) {
                     schedule.on_no_result(now(), random_seed());
                 }
             }
-            () = replica.comparisons.wait_for_install() => schedule.on_install(now()),
+            () = replica.comparisons.wait_until_due() => schedule.on_install(now()),
             () = sleep_until((replica.started + schedule.due()).into()) => {
                 // The barrier keeps a member that lags or has no leader from filling the log with requests.
                 if replica.read_barrier().await.is_ok() && !replica.comparisons.has_next() {

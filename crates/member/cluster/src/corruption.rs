@@ -8,9 +8,10 @@
 //! | rolling | every two seconds, on the leader | hashes of the changes that entries made, see [`cluster_policy::state_hash`] |
 //!
 //! The first three are etcd's, and include members in Go. The last one only works between Keelson members,
-//! and costs next to nothing.
+//! and costs next to nothing. It stops no cluster that etcd would run: unless the periodic or the compaction
+//! check is on, it only reports, through a [comparison of contents](crate::comparison).
 //!
-//! A mismatch raises alarm CORRUPT for the members that differ from a quorum, which may include the leader.
+//! Otherwise a mismatch raises alarm CORRUPT for the members that differ from a quorum, which may include the leader.
 //! If no quorum agrees, the alarm has member ID 0, which stands for the whole cluster. The members' IDs come
 //! from the membership, not from their responses.
 
@@ -42,6 +43,8 @@ pub const STATE_HASH_PATH: &str = "/keelson/statehash";
 pub const HASH_KV_PATH: &str = "/members/hashkv";
 /// Interval of the rolling check.
 const ROLLING_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two reports of the rolling check, because members that differ once differ at most entries.
+const REPORT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Rounds in which a member without [`STATE_HASH_PATH`] is skipped. It may be replaced by a Keelson member
 /// later.
 const SKIPPED_ROUNDS: u32 = 30;
@@ -208,13 +211,13 @@ pub fn check_at_start<'a>(
     })
 }
 
+fn periodic_interval(replica: &Replica) -> Option<Duration> {
+    replica.config.corrupt_check_time.filter(|it| !it.is_zero())
+}
+
 /// Runs the periodic check, if it is enabled.
 pub async fn check_periodically(replica: Arc<Replica>, client: MemberClient) {
-    let Some(interval) = replica
-        .config
-        .corrupt_check_time
-        .filter(|interval| !interval.is_zero())
-    else {
+    let Some(interval) = periodic_interval(&replica) else {
         return;
     };
     loop {
@@ -380,7 +383,9 @@ struct Peer {
 /// Runs the rolling check.
 pub async fn check_state_hashes(replica: Arc<Replica>, client: MemberClient) {
     let mut peers: HashMap<MemberId, Peer> = HashMap::new();
-    let mut undecided = 0;
+    let (mut undecided, mut report_at) = (0, Instant::now());
+    let raises_alarm =
+        periodic_interval(&replica).is_some() || replica.config.feature_gates.enabled(Gate::CompactHashCheck);
     loop {
         tokio::time::sleep(ROLLING_INTERVAL).await;
         if !replica.status.raft().leads {
@@ -393,6 +398,15 @@ pub async fn check_state_hashes(replica: Arc<Replica>, client: MemberClient) {
             record_compared(&replica, &mut peers, &marks);
             continue;
         };
+        if !raises_alarm {
+            if report_at <= Instant::now() {
+                report_at = Instant::now() + REPORT_INTERVAL;
+                log_difference(window);
+                replica.comparisons.make_due();
+            }
+            record_compared(&replica, &mut peers, &marks);
+            continue;
+        }
         let members = replica.status.replicated().members.len();
         let sums = window_sums(&replica, &client, window).await;
         let verdict = match compare_members(&sums, members) {
@@ -405,11 +419,7 @@ pub async fn check_state_hashes(replica: Arc<Replica>, client: MemberClient) {
             undecided += 1;
             continue;
         }
-        tracing::error!(
-            after = window.after,
-            upto = window.upto,
-            "members applied these entries differently"
-        );
+        log_difference(window);
         raise_alarm(&replica, "the state hashes of members differ", verdict).await;
         undecided = 0;
         // If the proposal has failed, the next round finds the difference again.
@@ -417,6 +427,10 @@ pub async fn check_state_hashes(replica: Arc<Replica>, client: MemberClient) {
             record_compared(&replica, &mut peers, &marks);
         }
     }
+}
+
+fn log_difference(Window { after, upto }: Window) {
+    tracing::error!(after, upto, "members applied these entries differently");
 }
 
 type Marks = Vec<(MemberId, Vec<PartialSum>)>;

@@ -12,19 +12,22 @@ use cluster_policy::lineage::LineageIdentity;
 use futures_util::future::LocalBoxFuture;
 use replica::Replica;
 
-use crate::bootstrap::other_peer_urls;
+use crate::bootstrap::{is_listed_with_other_urls, other_peer_urls};
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
 use crate::waiting::{CATCHING_UP, Reminder, Waiting};
 
 /// Pause between rounds of requests.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
+/// The same for a member that has moved, and takes part in raft already.
+const MOVED_PAUSE: Duration = Duration::from_secs(1);
 
 const UNCONFIRMED_FOUNDER: &str = "no other member has confirmed the ID of this one; start the others, and open the \
     peer ports between them. The log has each address and error. If all members have lost their data, begin with an \
     empty cluster: give each a new --data-dir and the same --initial-cluster";
-pub(crate) const MISSING_FOUNDER: &str = "with --wait-for-all-founders, a new cluster begins only when all members of \
-    --initial-cluster run, because a missing one may have the data of an earlier cluster; start them, and open the peer \
-    ports between them. The log has each address and error";
+pub(crate) const MISSING_FOUNDER: &str = "with --wait-for-all-bootstrap-members, a new cluster begins only when all members \
+    of --initial-cluster run, because a missing one may have the data of an earlier cluster; start them, and open \
+    the peer ports between them. If one is gone for good, as after a restore, start the others without this flag. \
+    The log has each address and error";
 const UNCONFIRMED_URLS: &str = "the peer URLs of this member have changed, and no other member has confirmed its ID; \
     start the others and run `etcdctl member update`. If all members have new addresses, stop them and run \
     `etcdutl recover DIRECTORY... --data-dir=NEW`. The log has each address and error";
@@ -81,6 +84,14 @@ impl<'a> IdCheck<'a> {
                     log_delay(&self.member, replica.lineages.identity(), &received, self.cure());
                 }
                 tokio::time::sleep(ROUND_PAUSE).await;
+            }
+            // The data may be a copy, whose original starts later.
+            while self.member.data == LocalData::UrlsChanged && is_listed_with_other_urls(replica) {
+                let reports = self.request_reports(RUNNING_TIMEOUT).await.reports;
+                if let Err(refusal) = confirm(&self.member, &reports) {
+                    return refusal;
+                }
+                tokio::time::sleep(MOVED_PAUSE).await;
             }
             std::future::pending().await
         })
@@ -139,7 +150,9 @@ impl<'a> IdCheck<'a> {
     }
 
     fn waits_for_all(&self) -> bool {
-        self.replica.config.wait_for_all_founders && self.is_of_founder() && !self.replica.peers.takes_part()
+        self.replica.config.wait_for_all_bootstrap_members
+            && self.is_of_founder()
+            && !self.replica.peers.takes_part()
     }
 
     fn cure(&self) -> &'static str {
@@ -166,12 +179,10 @@ impl<'a> IdCheck<'a> {
         let has_moved = member.data == LocalData::UrlsChanged;
         let recorded = own.first().filter(|_| has_moved);
         let recorded_urls = recorded.map_or(&[][..], |recorded| &recorded.peer_urls);
-        // In a cluster of two there is no quorum without this member, so no report can be up to date.
-        let wants_current = has_moved && self.urls.len() > 1;
         let query = ReportQuery {
             recorded_urls,
             wants_all: self.waits_for_all(),
-            ..ReportQuery::of(replica, timeout, wants_current)
+            ..ReportQuery::of(replica, timeout, false)
         };
         let urls: Vec<String> = self.urls.iter().chain(recorded_urls).cloned().collect();
         let received = query.send(&urls).await;

@@ -59,6 +59,11 @@ use state_machine::MemberChange;
 
 use crate::waiting::Waiting;
 
+const OTHER_URLS: &str = "the stored peer URLs of this member differ from --initial-advertise-peer-urls, and members \
+    call the stored ones; go back to the former URLs, and change them with `etcdctl member update`";
+const CONTRADICTED: &str = "this member is out of service; restart it, and if that does not help, keep its data \
+    directory, and replace it with `etcdctl member replace`";
+
 /// The settings and handles that exist before the member starts. Cheap to clone.
 #[derive(Clone)]
 pub struct Context {
@@ -72,7 +77,15 @@ pub struct Context {
 
 /// The problems that need an operator, for `/health`.
 pub fn notices(replica: &Replica) -> Vec<String> {
+    let has_no_leader_for_its_urls =
+        replica.leader().is_none() && bootstrap::is_listed_with_other_urls(replica);
     let texts = [
+        has_no_leader_for_its_urls.then(|| OTHER_URLS.to_owned()),
+        replica
+            .status
+            .raft()
+            .contradicted
+            .then(|| CONTRADICTED.to_owned()),
         meetings::notice(replica),
         damage::notice(replica),
         replica.comparisons.difference(),

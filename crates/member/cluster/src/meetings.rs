@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::PeerReport;
 use cluster_policy::lineage::{Lineage, LineageIdentity, Origin, Summary};
-use cluster_policy::meeting::{Called, Claim, Reaction};
+use cluster_policy::meeting::{Called, Reaction};
 use futures_util::future::LocalBoxFuture;
 use replica::Replica;
 use replica::lineages::{Contact, Meeting};
@@ -24,8 +24,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval at which a judgement in progress looks for new callers.
 const NEW_CALLER_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Begins with [`doctor::CHOOSE_HISTORY`].
-const CHOICES: &str = "Choose one history. Stop the members of the other, move their data directories away and start \
+const CHOICES: &str = "Stop the members of the unwanted one, move their data directories away and start \
     them again: they are replaced, or wait for `etcdctl member replace`. If the chosen history has no quorum, stop all \
     members and run `etcdutl recover DIRECTORY --data-dir=NEW` with its data. To keep this member's history while the \
     other runs, run `etcdctl endpoint keep` at this member";
@@ -104,7 +103,10 @@ async fn wait_for_new_caller(replica: &Replica, known: &[Contact]) {
 
 /// `None` for a member of another cluster that only has an outdated address.
 async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<PeerReport>)> {
-    let query = ReportQuery::of(replica, REQUEST_TIMEOUT, other.is_of_other_cluster);
+    let (is_written, is_sole_voter) = (replica.lineages.summary().is_written, replica.lineages.is_alone());
+    // A caller takes seconds to show that it has no quorum, so it is asked only if that matters.
+    let wants_current = other.is_of_other_cluster || is_written && is_sole_voter;
+    let query = ReportQuery::of(replica, REQUEST_TIMEOUT, wants_current);
     let report = query.send(&other.urls).await.reports.pop();
     let members = replica.members();
     let called = Called {
@@ -115,16 +117,16 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
         name: &replica.config.name,
         is_written: replica.lineages.summary().is_written,
         is_sole_voter: replica.lineages.is_alone(),
+        is_halted: replica.status.is_halted(),
     };
-    let is_written = other.summary.is_some_and(|summary| summary.is_written);
-    let claim = report
-        .as_ref()
-        .map_or(Claim::None, |report| called.claim(report, is_written));
+    let is_other_written = other.summary.is_some_and(|summary| summary.is_written);
     let is_member = members.iter().any(|member| {
         let has_url = member.peer_urls.iter().any(|url| other.urls.contains(url));
         member.id != replica.id && (member.id == other.id || has_url)
     });
-    let reaction = called.reaction(claim, is_member);
+    let reaction = report.as_ref().map_or(Reaction::Report, |it| {
+        called.reaction(it, is_other_written, is_member)
+    });
     if reaction != Reaction::Report {
         replica.status.set_halted(true);
     }
@@ -139,11 +141,19 @@ async fn judge(replica: &Replica, other: Contact) -> Option<(Meeting, Option<Pee
     let is_gone = report
         .as_ref()
         .is_some_and(|report| called.is_of_own_member(report));
-    let lists_this = report
-        .as_ref()
-        .is_some_and(|it| it.owner_of_urls == Some(replica.id));
-    let matters = !other.is_of_other_cluster || (is_member || lists_this) && !is_gone || claim != Claim::None;
-    matters.then_some((Meeting { other, reaction }, report))
+    let listed = report.as_ref().and_then(PeerReport::at_own_urls);
+    let lists_this = listed.is_some_and(|it| it.id == replica.id || it.name == called.name);
+    let matters =
+        !other.is_of_other_cluster || (is_member || lists_this) && !is_gone || reaction != Reaction::Report;
+    let listed_id = listed.map(|it| it.id).filter(|_| called.is_sole_voter);
+    matters.then_some((
+        Meeting {
+            other,
+            reaction,
+            listed_id,
+        },
+        report,
+    ))
 }
 
 fn set_meetings(replica: &Replica, meetings: Vec<Meeting>) {
@@ -180,7 +190,7 @@ fn log_meeting(replica: &Replica, meeting: &Meeting) {
         "is-halted" = meeting.reaction != Reaction::Report,
         // Start scripts wait for this text of etcd to find a member that its cluster does not accept.
         error = replica.leader().is_none().then_some("cluster ID mismatch"),
-        cure = CHOICES,
+        cure = cure(meeting),
         "two members have different histories of this cluster; neither is changed"
     );
 }
@@ -189,12 +199,25 @@ fn log_meeting(replica: &Replica, meeting: &Meeting) {
 pub fn notice(replica: &Replica) -> Option<String> {
     let meeting = replica.lineages.meetings().into_iter().next()?;
     let details = format!(
-        "this member has {}; member {} has {}. {CHOICES}",
+        "this member has {}; member {} has {}. {}",
         describe(Some(&replica.lineages.summary())),
         meeting.other.id,
         describe(meeting.other.summary.as_ref()),
+        cure(&meeting),
     );
     Some(doctor::Notice::TwoHistories.with_details(&details))
+}
+
+/// The simplest cure is first.
+fn cure(meeting: &Meeting) -> String {
+    let removal = meeting.listed_id.map(|id| {
+        format!("If this member is a cluster of its own, run `etcdctl member remove {id}` in the other one. If not: ")
+    });
+    format!(
+        "{} {}{CHOICES}",
+        doctor::CHOOSE_HISTORY,
+        removal.unwrap_or_default()
+    )
 }
 
 fn describe(summary: Option<&Summary>) -> String {
@@ -226,12 +249,4 @@ fn describe(summary: Option<&Summary>) -> String {
         },
     };
     format!("{founded} (revision {revision}, keys: {keys})")
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn doctor_finds_where_the_choices_begin() {
-        assert!(super::CHOICES.starts_with(doctor::CHOOSE_HISTORY));
-    }
 }

@@ -109,11 +109,7 @@ async fn check_conversion(context: &Context, logged: &LoggedCluster) -> Result<(
     let urls = [logged.other_peer_urls(), recorded_urls.to_vec()].concat();
     let query = ReportQuery {
         recorded_urls,
-        ..ReportQuery::before_start(
-            context,
-            STARTING_TIMEOUT,
-            data == LocalData::UrlsChanged && logged.members.len() > 2,
-        )
+        ..ReportQuery::before_start(context, STARTING_TIMEOUT, false)
     };
     let member = unconfirmed_member(config, logged.id, logged.cluster_id, data);
     match confirm(&member, &query.send(&urls).await.reports) {

@@ -38,11 +38,16 @@ const ADDITIONS_MAX: u32 = 50;
 const PROBE_PAUSE: Duration = Duration::from_secs(4);
 /// Time in which an operator who has removed the lost ID can add a new one, before this server ends.
 const OPERATOR_ADDS_WITHIN: Duration = Duration::from_secs(15);
+/// Time after which a member that can't be replaced exits, unless `--join-timeout` is longer. An election takes
+/// less. The exit stops a rollout that would otherwise go on to empty the other members.
+const EXIT_AFTER: Duration = Duration::from_secs(5);
 /// Stands for a lost ID that is no longer known. No member has it.
 const UNKNOWN_ID: MemberId = MemberId(0);
 
 const NO_RESPONSE: &str = "this member has no data, and the members of its cluster do not respond; start them, and \
     open the peer ports between them. To bootstrap a new cluster instead, move this member's data directory away";
+const ANOTHER_WAITS: &str = "this member has no data, and neither has another one. Check --data-dir and the mounts \
+    of both. If the data is lost, let the other one be replaced first";
 
 /// Waits until the cluster has an unused ID for this member. Returns `None` if the cluster is gone.
 ///
@@ -62,10 +67,15 @@ pub async fn rejoin(
         logged: None,
     };
     let mut reminder = Reminder::new(Instant::now());
+    let exit_after = context.config.join_timeout.unwrap_or_default().max(EXIT_AFTER);
+    // Of two members that wait, the first one goes on.
+    let (mut is_second, mut replaceable_at) = (true, Instant::now());
     loop {
         let received = driver.request_reports().await;
         let reports = &received.reports;
-        let step = match driver.affiliation.standing(reports, &received.without_data()) {
+        let without_data = received.without_data();
+        is_second &= !without_data.is_empty();
+        let step = match driver.affiliation.standing(reports, &without_data) {
             Standing::ClusterIsGone => {
                 tracing::info!("no member has the data of this member's former cluster any more");
                 return Ok(None);
@@ -78,12 +88,19 @@ pub async fn rejoin(
         };
         driver.log(&step);
         if let Step::Wait(obstacle) = step {
-            let cure = if reports.is_empty() {
-                NO_RESPONSE
-            } else {
-                advice(obstacle)
+            let cure = match obstacle {
+                _ if reports.is_empty() => NO_RESPONSE.to_owned(),
+                Obstacle::Delay if is_second => ANOTHER_WAITS.to_owned(),
+                _ => advice(obstacle, driver.lost_id()),
             };
-            context.waiting.set(cure);
+            context.waiting.set(&cure);
+            if obstacle != Obstacle::NoQuorum && !is_second {
+                replaceable_at = Instant::now();
+            } else if replaceable_at.elapsed() > exit_after {
+                let error = received.describe_failures();
+                tracing::warn!(error, "this member has lost its data, and cannot be replaced yet");
+                return Err(BootstrapError::CannotBeReplaced(cure));
+            }
             if obstacle != Obstacle::Delay && reminder.is_due(Instant::now()) {
                 let error = received.describe_failures();
                 tracing::warn!(
@@ -169,18 +186,14 @@ impl Driver<'_> {
             );
         }
         self.lost_since.get_or_insert_with(Instant::now);
-        let mut peer_urls: Vec<String> = config
-            .initial_advertise_peer_urls
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let mut peer_urls = config.peer_urls();
         peer_urls.sort_unstable();
         // The new ID has the role of the lost member, and the time of its removal.
         let replacement = Replacement::new(lost, peer_urls, unix_secs());
         let step = match replacement.next_step(&self.observe(report, reports), limits(config)) {
             Step::IdIsAlive => return Err(self.refusal(Reason::IdIsAlive(lost.id))),
-            _ if !is_permitted => Step::Wait(Obstacle::OtherFlags),
             _ if !report.is_current => Step::Wait(Obstacle::NoQuorum),
+            _ if !is_permitted => Step::Wait(Obstacle::OtherFlags),
             step => step,
         };
         if matches!(step, Step::Change(_)) || self.probe_at <= Instant::now() {
@@ -280,9 +293,12 @@ impl Driver<'_> {
         }
     }
 
+    fn lost_id(&self) -> MemberId {
+        self.affiliation.lost.map_or(UNKNOWN_ID, MemberId)
+    }
+
     fn refusal(&self, reason: Reason) -> BootstrapError {
-        let id = self.affiliation.lost.map_or(UNKNOWN_ID, MemberId);
-        let cluster_id = ClusterId(self.affiliation.cluster_id);
+        let (id, cluster_id) = (self.lost_id(), ClusterId(self.affiliation.cluster_id));
         let member = unconfirmed_member(&self.context.config, id, cluster_id, LocalData::Empty);
         Refusal { member, reason }.into()
     }
@@ -350,8 +366,8 @@ impl Driver<'_> {
 }
 
 /// The reason for a member's wait, and its cure.
-fn advice(obstacle: Obstacle) -> &'static str {
-    match obstacle {
+fn advice(obstacle: Obstacle, lost: MemberId) -> String {
+    let text = match obstacle {
         Obstacle::Delay => {
             "this member has lost its data, and is replaced after --auto-replace-delay; if the data still exists, \
              stop the member and mount it"
@@ -366,9 +382,12 @@ fn advice(obstacle: Obstacle) -> &'static str {
              If it is lost, run `etcdctl member replace NAME`, or start this member with --auto-replace-interval=0s"
         }
         Obstacle::OtherFlags => {
-            "this member has no data, and waits for an operator: a running cluster has a member at its peer URL, but with \
-             another name or other initial members. To take that member's place, run `etcdctl member replace NAME`. To bootstrap \
-             a new cluster instead, use a new --initial-cluster-token"
+            return format!(
+                "this member has no data, and waits for an operator: a running cluster has a member at its peer \
+                 URL, but with another name or other initial members. If this is a new cluster, run `etcdctl member \
+                 remove {lost}` in that one, and start this member with an empty --data-dir. To take that member's \
+                 place, run `etcdctl member replace NAME`"
+            );
         }
         Obstacle::TwoLineages => {
             "this member has no data, and the other members have two histories of the cluster. Choose one history: stop the \
@@ -384,7 +403,8 @@ fn advice(obstacle: Obstacle) -> &'static str {
              run `etcdctl member remove` for it"
         }
         Obstacle::CatchingUp => "this member replaces one that has lost its data, and is catching up",
-    }
+    };
+    text.to_owned()
 }
 
 fn limits(config: &Config) -> Limits {
@@ -426,7 +446,7 @@ async fn become_voter(replica: &Replica, context: &Context, replacement: &Replac
                 },
                 Step::Wait(reason) => {
                     if obstacle.replace(reason) != Some(reason) {
-                        context.waiting.set(advice(reason));
+                        context.waiting.set(&advice(reason, replacement.lost));
                         tracing::info!(%reason, "waiting before this member may vote and serve clients");
                     }
                 }

@@ -49,6 +49,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 struct Contacts {
     /// A random number that identifies the process.
     process: u64,
+    /// The member's own ID. `None` in older releases.
+    id: Option<u64>,
     /// Those that have sent votes or acknowledgements since the process started.
     #[serde(rename = "relied_on")]
     promised_by: Vec<u64>,
@@ -185,6 +187,7 @@ impl<'a> ReportQuery<'a> {
         let to_ids = |ids: Vec<u64>| ids.into_iter().map(MemberId).collect();
         Ok(Some(PeerReport {
             cluster_id,
+            id: contacts.id.map(MemberId),
             owner_of_urls: owner(&members, self.peer_urls),
             members,
             promised_by: to_ids(contacts.promised_by),
@@ -218,6 +221,7 @@ pub fn contacts(replica: &Replica) -> Response<Bytes> {
     let members = replicated.members.iter().map(|member| member.id);
     let contacts = Contacts {
         process: replica.process,
+        id: Some(replica.id.0),
         promised_by: replica.peers.promised_by().iter().map(|id| id.0).collect(),
         connected: members
             .filter(|id| replica.peers.active_since(MemberId(*id)).is_some())

@@ -14,21 +14,21 @@ pub const CATCHING_UP: &str = "this member is catching up";
 
 /// The reason why clients are not served yet. Cheap to clone.
 ///
-/// Anyone can read it in `/health`, so it is a fixed text. Addresses and errors belong in the log.
+/// Anyone can read it in `/health`, so addresses and errors belong in the log instead.
 #[derive(Clone)]
-pub struct Waiting(Arc<Mutex<Option<&'static str>>>);
+pub struct Waiting(Arc<Mutex<Option<String>>>);
 
 impl Default for Waiting {
     fn default() -> Self {
-        Waiting(Arc::new(Mutex::new(Some(OPENING))))
+        Waiting(Arc::new(Mutex::new(Some(OPENING.to_owned()))))
     }
 }
 
 impl Waiting {
     /// Has no effect after [`end`](Self::end).
-    pub fn set(&self, reason: &'static str) {
+    pub fn set(&self, reason: &str) {
         if let Some(current) = &mut *self.0.lock() {
-            *current = reason;
+            reason.clone_into(current);
         }
     }
 
@@ -36,8 +36,8 @@ impl Waiting {
         *self.0.lock() = None;
     }
 
-    pub fn reason(&self) -> Option<&'static str> {
-        *self.0.lock()
+    pub fn reason(&self) -> Option<String> {
+        self.0.lock().clone()
     }
 }
 
@@ -66,7 +66,7 @@ mod tests {
     fn waiting_does_not_begin_again_after_its_end() {
         let waiting = Waiting::default();
         waiting.set(CATCHING_UP);
-        assert_eq!(waiting.reason(), Some(CATCHING_UP));
+        assert_eq!(waiting.reason().as_deref(), Some(CATCHING_UP));
         waiting.end();
         waiting.set(CATCHING_UP);
         assert_eq!(waiting.reason(), None);

@@ -100,16 +100,13 @@ impl maintenance_server::Maintenance for Maintenance {
         if raft.leader.is_none() {
             errors.push(ErrorKind::NoLeader.text().to_owned());
         }
-        if raft.contradicted {
-            errors.push(ErrorKind::LogsContradict.text().to_owned());
-        }
         errors.extend(
             self.replica
                 .status
                 .stall()
                 .map(|stall| ErrorKind::from(stall).to_string()),
         );
-        errors.extend(cluster::meetings::notice(&self.replica).filter(|_| !can_serve(&self.replica)));
+        errors.extend(cluster::meetings::notice(&self.replica).filter(|_| raft.leader.is_none()));
         errors.extend(cluster::damage::notice(&self.replica));
         errors.extend(self.replica.comparisons.difference());
         errors.extend(replicated.alarms.iter().map(alarm_text));
@@ -278,12 +275,8 @@ impl maintenance_server::Maintenance for Maintenance {
 fn notices(replica: &Replica) -> impl Iterator<Item = String> {
     let progress = replica.received.progress(replica.mvcc.current());
     let own = progress.map(|progress| format!("receiving missing changes: {progress}"));
-    let meeting = cluster::meetings::notice(replica).filter(|_| can_serve(replica));
+    let meeting = cluster::meetings::notice(replica).filter(|_| replica.leader().is_some());
     own.into_iter().chain(replica.transfers.describe()).chain(meeting)
-}
-
-fn can_serve(replica: &Replica) -> bool {
-    replica.leader().is_some() && !replica.status.is_halted()
 }
 
 /// Blocks until the backup is sent, or the client is gone.

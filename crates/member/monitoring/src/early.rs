@@ -53,7 +53,7 @@ impl EarlyEndpoints {
             return text(StatusCode::SERVICE_UNAVAILABLE, only);
         }
         let path = request.uri.path();
-        let reason = health::starting(self.waiting.reason().unwrap_or(CATCHING_UP));
+        let reason = health::starting(self.waiting.reason().as_deref().unwrap_or(CATCHING_UP));
         match Route::of(path) {
             Some(Route::Health) => health::unhealthy(&reason),
             // A waiting member counts as alive, because a restart would only begin the wait again.

@@ -48,9 +48,11 @@ impl MemberStatus for RunningMember {
 
     fn waits_for(&self) -> Option<String> {
         match (
-            self.waiting.reason()?,
+            self.waiting.reason()?.as_str(),
             self.replica.received.progress(self.replica.mvcc.current()),
         ) {
+            // The read of a health check names that reason.
+            _ if self.replica.status.out_of_service().is_some() => None,
             (CATCHING_UP, _) if self.replica.leader().is_none() => None,
             (_, Some(progress)) => Some(format!("receiving missing changes: {progress}")),
             (reason, None) => Some(reason.to_owned()),

@@ -26,6 +26,9 @@ use monitoring::{EarlyEndpoints, HttpEndpoints, ReceivedValue, Route};
 use crate::clean_path;
 use crate::peer_endpoints::PeerEndpoints;
 
+/// The calls with which an operator ends a halt. A member that is out of service takes them over HTTP/1.
+const OPERATOR_CALLS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/keelson.v1.Repair/Keep"];
+
 /// Routes requests to everything that a listener serves.
 #[derive(Clone, Default)]
 pub struct Router {
@@ -35,6 +38,7 @@ pub struct Router {
     /// Instead of `endpoints`, for a port that is served before the member has started.
     early: Option<EarlyEndpoints>,
     peers: Option<PeerRoutes>,
+    is_out_of_service: bool,
 }
 
 /// Paths for requests of other members.
@@ -104,6 +108,14 @@ impl Router {
         }
     }
 
+    /// Refuses HTTP/2 and all calls of clients, if the member is out of service.
+    pub(crate) fn out_of_service(self, is_out_of_service: bool) -> Self {
+        Router {
+            is_out_of_service,
+            ..self
+        }
+    }
+
     /// Name for the served protocols in the log.
     pub(super) fn traffic(&self) -> &'static str {
         match (&self.grpc, &self.endpoints) {
@@ -128,6 +140,10 @@ impl Service for Router {
         }
     }
 
+    fn accepts_http2(&self) -> bool {
+        !self.is_out_of_service
+    }
+
     /// Calls with a stream of requests may pause. Other limits apply to them.
     fn may_pause(&self, path: &str) -> bool {
         DirectMethod::find(path.as_bytes()).is_some_and(DirectMethod::is_stream)
@@ -146,6 +162,14 @@ impl Service for Router {
     }
 
     fn respond(&self, request: Request<RequestBody>) -> ResponseFuture {
+        let path = request.uri().path();
+        if self.is_out_of_service
+            && (is_grpc(&request) || is_gateway_path(path))
+            && !OPERATOR_CALLS.contains(&path)
+        {
+            let refusal = "this member is out of service; /health says why\n";
+            return ready(text(StatusCode::SERVICE_UNAVAILABLE, refusal));
+        }
         if let Some(grpc) = self.grpc.as_ref().filter(|_| is_grpc(&request)) {
             let response = grpc.call(request.map(CallBody::Network));
             return Box::pin(async move {

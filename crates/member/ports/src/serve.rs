@@ -57,13 +57,15 @@ impl Ports {
         );
     }
 
-    /// Serves clients: gRPC and HTTP on the same ports, or each on separate ports.
+    /// Serves clients: gRPC and HTTP on the same ports, or each on separate ports. A member that is out
+    /// of service serves only health, metrics and operators.
     pub fn serve_clients(
         &self,
         listeners: &mut Listeners,
         services: Metered,
         endpoints: HttpEndpoints,
         config: &Config,
+        is_out_of_service: bool,
     ) {
         let limit = ConnectionLimit::new(listeners.client_connections_max);
         let endpoints_beside_grpc = listeners.client_http.is_empty().then(|| endpoints.clone());
@@ -71,8 +73,10 @@ impl Ports {
             .enable_grpc_gateway
             .then(|| Gateway::new(services.clone(), config, self.0.stop_signal()));
         let grpc = Router::grpc(services, endpoints_beside_grpc).with_gateway(gateway.clone());
+        let grpc = grpc.out_of_service(is_out_of_service);
         self.serve(Port::Client, &mut listeners.client, &grpc, &limit);
         let http = Router::http(endpoints).with_gateway(gateway);
+        let http = http.out_of_service(is_out_of_service);
         self.serve(Port::Client, &mut listeners.client_http, &http, &limit);
     }
 

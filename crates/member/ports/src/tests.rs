@@ -97,6 +97,7 @@ impl Server {
             Metered::new(Arc::new(services), metrics.into()),
             endpoints,
             &self.config,
+            false,
         );
         addresses
     }

@@ -22,7 +22,7 @@ pub use self::leases::{checkpoint_all, lease_checkpoints};
 
 /// Pause between two attempts to publish this member. An attempt may fail immediately.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
-/// Time that a removed member keeps running.
+/// Time that a member keeps running after it has applied its removal.
 const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 /// Time without a leader after which the log names the way out. Elections take less.
 const LEADERLESS_WARNING_DELAY: Duration = Duration::from_secs(5);
@@ -67,15 +67,20 @@ pub async fn publish(replica: Arc<Replica>) {
         match published {
             Ok(true) => break,
             Ok(false) | Err(ErrorKind::LeaderChanged) => {}
-            Err(ErrorKind::Stopped) => return,
-            // The meeting is logged elsewhere.
-            Err(ErrorKind::TwoLineages) => tokio::time::sleep(PUBLISH_PAUSE).await,
+            Err(ErrorKind::Stopped) => return std::future::pending().await,
+            // These are logged elsewhere.
+            Err(ErrorKind::TwoLineages | ErrorKind::LogsContradict) => {
+                tokio::time::sleep(PUBLISH_PAUSE).await
+            }
             Err(error) => {
                 tracing::warn!(error = %error, "failed to publish local member to cluster through raft");
                 tokio::time::sleep(PUBLISH_PAUSE).await;
             }
         }
     }
+    replica
+        .backlog_end
+        .store(replica.mvcc.current(), Ordering::Relaxed);
     tracing::info!(
         "local-member-id" = %replica.id,
         "cluster-id" = %replica.cluster_id,
@@ -115,25 +120,6 @@ fn attributes(replica: &Replica) -> Attributes {
     }
 }
 
-/// Waits until this member has halted, or its log has contradicted its leader's for a whole request timeout. Such a member
-/// does not catch up, and may have the only copy of a write.
-pub async fn wait_for_conflict(replica: &Replica) {
-    let mut was_contradicted = false;
-    while !replica.status.is_halted() {
-        let is_contradicted = replica.status.raft().contradicted;
-        if is_contradicted && was_contradicted {
-            return;
-        }
-        was_contradicted = is_contradicted;
-        let pause = if is_contradicted {
-            replica.request_timeout()
-        } else {
-            PUBLISH_PAUSE
-        };
-        tokio::time::sleep(pause).await;
-    }
-}
-
 /// Logs the way out of a lost quorum, once for each time without a leader.
 async fn warn_without_leader(replica: Arc<Replica>) {
     loop {
@@ -147,8 +133,7 @@ async fn warn_without_leader(replica: Arc<Replica>) {
     }
 }
 
-/// Waits until this member is removed from its cluster, and then a little longer, so that the other members
-/// learn that it has applied the removal.
+/// Waits until this member is removed from its cluster, and ends its part in raft.
 pub async fn wait_for_removal(replica: Arc<Replica>) {
     replica.status.wait_removed().await;
     tracing::warn!(
@@ -158,10 +143,16 @@ pub async fn wait_for_removal(replica: Arc<Replica>) {
     );
     tracing::warn!(
         "data-dir" = %replica.config.data_dir.display(),
-        cure = "move the directory away instead of deleting it, and keep it until the cluster is healthy. Then start \
-                this member again: it is replaced, or says which `etcdctl member add` it needs. If it was replaced \
-                while it ran with another --data-dir, that directory has its current data",
+        cure = "move the directory away instead of deleting it, and start this member again: it is replaced, or \
+                says which `etcdctl member add` it needs. If it has run without this directory, as before a late \
+                mount or with another --data-dir, it has replaced itself there, and that directory has its \
+                current data. Keep both until the cluster is healthy",
         "data-dir used by this member must be removed"
     );
-    tokio::time::sleep(REMOVAL_GRACE).await;
+    // The others may still need the commit index from it. A member that only hears of its removal has
+    // outdated members, and could form a quorum with other removed ones.
+    if replica.status.replicated().membership.is_removed(replica.id) {
+        tokio::time::sleep(REMOVAL_GRACE).await;
+    }
+    replica.peers.stop();
 }

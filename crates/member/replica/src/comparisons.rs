@@ -16,7 +16,7 @@ const REMEMBERED_MAX: usize = 16;
 pub struct Comparisons {
     state: Mutex<State>,
     requested: Notify,
-    installed: Notify,
+    due: Notify,
 }
 
 #[derive(Default)]
@@ -92,12 +92,12 @@ impl Comparisons {
         self.state.lock().difference = difference;
     }
 
-    /// Reports that this member has installed a snapshot, which the rolling hash does not cover.
-    pub fn report_install(&self) {
-        self.installed.notify_one();
+    /// Has a comparison requested soon: the rolling hash has differed, or does not cover an installed snapshot.
+    pub fn make_due(&self) {
+        self.due.notify_one();
     }
 
-    pub async fn wait_for_install(&self) {
-        self.installed.notified().await;
+    pub async fn wait_until_due(&self) {
+        self.due.notified().await;
     }
 }

@@ -100,6 +100,8 @@ impl Contact {
 pub struct Meeting {
     pub other: Contact,
     pub reaction: Reaction,
+    /// The ID under which the other cluster lists the peer URL of this member, if this is a sole voter.
+    pub listed_id: Option<MemberId>,
 }
 
 impl Lineages {

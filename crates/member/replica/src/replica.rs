@@ -5,7 +5,7 @@ mod raft_group;
 mod read;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::time::{Duration, Instant};
 
 use auth::Principal;
@@ -17,7 +17,7 @@ use metrics::Metrics;
 use mvcc::Mvcc;
 use parking_lot::Mutex;
 use proto::etcdserverpb::{AlarmMember, ResponseHeader};
-use settings::Config;
+use settings::{Config, MemoryLimit};
 use state_machine::Member;
 use types::{ClusterId, ErrorKind, Index, LeaseId, MemberId};
 
@@ -26,7 +26,7 @@ use crate::comparisons::Comparisons;
 use crate::job_progress::JobProgress;
 use crate::lineages::Lineages;
 use crate::loops::raft::{Command, RaftLoop};
-use crate::loops::watch::WatchHandle;
+use crate::loops::watch::{Request, WatchHandle};
 use crate::outgoing_transfers::OutgoingTransfers;
 use crate::pacer::Pacer;
 use crate::peers::Peers;
@@ -83,6 +83,8 @@ pub struct Replica {
     pub commit_at_start: Index,
     /// The last entry that the data directory had then. No earlier process has applied a later one from it.
     pub last_index_at_start: Index,
+    /// The revision at which this member has caught up after its start.
+    pub backlog_end: AtomicI64,
     /// When the process started. Lease times count from here.
     pub started: Instant,
 }
@@ -100,7 +102,19 @@ impl Replica {
 
     /// The timeout of a request. Two elections fit into it.
     pub fn request_timeout(&self) -> Duration {
-        Duration::from_secs(5) + 2 * self.config.election_timeout
+        self.config.request_timeout()
+    }
+
+    /// The present limit, which decides what is refused. Buffers are sized by the limit at the start.
+    pub fn memory_limit(&self) -> MemoryLimit {
+        MemoryLimit(Some(self.metrics.memory_limit.get() as u64).filter(|bytes| *bytes > 0))
+    }
+
+    pub fn set_memory_limit(&self, limit: MemoryLimit) {
+        self.metrics.memory_limit.set(limit.0.unwrap_or(0) as i64);
+        self.watches.send(Request::RevisionBytesMax(
+            limit.copied_response_bytes_max() as usize
+        ));
     }
 
     /// A snapshot of the store for a long job. Reading it pauses while clients write.

@@ -12,7 +12,7 @@ use raft_node::Stall;
 use state_machine::{ClusterVersion, Downgrade, Membership, may_create_data};
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use types::{Index, MemberId, Term};
+use types::{ErrorKind, Index, MemberId, Term};
 
 use crate::request_time::LoopTimes;
 
@@ -42,7 +42,7 @@ pub struct SharedStatus {
     applied_changed: Notify,
     leader_changed: Notify,
     is_removed: AtomicBool,
-    removed: Notify,
+    service_changed: Notify,
     replicated_changed: Notify,
     /// The time that the loops have worked on requests.
     pub loop_times: LoopTimes,
@@ -89,7 +89,7 @@ impl SharedStatus {
         self.last.store(raft.last, Ordering::Release);
         self.committed.store(raft.committed, Ordering::Release);
         self.learner.store(raft.learner, Ordering::Release);
-        self.contradicted.store(raft.contradicted, Ordering::Release);
+        self.set_reason(&self.contradicted, raft.contradicted);
         let since = raft.leader_since_ms.map_or(0, |since| since + 1);
         self.leader_since.store(since, Ordering::Release);
         let leader = raft.leader.map_or(0, |id| id.0);
@@ -180,56 +180,56 @@ impl SharedStatus {
     }
 
     pub fn set_halted(&self, is_halted: bool) {
-        self.is_halted.store(is_halted, Ordering::SeqCst);
+        self.set_reason(&self.is_halted, is_halted);
     }
 
-    /// Whether this member refuses writes and linearizable reads because it has met another lineage.
+    /// Whether this member is out of service because it has met another lineage.
     pub fn is_halted(&self) -> bool {
         self.is_halted.load(Ordering::SeqCst)
     }
 
+    /// The reason for which this member must not serve clients, if there is one.
+    pub fn out_of_service(&self) -> Option<ErrorKind> {
+        match () {
+            () if self.is_removed() => Some(ErrorKind::Stopped),
+            () if self.is_halted() => Some(ErrorKind::TwoLineages),
+            () if self.contradicted.load(Ordering::SeqCst) => Some(ErrorKind::LogsContradict),
+            () => None,
+        }
+    }
+
+    fn set_reason(&self, reason: &AtomicBool, holds: bool) {
+        if reason.swap(holds, Ordering::SeqCst) != holds {
+            self.service_changed.notify_waiters();
+        }
+    }
+
+    /// Waits until [`out_of_service`](Self::out_of_service) differs from `known`.
+    pub async fn service_change(&self, known: Option<ErrorKind>) {
+        wait_until(&self.service_changed, || self.out_of_service() != known).await;
+    }
+
     /// Waits until the entry at `index` is applied.
     pub async fn wait_applied(&self, index: Index) {
-        loop {
-            let changed = self.applied_changed.notified();
-            if self.applied() >= index {
-                return;
-            }
-            changed.await;
-        }
+        wait_until(&self.applied_changed, || self.applied() >= index).await;
     }
 
     /// Waits until every entry that is in the log now is applied, or was replaced by those of a new leader.
     pub async fn wait_log_applied(&self) {
         let last = self.raft().last;
-        loop {
-            let changed = self.applied_changed.notified();
-            if self.applied() >= last.min(self.raft().last) {
-                return;
-            }
-            changed.await;
-        }
+        wait_until(&self.applied_changed, || {
+            self.applied() >= last.min(self.raft().last)
+        })
+        .await;
     }
 
     pub async fn wait_leader(&self) {
-        loop {
-            let changed = self.leader_changed.notified();
-            if self.raft().leader.is_some() {
-                return;
-            }
-            changed.await;
-        }
+        self.leader_change(None).await;
     }
 
     /// Waits until `known` is no longer the leader. `None` stands for no leader.
     pub async fn leader_change(&self, known: Option<MemberId>) {
-        loop {
-            let changed = self.leader_changed.notified();
-            if self.raft().leader != known {
-                return;
-            }
-            changed.await;
-        }
+        wait_until(&self.leader_changed, || self.raft().leader != known).await;
     }
 
     /// Waits until there has been no leader for this long.
@@ -245,45 +245,29 @@ impl SharedStatus {
 
     /// Waits until the members differ from `known`, or have published something else.
     pub async fn members_change(&self, known: &[Member]) {
-        loop {
-            let changed = self.replicated_changed.notified();
-            if self.replicated().members != known {
-                return;
-            }
-            changed.await;
-        }
+        wait_until(&self.replicated_changed, || self.replicated().members != known).await;
     }
 
     /// Waits until the state of the downgrade differs from `known`.
     pub async fn downgrade_change(&self, known: &Downgrade) {
-        loop {
-            let changed = self.replicated_changed.notified();
-            if self.replicated().versions.downgrade() != known {
-                return;
-            }
-            changed.await;
-        }
+        wait_until(&self.replicated_changed, || {
+            self.replicated().versions.downgrade() != known
+        })
+        .await;
     }
 
     /// Reports that this member was removed from its cluster.
     pub fn set_removed(&self) {
-        self.is_removed.store(true, Ordering::Release);
-        self.removed.notify_waiters();
+        self.set_reason(&self.is_removed, true);
     }
 
     pub fn is_removed(&self) -> bool {
-        self.is_removed.load(Ordering::Acquire)
+        self.is_removed.load(Ordering::SeqCst)
     }
 
     /// Waits until this member is removed from its cluster.
     pub async fn wait_removed(&self) {
-        loop {
-            let removed = self.removed.notified();
-            if self.is_removed() {
-                return;
-            }
-            removed.await;
-        }
+        wait_until(&self.service_changed, || self.is_removed()).await;
     }
 
     pub fn set_replicated(&self, replicated: Replicated) {
@@ -316,6 +300,17 @@ impl SharedStatus {
 
     pub fn replicated(&self) -> Arc<Replicated> {
         self.replicated.read().clone()
+    }
+}
+
+async fn wait_until(changes: &Notify, holds: impl Fn() -> bool) {
+    loop {
+        // This comes first, so that a change after the check is not missed.
+        let changed = changes.notified();
+        if holds() {
+            return;
+        }
+        changed.await;
     }
 }
 

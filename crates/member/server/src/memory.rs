@@ -1,7 +1,9 @@
-//! Reads the memory limit of the process, and warns before the kernel enforces it.
+//! Follows the memory limit of the process, and warns before the kernel enforces it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use replica::Replica;
 use settings::MemoryLimit;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -26,11 +28,20 @@ pub fn read_limit() -> MemoryLimit {
     limit
 }
 
-/// Caches and responses stay well below the limit, so memory that remains near it is taken by keys, leases or clients.
-pub async fn warn_near_limit(limit: u64) {
+/// Passes each change of the limit to the member, and warns near it. Caches and responses stay well below the
+/// limit, so memory that remains near it is taken by keys, leases or clients.
+pub async fn follow_limit(replica: Arc<Replica>) {
     let mut has_warned = false;
     while let Some(used) = diagnostics::process::resident_bytes() {
-        let is_near = is_near_limit(used, limit, has_warned);
+        let limit = diagnostics::cgroup::memory_limit();
+        if limit != replica.memory_limit().0 {
+            tracing::info!(
+                "limit-bytes" = limit,
+                "the memory limit of the cgroup has changed"
+            );
+            replica.set_memory_limit(MemoryLimit(limit));
+        }
+        let is_near = limit.is_some_and(|limit| is_near_limit(used, limit, has_warned));
         if is_near && !has_warned {
             tracing::warn!(
                 "used-bytes" = used,
@@ -40,7 +51,7 @@ pub async fn warn_near_limit(limit: u64) {
             );
         }
         has_warned = is_near;
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tasks::next_period(CHECK_INTERVAL).await;
     }
 }
 

@@ -112,7 +112,7 @@ pub struct Config {
     pub force_new_cluster: bool,
     pub max_learners: usize,
     /// Whether a new cluster begins only when all its founders run, instead of a majority.
-    pub wait_for_all_founders: bool,
+    pub wait_for_all_bootstrap_members: bool,
     /// Time for which a member without data waits to be added to an existing cluster. `None`: it ends with an error at once.
     pub join_timeout: Option<Duration>,
     /// Time after which a member that has lost its data has itself replaced by a new one.
@@ -249,7 +249,7 @@ impl Default for Config {
             initial_cluster_token: "etcd-cluster".into(),
             force_new_cluster: false,
             max_learners: 1,
-            wait_for_all_founders: false,
+            wait_for_all_bootstrap_members: false,
             join_timeout: None,
             auto_replace_delay: Some(Duration::from_secs(30)),
             auto_replace_interval: Some(Duration::from_secs(3600)),
@@ -435,6 +435,14 @@ impl Config {
         let is_enabled = self.feature_gates.enabled(Gate::SetMemberLocalAddr);
         let mut advertised = self.initial_advertise_peer_urls.iter().filter_map(Url::ip);
         advertised.find(|ip| is_enabled && !ip.is_loopback() && !ip.is_unspecified())
+    }
+
+    /// `--initial-advertise-peer-urls`, as a list of members has them.
+    pub fn peer_urls(&self) -> Vec<String> {
+        self.initial_advertise_peer_urls
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     /// How long a request may take before it fails. This is enough for a short stall of the disk and two

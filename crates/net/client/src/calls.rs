@@ -137,7 +137,8 @@ calls! {
     archive_check(ArchiveCheckRequest) -> ArchiveCheck = "keelson.v1.Archive/Check", call IfUnsent;
     /// Has a member replace its store by the state of another one; [`Client::at`] selects it.
     refetch(RefetchRequest) -> RefetchResponse = "keelson.v1.Repair/Refetch", call IfUnsent;
-    /// Has a member ignore the other lineages that it meets now; [`Client::at`] selects it.
+    /// Has a member ignore the other lineages that it meets now; [`Client::at`] selects it. A member that
+    /// has halted accepts this call only over HTTP/1.1, as `etcdctl endpoint keep` sends it.
     keep(KeepRequest) -> KeepResponse = "keelson.v1.Repair/Keep", call Always;
 }
 

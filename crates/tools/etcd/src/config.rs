@@ -115,7 +115,7 @@ pub fn build(settings: &Settings, default_host: impl Fn() -> Option<IpAddr>) -> 
         force_new_cluster: flags.force_new_cluster,
         max_learners: usize::try_from(flags.max_learners)
             .map_err(|_| Invalid::MaxLearnersNegative(flags.max_learners))?,
-        wait_for_all_founders: flags.wait_for_all_founders,
+        wait_for_all_bootstrap_members: flags.wait_for_all_bootstrap_members,
         join_timeout: positive(flags.join_timeout),
         auto_replace_delay: positive(flags.auto_replace_delay),
         auto_replace_interval: auto_replace_interval(settings),

@@ -150,7 +150,8 @@ pub fn connection_failure(why: &Unreachable) -> Failure {
         }
         Cause::Handshake(_) => "Are --cacert, --cert and --key those of this cluster?",
         Cause::NotGrpc(_) => {
-            "Is this the client port (2379), and not the peer port (2380) or one for metrics?"
+            "Is this the client port (2379), and not the peer port (2380) or one for metrics? If it is, the \
+             member may be out of service, and its /health says why."
         }
         Cause::Timeout => "Is the host running, and is the port open in the firewall?",
         Cause::Io(_) => "Check the address in --endpoints.",

@@ -97,6 +97,10 @@ fn default_trials() -> Vec<Trial> {
     trials.push(Trial::new("nospace_is_cleared_while_a_member_is_down", |tools| {
         trial::runtime()?.block_on(full_store::fill_and_empty_while_a_member_is_down(tools))
     }));
+    trials.push(Trial::new(
+        "uncompressed_copies_stop_no_writes_by_surprise",
+        |tools| trial::runtime()?.block_on(full_store::fill_with_compressible_data(tools)),
+    ));
     trials.push(slow_down_disk("leader_with_slow_disk_hands_over", 3));
     trials.push(slow_down_disk(
         "leader_with_slow_disk_hands_over_to_etcd_member",

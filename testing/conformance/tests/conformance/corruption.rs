@@ -34,6 +34,12 @@ pub fn trials() -> Vec<Trial> {
             3,
         ),
         corrupt_member(
+            "rolling_hash_only_reports_without_a_periodic_check",
+            Check::None,
+            3,
+        ),
+        corrupt_member("doctor_finds_an_etcd_member_with_another_hash", Check::None, 2),
+        corrupt_member(
             "alarm_names_our_member_after_a_periodic_check",
             Check::Periodic,
             3,
@@ -79,7 +85,9 @@ const CORRUPT_VALUE: &str = "ten million and one";
 /// A corruption check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// The rolling state hash, which our members always compare.
+    /// None that raises an alarm.
+    None,
+    /// The rolling state hash, beside a periodic check that is not due for long.
     Rolling,
     /// Hashes of all keys, which members compare periodically.
     Periodic,
@@ -93,7 +101,8 @@ impl Check {
     /// The flags that enable the check. Both servers have them.
     fn flags(self) -> &'static [&'static str] {
         match self {
-            Check::Rolling => &[],
+            Check::None => &[],
+            Check::Rolling => &["--experimental-corrupt-check-time=1h"],
             Check::Periodic => &["--experimental-corrupt-check-time=1s"],
             Check::Compactions => &[
                 "--experimental-compact-hash-check-enabled=true",
@@ -125,6 +134,7 @@ pub async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: Check) 
         (started, _) => started?,
     }
     match check {
+        Check::None => return check_reports(tools, &cluster, binaries[corrupt] == tools.ours).await,
         Check::Rolling => compare_and_put(&cluster).await?,
         Check::Compactions => {
             compact(&cluster).await?;
@@ -132,6 +142,23 @@ pub async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: Check) 
         Check::Periodic | Check::Initial => {}
     }
     wait_for_alarm(&cluster, corrupt, binaries[corrupt] != tools.ours).await
+}
+
+/// The last member has a wrong value. That is reported, and the cluster goes on.
+async fn check_reports(tools: &Tools, cluster: &Cluster, is_ours: bool) -> Result<(), String> {
+    eventually("doctor compares the hashes", async || {
+        let report = doctor(tools, &[cluster.server(0)])?;
+        expect(report.contains("hashes-differ"), &report)
+    })
+    .await?;
+    if is_ours {
+        let identity = cluster.server(2).data_dir().join("member/kv/HISTORY");
+        let has_identity = async || fs::metadata(&identity).map_err(|error| error.to_string());
+        eventually("the member has learned the identity again", has_identity).await?;
+        compare_and_put(cluster).await?;
+        wait_for_health(cluster.server(2), &["\"true\"", "CONTENTS DIFFER"]).await?;
+    }
+    eventually("a write", async || put(cluster, "later", "").await).await
 }
 
 /// A member with a wrong value lags, and gets the changes that it lacks. Neither that nor the rolling hash shows the value.

@@ -18,7 +18,7 @@ use crate::replacement::wipe;
 const ADD_AT_ONCE: &str = "--strict-reconfig-check=false";
 const REPLACE_AT_ONCE: &str = "--auto-replace-delay=1ms";
 const NEW_TOKEN: &str = "--initial-cluster-token=again";
-const WAIT_FOR_ALL: &str = "--wait-for-all-founders";
+const WAIT_FOR_ALL: &str = "--wait-for-all-bootstrap-members";
 const WAIT_TO_JOIN: &str = "--join-timeout=1h";
 
 pub fn trials() -> Vec<Trial> {
@@ -71,9 +71,10 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("join_timeout_ends_with_the_usual_error", |tools| {
             trial::runtime()?.block_on(start_without_an_addition(tools))
         }),
-        Trial::new("wait_for_all_founders_prevents_a_second_cluster", |tools| {
-            trial::runtime()?.block_on(lose_two_directories_while_the_third_is_away(tools))
-        }),
+        Trial::new(
+            "wait_for_all_bootstrap_members_prevents_a_second_cluster",
+            |tools| trial::runtime()?.block_on(lose_two_directories_while_the_third_is_away(tools)),
+        ),
     ]
 }
 
@@ -115,8 +116,8 @@ async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> Result<(
     members.0[1..].iter_mut().try_for_each(wipe)?;
     start_without_the_first(&mut members).await?;
     members.0[0].spawn()?;
-    for server in &members.0[1..] {
-        wait_for_health(server, &["this member has lost its data"]).await?;
+    for server in &mut members.0[1..] {
+        crate::lineages::wait_for_exit_without_quorum(server).await?;
     }
     Ok(())
 }
@@ -272,6 +273,7 @@ async fn restart_all_during_the_wait(tools: &Tools) -> Result<(), String> {
 
     members.0.iter_mut().for_each(Server::kill);
     members.0[0].add_flag(REPLACE_AT_ONCE.to_owned());
+    members.0[0].add_flag(WAIT_TO_JOIN.to_owned());
     members.0[0].spawn()?;
     wait_for_health(&members.0[0], &["the members of its cluster do not respond"]).await?;
     eventually("the client port refuses connections", async || {

@@ -149,8 +149,8 @@ async fn found_again(tools: &Tools, is_written: bool) -> Result<(), String> {
         }
         has_keys(tools, &members, LAST, "new\n1\n").await?;
     } else {
-        for server in &members.0[1..] {
-            wait_for_health(server, &["the other voters have no quorum", "etcdutl recover"]).await?;
+        for server in &mut members.0[1..] {
+            wait_for_exit_without_quorum(server).await?;
         }
     }
     members.0[0].stop().await?;
@@ -223,13 +223,7 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
     last.spawn()?;
     wait_for_health(last, &["\"false\"", "TWO HISTORIES"]).await?;
     let write = async |members: &Members| members.etcdctl(tools, LAST, &[ROOT, "put", "alone", "1"]).await;
-    eventually("the restored member refuses a write", async || {
-        match write(&members).await {
-            Err(error) if error.contains("a different history") => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
-    .await?;
+    crate::out_of_service::wait_until_refusing(&members.0[LAST]).await?;
     eventually("the others write", async || {
         members.etcdctl(tools, 0, &[ROOT, "put", "shared", "1"]).await
     })
@@ -259,8 +253,12 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
     })
     .await?;
 
+    match members.etcdctl(tools, LAST, &["endpoint", "keep"]).await {
+        Err(error) if error.contains("user name is empty") => {}
+        other => return Err(format!("without a login: {other:?}")),
+    }
     members.etcdctl(tools, LAST, &[ROOT, "endpoint", "keep"]).await?;
-    write(&members).await?;
+    eventually("the member serves", async || write(&members).await).await?;
     members
         .etcdctl(tools, LAST, &[ROOT, "lease", "keep-alive", "--once", &lease])
         .await?;
@@ -296,8 +294,8 @@ async fn wipe_half_while_the_others_are_down(tools: &Tools) -> Result<(), String
         wait_for_health(server, &["RAFT NO LEADER"]).await?;
     }
     members.0[0].spawn()?;
-    for server in &members.0[2..] {
-        wait_for_health(server, &["the other voters have no quorum"]).await?;
+    for server in &mut members.0[2..] {
+        wait_for_exit_without_quorum(server).await?;
     }
     Ok(())
 }
@@ -319,7 +317,7 @@ async fn join_restored_while_the_others_are_down(tools: &Tools) -> Result<(), St
     wait_for_health(&members.0[3], &["RAFT NO LEADER"]).await?;
     members.0[2].kill();
     members.0[..2].iter_mut().try_for_each(Server::spawn)?;
-    wait_for_health(&members.0[3], &["the other voters have no quorum"]).await
+    wait_for_exit_without_quorum(&mut members.0[3]).await
 }
 
 /// The flags of the third founder do not list the leader.
@@ -578,6 +576,13 @@ async fn wait_for_one_identity(members: &Members) -> Result<String, String> {
         }
     })
     .await
+}
+
+pub async fn wait_for_exit_without_quorum(server: &mut Server) -> Result<(), String> {
+    let (status, log) = (server.wait_for_exit().await?, server.log_end());
+    let last = log.lines().last().unwrap_or_default();
+    let says_why = last.contains("the other voters have no quorum") && last.contains("etcdutl recover");
+    (status.code() == Some(1) && says_why).then_some(()).ok_or(log)
 }
 
 pub async fn wait_for_health(server: &Server, parts: &[&str]) -> Result<(), String> {

@@ -338,6 +338,7 @@ pub async fn check_waiting_for_quorum(tools: &Tools, binaries: [&Path; 3]) -> Re
     members.0[0].kill();
     members.0[1].spawn()?;
     members.0[LAST].add_flag("--auto-replace-delay=1ms".to_owned());
+    members.0[LAST].add_flag("--join-timeout=1h".to_owned());
     // It is refused only if another member responds. Without one, it would found the cluster again.
     eventually("the second member responds to others", async || {
         let address = members.0[1].ports.at(members.0[1].ports.peer);
@@ -631,15 +632,19 @@ pub async fn check_repeated_term(tools: &Tools) -> Result<(), String> {
         }
     })
     .await?;
-    let words = ["get", "", "--prefix", "--consistency=s"];
-    let read = async || members.etcdctl(tools, 0, &words).await;
-    match eventually("the first member shows its data", read)
-        .await?
-        .as_str()
-    {
+    crate::out_of_service::wait_until_refusing(&members.0[0]).await?;
+    match keys_of_stopped(tools, &mut members).await?.as_str() {
         "second\nyes\n" => Ok(()),
         kept => Err(format!("it has {kept:?}")),
     }
+}
+
+/// Stops all members, and reads the keys of the first one.
+async fn keys_of_stopped(tools: &Tools, members: &mut Members) -> Result<String, String> {
+    members.0.iter_mut().for_each(Server::kill);
+    members.0[0].add_flag("--force-new-cluster".to_owned());
+    members.0[0].launch().await?;
+    members.etcdctl(tools, 0, &["get", "", "--prefix"]).await
 }
 
 /// A backup is restored on the first two members, with the same token as before. The last member starts with its
@@ -721,9 +726,11 @@ pub async fn check_contradicting_logs(tools: &Tools) -> Result<(), String> {
     if !members.0[0].has_logged("the raft logs of two members contradict each other") {
         return Err("it does not say so in its log".into());
     }
-    let words = ["get", "important", "--consistency=s", "--print-value-only"];
-    let kept = members.etcdctl(tools, 0, &words).await?;
-    (kept == "yes\n").then_some(()).ok_or(format!("it has {kept:?}"))
+    crate::out_of_service::wait_until_refusing(&members.0[0]).await?;
+    let kept = keys_of_stopped(tools, &mut members).await?;
+    (kept == "important\nyes\n")
+        .then_some(())
+        .ok_or(format!("it has {kept:?}"))
 }
 
 /// Members without relays between them.

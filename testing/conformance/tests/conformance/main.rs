@@ -31,6 +31,7 @@ mod memory_limit;
 mod metrics;
 mod mistakes;
 mod our_tools;
+mod out_of_service;
 mod permissions;
 mod process;
 mod raft_group;
@@ -74,6 +75,7 @@ fn main() -> ExitCode {
         ("metrics", metrics::trials()),
         ("mistakes", mistakes::trials()),
         ("our_tools", our_tools::trials()),
+        ("out_of_service", out_of_service::trials()),
         ("permissions", permissions::trials()),
         ("process", process::trials()),
         ("raft_group", raft_group::trials()),

@@ -50,7 +50,7 @@ pub fn trials() -> Vec<Trial> {
 }
 
 /// A group below that of this process, so that the limits of this process apply too.
-struct Cgroup(PathBuf);
+struct Cgroup(PathBuf, &'static str);
 
 impl Cgroup {
     fn new() -> Result<Self, TrialError> {
@@ -67,10 +67,15 @@ impl Cgroup {
             .join(own)
             .join(format!("keelson-test-{}", std::process::id()));
         fs::create_dir(&path).map_err(|error| unsupported(error.to_string()))?;
-        let group = Cgroup(path);
-        fs::write(group.0.join(file), LIMIT_BYTES.to_string())
+        let group = Cgroup(path, file);
+        group
+            .set_limit(LIMIT_BYTES)
             .map_err(|error| unsupported(error.to_string()))?;
         Ok(group)
+    }
+
+    fn set_limit(&self, bytes: u64) -> std::io::Result<()> {
+        fs::write(self.0.join(self.1), bytes.to_string())
     }
 }
 
@@ -83,10 +88,10 @@ impl Drop for Cgroup {
 async fn run_members(tools: &Tools, group: &Cgroup) -> Result<(), String> {
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let script = directory.path().join("etcd");
-    let (group, binary) = (group.0.display(), tools.ours.display());
+    let (path, binary) = (group.0.display(), tools.ours.display());
     write_script(
         &script,
-        &format!("echo $$ >'{group}/cgroup.procs' && exec '{binary}' \"$@\""),
+        &format!("echo $$ >'{path}/cgroup.procs' && exec '{binary}' \"$@\""),
     )?;
     let mut server = Server::start(&script, &[]).await?;
     let limit = metric(&server, "keelson_memory_limit_bytes").await?;
@@ -111,7 +116,12 @@ async fn run_members(tools: &Tools, group: &Cgroup) -> Result<(), String> {
 
     let mut server = Server::start(&script, &[]).await?;
     delete_keys_and_fill_a_lease(&server).await.map_err(failed)?;
+    group
+        .set_limit(8 * LIMIT_BYTES)
+        .map_err(|error| error.to_string())?;
+    lease_more_under_a_raised_limit(&server).await?;
     server.kill();
+    group.set_limit(LIMIT_BYTES).map_err(|error| error.to_string())?;
 
     let server = Server::start(&script, &[]).await?;
     fill_with_keys(tools, &server).await
@@ -304,8 +314,7 @@ async fn compact_during_a_list(server: &Server) -> Result<(), Status> {
             .is_some_and(|cut| cut.more && cut.kvs.len() < 20)
     );
     let error = messages.message().await.err();
-    let text = "etcdserver: mvcc: required revision has been compacted";
-    assert_eq!(error.as_ref().map(Status::message), Some(text));
+    assert_eq!(error.as_ref().map(Status::code), Some(tonic::Code::Unavailable));
     Ok(())
 }
 
@@ -345,6 +354,34 @@ async fn watch_a_large_deletion(server: &Server) -> Result<(), Status> {
         assert_eq!((response.events.len(), response.fragment), (1, number + 1 < KEYS));
         let previous = response.events[0].prev_kv.as_ref();
         assert!(previous.is_some_and(|kv| kv.value == vec![number; VALUE_BYTES]));
+    }
+    Ok(())
+}
+
+/// More of these keys than the former limit has ever admitted.
+async fn lease_more_under_a_raised_limit(server: &Server) -> Result<(), String> {
+    testkit::eventually("the member reads its new limit", async || {
+        let limit = metric(server, "keelson_memory_limit_bytes").await?;
+        (limit > LIMIT_BYTES as f64)
+            .then_some(())
+            .ok_or(limit.to_string())
+    })
+    .await?;
+    let grant = LeaseGrantRequest { id: 1, ttl: 3600 };
+    let granted = LeaseClient::new(channel(server.address()))
+        .lease_grant(grant)
+        .await;
+    granted.map_err(|status| status.to_string())?;
+    for number in 0..u8::MAX {
+        let put = PutRequest {
+            key: vec![number; 200_000].into(),
+            lease: 1,
+            ..PutRequest::default()
+        };
+        client(server)
+            .put(put)
+            .await
+            .map_err(|status| status.to_string())?;
     }
     Ok(())
 }

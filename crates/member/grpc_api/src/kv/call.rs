@@ -76,7 +76,7 @@ impl KvCall<'_> {
 
     /// The size above which a response that has to be copied can't fit into the memory limit.
     pub(super) fn copied_response_bytes_max(&self) -> u64 {
-        let limit = self.kv.replica.config.memory_limit;
+        let limit = self.kv.replica.memory_limit();
         limit.0.map_or(u64::MAX, |_| {
             limit.copied_response_bytes_max() / counted_bytes(self.head, 1)
         })

@@ -64,7 +64,7 @@ impl<'a> KvCall<'a> {
         identity: &Principal,
     ) -> Result<Admitted<'a>, Status> {
         let Kv { replica, access, .. } = self.kv;
-        let Some(limit) = replica.config.memory_limit.0 else {
+        let Some(limit) = replica.memory_limit().0 else {
             return Ok(Admitted::default());
         };
         let leased_keys = request.leased_keys();
@@ -107,7 +107,7 @@ impl Kv {
                 return 0;
             }
             let (count, key_bytes) = lessor.lock().attached();
-            let bytes_max = self.replica.config.memory_limit.changes_bytes_max();
+            let bytes_max = self.replica.memory_limit().changes_bytes_max();
             free_bytes(bytes_max, limit, used_bytes()).saturating_sub(deletion_bytes(count, key_bytes))
         };
         let bytes = deletion_bytes(keys.len(), keys.iter().map(|key| key.len()).sum());
@@ -132,7 +132,7 @@ impl Kv {
         txn: TxnRequest,
         limit: u64,
     ) -> Result<Option<SemaphorePermit<'_>>, Status> {
-        let bytes_max = self.replica.config.memory_limit.changes_bytes_max();
+        let bytes_max = self.replica.memory_limit().changes_bytes_max();
         if self.needs_compaction(limit) {
             return Err(too_many_changes());
         }

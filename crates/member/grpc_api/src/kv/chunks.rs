@@ -120,7 +120,7 @@ impl RangeChunks {
         let keys_only = self.options.keys_only && target != SortTarget::Value;
         let config = &self.access.replica.config;
         // The number of keys suits the earlier values, and the next ones may be much larger.
-        if config.memory_limit.0.is_some() {
+        if self.access.replica.memory_limit().0.is_some() {
             let (view, range, cursor) = (self.view.clone(), range.clone(), self.cursor.clone());
             let max_bytes = reserved_bytes(config);
             let measure = move || view.chunk_limit(&range, keys_only, &cursor, keys, max_bytes);

@@ -97,7 +97,7 @@ impl KvCall<'_> {
                     found => break (found, reservation),
                 };
             drop(reservation);
-            let limit = replica.config.memory_limit;
+            let limit = replica.memory_limit();
             if encoder == Encoder::Direct && options.is_in_key_order() && bytes > limit.whole_range_bytes() {
                 // In a box, because few calls need this future.
                 let range = Box::pin(LongRange::measure(self.kv, requester(), options)).await;

@@ -47,7 +47,7 @@ pub async fn expire_leases(replica: Arc<Replica>, report: impl Fn(LeaseId, &Prop
 }
 
 fn may_revoke_together(replica: &Replica, leases: &[LeaseId]) -> bool {
-    replica.config.memory_limit.0.is_none() || {
+    replica.memory_limit().0.is_none() || {
         let lessor = replica.lessor.lock();
         let mut keys = leases.iter().flat_map(|lease| lessor.keys(*lease));
         keys.nth(KEYS_IN_FLIGHT).is_none()

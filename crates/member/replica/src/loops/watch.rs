@@ -58,6 +58,8 @@ pub enum Request {
     Compacted(i64),
     /// Raft has a new term.
     Term(u64),
+    /// The memory limit has changed: see [`watch::Limits::revision_bytes`].
+    RevisionBytesMax(usize),
     /// A full outbox has room again, or its reader is gone.
     Woken,
     /// Count the watchers by prefix.
@@ -338,6 +340,7 @@ impl WatchLoop {
             }
             Request::Compacted(revision) => self.hub.compacted(revision),
             Request::Term(term) => self.hub.set_term(term),
+            Request::RevisionBytesMax(bytes) => self.hub.set_revision_bytes(bytes),
             Request::Woken => self.hub.collect(),
             Request::Count(count) => self.count(count),
         }

@@ -5,6 +5,7 @@
 use std::cell::RefCell;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -141,6 +142,13 @@ impl Replica {
         if cost == 0 || self.store.size() + cost < quota {
             return Ok(());
         }
+        // The other members have compressed the backlog that this one has applied at its start, and found room.
+        let backlog = self
+            .store
+            .uncompressed_bytes(self.backlog_end.load(Ordering::Relaxed));
+        if self.store.size() + cost < quota.saturating_add(backlog) {
+            return Ok(());
+        }
         if !self.has_nospace_alarm() {
             tracing::warn!(
                 "database-size-bytes" = self.store.size(),
@@ -257,13 +265,11 @@ impl Replica {
         only_in: Option<Term>,
         began: Instant,
     ) -> Result<PendingProposal<'_>, ErrorKind> {
-        // The operator has to log in to end the halt.
-        if self.status.is_halted() && !is_login(&payload) {
-            return Err(ErrorKind::TwoLineages);
-        }
-        if self.status.raft().contradicted {
-            // The other members would apply the entry, but this member would never learn the result.
-            return Err(ErrorKind::LogsContradict);
+        match self.status.out_of_service() {
+            // The operator has to log in to end a halt.
+            Some(ErrorKind::TwoLineages) if is_login(&payload) => {}
+            Some(reason) => return Err(reason),
+            None => {}
         }
         let began_ms = (began - self.started).as_millis() as u64;
         let proposal = PendingProposal {

@@ -25,14 +25,11 @@ impl Replica {
     }
 
     async fn barrier(&self, waits_for_apply: bool) -> Result<(), ErrorKind> {
-        if self.status.is_halted() {
-            return Err(ErrorKind::TwoLineages);
+        if let Some(reason) = self.status.out_of_service() {
+            return Err(reason);
         }
         if self.status.has_every_acknowledged_write() {
             return Ok(());
-        }
-        if self.status.raft().contradicted {
-            return Err(ErrorKind::LogsContradict);
         }
         let barrier = async {
             let index = self.read_index(waits_for_apply).await.inspect_err(|error| {

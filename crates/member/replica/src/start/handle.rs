@@ -118,6 +118,7 @@ pub fn create(
         ids,
         process: random_seed(),
         may_have_published: false.into(),
+        backlog_end: 0.into(),
         commit_at_start,
         last_index_at_start: last_logged.max(data.commit.applied_index),
         started,
@@ -143,11 +144,7 @@ fn peers(
     let transport_config = peer::Config {
         id: data.id,
         cluster_id: data.cluster_id,
-        peer_urls: config
-            .initial_advertise_peer_urls
-            .iter()
-            .map(ToString::to_string)
-            .collect(),
+        peer_urls: config.peer_urls(),
         version: VERSION,
         tls: options.tls.clone(),
         connect_timeout: config.election_timeout + CONNECT_TIMEOUT_EXTRA,

@@ -80,11 +80,7 @@ pub fn unconfirmed_member(
         id,
         cluster_id,
         name: config.name.clone(),
-        peer_urls: config
-            .initial_advertise_peer_urls
-            .iter()
-            .map(ToString::to_string)
-            .collect(),
+        peer_urls: config.peer_urls(),
         data,
         progress: Progress::None,
     }

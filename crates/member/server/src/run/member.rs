@@ -31,6 +31,7 @@ use replica::request_ids::random_seed;
 use replica::{Replica, Running, StartOptions, background, start};
 use settings::Gate;
 use tasks::spawn;
+use tokio::sync::SetOnce;
 
 use super::{FLUSH_TIMEOUT, Next, Process, RunError, has_data};
 use crate::parts::Parts;
@@ -145,7 +146,7 @@ async fn run_phases(
         opened => opened?,
     };
     if fetch.is_some() {
-        parts.replica.comparisons.report_install();
+        parts.replica.comparisons.make_due();
     }
     let end = serve(process, shell, &running, &parts, had_data).await;
     running.stop();
@@ -215,6 +216,7 @@ fn open(
         bootstrap,
     };
     let running = start(process.config.clone(), options)?;
+    running.replica.set_memory_limit(process.config.memory_limit);
     let parts = Parts::new(
         running.replica.clone(),
         tokens,
@@ -267,26 +269,44 @@ async fn serve(
     spawn_periodic_tasks(shell, parts);
     monitoring::console_address::log(&parts.replica.config);
 
-    let client_ports = Ports::new(
-        shell.runtimes.clone(),
-        ports::limits(&parts.replica.config),
-        parts.insight.client_loads.clone(),
-    );
+    let (status, config) = (&parts.replica.status, &parts.replica.config);
+    let new_ports = || {
+        Ports::new(
+            shell.runtimes.clone(),
+            ports::limits(config),
+            parts.insight.client_loads.clone(),
+        )
+    };
     let telemetry = Telemetry {
         metrics: shell.metrics.clone(),
         tracer: shell.tracer.clone(),
         audit: parts.audit.clone(),
     };
-    let serve_clients = || {
-        shell.context.waiting.end();
-        let (services, endpoints) = (
-            Metered::new(parts.services.clone(), telemetry.clone()),
-            endpoints(Port::Client),
-        );
-        client_ports.serve_clients(&mut listeners, services, endpoints, &parts.replica.config);
+    let (mut client_ports, is_ready) = (new_ports(), SetOnce::new());
+    // Clients choose members by the state of their connections. So each change of service closes all of them.
+    let serve_clients = async {
+        loop {
+            let reason = status.out_of_service();
+            let serving = async {
+                if reason.is_none() {
+                    is_ready.wait().await;
+                }
+                let services = Metered::new(parts.services.clone(), telemetry.clone());
+                let (mut listeners, endpoints) = (listeners.clone(), endpoints(Port::Client));
+                client_ports.serve_clients(&mut listeners, services, endpoints, config, reason.is_some());
+                pending().await
+            };
+            tokio::select! {
+                biased;
+                () = status.service_change(reason) => {}
+                () = serving => {}
+            }
+            std::mem::replace(&mut client_ports, new_ports()).stop().await;
+        }
     };
     let end = tokio::select! {
-        never = get_ready(shell, parts, serve_clients, &mut process.ready) => match never {},
+        never = get_ready(shell, parts, &is_ready, &mut process.ready) => match never {},
+        never = serve_clients => never,
         () = &mut process.stop => End::Stopped,
         end = wait_for_end(running, parts, id_check) => end,
     };
@@ -332,42 +352,33 @@ async fn check_data(replica: &Arc<Replica>, id_check: Option<&mut IdCheck<'_>>) 
         .map_err(End::Unfit)
 }
 
-/// Catches up, and then serves clients. A member in conflict with others serves them earlier, so that operators can look at it.
+/// Catches up, and then reports that clients may be served.
 async fn get_ready(
     shell: &Shell,
     parts: &Parts,
-    mut serve_clients: impl FnMut(),
+    is_ready: &SetOnce<()>,
     ready: &mut Option<Box<dyn FnOnce() + '_>>,
 ) -> Infallible {
-    let catch_up = async {
-        meetings::listen_for_callers(&parts.replica).await;
-        first_user::begin(&parts.first_user);
-        background::publish(parts.replica.clone()).await;
-        meetings::judge_before_serving(&parts.replica).await;
-        rejoin::promote(&parts.replica, &shell.context).await;
-        first_user::create(&parts.first_user).await;
-        times::mark_start(&parts.timekeeper);
-        shell.runtimes.spawn_on(0, times::keep(parts.timekeeper.clone()));
-        if let Some(archiver) = &parts.archiver {
-            archiver.start(&parts.replica, &shell.runtimes.handle(0));
-        }
-        corruption::warn_about_alarm(&parts.replica);
-        bootstrap::warn_if_flags_are_ignored(&parts.replica);
-        if parts.replica.status.auth_enabled() {
-            monitoring::warn_about_peer_port_beside_users(&parts.replica.config);
-        }
-    };
-    let serve_operators = async {
-        background::wait_for_conflict(&parts.replica).await;
-        serve_clients();
-        pending().await
-    };
-    tokio::select! {
-        () = catch_up => {}
-        () = serve_operators => {}
+    meetings::listen_for_callers(&parts.replica).await;
+    first_user::begin(&parts.first_user);
+    background::publish(parts.replica.clone()).await;
+    meetings::judge_before_serving(&parts.replica).await;
+    rejoin::promote(&parts.replica, &shell.context).await;
+    first_user::create(&parts.first_user).await;
+    times::mark_start(&parts.timekeeper);
+    shell.runtimes.spawn_on(0, times::keep(parts.timekeeper.clone()));
+    if let Some(archiver) = &parts.archiver {
+        archiver.start(&parts.replica, &shell.runtimes.handle(0));
+    }
+    corruption::warn_about_alarm(&parts.replica);
+    bootstrap::warn_if_flags_are_ignored(&parts.replica);
+    if parts.replica.status.auth_enabled() {
+        monitoring::warn_about_peer_port_beside_users(&parts.replica.config);
     }
     tracing::info!("ready to serve client requests");
-    serve_clients();
+    shell.context.waiting.end();
+    // Nothing else sets it.
+    let _ = is_ready.set(());
     ready.take().into_iter().for_each(|ready| ready());
     lineage::learn_identity(&parts.replica).await;
     pending().await
@@ -420,10 +431,7 @@ fn spawn_periodic_tasks(shell: &Shell, parts: &Parts) {
     let _runtime = runtime.enter();
     cluster::periodic::spawn_tasks(&parts.replica, &shell.context);
     spawn(insight::collect(parts.insight.clone()));
-    if let Some(limit) = parts.replica.config.memory_limit.0 {
-        parts.replica.metrics.memory_limit.set(limit as i64);
-        spawn(crate::memory::warn_near_limit(limit));
-    }
+    spawn(crate::memory::follow_limit(parts.replica.clone()));
     if let Some(archiver) = &parts.archiver {
         spawn(archiver::limit_hold(parts.replica.clone(), archiver.clone()));
     }

@@ -168,10 +168,11 @@ impl Entry {
     /// The flag that this key sets.
     pub fn flag(&self) -> Option<&'static Flag> {
         let is_meant = |key: &str| key.eq_ignore_ascii_case(&self.key);
-        FLAGS.iter().find(|flag| {
+        let found = FLAGS.iter().find(|flag| {
             let own = || flag.extra_keys().iter().any(|key| is_meant(key));
             flag.key().is_some_and(|key| is_meant(&key)) || own()
-        })
+        });
+        found.or_else(|| Flag::renamed(&self.key))
     }
 
     /// The value for a flag of this kind. `None` if the default applies.
@@ -725,6 +726,12 @@ mod tests {
         assert_eq!(count(|note| matches!(note, Note::Dropped { .. })), 3);
         let strict = parsed(&format!("{text}strict-flags: true\n"), &[], &[]);
         assert!(matches!(strict, Err(Refusal::Usage(_))));
+    }
+
+    #[test]
+    fn wait_for_all_bootstrap_members_keeps_its_former_name() {
+        let by_file = settings("wait-for-all-founders: true\nstrict-flags: true\n");
+        assert!(by_file.flags.wait_for_all_bootstrap_members);
     }
 
     #[test]

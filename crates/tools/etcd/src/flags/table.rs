@@ -50,7 +50,14 @@ pub struct Flag {
 impl Flag {
     /// Finds a flag by its name on the command line.
     pub fn find(name: &str) -> Option<&'static Flag> {
-        FLAGS.iter().find(|flag| flag.name() == name)
+        let found = FLAGS.iter().find(|flag| flag.name() == name);
+        found.or_else(|| Self::renamed(name))
+    }
+
+    /// The flag that had this name in an earlier release of Keelson. The name works without a warning.
+    pub fn renamed(name: &str) -> Option<&'static Flag> {
+        let is_former = name.eq_ignore_ascii_case("wait-for-all-founders");
+        is_former.then(|| Self::find("wait-for-all-bootstrap-members"))?
     }
 
     /// Name on the command line, without dashes before it.
@@ -214,7 +221,7 @@ flags! {
     discovery_srv: String = "", Served, "DNS domain whose SRV records list the members.";
     discovery_srv_name: String = "", Served, "Suffix of the SRV records' service name.";
     strict_reconfig_check: bool = "true", Served, "Reject membership changes that could lose the quorum.";
-    wait_for_all_founders: bool = "false", Served, "Begin a new cluster only when all members of --initial-cluster run, so that a majority that has lost its data founds no second one. (Keelson)";
+    wait_for_all_bootstrap_members: bool = "false", Served, "Begin a new cluster only when all members of --initial-cluster run, so that a majority that has lost its data bootstraps no second one. (Keelson)";
     join_timeout: Duration = "0s", Served, "Without data, wait this long until the cluster lists this member's peer URLs; its members may then differ from --initial-cluster. With the state 'new', this applies if a listed member is in a running cluster. A removed member whose peer URLs were added again moves its data aside, and joins. 0 turns all this off. (Keelson)";
     auto_replace_delay: Duration = "30s", Served, "Delay before a member that lost its data is replaced automatically, 0 for never. (Keelson)";
     auto_replace_interval: Duration = "1h0m0s", Served, "Time after an automatic replacement in which no other member is replaced, 0 for no limit. If you omit this flag but set --auto-replace-delay to 30s or less, there is no limit. (Keelson)";

@@ -67,7 +67,7 @@ fn flag_table_has_etcds_flags_and_ours() {
         "public-prefix-metrics",
         "slow-disk-handover",
         "strict-flags",
-        "wait-for-all-founders",
+        "wait-for-all-bootstrap-members",
     ]);
     theirs.sort();
     assert_eq!(ours, theirs);
@@ -81,6 +81,13 @@ fn flags_have_the_keys_of_etcds_config_file() {
         let flag = Flag::find(name).unwrap_or_else(|| panic!("no {name}"));
         assert_eq!(flag.key().as_deref().unwrap_or("-"), key, "{name}");
     }
+}
+
+#[test]
+fn wait_for_all_bootstrap_members_keeps_its_former_flag_and_variable() {
+    let by_flag = settings(&["--wait-for-all-founders", "--strict-flags"], &[]);
+    let by_variable = settings(&["--strict-flags"], &[("ETCD_WAIT_FOR_ALL_FOUNDERS", "true")]);
+    assert!(by_flag.flags.wait_for_all_bootstrap_members && by_variable.flags.wait_for_all_bootstrap_members);
 }
 
 #[test]

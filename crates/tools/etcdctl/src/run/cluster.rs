@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::*;
-use proto::keelson::v1::KeepRequest;
 use proto::keelson::v1::progress_request::Job;
 
 use super::context::{self, Context, no_arguments, one_argument, text};
@@ -224,13 +223,7 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
         Endpoint::Refetch { from } => {
             super::repair::refetch(context, endpoints(context, cluster).await?, from).await
         }
-        Endpoint::Keep => {
-            let message = |endpoint: &str| format!("Failed to keep the history of endpoint {endpoint}");
-            let call = async |client: Client| client.keep(KeepRequest {}).await;
-            let (responses, failed) = call_each(context, cluster, message, call).await?;
-            super::repair::show_kept(&responses)?;
-            to_result(failed)
-        }
+        Endpoint::Keep => super::repair::keep(context, endpoints(context, cluster).await?).await,
     }
 }
 

@@ -1,12 +1,20 @@
 //! `endpoint refetch` and `endpoint keep`: an operator's decisions about the data of a member.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
-use proto::keelson::v1::{KeepResponse, RefetchRequest};
+use client::User;
+use client::srv::Target;
+use doctor::insight::MemberReport;
+use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use proto::keelson::v1::{KeepRequest, KeepResponse, RefetchRequest};
+use types::ErrorKind;
 
 use super::context::{self, Context};
-use super::ids;
-use crate::failure::Failure;
+use super::{http, ids};
+use crate::failure::{Failure, Status};
+
+const POLL_PAUSE: Duration = Duration::from_millis(500);
 
 pub async fn refetch(
     context: &Context,
@@ -24,17 +32,55 @@ pub async fn refetch(
     };
     let client = context.connect_to(vec![endpoint.clone()], true).await?;
     let donor = ids::member_argument(&client, from).await?;
+    let authorization = context.user()?.map(http::authorization);
+    let report = async || http::report(context, endpoint, authorization.as_deref()).await;
+    let before = report().await;
     client.refetch(RefetchRequest { donor }).await?;
     let text = format!(
         "{endpoint} fetches the state of member {donor:x}, and moves its own store aside. It serves again when it has all \
          data; `etcdctl endpoint status` then shows whether it still differs.\n"
     );
-    context::print(text.as_bytes())
+    context::print(text.as_bytes())?;
+    // The report is not available at a Unix socket.
+    let Some(before) = before else { return Ok(()) };
+    let started = |report: &MemberReport| report.time - report.uptime_secs as i64;
+    loop {
+        tokio::time::sleep(POLL_PAUSE).await;
+        let Some(now) = report().await else { continue };
+        if now
+            .set_aside
+            .iter()
+            .any(|it| before.set_aside.iter().all(|old| old.path != it.path))
+        {
+            return Ok(());
+        }
+        // Both times are rounded, and a fetch takes longer than that to fail.
+        if started(&now) > started(&before) + 1 {
+            let failure = Failure::new(
+                Status::Error,
+                format!("{endpoint} has not got the state, and keeps its own"),
+            );
+            return Err(failure
+                .advice("Its log says why. The others need a quorum, so run this at one member at a time."));
+        }
+    }
 }
 
-pub fn show_kept(responses: &[(String, KeepResponse)]) -> Result<(), Failure> {
-    responses.iter().try_for_each(|(endpoint, response)| {
-        let ids: Vec<String> = response.dismissed.iter().map(|id| format!("{id:x}")).collect();
+pub async fn keep(context: &Context, endpoints: Vec<String>) -> Result<(), Failure> {
+    let mut result = Ok(());
+    for endpoint in endpoints {
+        let dismissed = match keep_at(context, &endpoint).await {
+            Ok(response) => response.dismissed,
+            Err(failure) => {
+                eprintln!(
+                    "Failed to keep the history of endpoint {endpoint} ({})",
+                    failure.text
+                );
+                result = Err(failure);
+                continue;
+            }
+        };
+        let ids: Vec<String> = dismissed.iter().map(|id| format!("{id:x}")).collect();
         let text = match &ids[..] {
             [] => format!("{endpoint} meets no other history; nothing was changed\n"),
             _ => format!(
@@ -42,6 +88,38 @@ pub fn show_kept(responses: &[(String, KeepResponse)]) -> Result<(), Failure> {
                 ids.join(", ")
             ),
         };
-        context::print(text.as_bytes())
-    })
+        context::print(text.as_bytes())?;
+    }
+    result
+}
+
+async fn keep_at(context: &Context, endpoint: &str) -> Result<KeepResponse, Failure> {
+    if Target::parse(endpoint).is_none() {
+        // This is a Unix socket, which only the client can reach.
+        let client = context.connect_to(vec![endpoint.to_owned()], true).await?;
+        return Ok(client.keep(KeepRequest {}).await?);
+    }
+    let failure = |error| Failure::new(Status::Error, error);
+    let token = match context.user()? {
+        None => None,
+        Some(User::Token(token)) => Some(token),
+        Some(User::Password { name, password }) => {
+            let (path, login) = (
+                "/etcdserverpb.Auth/Authenticate",
+                AuthenticateRequest { name, password },
+            );
+            match http::call::<AuthenticateResponse>(context, endpoint, path, None, login).await {
+                Err(error) if error == ErrorKind::AuthNotEnabled.text() => None,
+                response => Some(response.map_err(failure)?.token),
+            }
+        }
+    };
+    let kept = http::call(
+        context,
+        endpoint,
+        "/keelson.v1.Repair/Keep",
+        token.as_deref(),
+        KeepRequest {},
+    );
+    kept.await.map_err(failure)
 }

@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use client::{Client, User};
+use doctor::KeyHash;
 use doctor::metrics::Metrics;
 use futures_util::future::join_all;
-use proto::etcdserverpb::{Member, MemberListRequest, RangeRequest, ResponseHeader, StatusResponse};
+use proto::etcdserverpb::{
+    HashKvRequest, Member, MemberListRequest, RangeRequest, ResponseHeader, StatusResponse,
+};
 use types::print::without_user;
 
 use super::context::Context;
@@ -27,6 +28,8 @@ pub struct Survey<'a> {
     client: Option<Client>,
     /// Whether no endpoint had a leader last time, so that an attempt to log in would only wait for its timeout.
     is_leaderless: bool,
+    /// Whether the members are asked for their hashes, which is too expensive to repeat often.
+    pub wants_hashes: bool,
 }
 
 pub struct Members {
@@ -43,6 +46,7 @@ impl<'a> Survey<'a> {
             context,
             client: None,
             is_leaderless: false,
+            wants_hashes: false,
         }
     }
 
@@ -66,11 +70,8 @@ impl<'a> Survey<'a> {
     /// The header `Authorization` for HTTP routes. Keelson's members check a password there without a leader.
     pub fn authorization(&self, members: &Members) -> Option<String> {
         match self.context.user().ok()?? {
-            User::Password { name, password } if members.is_partial => {
-                Some(format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))))
-            }
-            User::Password { .. } => self.client.as_ref()?.current_token(),
-            User::Token(token) => Some(token),
+            User::Password { .. } if !members.is_partial => self.client.as_ref()?.current_token(),
+            user => Some(http::authorization(user)),
         }
     }
 
@@ -101,6 +102,16 @@ impl<'a> Survey<'a> {
             .await
             .ok()?;
         Some(list.members.iter().map(|member| member.id).collect())
+    }
+
+    /// A member's hash of all keys at this revision. It needs the role `root`, and reads the whole store.
+    pub async fn hash_of(&self, endpoint: &str, revision: i64) -> Option<KeyHash> {
+        let client = self.client.as_ref()?.at(endpoint).ok()?;
+        let response = client.hash_kv(HashKvRequest { revision }).await.ok()?;
+        Some(KeyHash {
+            hash: response.hash,
+            compact_revision: response.compact_revision,
+        })
     }
 
     async fn listed(&mut self) -> Result<(Vec<FoundMember>, Vec<Responding>), Failure> {

@@ -7,12 +7,16 @@ use std::path::Path;
 
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
+use conformance::command::{etcdctl, run};
 use grpc::etcdserverpb::kv_client::KvClient;
 use grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::*;
 use testkit::eventually;
 use testkit::tools::Tools;
 use tonic::Code;
+
+use crate::damage::expect;
+use crate::replacement::doctor;
 
 const FLAGS: [&str; 3] = [
     "--quota-backend-bytes=4000000",
@@ -69,7 +73,49 @@ pub async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Result<(), S
     cluster.wait_for_equal_hashes().await.map(drop)
 }
 
-/// The same with two of our members, while the third is down.
+/// The data fits the quota only when it is compressed. The last member gets all of it as a backlog.
+pub async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
+    // Each raft snapshot makes a member look for segments to compress.
+    let flags = [FLAGS[0], "--snapshot-count=2"].map(str::to_owned);
+    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    cluster.move_leader(0).await?;
+    cluster.stop(2).await?;
+    for number in 0..70 {
+        eventually("the store has room for a put", async || {
+            let size = cluster
+                .status(0)
+                .await
+                .map_err(|status| status.to_string())?
+                .db_size;
+            let key = format!("/data/{number}");
+            match size {
+                ..3_000_000 => put(&cluster, &key).await.map_err(|code| format!("{code:?}")),
+                _ => etcdctl(tools, cluster.address(0), &["put", "k", "v"])
+                    .await
+                    .and(Err(size.to_string())),
+            }
+        })
+        .await?;
+    }
+    cluster
+        .server_mut(2)
+        .add_flag("--snapshot-count=10000".to_owned());
+    cluster.launch(2).await?;
+    etcdctl(tools, cluster.address(2), &["put", "k", "v"]).await?;
+    let report = doctor(tools, &[cluster.server(0)])?;
+    expect(report.contains("quota-for-etcd"), &report)?;
+    cluster.stop(1).await?;
+    let data_dir = format!("--data-dir={}", cluster.server(1).data_dir().display());
+    let output = run(
+        &tools.with_our_tools().etcdutl,
+        &["convert", &data_dir, "--to=bolt"],
+    )?;
+    let named = output.split_once("--quota-backend-bytes of at least ");
+    let named = named.and_then(|(_, rest)| rest.split(',').next()?.parse::<usize>().ok());
+    expect(named > Some(70 * VALUE_BYTES), &output)
+}
+
+/// Fills and empties the stores of two of our members, while the third is down.
 pub async fn fill_and_empty_while_a_member_is_down(tools: &Tools) -> Result<(), String> {
     let flags: Vec<_> = FLAGS
         .into_iter()

@@ -162,7 +162,7 @@ impl Applier {
             .store_replaced(commit.revision, commit.compact_revision);
         self.compactions.finish(commit.compact_revision);
         self.status.set_applied(index);
-        self.comparisons.report_install();
+        self.comparisons.make_due();
         self.metrics.server_snapshot_apply_in_progress_total.set(0);
         let removed = self.machine.membership().removed().collect();
         self.raft.send_via_clock(Command::Installed { index, removed });

@@ -367,8 +367,8 @@ impl Driver {
                 cure = "if the others have no quorum without that member, stop all and run `etcdutl recover DIRECTORY... \
                         --data-dir=NEW`",
                 "the raft logs of two members contradict each other: one of them has lost acknowledged \
-                 entries, or has the data of another member. Compare their data (`etcdctl get \
-                 --consistency=s`, `etcdctl snapshot save`) before you replace the wrong member with \
+                 entries, or has the data of another member. Stop them, and compare their data \
+                 (`etcdutl recover DIRECTORY...`) before you replace the wrong member with \
                  `etcdctl member remove` and `etcdctl member add` and an empty data directory"
             );
         }

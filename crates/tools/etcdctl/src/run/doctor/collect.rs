@@ -11,7 +11,6 @@ use doctor::metrics::Metrics;
 use doctor::{Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, Status, UrlFailure};
 use futures_util::future::join_all;
 use proto::etcdserverpb::StatusResponse;
-use serde::Deserialize;
 use tokio::time::sleep;
 use types::print::without_user;
 
@@ -40,14 +39,9 @@ struct HttpFacts {
     insight: MemberReport,
 }
 
-/// The part of a response from [`http::INSIGHT`] that is used here.
-#[derive(Deserialize)]
-struct Insight {
-    member: MemberReport,
-}
-
 pub async fn collect(context: &Context) -> Result<Collected, Failure> {
     let mut survey = Survey::new(context);
+    survey.wants_hashes = true;
     let collected = collect_with(context, &mut survey).await?;
     if !doctor::relies_on_connections(&collected.facts) {
         return Ok(collected);
@@ -61,6 +55,15 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
     let found = survey.members().await?;
     let survey = &*survey;
     let authorization = survey.authorization(&found);
+    let responding = found.found.iter().filter_map(|member| member.found.as_ref().ok());
+    let voting = responding.filter(|member| !member.status.is_learner && member.status.leader != 0);
+    let revisions: Vec<i64> = voting
+        .filter_map(|member| Some(member.status.header?.revision))
+        .collect();
+    let common_revision = revisions
+        .iter()
+        .min()
+        .filter(|_| survey.wants_hashes && revisions.len() > 1);
     let mut collected = Collected {
         facts: Facts {
             is_partial: found.is_partial,
@@ -70,8 +73,15 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
         },
         metrics: Vec::new(),
     };
-    let examine = async |found| {
-        let (member, http) = member(context, survey, found, authorization.as_deref()).await;
+    let examine = async |found: FoundMember| {
+        let hash = match (&found.found, common_revision) {
+            (Ok(server), Some(revision)) if !server.status.is_learner => {
+                survey.hash_of(&server.endpoint, *revision).await
+            }
+            _ => None,
+        };
+        let (mut member, http) = member(context, survey, found, authorization.as_deref()).await;
+        member.hash = hash;
         let local = machine::examine(http.command_line.clone(), context.global.command_timeout).await;
         (member, http, local)
     };
@@ -206,27 +216,24 @@ fn status(status: StatusResponse, notices: Vec<String>) -> Status {
 
 /// Reads the HTTP routes of a member. What it does not serve stays unknown.
 async fn http_facts(context: &Context, responding: &Responding, authorization: Option<&str>) -> HttpFacts {
-    let get = async |path: &str, authorization: Option<&str>| {
-        let response = http::get(context, &responding.endpoint, path, authorization)
-            .await
-            .ok();
+    let get = async |path: &str| {
+        let response = http::get(context, &responding.endpoint, path, None).await.ok();
         response.filter(|response| response.status.is_success())
     };
     let sent = unix_secs();
     // The small response first, since the time that a response takes is the error of the clock.
-    let version = get("/version", None).await;
+    let version = get("/version").await;
     let clock = version.and_then(|response| clock(&response, sent, unix_secs()));
     let (metrics, command_line, insight) = tokio::join!(
-        get("/metrics", None),
+        get("/metrics"),
         http::command_line(context, &responding.endpoint),
-        get(http::INSIGHT, authorization)
+        http::report(context, &responding.endpoint, authorization)
     );
-    let insight = insight.and_then(|response| serde_json::from_str::<Insight>(&response.body).ok());
     HttpFacts {
         metrics: metrics.map(|response| response.body).unwrap_or_default(),
         clock,
         command_line,
-        insight: insight.map(|insight| insight.member).unwrap_or_default(),
+        insight: insight.unwrap_or_default(),
     }
 }
 

@@ -1,0 +1,254 @@
+//! A member that must not serve looks to clients like a stopped one, and no other member is stopped.
+
+use conformance::command::run;
+use conformance::grpc_client::{channel, is_ready_for_grpc};
+use conformance::trial::{self, Trial};
+use futures_util::{StreamExt, stream};
+use grpc::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use testkit::server::{MemberConfig, Server};
+use testkit::tools::Tools;
+use testkit::{eventually, http};
+
+use crate::damage::expect;
+use crate::lineages::{has_keys, wait_for_exit_without_quorum, wait_for_health};
+use crate::lost_data::{LAST, Members, copy};
+
+const CHANGE_AT_ONCE: &str = "--strict-reconfig-check=false";
+
+pub fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new("removed_members_that_return_together_do_not_serve", |tools| {
+            trial::runtime()?.block_on(return_after_force(tools))
+        }),
+        Trial::new("halted_member_ends_its_streams_until_it_is_removed", |tools| {
+            trial::runtime()?.block_on(halt_first_member(tools))
+        }),
+        Trial::new(
+            "restored_member_serves_beside_a_survivor_without_quorum",
+            |tools| trial::runtime()?.block_on(restore_beside_a_survivor(tools)),
+        ),
+        Trial::new(
+            "wiped_member_that_lists_only_itself_joins_after_member_replace",
+            |tools| trial::runtime()?.block_on(wipe_member_that_lists_only_itself(tools)),
+        ),
+        Trial::new("members_with_exchanged_addresses_serve", |tools| {
+            trial::runtime()?.block_on(exchange_addresses(tools))
+        }),
+        Trial::new("copy_of_a_member_exits_when_the_original_starts", |tools| {
+            trial::runtime()?.block_on(start_copy_before_the_original(tools))
+        }),
+        Trial::new("rollout_without_volumes_stops_at_the_second_of_three", |tools| {
+            trial::runtime()?.block_on(roll_out_on_three(tools))
+        }),
+        Trial::new("rollout_without_volumes_stops_at_the_second_of_five", |tools| {
+            trial::runtime()?.block_on(roll_out_on_five(tools))
+        }),
+        Trial::new(
+            "health_names_stored_peer_urls_that_differ_from_the_flag",
+            |tools| trial::runtime()?.block_on(change_the_peer_scheme(tools)),
+        ),
+    ]
+}
+
+/// Waits until the client port takes no gRPC connection, and refuses the JSON gateway.
+pub async fn wait_until_refusing(server: &Server) -> Result<(), String> {
+    eventually("the member is out of service", async || {
+        let read = r#"{"key":"AA==","serializable":true}"#;
+        let response = http::request(server.address(), "POST", "/v3/kv/range", read).await;
+        let status = response.map_err(|error| error.to_string())?.status;
+        expect(status.starts_with("503"), &status)?;
+        expect(!is_ready_for_grpc(server.address()).await, "it accepts gRPC")
+    })
+    .await
+}
+
+fn wipe(server: &mut Server) -> Result<(), String> {
+    server.kill();
+    server.remove_data()
+}
+
+async fn return_after_force(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.0.iter_mut().for_each(Server::kill);
+    members.0[0].add_flag("--force-new-cluster".to_owned());
+    members.0[0].launch().await?;
+    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
+    for server in &mut members.0[1..] {
+        expect(server.wait_for_exit().await?.success(), &server.log_end())?;
+        let log = server.log_lines().join("\n");
+        let (_, after) = log.split_once("permanently removed").ok_or(log.as_str())?;
+        expect(
+            !after.contains("ready to serve") && after.contains("late mount"),
+            after,
+        )?;
+    }
+    Ok(())
+}
+
+async fn halt_first_member(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
+    let id = members.id_of(tools, 0).await?;
+    members.0.iter_mut().for_each(Server::kill);
+    members.0[0].remove_data()?;
+    members.0[0].launch().await?;
+    members.etcdctl(tools, 0, &["put", "own", "1"]).await?;
+    let create = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: "event".into(),
+            ..WatchCreateRequest::default()
+        })),
+    };
+    let mut watches = WatchClient::new(channel(members.0[0].address()));
+    let watch = watches
+        .watch(stream::iter([create]).chain(stream::pending()))
+        .await;
+    let mut watch = watch.map_err(|status| status.to_string())?.into_inner();
+
+    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
+    let removal = format!("`etcdctl member remove {id}`");
+    wait_for_health(&members.0[0], &["\"false\"", "TWO HISTORIES", &removal]).await?;
+    wait_until_refusing(&members.0[0]).await?;
+    while let Ok(Some(_)) = watch.message().await {}
+
+    let remove = async || members.etcdctl(tools, 1, &["member", "remove", &id]).await;
+    eventually("the other cluster removes it", remove).await?;
+    eventually("it serves again", async || {
+        has_keys(tools, &members, 0, "own\n1\n").await
+    })
+    .await
+}
+
+async fn restore_beside_a_survivor(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
+    let backup = members.0[0].directory().join("backup.db").display().to_string();
+    members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;
+    members.etcdctl(tools, 0, &["snapshot", "save", &backup]).await?;
+    members.0[LAST].kill();
+    let first = &mut members.0[0];
+    wipe(first)?;
+    let (data_dir, url) = (
+        format!("--data-dir={}", first.data_dir().display()),
+        first.peer_url(),
+    );
+    let urls = [
+        format!("--initial-cluster=m1={url}"),
+        format!("--initial-advertise-peer-urls={url}"),
+    ];
+    let words = [
+        "snapshot",
+        "restore",
+        &backup,
+        &data_dir,
+        "--name=m1",
+        &urls[0],
+        &urls[1],
+    ];
+    run(&tools.with_our_tools().etcdutl, &words)?;
+    first.launch().await?;
+    wait_for_health(first, &["\"true\"", "TWO HISTORIES"]).await?;
+    members.etcdctl(tools, 0, &["put", "new", "1"]).await?;
+    has_keys(tools, &members, 0, "new\n1\nsaved\nkept\n").await
+}
+
+/// `kubeadm upgrade` writes such flags on every node.
+async fn wipe_member_that_lists_only_itself(tools: &Tools) -> Result<(), String> {
+    let tools = &tools.with_our_tools();
+    let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    let removal = format!("`etcdctl member remove {}`", members.id_of(tools, 1).await?);
+    let second = &mut members.0[1];
+    wipe(second)?;
+    second.set_member(MemberConfig {
+        initial_cluster: format!("m2={}", second.peer_url()),
+        ..MemberConfig::discovered("m2", second.ports)
+    });
+    second.spawn()?;
+    wait_for_health(second, &[&removal, "`etcdctl member replace NAME`"]).await?;
+    let replace = async || members.etcdctl(tools, 0, &["member", "replace", "m2"]).await;
+    eventually("the member is replaced", replace).await?;
+    eventually("it has the data", async || {
+        has_keys(tools, &members, 1, "before\nkept\n").await
+    })
+    .await
+}
+
+async fn exchange_addresses(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.etcdctl(tools, 0, &["put", "before", "kept"]).await?;
+    members.0.iter_mut().for_each(Server::kill);
+    let ports = [members.0[1].ports, members.0[0].ports];
+    for (server, ports) in members.0.iter_mut().zip(ports) {
+        server.ports = ports;
+        server.set_member(MemberConfig::discovered(server.name(), ports));
+    }
+    members.launch().await?;
+    for number in 0..=LAST {
+        let read = async || has_keys(tools, &members, number, "before\nkept\n").await;
+        eventually("each member serves", read).await?;
+    }
+    Ok(())
+}
+
+async fn start_copy_before_the_original(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.0[0].stop().await?;
+    wipe(&mut members.0[LAST])?;
+    copy(&members.0[0].data_dir(), &members.0[LAST].data_dir())?;
+    members.0[LAST].launch().await?;
+    members.0[0].spawn()?;
+    let copy = &mut members.0[LAST];
+    let is_refused = !copy.wait_for_exit().await?.success() && copy.has_logged("which is already running at");
+    expect(is_refused, &copy.log_end())
+}
+
+/// Empties the last member, which then waits to be replaced, and the one before it.
+async fn roll_out(members: &mut Members) -> Result<&mut Server, String> {
+    let [.., second, first] = &mut members.0[..] else {
+        return Err("too few members".into());
+    };
+    wipe(first)?;
+    first.add_flag("--auto-replace-delay=1h".to_owned());
+    first.spawn()?;
+    wait_for_health(first, &["is replaced after --auto-replace-delay"]).await?;
+    eventually("the first one tells others that it waits", async || {
+        let response = http::request(first.ports.at(first.ports.peer), "GET", "/members", "").await;
+        expect(
+            response.is_ok_and(|it| it.status.starts_with("503")),
+            "it does not",
+        )
+    })
+    .await?;
+    wipe(second)?;
+    second.spawn()?;
+    Ok(second)
+}
+
+async fn roll_out_on_three(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    wait_for_exit_without_quorum(roll_out(&mut members).await?).await
+}
+
+async fn roll_out_on_five(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start([tools.ours.as_path(); 5]).await?;
+    let second = roll_out(&mut members).await?;
+    let has_ended =
+        second.wait_for_exit().await?.code() == Some(1) && second.has_logged("Then start it again");
+    expect(has_ended, &second.log_end())
+}
+
+async fn change_the_peer_scheme(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start(tools.member_binaries(3)).await?;
+    members.0[0].stop().await?;
+    members.0.iter_mut().for_each(Server::kill);
+    let first = &mut members.0[0];
+    let url = first.peer_url().replace("http:", "https:");
+    first.add_flag(format!("--initial-advertise-peer-urls={url}"));
+    first.spawn()?;
+    wait_for_health(
+        first,
+        &["\"false\"", "the stored peer URLs of this member differ"],
+    )
+    .await
+}
