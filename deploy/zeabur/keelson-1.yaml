@@ -1,24 +1,27 @@
 # yaml-language-server: $schema=https://schema.zeabur.app/template.json
-# Keelson on Zeabur, 1 member. Settings are ETCD_* variables only: a start command may be ignored by the platform, and a
-# setting that is in both places is refused. No service depends on another: members need each other to elect a leader,
-# and their port for metrics answers before there is one, which the health check relies on.
+# Keelson on Zeabur, 1 member. A release replaces the image by the published one.
+#
+# * The health check is /livez, so that it still passes without a quorum after members have been added.
+# * The peer port is not declared, because it gives all data without a password.
+# * The password ends with a line break, which the server removes. So a new member refuses an empty password,
+#   whereas an empty variable would leave authentication off.
 apiVersion: zeabur.com/v1
 kind: Template
 metadata:
   name: Keelson (1 member)
 spec:
   description: |
-    etcd-compatible key-value store in Rust: same API, same tools, no defragmentation. One member: for development, and for data that can be made again.
+    An etcd-compatible key-value store in Rust. One member: for development, and for data that can be made again.
   icon: https://raw.githubusercontent.com/cncf/artwork/master/projects/etcd/icon/color/etcd-icon-color.svg
   tags:
     - Database
     - Key-Value
     - etcd
   variables:
-    - key: KEELSON_IMAGE
-      type: STRING
-      name: Image
-      description: Image built from deploy/docker/Dockerfile and pushed to a registry that Zeabur reaches.
+    - key: ROOT_PASSWORD
+      type: PASSWORD
+      name: Password of user root
+      description: It is set at the first start. To change it later, run `etcdctl user passwd root`.
   resourceRequirement:
     minConfig:
       cpu: 1
@@ -29,42 +32,45 @@ spec:
   readme: |
     # Keelson
 
-    One member: for development, and for data that can be made again. Speaks etcd 3.7's API, so etcdctl and every etcd client work unchanged.
+    One member: for development, and for data that can be made again. It has etcd 3.7's API, so etcd's clients work unchanged.
 
     | port | id | for |
     |---|---|---|
-    | 2379 | client | applications: gRPC, and JSON under /v3/. TCP, because an HTTP proxy in front breaks gRPC |
-    | 2380 | peer | the other members, nobody else |
-    | 2381 | metrics | Prometheus, and the health check at /health |
+    | 2379 | client | applications: gRPC, and JSON under /v3/. It is TCP, because an HTTP proxy breaks gRPC |
+    | 2380 | peer | other members only |
+    | 2381 | metrics | Prometheus, and the health check at /livez |
 
-    Authentication is on from the first start. User `root` has the password shown under Instructions. Within the project:
+    Authentication is on from the first start. Within the project:
 
-        etcdctl --endpoints=http://etcd1:2379 --user=root:PASSWORD put mykey "myvalue"
+        etcdctl --endpoints=http://etcd1.zeabur.internal:2379 --user=root put mykey "myvalue"
 
-    Data is in the volume `data` of each member. Add a member: `etcdctl member add`, then a service with
-    `ETCD_INITIAL_CLUSTER_STATE=existing` and the cluster that command prints.
+    For clients outside the project, turn on port forwarding. It publishes port 2379 without encryption.
+
+    Data is in the volume `data` of each member. To add a member, run `etcdctl member add`, and create a
+    service with the variables that it prints, such as `ETCD_INITIAL_CLUSTER_STATE=existing`.
+    Before that, **turn port forwarding off**, and declare the port `peer` (2380, TCP) of etcd1. That port
+    gives all data without a password.
   services:
     - name: etcd1
       icon: https://raw.githubusercontent.com/cncf/artwork/master/projects/etcd/icon/color/etcd-icon-color.svg
       template: PREBUILT_V2
       spec:
         source:
-          image: ${KEELSON_IMAGE}
+          image: keelson:0.5.0
         ports:
           - id: client
             port: 2379
             type: TCP
-          - id: peer
-            port: 2380
-            type: TCP
           - id: metrics
             port: 2381
             type: HTTP
+        portForwarding:
+          enabled: false
         healthCheck:
           type: HTTP
           port: metrics
           http:
-            path: /health
+            path: /livez
         volumes:
           - id: data
             dir: /etcd-data
@@ -75,17 +81,13 @@ spec:
         instructions:
           - type: TEXT
             title: Endpoints within the project
-            content: http://etcd1:2379
+            content: ${KEELSON_ENDPOINTS}
           - type: PASSWORD
-            title: Password of user root
+            title: First password of user root
             content: ${KEELSON_ROOT_PASSWORD}
           - type: TEXT
             title: Try it
-            content: >-
-              etcdctl --endpoints=http://etcd1:2379 --user=root:${KEELSON_ROOT_PASSWORD} endpoint status --write-out=table
-          - type: TEXT
-            title: From outside
-            content: ${PORT_FORWARDED_HOSTNAME}:${CLIENT_PORT_FORWARDED_PORT}
+            content: etcdctl --endpoints=${KEELSON_ENDPOINTS} --user=root endpoint status --write-out=table
         env:
           ETCD_NAME:
             default: etcd1
@@ -97,19 +99,19 @@ spec:
             default: http://0.0.0.0:2379
             readonly: true
           ETCD_ADVERTISE_CLIENT_URLS:
-            default: http://etcd1:2379
+            default: http://etcd1.zeabur.internal:2379
             readonly: true
           ETCD_LISTEN_PEER_URLS:
             default: http://0.0.0.0:2380
             readonly: true
           ETCD_INITIAL_ADVERTISE_PEER_URLS:
-            default: http://etcd1:2380
+            default: http://etcd1.zeabur.internal:2380
             readonly: true
           ETCD_LISTEN_METRICS_URLS:
             default: http://0.0.0.0:2381
             readonly: true
           ETCD_INITIAL_CLUSTER:
-            default: etcd1=http://etcd1:2380
+            default: etcd1=http://etcd1.zeabur.internal:2380
           ETCD_INITIAL_CLUSTER_STATE:
             default: new
           ETCD_INITIAL_CLUSTER_TOKEN:
@@ -118,43 +120,49 @@ spec:
             default: periodic
           ETCD_AUTO_COMPACTION_RETENTION:
             default: 1h
+          ETCD_ROOT_PASSWORD:
+            default: "${ROOT_PASSWORD}\n"
+            readonly: true
           ETCD_ARCHIVE_KEY_FILE:
             default: /etc/keelson/archive.key
             readonly: true
+          KEELSON_ARCHIVE_KEY:
+            default: ""
           KEELSON_ROOT_PASSWORD:
-            default: ${PASSWORD}
+            default: ${ROOT_PASSWORD}
             expose: true
             readonly: true
           KEELSON_ENDPOINTS:
-            default: http://etcd1:2379
+            default: http://etcd1.zeabur.internal:2379
             expose: true
-            readonly: true
-          ETCD_ROOT_PASSWORD:
-            default: ${KEELSON_ROOT_PASSWORD}
             readonly: true
 localization:
   zh-TW:
     description: |
-      以 Rust 撰寫、與 etcd 完全相容的鍵值儲存：相同的 API 與工具，永遠不需要重組（defrag）。單一節點：適合開發，或資料可以重建的情況。
+      以 Rust 撰寫、與 etcd 相容的鍵值儲存。單一成員：適合開發，或資料可以重建的情況。
     variables:
-      - key: KEELSON_IMAGE
-        type: STRING
-        name: 映像檔
-        description: 由 deploy/docker/Dockerfile 建置並推送到 Zeabur 可存取的登錄庫的映像檔。
+      - key: ROOT_PASSWORD
+        type: PASSWORD
+        name: 使用者 root 的密碼
+        description: 第一次啟動時設定。之後要變更，請執行 `etcdctl user passwd root`。
     readme: |
       # Keelson
 
-      單一節點：適合開發，或資料可以重建的情況。 使用 etcd 3.7 的 API，etcdctl 與所有 etcd 用戶端皆可直接使用。
+      單一成員：適合開發，或資料可以重建的情況。使用 etcd 3.7 的 API，etcd 的用戶端皆可直接使用。
 
       | 連接埠 | id | 用途 |
       |---|---|---|
       | 2379 | client | 應用程式：gRPC，以及 /v3/ 底下的 JSON。類型為 TCP，因為 HTTP 代理會破壞 gRPC |
-      | 2380 | peer | 僅供其他節點使用 |
-      | 2381 | metrics | Prometheus，以及健康檢查 /health |
+      | 2380 | peer | 僅供其他成員使用 |
+      | 2381 | metrics | Prometheus，以及健康檢查 /livez |
 
-      第一次啟動就會開啟驗證。使用者 `root` 的密碼顯示在「使用說明」中。在專案內：
+      第一次啟動就會開啟驗證。在專案內：
 
-          etcdctl --endpoints=http://etcd1:2379 --user=root:密碼 put mykey "myvalue"
+          etcdctl --endpoints=http://etcd1.zeabur.internal:2379 --user=root put mykey "myvalue"
 
-      資料存放在各節點的 `data` 磁碟區。要新增節點：先執行 `etcdctl member add`，再建立一個服務，
-      設定 `ETCD_INITIAL_CLUSTER_STATE=existing` 以及該指令印出的叢集成員。
+      專案外的用戶端請開啟連接埠轉送。它會公開連接埠 2379，但沒有加密。
+
+      資料存放在各成員的 `data` 磁碟區。要新增成員，請執行 `etcdctl member add`，再以它印出的變數
+      （例如 `ETCD_INITIAL_CLUSTER_STATE=existing`）建立一個服務。
+      在此之前，請先**關閉連接埠轉送**，再為 etcd1 宣告連接埠 `peer`（2380，TCP）。
+      這個連接埠不需密碼就能讀取全部資料。

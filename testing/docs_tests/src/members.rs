@@ -1,4 +1,4 @@
-//! The servers that a deployment file of Compose, Zeabur or Kubernetes describes.
+//! The servers that a deployment file of Compose or Kubernetes describes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -39,33 +39,6 @@ impl Member {
             Self::image(&text(&service["hostname"]), env.collect())
         };
         members.map(member).collect()
-    }
-
-    /// The members of a Zeabur template, each variable with its default, `passwords` in place of made-up ones.
-    pub fn of_zeabur(file: &Value, password: &str) -> Vec<Self> {
-        let services: Vec<_> = file["spec"]["services"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .collect();
-        let values = |service: &Value| -> BTreeMap<String, String> {
-            let env = service["spec"]["env"].as_object().into_iter().flatten();
-            let value = |value: &Value| text(&value["default"]).replace("${PASSWORD}", password);
-            env.map(|(name, entry)| (name.clone(), value(entry))).collect()
-        };
-        let exposed: BTreeMap<_, _> = services.iter().flat_map(|service| values(service)).collect();
-        let member = |service: &&Value| {
-            let expand =
-                |value: String| match value.strip_prefix("${").and_then(|name| name.strip_suffix('}')) {
-                    Some(name) => exposed.get(name).cloned().unwrap_or(value),
-                    None => value,
-                };
-            let env = values(service)
-                .into_iter()
-                .map(|(name, value)| (name, expand(value)));
-            Self::image(&text(&service["name"]), env.collect())
-        };
-        services.iter().map(member).collect()
     }
 
     /// The pods of a StatefulSet.

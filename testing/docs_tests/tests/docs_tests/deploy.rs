@@ -21,14 +21,13 @@ type Read = (&'static str, fn() -> Told);
 type Asked = (&'static str, &'static str, fn() -> Told);
 type Started = (&'static str, &'static [&'static str], fn(&Programs) -> Told);
 
-const FILES: [Read; 8] = [
+const FILES: [Read; 7] = [
     ("the_image_is_laid_out_as_etcds_is", the_image),
     ("compose_has_three_members_and_who_watches_them", compose),
     (
         "alerts_and_dashboard_ask_for_series_of_etcd",
         alerts_and_dashboard,
     ),
-    ("templates_for_zeabur_have_what_its_schema_asks", zeabur),
     ("kubernetes_probes_the_port_for_metrics", kubernetes),
     ("the_unit_is_one_of_type_notify", unit),
     ("variables_of_packages_are_flags_of_the_server", variables),
@@ -51,13 +50,8 @@ const PLATFORMS: [Asked; 5] = [
     ),
 ];
 
-const PROCESSES: [Started; 11] = [
+const PROCESSES: [Started; 9] = [
     ("the_members_of_compose_make_a_cluster", &[], compose_runs),
-    (
-        "the_members_of_zeabur_make_a_cluster_with_a_password",
-        &[],
-        zeabur_runs,
-    ),
     ("the_pods_of_kubernetes_make_a_cluster", &[], pods_run),
     ("a_fourth_pod_joins_as_the_manifest_says", &[], a_fourth_pod_joins),
     ("the_static_pod_serves_with_certificates", &[], static_pod_runs),
@@ -70,11 +64,6 @@ const PROCESSES: [Started; 11] = [
         "the_pods_of_kubernetes_fill_an_archive",
         &[],
         archive::pods_archive,
-    ),
-    (
-        "the_members_of_zeabur_fill_an_archive",
-        &[],
-        archive::zeabur_archives,
     ),
     ("the_procfile_makes_a_cluster", &[], procfile_runs),
     (
@@ -278,142 +267,6 @@ fn alerts_and_dashboard() -> Told {
             declared.contains(&format!("\"{base}\"")),
             "no such series: {name}"
         );
-    }
-    Ok(())
-}
-
-/// Fields of a template, as the platform's reference has them (docs/REFERENCE.md of zeabur-template-doc); `*` is any one
-/// name, and a list's items are where the list is. A field that it does not know is dropped without a word.
-const ZEABUR_FIELDS: [&str; 46] = [
-    "apiVersion",
-    "kind",
-    "metadata.name",
-    "spec.description",
-    "spec.icon",
-    "spec.coverImage",
-    "spec.video",
-    "spec.tags",
-    "spec.readme",
-    "spec.variables.key",
-    "spec.variables.type",
-    "spec.variables.name",
-    "spec.variables.description",
-    "spec.resourceRequirement.minConfig.cpu",
-    "spec.resourceRequirement.minConfig.ram",
-    "spec.resourceRequirement.recommendedConfig.cpu",
-    "spec.resourceRequirement.recommendedConfig.ram",
-    "spec.services.name",
-    "spec.services.icon",
-    "spec.services.template",
-    "spec.services.domainKey",
-    "spec.services.dependencies",
-    "spec.services.spec.source.image",
-    "spec.services.spec.ports.id",
-    "spec.services.spec.ports.port",
-    "spec.services.spec.ports.type",
-    "spec.services.spec.volumes.id",
-    "spec.services.spec.volumes.dir",
-    "spec.services.spec.configs.path",
-    "spec.services.spec.configs.template",
-    "spec.services.spec.configs.envsubst",
-    "spec.services.spec.healthCheck.type",
-    "spec.services.spec.healthCheck.port",
-    "spec.services.spec.healthCheck.http.path",
-    "spec.services.spec.instructions.type",
-    "spec.services.spec.instructions.title",
-    "spec.services.spec.instructions.content",
-    "spec.services.spec.env.*.default",
-    "spec.services.spec.env.*.expose",
-    "spec.services.spec.env.*.readonly",
-    "localization.*.description",
-    "localization.*.readme",
-    "localization.*.variables.key",
-    "localization.*.variables.type",
-    "localization.*.variables.name",
-    "localization.*.variables.description",
-];
-
-/// Every way from the root to a scalar.
-fn ways(value: &Value, way: &str, found: &mut BTreeSet<String>) {
-    match value {
-        Value::Object(fields) => {
-            for (name, field) in fields {
-                let name = if ["spec.services.spec.env", "localization"].contains(&way) {
-                    "*"
-                } else {
-                    name
-                };
-                let longer = if way.is_empty() {
-                    name.to_owned()
-                } else {
-                    format!("{way}.{name}")
-                };
-                ways(field, &longer, found);
-            }
-        }
-        Value::Array(items) => items.iter().for_each(|item| ways(item, way, found)),
-        _ => drop(found.insert(way.to_owned())),
-    }
-}
-
-fn zeabur() -> Told {
-    for count in [1, 3, 5] {
-        let path = format!("deploy/zeabur/keelson-{count}.yaml");
-        let file = yaml(&read(&path)?)?;
-        let mut found = BTreeSet::new();
-        ways(&file, "", &mut found);
-        for way in found {
-            assert!(ZEABUR_FIELDS.contains(&&*way), "{path}: no such field: {way}");
-        }
-        assert_eq!(
-            (text(&file["apiVersion"]), text(&file["kind"])),
-            ("zeabur.com/v1".into(), "Template".into())
-        );
-        let services = file["spec"]["services"].as_array().ok_or("no services")?;
-        assert_eq!(services.len(), count, "{path}");
-        for service in services {
-            assert_eq!(text(&service["template"]), "PREBUILT_V2");
-            let spec = &service["spec"];
-            let ports = spec["ports"].as_array().ok_or("no ports")?;
-            let port = |port: &Value| [&port["id"], &port["port"], &port["type"]].map(text).join(" ");
-            let ports: Vec<_> = ports.iter().map(port).collect();
-            assert_eq!(ports, ["client 2379 TCP", "peer 2380 TCP", "metrics 2381 HTTP"]);
-            let check = &spec["healthCheck"];
-            assert_eq!(
-                [&check["type"], &check["port"], &check["http"]["path"]].map(text),
-                ["HTTP", "metrics", "/health"]
-            );
-            assert_eq!(
-                text(&spec["volumes"][0]["dir"]),
-                text(&spec["env"]["ETCD_DATA_DIR"]["default"])
-            );
-            assert!(spec["command"].is_null(), "settings are variables only");
-            assert!(service["dependencies"].is_null(), "members start together");
-            for (name, entry) in spec["env"].as_object().into_iter().flatten() {
-                assert!(entry["default"].is_string(), "{name} of {path}");
-            }
-        }
-        let chinese = &file["localization"]["zh-TW"];
-        has(
-            &text(&chinese["readme"]),
-            &[
-                "連接埠",
-                "2379",
-                "2380",
-                "2381",
-                "ETCD_INITIAL_CLUSTER_STATE=existing",
-            ],
-        )?;
-        has(&text(&file["spec"]["readme"]), &["2379", "2380", "2381"])?;
-        let keys = |variables: &Value| -> Vec<String> {
-            variables
-                .as_array()
-                .into_iter()
-                .flatten()
-                .map(|variable| text(&variable["key"]))
-                .collect()
-        };
-        assert_eq!(keys(&file["spec"]["variables"]), keys(&chinese["variables"]));
     }
     Ok(())
 }
@@ -667,27 +520,6 @@ fn prometheus_runs(programs: &Programs) -> Told {
                test $(grep -o '\"health\":\"ok\"' rules | wc -l) = ";
     script += &format!("{rules}\nfails grep '\"state\":\"firing\"' rules\n");
     Ok(sandbox::run(programs, &start(&members), &commands(&script))?)
-}
-
-fn zeabur_runs(programs: &Programs) -> Told {
-    for count in [1, 3, 5] {
-        let file = yaml(&read(&format!("deploy/zeabur/keelson-{count}.yaml"))?)?;
-        let members = Member::of_zeabur(&file, "open sesame");
-        assert_eq!(members.len(), count);
-        // Authentication is switched on once members serve; a call without a user tells when.
-        let secured = format!(
-            "until ! etcdctl --endpoints=http://etcd1:2379 get a 2>refused; do sleep 0.1; done\n\
-             grep 'user name is empty' refused\n\
-             export ETCDCTL_USER='root:open sesame'\n\
-             etcdctl --endpoints=http://etcd1:2379 put a 1\n\
-             etcdctl --endpoints=http://etcd{count}:2379 user list | grep '^root$'\n\
-             test $(etcdctl --endpoints=http://etcd1:2379 member list | wc -l) = {count}\n\
-             curl -fsS http://etcd{count}:2381/health\n\
-             fails grep -F 'open sesame' $HERE/members\n"
-        );
-        sandbox::run(programs, &start(&members), &commands(&secured))?;
-    }
-    Ok(())
 }
 
 fn pods_run(programs: &Programs) -> Told {

@@ -7,6 +7,7 @@ mod deploy;
 mod docs;
 mod packages;
 mod programs;
+mod zeabur;
 
 use std::process::ExitCode;
 
@@ -26,6 +27,7 @@ fn main() -> ExitCode {
         }
     };
     trials.extend(deploy::trials(programs, &lacks));
+    trials.extend(zeabur::trials(programs, &lacks));
     trials.extend(packages::trials(programs, &lacks));
     trials.push(programs::trial(programs));
     if arguments.ignored {

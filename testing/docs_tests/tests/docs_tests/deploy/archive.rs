@@ -1,4 +1,4 @@
-//! The settings for an archive in the files of Compose, Kubernetes and Zeabur.
+//! The settings for an archive in the files of Compose and Kubernetes.
 
 use docs_tests::members::{Member, documents, start, text, words, yaml};
 use docs_tests::programs::Programs;
@@ -39,18 +39,7 @@ pub fn pods_archive(programs: &Programs) -> Told {
     fill_and_restore(programs, Member::of_stateful_set(set), &key_path)
 }
 
-pub fn zeabur_archives(programs: &Programs) -> Told {
-    let file = yaml(&read("deploy/zeabur/keelson-3.yaml")?)?;
-    let config = &file["spec"]["services"][0]["spec"]["configs"][0];
-    assert_eq!(text(&config["template"]), "${KEELSON_ARCHIVE_KEY}");
-    fill_and_restore(
-        programs,
-        Member::of_zeabur(&file, "secret"),
-        &text(&config["path"]),
-    )
-}
-
-/// `key_path` is where the platform puts the key. The file has only the key's line, as on Zeabur.
+/// `key_path` is where the platform puts the key.
 fn fill_and_restore(programs: &Programs, mut members: Vec<Member>, key_path: &str) -> Told {
     for member in &mut members {
         assert_eq!(member.env[KEY_FILE], key_path, "{}", member.host);
@@ -58,14 +47,13 @@ fn fill_and_restore(programs: &Programs, mut members: Vec<Member>, key_path: &st
         member.env.insert("ETCD_ARCHIVE_URL".into(), URL.into());
     }
     let prelude = format!(
-        "mkdir archive && etcdutl archive keygen whole.key >/dev/null\n\
-         printf %s \"$(grep ^AGE-SECRET-KEY- whole.key)\" >archive.key\n{}",
+        "mkdir archive && etcdutl archive keygen archive.key >/dev/null\n{}",
         start(&members)
     );
     let script = format!(
         "export ETCDCTL_ENDPOINTS=http://{}:2379 ETCDCTL_USER=root:secret\n\
          until etcdctl put archived 1; do sleep 0.2; done\n\
-         until etcdutl archive restore {URL} --archive-key-file whole.key --output backup && grep -q archived backup; do\n\
+         until etcdutl archive restore {URL} --archive-key-file archive.key --output backup && grep -q archived backup; do\n\
          \x20 rm -f backup; sleep 0.2\n\
          done\n\
          fails grep -r archived archive\n",

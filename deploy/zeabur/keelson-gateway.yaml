@@ -1,0 +1,56 @@
+# yaml-language-server: $schema=https://schema.zeabur.app/template.json
+# Publishes the client port of the Keelson cluster in the same project. It is a service of its own, because
+# port forwarding covers all TCP ports of a service. A release replaces the image by the published one.
+apiVersion: zeabur.com/v1
+kind: Template
+metadata:
+  name: Keelson (gateway)
+spec:
+  description: |
+    Lets clients outside the project reach its Keelson cluster.
+  icon: https://raw.githubusercontent.com/cncf/artwork/master/projects/etcd/icon/color/etcd-icon-color.svg
+  tags:
+    - Database
+    - etcd
+  readme: |
+    # Keelson's gateway
+
+    Deploy it into a project with three or five members. It passes connections from the Internet to port 2379
+    of a member. Anyone can then read `/metrics` and try passwords. **Passwords and data are not encrypted.**
+  services:
+    - name: gateway
+      icon: https://raw.githubusercontent.com/cncf/artwork/master/projects/etcd/icon/color/etcd-icon-color.svg
+      template: PREBUILT_V2
+      spec:
+        source:
+          image: keelson:0.5.0
+          command:
+            - etcd
+            - gateway
+            - start
+            - --listen-addr=0.0.0.0:2379
+            # Any quorum of five members also has one of these three.
+            - --endpoints=etcd1.zeabur.internal:2379,etcd2.zeabur.internal:2379,etcd3.zeabur.internal:2379
+            - --retry-delay=5s
+        ports:
+          - id: client
+            port: 2379
+            type: TCP
+        portForwarding:
+          enabled: true
+        healthCheck:
+          type: TCP
+          port: client
+        instructions:
+          - type: TEXT
+            title: Endpoint outside the project
+            content: http://${PORT_FORWARDED_HOSTNAME}:${CLIENT_PORT_FORWARDED_PORT}
+localization:
+  zh-TW:
+    description: |
+      讓專案外的用戶端連到專案內的 Keelson 叢集。
+    readme: |
+      # Keelson 閘道
+
+      請部署到有三個或五個成員的專案。它會把來自網際網路的連線轉給某個成員的連接埠 2379。
+      之後任何人都能讀取 `/metrics` 並嘗試密碼，而且**密碼與資料都沒有加密**。

@@ -1,0 +1,214 @@
+//! Reads Zeabur's templates as its schema and documentation describe, and writes the shell functions with
+//! which `platform.sh` runs their services.
+//!
+//! It plays variables, configs, volumes, commands, dependencies, declared ports, health checks and private
+//! hostnames. Images, domains and the repetition of health checks are left out.
+
+use std::collections::BTreeMap;
+
+use docs_tests::members::{text, words};
+use regex::Regex;
+use serde_json::Value;
+
+/// The command of Keelson's image.
+const DEFAULT_COMMAND: &str = "etcd";
+
+/// References that are nested more deeply are taken for a cycle.
+const REFERENCE_DEPTH_MAX: usize = 8;
+
+/// The services of one or more templates.
+pub struct Project {
+    services: Vec<Service>,
+}
+
+struct Service {
+    name: String,
+    address: String,
+    dependencies: Vec<String>,
+    spec: Value,
+    /// Its own variables, before substitution.
+    variables: BTreeMap<String, String>,
+}
+
+pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+impl Project {
+    /// Deploys the templates. The user enters `answer` for each variable that they ask for.
+    pub fn new(templates: &[Value], answer: &str) -> Self {
+        let mut services = Vec::new();
+        for template in templates {
+            for service in items(&template["spec"]["services"]) {
+                let asked = items(&template["spec"]["variables"]);
+                let asked = asked.map(|variable| (text(&variable["key"]), answer.to_owned()));
+                let declared = service["spec"]["env"].as_object().into_iter().flatten();
+                let declared = declared.map(|(name, entry)| (name.clone(), text(&entry["default"])));
+                services.push(Service {
+                    name: text(&service["name"]),
+                    address: format!("127.0.1.{}", services.len() + 1),
+                    dependencies: words(&service["dependencies"]),
+                    spec: service["spec"].clone(),
+                    variables: declared.chain(asked).collect(),
+                });
+            }
+        }
+        Self { services }
+    }
+
+    /// Sets a variable in all services, as a user does in the dashboard.
+    pub fn with_variable(mut self, name: &str, value: &str) -> Self {
+        for service in &mut self.services {
+            service.variables.insert(name.to_owned(), value.to_owned());
+        }
+        self
+    }
+
+    /// The ports that are reachable from the Internet, as `service:port`.
+    pub fn forwarded_ports(&self) -> Vec<String> {
+        let of_service = |service: &Service| -> Vec<String> {
+            let ports = service.forwarded_ports();
+            ports
+                .map(|port| format!("{}:{}", service.name, port["port"]))
+                .collect()
+        };
+        self.services.iter().flat_map(of_service).collect()
+    }
+
+    /// The instruction with this title, as the dashboard shows it.
+    pub fn instruction(&self, title: &str) -> Result<String, String> {
+        for service in &self.services {
+            if let Some(found) = items(&service.spec["instructions"]).find(|found| found["title"] == title) {
+                return self.substitute(service, &text(&found["content"]), 0);
+            }
+        }
+        Err(format!("no instruction is called {title:?}"))
+    }
+
+    /// The beginning of a script that runs this project.
+    pub fn script(&self) -> Result<String, String> {
+        let mut script = include_str!("platform.sh").to_owned();
+        for service in &self.services {
+            let Service { name, address, .. } = service;
+            let ports: Vec<_> = service.ports().map(|port| text(&port["port"])).collect();
+            script += &format!(
+                "address[{name}]={address} ports[{name}]='{}' dependencies[{name}]='{}'\n\
+                 check_{name}() {{ {}; }}\n\
+                 container_{name}() {{\n{}\n}}\n",
+                ports.join(" "),
+                service.dependencies.join(" "),
+                service.check()?,
+                self.container(service)?,
+            );
+        }
+        Ok(script)
+    }
+
+    /// The commands that prepare a container in the current directory, and become its process.
+    fn container(&self, service: &Service) -> Result<String, String> {
+        let mut lines = Vec::new();
+        for volume in items(&service.spec["volumes"]) {
+            let kept = format!("\"$HERE/work/volumes/{}/{}\"", service.name, text(&volume["id"]));
+            let path = text(&volume["dir"]);
+            lines.push(format!(
+                "mkdir -p {kept} \"$(dirname .{path})\"; ln -s {kept} .{path}"
+            ));
+        }
+        for config in items(&service.spec["configs"]) {
+            let (path, mut content) = (text(&config["path"]), text(&config["template"]));
+            if config["envsubst"] == true {
+                content = self.substitute(service, &content, 0)?;
+            }
+            lines.push(format!(
+                "mkdir -p \"$(dirname .{path})\"; printf %s {} >.{path}",
+                quoted(&content)
+            ));
+        }
+        let mut arguments = Vec::new();
+        for name in service.variables.keys() {
+            arguments.push(format!("{name}={}", self.variable(service, name, 0)?));
+        }
+        let source = &service.spec["source"];
+        match [words(&source["command"]), words(&source["args"])].concat() {
+            command if command.is_empty() => arguments.push(DEFAULT_COMMAND.to_owned()),
+            command => arguments.extend(command),
+        }
+        // All containers share one network and one file system, so each gets its own address and directory.
+        let own = |word: &String| quoted(&word.replace("0.0.0.0", &service.address).replace("=/", "=./"));
+        let arguments: Vec<_> = arguments.iter().map(own).collect();
+        lines.push(format!("exec env -i PATH=\"$PATH\" {}", arguments.join(" ")));
+        Ok(lines.join("\n"))
+    }
+
+    /// Replaces each `${NAME}`. Zeabur does not document what an unknown name becomes, so that is an error.
+    fn substitute(&self, service: &Service, content: &str, depth: usize) -> Result<String, String> {
+        let reference = Regex::new(r"\$\{(\w+)\}").expect("a pattern");
+        let mut result = content.to_owned();
+        for found in reference.captures_iter(content) {
+            result = result.replace(&found[0], &self.variable(service, &found[1], depth + 1)?);
+        }
+        Ok(result)
+    }
+
+    /// Looks among the service's own variables, those that its dependencies expose, and the special ones.
+    fn variable(&self, service: &Service, name: &str, depth: usize) -> Result<String, String> {
+        if depth > REFERENCE_DEPTH_MAX {
+            return Err(format!("{name} of {} refers to itself", service.name));
+        }
+        let exposes = |other: &&Service| {
+            service.dependencies.contains(&other.name) && other.spec["env"][name]["expose"] == true
+        };
+        let mut owners = [service].into_iter().chain(self.services.iter().filter(exposes));
+        match owners.find_map(|owner| Some((owner, owner.variables.get(name)?))) {
+            Some((owner, value)) => self.substitute(owner, value, depth),
+            None => service
+                .special_variable(name)
+                .ok_or_else(|| format!("{} has no variable {name}", service.name)),
+        }
+    }
+}
+
+impl Service {
+    fn ports(&self) -> impl Iterator<Item = &Value> {
+        items(&self.spec["ports"])
+    }
+
+    /// Forwarding is on by default, and covers all ports but those of type HTTP, which need a domain.
+    fn forwarded_ports(&self) -> impl Iterator<Item = &Value> {
+        let is_enabled = self.spec["portForwarding"]["enabled"] != false;
+        self.ports()
+            .filter(move |port| is_enabled && port["type"] != "HTTP")
+    }
+
+    fn special_variable(&self, name: &str) -> Option<String> {
+        let mut forwarded = self.forwarded_ports();
+        match name {
+            "PASSWORD" => Some(format!("password-of-{}", self.name)),
+            "PORT_FORWARDED_HOSTNAME" => forwarded.next().map(|_| self.address.clone()),
+            _ => {
+                let id = name.strip_suffix("_PORT_FORWARDED_PORT")?.to_lowercase();
+                let port = forwarded.find(|port| port["id"] == id)?;
+                Some(text(&port["port"]))
+            }
+        }
+    }
+
+    /// The command of its health check.
+    fn check(&self) -> Result<String, String> {
+        let (check, address) = (&self.spec["healthCheck"], &self.address);
+        let port = self.ports().find(|port| port["id"] == check["port"]);
+        let port = &port.ok_or(format!(
+            "the health check of {} names no declared port",
+            self.name
+        ))?["port"];
+        Ok(match check["type"].as_str() {
+            Some("HTTP") => format!("probe -f http://{address}:{port}{}", text(&check["http"]["path"])),
+            _ => format!("accepts {address} {port}"),
+        })
+    }
+}
+
+/// One word for the shell.
+pub fn quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}

@@ -1,0 +1,85 @@
+# shellcheck shell=bash
+# Plays Zeabur in a sandbox. The script of a project adds `container_NAME`, `check_NAME` and the arrays below.
+#
+# Each service has its own address in 127.0.1.0/24. Routing rules make these addresses unreachable, except for
+# the health checks. A service's declared ports open when its check passes, and close when it is halted.
+declare -A address ports dependencies
+checker=127.0.0.2
+ip rule add pref 100 lookup local
+ip rule del pref 0
+ip rule add pref 1 from $checker lookup local
+ip rule add pref 20 to 127.0.1.0/24 unreachable
+# A service has no hostname before its first start.
+echo '127.0.0.1 localhost' >"$HERE/hosts"
+
+# probe URL [OPTION...]: requests the URL as the platform does, which needs no route.
+probe() { curl --interface $checker -sS "$@"; }
+
+# accepts ADDRESS PORT: whether the port accepts the platform's connections.
+accepts() {
+    python3 -c "import socket; socket.create_connection(('$1', $2), source_address=('$checker', 0))"
+}
+
+# launch NAME...: starts a new container for each service. Only its volumes are kept.
+launch() {
+    local name dependency
+    for name; do
+        for dependency in ${dependencies[$name]}; do eventually is_routed "$dependency"; done
+        grep -qw "$name" /etc/hosts || echo "${address[$name]} $name.zeabur.internal $name" >>"$HERE/hosts"
+        rm -rf "containers/$name"
+        mkdir -p "containers/$name"
+        (cd "containers/$name" && "container_$name") >"$name.log" 2>&1 &
+        echo $! >"$name.pid"
+    done
+}
+
+is_routed() { ip rule list pref 10 to "${address[$1]}" | grep -c . >/dev/null; }
+
+is_running() { kill -0 "$(cat "$1.pid")"; }
+
+# await NAME COMMAND...: repeats the command until it succeeds, and restarts the container if it ends.
+await() {
+    until "${@:2}"; do
+        is_running "$1" || { tail -n 3 "$1.log" >&2 && launch "$1"; }
+        sleep 0.2
+    done
+}
+
+# route NAME...: waits for the health check of each service, and then opens its declared ports.
+route() {
+    local name port
+    for name; do
+        await "$name" "check_$name"
+        for port in ${ports[$name]}; do
+            ip rule add pref 10 to "${address[$name]}" ipproto tcp dport "$port" lookup local
+        done
+    done
+}
+
+deploy() {
+    launch "$@"
+    route "$@"
+}
+
+# halt SIGNAL NAME...: closes the routes of the services, and ends their containers at once.
+halt() {
+    local name
+    for name in "${@:2}"; do
+        while is_routed "$name"; do ip rule del pref 10 to "${address[$name]}"; done
+    done
+    for name in "${@:2}"; do kill "-$1" "$(cat "$name.pid")"; done
+    for name in "${@:2}"; do wait "$(cat "$name.pid")" || true; done
+}
+
+# prints TEXT COMMAND...: succeeds if the command prints the text.
+prints() {
+    local output
+    output=$("${@:2}" 2>&1) || true
+    [[ $output == *"$1"* ]] || { echo "no \"$1\" from ${*:2}: ${output:0:300}" >&2; return 1; }
+}
+
+# ready_members NAME...: waits until each member serves through its route.
+ready_members() {
+    local name
+    for name; do await "$name" curl -fsS "http://$name:2381/readyz"; done
+}
