@@ -1,4 +1,4 @@
-# Values for taking over a release of Bitnami's chart that has its defaults (docs/operating/kubernetes.md). Copy this file,
+# Values for taking over a release of Bitnami's chart that has its defaults (docs/operating/takeover.md). Copy this file,
 # and adapt it to the output of `helm get values RELEASE`. NAME stands for the name of the StatefulSet.
 replicaCount: 1
 existingCluster: true
@@ -18,6 +18,11 @@ auth:
 # as flags: quota-backend-bytes for ETCD_QUOTA_BACKEND_BYTES.
 config:
   auto-compaction-retention: "0"
+
+# Its default preset. Keelson needs less: to lower these, add "resources" to takeoverDrops.
+resources:
+  requests: {cpu: 250m, memory: 256Mi, ephemeral-storage: 50Mi}
+  limits: {cpu: 375m, memory: 384Mi, ephemeral-storage: 2Gi}
 
 # The owner of the files on the volumes.
 podSecurityContext:

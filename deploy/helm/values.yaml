@@ -1,4 +1,4 @@
-# The number of members: 1, 3 or 5. Change it with `helm upgrade`. Lowering it deletes the claims of the removed members.
+# The number of members: 1, 3 or 5. A change adds or removes members. The claims of removed members stay.
 replicaCount: 3
 
 image:
@@ -7,13 +7,19 @@ image:
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
+# global.imageRegistry replaces the registry of image.repository.
+global: {}
 
 # The name of the StatefulSet and the service. The default is RELEASE-etcd, or RELEASE if that contains "etcd".
 fullnameOverride: ""
+# Replaces "etcd" in that default and in the pods' labels. It is chosen at the installation.
+nameOverride: ""
+commonLabels: {}
+commonAnnotations: {}
 clusterDomain: cluster.local
 
-# If true, a pod without data never founds a cluster, but joins the others. Helm finds out by itself when that is needed.
-# With a tool that renders the chart without asking Kubernetes, such as Argo CD, set it after the first installation.
+# If false, pods bootstrap a new cluster when all of them run and none has data. If true, they never do. Set it after the
+# installation; that restarts no pod. In both cases, a pod without data joins a running cluster.
 existingCluster: false
 
 # Flags of the server (docs/reference/flags.md). A change restarts the pods one by one.
@@ -22,14 +28,14 @@ config:
   auto-compaction-retention: 1h
   # A new pod waits for its turn to join.
   join-timeout: 1h
-  # A new cluster begins when all its pods run, so pods that have lost their volumes can't found a second one.
-  wait-for-all-founders: true
+  # A new cluster begins when all its pods run, so pods that have lost their volumes can't bootstrap a second one.
+  wait-for-all-bootstrap-members: true
 
 auth:
-  # A secret with root's password. A new cluster enables authentication with it, and the chart's jobs log in with it.
+  # A secret with root's password. A new cluster enables authentication with it, and the admin pod logs in with it.
   existingSecret: ""
   passwordKey: password
-  # Confirms that the cluster of existing pods or claims has authentication enabled. If it has not, first run
+  # Confirms that a running cluster has authentication enabled. If it has not, first run
   # `etcdctl user add root` and `etcdctl auth enable`.
   enabledByHand: false
   # A secret with an RSA key, for tokens that stay valid when a member restarts.
@@ -46,12 +52,12 @@ tls:
     enabled: false
     requireCertificates: false
     existingSecret: ""
-    # The keys of the secret. With an empty caFile, the jobs trust the public authorities.
+    # The keys of the secret. With an empty caFile, the admin pod trusts the public CAs.
     certFile: tls.crt
     keyFile: tls.key
     caFile: ca.crt
   # This side is part of the members' addresses, so it is chosen at the installation. With a caFile, it requires certificates:
-  # those of cert-manager with the common name NAME-peer, or any of an existingSecret's authority (see --peer-cert-allowed-cn).
+  # those of cert-manager with the common name NAME-peer, or any of an existingSecret's CA (see --peer-cert-allowed-cn).
   peer:
     enabled: false
     existingSecret: ""
@@ -78,22 +84,35 @@ restore:
 # A version of etcd, such as "3.5". It stops all members, and converts their volumes for that version.
 returnToEtcd: ""
 
-# Kubernetes does not permit a change of these after the installation.
+# The name of a pod, such as etcd-0. It stops all members, and mounts that pod's volume in the admin pod.
+maintenance: ""
+
+# Settings of another chart that a takeover may drop, by the names in its error.
+takeoverDrops: []
+
 persistence:
+  # Kubernetes does not permit a change of these two in an existing StatefulSet.
   size: 8Gi
   storageClass: ""
+  # The data directory on each volume. A recovery creates a new one.
+  directory: data
 
 service:
   type: ClusterIP
+  # 0 lets Kubernetes choose.
+  nodePort: 0
+  loadBalancerSourceRanges: []
   annotations: {}
 
 resources:
   requests: {cpu: 100m, memory: 128Mi}
+# For the admin pod and the test.
 jobResources:
   requests: {cpu: 10m, memory: 32Mi}
 
-# Members are spread over zones, and over nodes: "preferred" or "required". A value for affinity replaces the latter.
+# Members are spread over zones, and over nodes: "preferred" or "required". The next two values replace these rules.
 spreading: preferred
+topologySpreadConstraints: []
 affinity: {}
 nodeSelector: {}
 tolerations: []
@@ -128,9 +147,17 @@ podSecurityContext:
 serviceAccountName: default
 podLabels: {}
 podAnnotations: {}
-# For the pods of jobs, which do not end beside the sidecar of some service meshes.
+# For the pods that are no members. Their init containers and jobs do not work beside the sidecar of some service meshes.
 jobAnnotations: {}
 # Variables for the members. The server's settings belong in config.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
+
+# Changes to the rendered objects, for fields that have no value above. The keys are statefulSet, admin, service,
+# headlessService, holdService, configMap, networkPolicy, podDisruptionBudget, podMonitor, prometheusRule, certificate,
+# conversion and test. Maps are merged, and so are the items of a list that have the same name. Null removes a field.
+#
+#   patches:
+#     statefulSet: {spec: {template: {spec: {runtimeClassName: gvisor, containers: [{name: etcd, livenessProbe: null}]}}}}
+patches: {}

@@ -1,4 +1,4 @@
-{{/* Parts that the pods of members and jobs share. */}}
+{{/* Parts that the pods share. */}}
 
 {{- define "keelson.pod" -}}
 # Kubernetes' variables for a service named etcd begin with ETCD_, and would be taken for settings.
@@ -12,6 +12,20 @@ securityContext: {{ toJson .Values.podSecurityContext }}
 {{- end }}
 {{- end }}
 
+{{/* Takes the context and a selector. Gives the labels of a pod, as JSON. */}}
+{{- define "keelson.podLabels" -}}
+{{- $ := index . 0 }}{{ merge (index . 1 | fromJson) $.Values.podLabels ($.Values.commonLabels | default dict) | toJson -}}
+{{- end }}
+
+{{/* A pod that is no member. More fields of its spec can follow. */}}
+{{- define "keelson.jobPod" -}}
+metadata:
+  labels: {{ include "keelson.podLabels" (list . (include "keelson.jobSelector" .)) }}
+  annotations: {{ toJson .Values.jobAnnotations }}
+spec:
+  {{- include "keelson.pod" . | nindent 2 }}
+{{- end }}
+
 {{- define "keelson.container" -}}
 image: {{ include "keelson.image" . }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -22,34 +36,43 @@ securityContext:
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 
-{{- define "keelson.jobPod" -}}
-metadata:
-  labels: {{- merge (include "keelson.jobSelector" . | fromYaml) .Values.podLabels | toYaml | nindent 4 }}
-  annotations: {{ toJson .Values.jobAnnotations }}
-spec:
-  {{- include "keelson.pod" . | nindent 2 }}
-{{- end }}
-
 {{/* Takes the context, and "client" or "peer". */}}
 {{- define "keelson.tlsSecret" -}}
 {{- $ := index . 0 }}{{ $side := index . 1 -}}
-{{- (get $.Values.tls $side).existingSecret | default (print (include "keelson.name" $) "-" $side "-tls") | quote -}}
+{{- (get $.Values.tls $side).existingSecret | default (print (include "keelson.name" $) "-" $side "-tls") -}}
 {{- end }}
 
-{{/* The quoted names of the members' secrets by their directory in /etc/etcd, as JSON. */}}
+{{/* The names of the members' secrets by their directory in /etc/etcd, as JSON. */}}
 {{- define "keelson.secrets" -}}
 {{- $secrets := dict -}}
-{{- with .Values.auth.existingSecret }}{{ $_ := set $secrets "root" (quote .) }}{{ end -}}
-{{- with .Values.auth.jwt.existingSecret }}{{ $_ := set $secrets "jwt" (quote .) }}{{ end -}}
+{{- with .Values.auth.existingSecret }}{{ $_ := set $secrets "root" . }}{{ end -}}
+{{- with .Values.auth.jwt.existingSecret }}{{ $_ := set $secrets "jwt" . }}{{ end -}}
 {{- range list "client" "peer" -}}
   {{- if (get $.Values.tls .).enabled }}{{ $_ := set $secrets . (include "keelson.tlsSecret" (list $ .)) }}{{ end -}}
 {{- end -}}
 {{- toJson $secrets -}}
 {{- end }}
 
-{{/* The variables with which etcdctl uses TLS. */}}
-{{- define "keelson.etcdctlTls" -}}
-{{- with .Values.tls.client }}
+{{/* These two take such a map of secrets. More items can follow. */}}
+{{- define "keelson.mounts" -}}
+volumeMounts:
+  - {name: tmp, mountPath: /tmp}
+  {{- range $volume, $_ := . }}
+  - {name: {{ $volume }}, mountPath: /etc/etcd/{{ $volume }}, readOnly: true}
+  {{- end }}
+{{- end }}
+{{- define "keelson.volumes" -}}
+volumes:
+  - {name: tmp, emptyDir: {}}
+  {{- range $volume, $secret := . }}
+  - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}}}
+  {{- end }}
+{{- end }}
+
+{{/* Takes the context and the endpoints. Gives the variables with which etcdctl connects. */}}
+{{- define "keelson.etcdctl" -}}
+- {name: ETCDCTL_ENDPOINTS, value: {{ index . 1 | quote }}}
+{{- with (index . 0).Values.tls.client }}
 {{- if and .enabled .caFile }}
 - {name: ETCDCTL_CACERT, value: /etc/etcd/client/{{ .caFile }}}
 {{- end }}
@@ -60,41 +83,17 @@ spec:
 {{- end }}
 {{- end }}
 
-{{/* The variables of a member that come from other objects. */}}
-{{- define "keelson.envFrom" -}}
-envFrom:
-  {{- with .Values.archive.credentialsSecret }}
-  - secretRef: {name: {{ quote . }}}
+{{/* Takes the context and the endpoints. Gives a container in which etcdctl logs in as root. More mounts can follow. */}}
+{{- define "keelson.rootContainer" -}}
+{{- $ := index . 0 }}{{ include "keelson.container" $ }}
+resources: {{ empty $.Values.maintenance | ternary $.Values.jobResources $.Values.resources | toJson }}
+env:
+  {{- include "keelson.etcdctl" . | nindent 2 }}
+  {{- if $.Values.auth.existingSecret }}
+  # This limits the login, for which a busy member needs more than the default.
+  - {name: ETCDCTL_DIAL_TIMEOUT, value: 20s}
+  - {name: ETCDCTL_USER, value: root}
+  - {name: ETCDCTL_PASSWORD_FILE, value: /etc/etcd/root/{{ $.Values.auth.passwordKey }}}
   {{- end }}
-  - configMapRef: {name: {{ include "keelson.name" . }}-initial-cluster}
-{{- end }}
-
-{{/* The mounts with which a container reaches the archive. More can follow. */}}
-{{- define "keelson.archiveMounts" -}}
-volumeMounts:
-  - {name: tmp, mountPath: /tmp}
-  {{- if .Values.archive.keySecret }}
-  - {name: archive-key, mountPath: /etc/etcd/archive, readOnly: true}
-  {{- end }}
-  {{- range .Values.extraVolumeMounts }}
-  - {{ toJson . }}
-  {{- end }}
-{{- end }}
-
-{{- define "keelson.archiveVolumes" -}}
-- {name: tmp, emptyDir: {}}
-{{- with .Values.archive.keySecret }}
-- {name: archive-key, secret: {secretName: {{ quote . }}}}
-{{- end }}
-{{- range .Values.extraVolumes }}
-- {{ toJson . }}
-{{- end }}
-{{- end }}
-
-{{/* The arguments of `etcdutl archive` that name the archive. */}}
-{{- define "keelson.archiveArguments" -}}
-- {{ quote .Values.archive.url }}
-{{- if .Values.archive.keySecret }}
-- --archive-key-file=/etc/etcd/archive/archive.key
-{{- end }}
+{{ include "keelson.mounts" (pick (include "keelson.secrets" $ | fromJson) "root" "client") }}
 {{- end }}

@@ -2,7 +2,7 @@
 {{- define "keelson.settings" -}}
 {{- $flags := dict
   "name" "$(POD_NAME)"
-  "data-dir" "/var/lib/etcd/data"
+  "data-dir" (include "keelson.dataDir" .)
   "advertise-client-urls" (include "keelson.url" (list . "client" "$(POD_NAME)"))
   "initial-advertise-peer-urls" (include "keelson.url" (list . "peer" "$(POD_NAME)"))
   "listen-client-urls" (print (ternary "https" "http" .Values.tls.client.enabled) "://0.0.0.0:2379")
@@ -14,7 +14,7 @@
   {{- if $tls.enabled -}}
     {{- $_ := set $flags (print $prefix "cert-file") (print $directory $tls.certFile) -}}
     {{- $_ := set $flags (print $prefix "key-file") (print $directory $tls.keyFile) -}}
-    {{- /* A port with an authority requires certificates, and members need the authority to verify each other. */ -}}
+    {{- /* A port with a CA requires certificates, and members need the CA to verify each other. */ -}}
     {{- if and $tls.caFile (or $tls.requireCertificates (eq $side "peer")) -}}
       {{- $_ := set $flags (print $prefix "trusted-ca-file") (print $directory $tls.caFile) -}}
       {{- $_ := set $flags (print $prefix "client-cert-auth") "true" -}}
@@ -30,6 +30,8 @@
   {{- $_ := set $flags "auth-token" (print "jwt,priv-key=/etc/etcd/jwt/" .Values.auth.jwt.privateKey ",sign-method=RS256,ttl=10m") -}}
 {{- end -}}
 {{- range $flag, $value := .Values.config -}}
+  {{- /* Images of 0.4.0 know this flag only by its old name. */ -}}
+  {{- $flag = replace "wait-for-all-bootstrap-members" "wait-for-all-founders" $flag -}}
   {{- /* JSON prints a large number without an exponent. Kubernetes expands $(NAME) unless the sign is doubled. */ -}}
   {{- $_ := set $flags $flag (kindIs "string" $value | ternary $value (toJson $value) | replace "$" "$$") -}}
 {{- end -}}

@@ -1,29 +1,30 @@
-{{- $name := include "keelson.name" . }}
-{{- range $side := list "client" "peer" }}
-{{- $tls := get $.Values.tls $side }}
-{{- if and $tls.enabled (not $tls.existingSecret) }}
----
+{{- /* Takes the context, and "client" or "peer". */ -}}
+{{- define "keelson.certificate" -}}
+{{- $ := index . 0 }}{{ $side := index . 1 }}{{ $name := include "keelson.name" $ -}}
 apiVersion: cert-manager.io/v1
 kind: Certificate
-metadata:
-  name: {{ $name }}-{{ $side }}
-  {{- include "keelson.metadata" $ | nindent 2 }}
+metadata: {name: {{ $name }}-{{ $side }}}
 spec:
-  secretName: {{ include "keelson.tlsSecret" (list $ $side) }}
+  secretName: {{ include "keelson.tlsSecret" . }}
   issuerRef: {{ toJson $.Values.tls.issuerRef }}
   commonName: {{ $name }}-{{ $side }}
   usages: [digital signature, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256}
-  # All five pods, so that scaling needs no new certificate.
+  # All five pods are named, so that scaling needs no new certificate.
   dnsNames:
     {{- range until 5 }}
-    - {{ $name }}-{{ . }}.{{ include "keelson.domain" $ }}
+    - {{ $name }}-{{ . }}.{{ $name }}-headless.{{ include "keelson.domain" $ }}
     {{- end }}
     {{- if eq $side "client" }}
     - {{ $name }}
     - {{ $name }}.{{ $.Release.Namespace }}
     - {{ $name }}.{{ $.Release.Namespace }}.svc
-    - {{ $name }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
+    - {{ $name }}.{{ include "keelson.domain" $ }}
     {{- end }}
+{{- end }}
+{{- range $side, $tls := pick .Values.tls "client" "peer" }}
+{{- if and $tls.enabled (not $tls.existingSecret) }}
+---
+{{ include "keelson.certificate" (list $ $side) | list $ "certificate" | include "keelson.object" }}
 {{- end }}
 {{- end }}

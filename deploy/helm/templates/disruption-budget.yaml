@@ -1,11 +1,11 @@
-{{- if .Values.podDisruptionBudget.enabled -}}
+{{- define "keelson.podDisruptionBudget" -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ include "keelson.name" . }}
-  {{- include "keelson.metadata" . | nindent 2 }}
+metadata: {name: {{ include "keelson.name" . }}}
 spec:
   maxUnavailable: 1
-  selector:
-    matchLabels: {{- include "keelson.selector" . | nindent 6 }}
+  selector: {matchLabels: {{ include "keelson.selector" . }}}
+{{- end }}
+{{- if .Values.podDisruptionBudget.enabled }}
+{{- include "keelson.podDisruptionBudget" . | list . "podDisruptionBudget" | include "keelson.object" }}
 {{- end }}

@@ -1,23 +1,26 @@
-{{- if .Values.monitoring.enabled -}}
-{{- $job := include "keelson.prometheusJob" . -}}
-{{- $metadata := merge (include "keelson.metadata" . | fromYaml) (dict "name" (include "keelson.name" .) "labels" .Values.monitoring.labels) -}}
+{{- /* The job label of the metrics. Keelson's dashboard looks for "etcd" in it. */ -}}
+{{- define "keelson.prometheusJob" }}etcd/{{ .Release.Namespace }}/{{ include "keelson.name" . }}{{ end }}
+
+{{- define "keelson.podMonitor" -}}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-metadata: {{- toYaml $metadata | nindent 2 }}
+metadata: {name: {{ include "keelson.name" . }}, labels: {{ toJson .Values.monitoring.labels }}}
 spec:
-  selector:
-    matchLabels: {{- include "keelson.selector" . | nindent 6 }}
+  selector: {matchLabels: {{ include "keelson.selector" . }}}
   podMetricsEndpoints:
     - port: metrics
       interval: {{ .Values.monitoring.interval }}
       relabelings:
-        - {action: replace, targetLabel: job, replacement: {{ quote $job }}}
+        - {action: replace, targetLabel: job, replacement: {{ include "keelson.prometheusJob" . | quote }}}
         # A pod keeps its name when it restarts, but not its address.
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
----
+{{- end }}
+
+{{- define "keelson.prometheusRule" -}}
+{{- $job := include "keelson.prometheusJob" . -}}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata: {{- toYaml $metadata | nindent 2 }}
+metadata: {name: {{ include "keelson.name" . }}, labels: {{ toJson .Values.monitoring.labels }}}
 spec:
   {{- /* Each release has alerts for its own members only. */}}
   {{- .Files.Get "files/alerts.yml" | replace `job=~".*etcd.*"` (printf "job=%q" $job) | trim | nindent 2 }}
@@ -38,4 +41,9 @@ spec:
           annotations:
             summary: {{ $job }} has no running pod
             description: Nothing can be read or written. If pods do run, Prometheus does not select the PodMonitor.
+{{- end }}
+
+{{- range ternary (list "podMonitor" "prometheusRule") list .Values.monitoring.enabled }}
+---
+{{ include (print "keelson." .) $ | list $ . | include "keelson.object" }}
 {{- end }}

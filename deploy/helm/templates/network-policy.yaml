@@ -1,11 +1,9 @@
-{{- if .Values.networkPolicy.enabled -}}
-{{- $members := dict "podSelector" (dict "matchLabels" (include "keelson.selector" . | fromYaml)) -}}
-{{- $jobs := dict "podSelector" (dict "matchLabels" (include "keelson.jobSelector" . | fromYaml)) -}}
+{{- define "keelson.networkPolicy" -}}
+{{- $members := dict "podSelector" (dict "matchLabels" (include "keelson.selector" . | fromJson)) -}}
+{{- $jobs := dict "podSelector" (dict "matchLabels" (include "keelson.jobSelector" . | fromJson)) -}}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  name: {{ include "keelson.name" . }}
-  {{- include "keelson.metadata" . | nindent 2 }}
+metadata: {name: {{ include "keelson.name" . }}}
 spec:
   podSelector: {{ toJson $members.podSelector }}
   policyTypes: [Ingress]
@@ -18,6 +16,9 @@ spec:
       {{- end }}
     - ports: [{port: 2381}]
       {{- with .Values.networkPolicy.metrics }}
-      from: {{ toJson . }}
+      from: {{ prepend . $members | toJson }}
       {{- end }}
+{{- end }}
+{{- if .Values.networkPolicy.enabled }}
+{{- include "keelson.networkPolicy" . | list . "networkPolicy" | include "keelson.object" }}
 {{- end }}

@@ -1,12 +1,9 @@
-{{- if .Values.returnToEtcd }}
-{{- $name := include "keelson.name" . }}
-{{- range until (int .Values.replicaCount) }}
----
+{{- /* Takes the context and the number of a pod. */ -}}
+{{- define "keelson.conversion" -}}
+{{- $ := index . 0 }}{{ $name := include "keelson.name" $ -}}
 apiVersion: batch/v1
 kind: Job
-metadata:
-  name: {{ $name }}-convert-{{ . }}-{{ $.Release.Revision }}
-  {{- include "keelson.metadata" $ | nindent 2 }}
+metadata: {name: {{ $name }}-convert-{{ index . 1 }}}
 spec:
   # The data directory is locked until its member has stopped.
   backoffLimit: 4
@@ -17,17 +14,13 @@ spec:
         - name: etcdutl
           {{- include "keelson.container" $ | nindent 10 }}
           resources: {{ toJson $.Values.resources }}
-          command:
-            - /usr/local/bin/etcdutl
-            - convert
-            - --data-dir=/var/lib/etcd/data
-            - --to=bolt
-            - --target-version={{ $.Values.returnToEtcd }}
-          volumeMounts:
-            - {name: tmp, mountPath: /tmp}
+          command: [/usr/local/bin/etcdutl, convert, --data-dir={{ include "keelson.dataDir" $ }}, --to=bolt, --target-version={{ $.Values.returnToEtcd }}]
+          {{- include "keelson.mounts" dict | nindent 10 }}
             - {name: data, mountPath: /var/lib/etcd}
-      volumes:
-        - {name: tmp, emptyDir: {}}
-        - {name: data, persistentVolumeClaim: {claimName: data-{{ $name }}-{{ . }}}}
+      {{- include "keelson.volumes" dict | nindent 6 }}
+        - {name: data, persistentVolumeClaim: {claimName: data-{{ $name }}-{{ index . 1 }}}}
 {{- end }}
+{{- range until (empty .Values.returnToEtcd | ternary 0 (int .Values.replicaCount)) }}
+---
+{{ include "keelson.conversion" (list $ .) | list $ "conversion" | include "keelson.object" }}
 {{- end }}

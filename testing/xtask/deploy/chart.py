@@ -33,23 +33,30 @@ def template(values: str, chart: Path = CHART) -> subprocess.CompletedProcess[st
 
 def template_among(objects: dict[str, Any], values: str) -> subprocess.CompletedProcess[str]:
     """Renders a copy of the chart whose `lookup` finds these objects, which are given by kind and name."""
-    absent = ["StatefulSet/etcd", "ConfigMap/etcd-initial-cluster", "Secret/sh.helm.release.v1.etcd.v0"]
-    absent += [f"{prefix}etcd-{pod}" for prefix in ["Pod/", "PersistentVolumeClaim/data-"] for pod in range(5)]
-    kinds: dict[str, Any] = {"Job": {"default": {"": {"kind": "JobList"}}}}
+    absent = ["StatefulSet/etcd", "Secret/sh.helm.release.v1.etcd.v0", "PersistentVolumeClaim/data-etcd-0"]
+    absent += ["Job/", "CronJob/", "Pod/", "Pod/etcd-2", "Service/etcd", "NetworkPolicy/etcd", "ServiceAccount/default"]
+    absent += ["ConfigMap/etcd-members"]
+    kinds: dict[str, Any] = {}
     for key, item in ({key: {} for key in absent} | objects).items():
         kind, name = key.split("/")
         kinds.setdefault(kind, {"default": {}})["default"][name] = item
-    groups = json.dumps(dict.fromkeys(["v1", "apps/v1", "batch/v1"], kinds))
+    groups = json.dumps(dict.fromkeys(["v1", "apps/v1", "batch/v1", "networking.k8s.io/v1"], kinds))
     with tempfile.TemporaryDirectory() as folder:
         chart = shutil.copytree(CHART, Path(folder) / "chart")
         for file in (chart / "templates").iterdir():
-            file.write_text(file.read_text().replace('lookup "', f'index (fromJson {json.dumps(groups)}) "'))
+            file.write_text(file.read_text().replace("lookup ", f"index (fromJson {json.dumps(groups)}) "))
         return template(values, chart)
 
 
-def claims(count: int, **metadata: str) -> dict[str, Any]:
-    names = [f"data-etcd-{pod}" for pod in range(count)]
-    return {f"PersistentVolumeClaim/{name}": {"metadata": {"name": name} | metadata} for name in names}
+def template_in_parent(values: dict[str, Any]) -> subprocess.CompletedProcess[str]:
+    """Renders a chart that has this one as a dependency, once for each key of the values."""
+    dependencies = [{"name": "keelson", "version": ">=0.0.0", "alias": alias} for alias in values]
+    metadata = {"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": dependencies}
+    with tempfile.TemporaryDirectory() as folder:
+        shutil.copytree(CHART, Path(folder) / "charts/keelson")
+        (Path(folder) / "Chart.yaml").write_text(json.dumps(metadata))
+        (Path(folder) / "values.yaml").write_text(json.dumps(values))
+        return template("", Path(folder))
 
 
 def by_kind_and_name(text: str) -> dict[str, Any]:
@@ -66,7 +73,7 @@ def render(values: str) -> dict[str, Any]:
 def settings(objects: dict[str, Any], pod: int) -> dict[str, str]:
     """The server's variables in a pod."""
     variables = objects["StatefulSet/etcd"]["spec"]["template"]["spec"]["containers"][0]["env"]
-    values = objects.get("ConfigMap/etcd-initial-cluster", {}).get("data", {})
+    values = objects.get("ConfigMap/etcd-members", {}).get("data", {})
     values = values | {variable["name"]: variable.get("value", "$(POD_NAME)") for variable in variables}
     own_name = r"\$\((POD|ETCD)_NAME\)"
     return {name: re.sub(own_name, f"etcd-{pod}", it) for name, it in values.items() if name.startswith("ETCD_")}
@@ -85,7 +92,7 @@ class Chart(unittest.TestCase):
     maxDiff = None
 
     def test_lint_passes(self) -> None:
-        for values in ["replicaCount=1", "replicaCount=5", "returnToEtcd=3.5", EVERYTHING]:
+        for values in ["replicaCount=1", "replicaCount=5", "returnToEtcd=3.5", "maintenance=etcd-2", EVERYTHING]:
             result = helm("lint", "--strict", str(CHART), f"--set={values}")
             self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
 
@@ -100,6 +107,12 @@ class Chart(unittest.TestCase):
             ("replicas=3", "replicas"),
             ("auth.rbac.create=true", "rbac"),
             ("config.data-dir=/data", "data-dir"),
+            ("config.quota-backend-byte=1", "config.quota-backend-byte is no flag"),
+            ("maintenance=etcd-3", "has to name a pod"),
+            ("persistence.directory=other", "needs existingCluster=true"),
+            ("persistence.directory=..,existingCluster=true", "directory"),
+            ("patches.statefulset.spec.replicas=1", "statefulset"),
+            ("service.port=2380", "port"),
             ("archive.url=bucket", "url"),
             ("archive.url=s3://bucket", "needs archive.keySecret"),
             ("extraEnv[0].name=ETCD_LOG_LEVEL", "Move the setting to config"),
@@ -117,29 +130,89 @@ class Chart(unittest.TestCase):
                 self.assertNotEqual(result.returncode, 0)
                 self.assertIn(reason, result.stderr)
 
-    def test_claims_that_may_be_empty_are_not_taken_for_a_cluster(self) -> None:
-        failed = {"ConfigMap/etcd-initial-cluster": {"data": {"FOUNDERS": "3"}}}
+    def test_config_accepts_every_flag_of_the_server(self) -> None:
+        flags = re.findall(r"^\| `--([-a-z0-9]+)`", (REPOSITORY / "docs/reference/flags.md").read_text(), re.MULTILINE)
+        self.assertIn("quota-backend-bytes", flags)
+        accepted = (CHART / "files/flags.txt").read_text().split()
+        self.assertEqual(set(flags) - set(accepted), set(), "add these to deploy/helm/files/flags.txt")
+
+    def test_old_name_of_a_flag_overrides_its_default(self) -> None:
+        for name in ["wait-for-all-founders", "wait-for-all-bootstrap-members"]:
+            self.assertEqual(settings(render(f"config.{name}=false"), 0)["ETCD_WAIT_FOR_ALL_FOUNDERS"], "false")
+
+    def test_objects_do_not_depend_on_the_cluster(self) -> None:
         running = {"StatefulSet/etcd": render("replicaCount=3")["StatefulSet/etcd"]}
-        deleted = claims(3, deletionTimestamp="2026-01-01T00:00:00Z")
-        for objects, values, reason in [
-            (deleted, "replicaCount=3", "are being deleted"),
-            (failed | claims(3), "replicaCount=1", "delete pvc data-etcd-0 data-etcd-1 data-etcd-2"),
-            (failed | claims(3) | running, "replicaCount=1", "did not finish"),
-            (failed | claims(3), "replicaCount=5", "did not finish"),
-            (failed | claims(1), "replicaCount=1", "did not finish"),
-            (failed | claims(1), "replicaCount=3", "did not finish"),
-        ]:
-            self.assertIn(reason, template_among(objects, values).stderr)
-        for objects, values, state in [
-            (failed, "replicaCount=1", "new"),
-            (failed | claims(3), "replicaCount=3", "new"),
-            (failed | claims(1), "existingCluster=true", "existing"),
-            (claims(1), "replicaCount=3", "existing"),
-            (deleted | running, "replicaCount=3", "existing"),
-        ]:
-            result = template_among(objects, values)
-            self.assertEqual(result.stderr, "")
-            self.assertEqual("ETCD_INITIAL_CLUSTER_STATE: new" in result.stdout, state == "new")
+        claim = {"PersistentVolumeClaim/data-etcd-0": {"metadata": {}}}
+        for objects in [claim, claim | running]:
+            for values in ["replicaCount=1", "replicaCount=5", "existingCluster=true"]:
+                self.assertEqual(template_among(objects, values).stdout, template(values).stdout)
+
+    def test_the_only_hook_is_the_test(self) -> None:
+        self.assertEqual(re.findall(r"helm.sh/hook.*", template(EVERYTHING).stdout), ["helm.sh/hook: test"])
+
+    def test_restore_of_another_moment_is_refused(self) -> None:
+        restored = {"StatefulSet/etcd": render(EVERYTHING)["StatefulSet/etcd"]}
+        self.assertEqual(template_among(restored, EVERYTHING).stderr, "")
+        for change in ["restore.revision=7", "restore.revision=0", "restore.history=2"]:
+            self.assertIn("To restore again", template_among(restored, f"{EVERYTHING},{change}").stderr)
+
+    def test_two_copies_in_a_parent_need_different_labels(self) -> None:
+        values = {"a": {"fullnameOverride": "a"}, "b": {"fullnameOverride": "b"}}
+        self.assertIn("Set nameOverride", template_in_parent(values).stderr)
+        objects = by_kind_and_name(template_in_parent(values | {"b": {"nameOverride": "b"}}).stdout)
+        for service, other in [("a", "etcd-b"), ("etcd-b", "a")]:
+            labels = objects[f"StatefulSet/{other}"]["spec"]["template"]["metadata"]["labels"]
+            self.assertFalse(objects[f"Service/{service}"]["spec"]["selector"].items() <= labels.items())
+
+    def test_parent_may_keep_its_own_values(self) -> None:
+        values = {"etcd": {"name": "etcd", "prefix": "/app", "service": {"port": 2379}}}
+        self.assertEqual(template_in_parent(values).stderr, "")
+
+    def test_files_for_parents_name_the_release_beside_them(self) -> None:
+        for parent in ["apisix", "milvus", "mayastor"]:
+            result = helm("template", f"{parent}-etcd", str(CHART), "-f", f"{CHART}/parents/{parent}-etcd.yaml")
+            services = re.findall(r"([-a-z]+):2379", (CHART / f"parents/{parent}.yaml").read_text())
+            self.assertIn(f"Service/{services[0]}", by_kind_and_name(result.stdout))
+
+    def test_usual_values_reach_the_objects(self) -> None:
+        objects = render(
+            f"{EVERYTHING},global.imageRegistry=mirror:5000,image.repository=registry.example/a/b,image.tag=v1,"
+            "commonLabels.team=db,commonAnnotations.owner=db,service.type=NodePort,service.nodePort=32379,"
+            "topologySpreadConstraints[0].topologyKey=rack"
+        )
+        for name, item in objects.items():
+            self.assertEqual(
+                [item["metadata"]["labels"]["team"], item["metadata"]["annotations"]["owner"]], ["db"] * 2, name
+            )
+        self.assertEqual({it for path, it in fields(objects).items() if path.endswith("/image")}, {"mirror:5000/a/b:v1"})
+        pod = objects["StatefulSet/etcd"]["spec"]["template"]
+        self.assertEqual(pod["metadata"]["labels"]["team"], "db")
+        self.assertEqual(pod["spec"]["topologySpreadConstraints"], [{"topologyKey": "rack"}])
+        self.assertEqual(objects["Service/etcd"]["spec"]["ports"][0]["nodePort"], 32379)
+
+    def test_every_object_can_be_patched(self) -> None:
+        keys = json.loads((CHART / "values.schema.json").read_text())["properties"]["patches"]["propertyNames"]["enum"]
+        patches = ",".join(f"patches.{key}.metadata.labels.patch={key}" for key in keys)
+        objects = render(f"{EVERYTHING},returnToEtcd=3.5,{patches}")
+        self.assertEqual({item["metadata"]["labels"]["patch"] for item in objects.values()}, set(keys))
+
+    def test_patch_merges_lists_by_name_and_removes_nulls(self) -> None:
+        containers = [{"name": "etcd", "livenessProbe": None, "env": [{"name": "A", "value": "1"}]}, {"name": "side"}]
+        patch = {"statefulSet": {"spec": {"template": {"spec": {"containers": containers}}}}}
+        result = helm(
+            "template", "etcd", str(CHART), "--kube-version=1.34.0", f"--set-json=patches={json.dumps(patch)}"
+        )
+        old, new = (
+            fields(objects["StatefulSet/etcd"]["spec"]["template"]["spec"]["containers"])
+            for objects in [render(""), by_kind_and_name(result.stdout)]
+        )
+        kept = {path: it for path, it in old.items() if "livenessProbe" not in path}
+        self.assertEqual(new, kept | {"/etcd/env/A/name": "A", "/etcd/env/A/value": "1", "/side/name": "side"})
+
+    def test_only_the_pods_beyond_the_size_are_held(self) -> None:
+        for size in [1, 3, 5]:
+            ports = render(f"replicaCount={size}")["Service/etcd-hold"]["spec"]["ports"]
+            self.assertEqual([it["port"] - 2390 for it in ports if it["targetPort"] == "metrics"], list(range(size, 5)))
 
     def test_restart_that_costs_the_quorum_is_refused(self) -> None:
         ours = render("replicaCount=3")["StatefulSet/etcd"]
@@ -156,9 +229,9 @@ class Chart(unittest.TestCase):
 
     def test_jobs_of_an_earlier_conversion_are_refused(self) -> None:
         names = [name.removeprefix("Job/") for name in render("returnToEtcd=3.5") if name.startswith("Job/")]
-        jobs = [{"metadata": {"name": name}} for name in [*names, "etcd-scale", "other-etcd-convert-0-1"]]
+        jobs = [{"metadata": {"name": name}} for name in [*names, "etcd-convert-0-7", "other-etcd-convert-0"]]
         result = template_among({"Job/": {"items": jobs}}, "replicaCount=3")
-        self.assertIn("delete job etcd-convert-0-1 etcd-convert-1-1 etcd-convert-2-1\n", result.stderr)
+        self.assertIn("delete job etcd-convert-0 etcd-convert-1 etcd-convert-2 etcd-convert-0-7\n", result.stderr)
 
     def test_scaling_changes_no_pod(self) -> None:
         one, three, five = (render(f"{EVERYTHING},replicaCount={count}") for count in [1, 3, 5])
@@ -172,11 +245,11 @@ class Chart(unittest.TestCase):
         self.assertEqual(checksum("replicaCount=1"), checksum("replicaCount=5"))
         self.assertNotEqual(checksum("replicaCount=1"), checksum("replicaCount=1,config.log-level=debug"))
 
-    def test_existing_cluster_has_no_founders(self) -> None:
+    def test_existing_cluster_is_never_bootstrapped(self) -> None:
         objects = render("existingCluster=true,replicaCount=1")
         self.assertEqual(settings(objects, 0)["ETCD_INITIAL_CLUSTER_STATE"], "existing")
         self.assertEqual(settings(objects, 0)["ETCD_INITIAL_CLUSTER"].count("="), 5)
-        self.assertEqual(objects["ConfigMap/etcd-initial-cluster"]["data"]["RESTORE_ARGUMENT"], "--help")
+        self.assertEqual(objects["StatefulSet/etcd"], render("replicaCount=1")["StatefulSet/etcd"])
 
     def test_settings_keep_their_values(self) -> None:
         values = {"quota-backend-bytes": 8589934592, "enable-pprof": True, "log-outputs": "$(A)"}
@@ -197,13 +270,12 @@ class Chart(unittest.TestCase):
         self.assertNotEqual(client, peer)
         self.assertNotIn("ETCD_PEER_CERT_ALLOWED_CN", settings(render(f"{EVERYTHING},tls.peer.existingSecret=own"), 0))
 
-    def test_job_reads_the_password_file_of_the_members(self) -> None:
+    def test_admin_reads_the_password_file_of_the_members(self) -> None:
         objects = render(EVERYTHING)
-        job = next(item for name, item in objects.items() if name.startswith("Job/etcd-scale-"))
-        pod = fields(job["spec"]["template"]["spec"])
-        file = pod["/containers/member-set/env/ETCDCTL_PASSWORD_FILE/value"]
+        pod = fields(objects["Deployment/etcd-admin"]["spec"]["template"]["spec"])
+        file = pod["/initContainers/member-set/env/ETCDCTL_PASSWORD_FILE/value"]
         self.assertEqual(file, settings(objects, 0)["ETCD_ROOT_PASSWORD_FILE"])
-        self.assertEqual(file, pod["/containers/member-set/volumeMounts/root/mountPath"] + "/password")
+        self.assertEqual(file, pod["/initContainers/member-set/volumeMounts/root/mountPath"] + "/password")
         self.assertEqual(pod["/volumes/root/secret/secretName"], "root")
 
     def test_certificates_name_every_pod(self) -> None:
@@ -215,13 +287,13 @@ class Chart(unittest.TestCase):
             for pod in range(5):
                 self.assertIn(re.sub(r"https://|:\d+", "", settings(objects, pod)[key]), certificate["dnsNames"])
 
-    def test_network_policy_admits_the_jobs(self) -> None:
+    def test_network_policy_admits_the_admin_pod(self) -> None:
         objects = render(EVERYTHING)
         clients = objects["NetworkPolicy/etcd"]["spec"]["ingress"][1]
         admitted = [source["podSelector"]["matchLabels"] for source in clients["from"]]
         self.assertEqual(clients["ports"], [{"port": 2379}])
-        job = next(item for name, item in objects.items() if name.startswith("Job/etcd-scale-"))
-        self.assertIn(job["spec"]["template"]["metadata"]["labels"], admitted)
+        labels = objects["Deployment/etcd-admin"]["spec"]["template"]["metadata"]["labels"]
+        self.assertTrue(any(selector.items() <= labels.items() for selector in admitted))
         self.assertIn({"app": "shop"}, admitted)
 
     def test_alerts_are_those_of_compose_for_this_release(self) -> None:
@@ -244,7 +316,8 @@ class Chart(unittest.TestCase):
         chart = render(f"{ARCHIVE},image.tag=latest")
         labels = r"/app\.kubernetes\.io/(instance|component)$"
         # Its settings are variables, which are compared below. Its archive is optional, and its service has no type.
-        sources = r"/env/|/configMapRef/|/rollingUpdate$|/optional$|^/type$"
+        # It does not scale by itself, so its pods are not held.
+        sources = r"/env/|/configMapRef/|/rollingUpdate$|/optional$|^/type$|/preStop/|/terminationGracePeriodSeconds$"
 
         def comparable(item: Any) -> dict[str, Any]:
             return {path: it for path, it in fields(item["spec"]).items() if not re.search(f"{labels}|{sources}", path)}

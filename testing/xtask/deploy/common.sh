@@ -9,9 +9,12 @@ TIMEOUT_SECS=600
 etcdctl_options=() writer_options=()
 namespace=
 writes=$(mktemp "$STATE/writes.XXXX")
+# The output of the manual's last commands.
+printed=$(mktemp "$STATE/printed.XXXX")
 
 report_failure() {
     echo "FAILED in line $1 of $2: $3"
+    cat "$printed"
     if [ -n "$namespace" ]; then
         kubectl get pods,jobs,pvc
         kubectl logs --prefix --tail=4 --ignore-errors -l app.kubernetes.io/name=etcd | cut -c-300
@@ -95,9 +98,23 @@ leave_namespace() {
 
 WAIT=(--wait "--timeout=${TIMEOUT_SECS}s")
 
-# The release is always called etcd.
-install() { helm install etcd "$CHART" "${WAIT[@]}" "$@" >/dev/null; }
-upgrade() { helm upgrade etcd "$CHART" --reuse-values "${WAIT[@]}" "$@" >/dev/null; }
+is_rendered() { [[ ${PART:-} == rendered-* ]]; }
+
+# In a part that tests the rendered chart, this stands for a tool like Argo CD, without its pruning.
+helm() {
+    if ! is_rendered || [[ $1 != @(install|upgrade) ]]; then
+        command helm "$@"
+        return
+    fi
+    command helm template --skip-tests -n "$namespace" "${@:2}" | kubectl apply -f - || return
+    [[ " $* " != *" --wait "* ]] || kubectl rollout status statefulset/etcd deploy/etcd-admin --timeout=${TIMEOUT_SECS}s
+}
+
+# The release is always called etcd. It keeps the values of earlier calls, except those that ran in a subshell.
+values=()
+install() { values=("$@") && helm install etcd "$CHART" "${values[@]}" "${WAIT[@]}" >/dev/null; }
+begin_upgrade() { values+=("$@") && helm upgrade etcd "$CHART" "${values[@]}" >/dev/null; }
+upgrade() { values+=("$@") && helm upgrade etcd "$CHART" "${values[@]}" "${WAIT[@]}" >/dev/null; }
 rollback() { helm rollback etcd "$1" "${WAIT[@]}" >/dev/null; } # a revision; 0 is the previous one
 rolled_out() { kubectl rollout status statefulset/etcd --timeout=${TIMEOUT_SECS}s >/dev/null; }
 
@@ -105,8 +122,36 @@ ctl() { kubectl exec etcd-0 -c etcd -- etcdctl --dial-timeout=30s --command-time
 pod_ids() { kubectl get pods "$@" -o 'jsonpath={..metadata.uid}'; }
 restarts() { kubectl get pods "$@" -o 'jsonpath={..restartCount}'; }
 claims() { kubectl get pvc -o 'jsonpath={.items[*].metadata.name}'; }
-initial_state() { kubectl get configmap etcd-initial-cluster -o 'jsonpath={.data.ETCD_INITIAL_CLUSTER_STATE}'; }
+wait_for_deletion() { kubectl wait --for=delete pod "$@" --timeout=${TIMEOUT_SECS}s >/dev/null; }
 member_id() { ctl member list | awk -F ', ' -v name="$1" '$3 == name {print $1}'; }
+
+# Runs a block of commands from docs/operating in this shell, and compares its output with the page.
+manual() { # the page, the heading, the number of the block below it
+    local commands
+    commands=$(python3 -B "$HERE/manual.py" print "$REPOSITORY/docs/operating/$1.md" "${@:2}")
+    commands=${commands//.db.svc/.$namespace.svc}
+    eval "${commands//-n db/-n $namespace}" >"$printed" 2>&1
+    python3 -B "$HERE/manual.py" compare "$REPOSITORY/docs/operating/$1.md" "${@:2}" <"$printed"
+}
+
+# Enters a new directory, in which the manual's paths are valid.
+enter_directory() {
+    cd "$(mktemp -d "$STATE/part.XXXX")"
+    ln -s "$REPOSITORY/deploy" deploy
+}
+
+load_go_image() {
+    docker build -q -f "$REPOSITORY/deploy/docker/prebuilt.Dockerfile" -t go-etcd:1 "$STATE/go-image" >/dev/null
+    load_images go-etcd
+}
+
+# Stops pods. A finalizer keeps them from being created again, like a node that is down.
+take_away() {
+    kubectl patch pod "$@" -p 'metadata: {finalizers: [keelson.example/away]}' >/dev/null
+    kubectl delete pod "$@" --wait=false >/dev/null
+    for pod; do eventually prints 'Succeeded|Failed' kubectl get pod "$pod" -o 'jsonpath={.status.phase}'; done
+}
+bring_back() { kubectl patch pod "$@" -p 'metadata: {finalizers: null}' >/dev/null; }
 
 signal() { # the name of a pod, a signal for its container
     local container

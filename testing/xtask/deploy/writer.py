@@ -34,13 +34,10 @@ def encode(text: str) -> str:
 
 
 class Client:
-    def __init__(self, password: str | None, certificates: Path | None) -> None:
+    def __init__(self, password: str | None, ca: Path | None) -> None:
         self.password = password
         self.token: str | None = None
-        self.tls = None
-        if certificates:
-            self.tls = ssl.create_default_context(cafile=certificates / "ca.crt")
-            self.tls.load_cert_chain(certificates / "tls.crt", certificates / "tls.key")
+        self.tls = ssl.create_default_context(cafile=ca) if ca else None
 
     def call(self, url: str, path: str, body: dict[str, str]) -> Any:
         if self.token:
@@ -113,13 +110,13 @@ def check(client: Client, record: Path, urls: list[str]) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--password", help="of the user root")
-    parser.add_argument("--certificates", type=Path, help="a directory with ca.crt, tls.crt and tls.key")
+    parser.add_argument("--ca", type=Path, help="the certificate of the servers' CA")
     parser.add_argument("action", choices=["write", "check"])
     parser.add_argument("record", type=Path)
     parser.add_argument("urls", nargs="+")
     arguments = parser.parse_args()
     action = write if arguments.action == "write" else check
-    action(Client(arguments.password, arguments.certificates), arguments.record, arguments.urls)
+    action(Client(arguments.password, arguments.ca), arguments.record, arguments.urls)
 
 
 if __name__ == "__main__":

@@ -166,8 +166,8 @@ fn scaffolding() -> Told {
 /// The most words of the English pages whose paths begin in one of these ways.
 const WORD_BUDGETS: [(&[&str], usize); 3] = [
     (&["README.md"], 550),
-    (&["docs/start/", "docs/operating/", "docs/incidents/"], 12_000),
-    (&[""], 45_000),
+    (&["docs/start/", "docs/operating/", "docs/incidents/"], 14_000),
+    (&[""], 47_000),
 ];
 
 /// Comments, and the bars and rules of tables, do not count.

@@ -1,25 +1,38 @@
 # shellcheck shell=bash
-# The plain manifest, on the volumes of the one that 0.3.0 had.
+# The plain manifest, on the volumes of released ones.
 # shellcheck source=../common.sh
 . "$(dirname "$0")/../common.sh"
 RELEASE_0_3_0=e0dc78a6
+RELEASE_0_4_0=bf17849c
+apply_release() { git -C "$REPOSITORY" show "$1:deploy/kubernetes/statefulset.yaml" | kubectl apply -f - >/dev/null && rolled_out; }
+pods_of() { kubectl get endpointslice -l "kubernetes.io/service-name=$1" -o 'jsonpath={..targetRef.name}' | xargs -n1 | sort -u | xargs; }
 enter_namespace manifest
 
 step "the manifest of 0.3.0"
-git -C "$REPOSITORY" show $RELEASE_0_3_0:deploy/kubernetes/statefulset.yaml | kubectl apply -f - >/dev/null
-rolled_out
+apply_release $RELEASE_0_3_0
 start_writer http://etcd.manifest.svc.cluster.local:2379
 
-step "a rollout to today's"
+step "a rollout to today's, whose services don't select the old pods"
 kubectl apply -k "$REPOSITORY/deploy/kubernetes" >/dev/null
 equal "$(kubectl get statefulset etcd -o 'jsonpath={.spec.updateStrategy}')" '{"type":"RollingUpdate"}'
 check_cluster 3
 stop_writer
 
-step "a rollout between two of today's"
+step "back to the manifest of 0.4.0"
+apply_release $RELEASE_0_4_0
 start_writer http://etcd.manifest.svc.cluster.local:2379
-kubectl rollout restart statefulset/etcd >/dev/null
+
+step "a rollout to today's, after the manifest's command for the labels"
+eval "$(sed -n 's/^#   \(kubectl label\)/\1/p' "$REPOSITORY/deploy/kubernetes/statefulset.yaml")" >/dev/null
+kubectl apply -k "$REPOSITORY/deploy/kubernetes" >/dev/null
+equal "$(pods_of etcd)" "etcd-0 etcd-1 etcd-2"
 check_cluster 3
+
+step "each service reaches one cluster, beside a release of the chart"
+helm install other "$CHART" --set replicaCount=1 "${WAIT[@]}" >/dev/null
+for service in etcd etcd-peers; do equal "$(pods_of $service)" "etcd-0 etcd-1 etcd-2"; done
+for service in other-etcd other-etcd-headless; do equal "$(pods_of $service)" other-etcd-0; done
+helm uninstall other >/dev/null
 stop_writer
 
 step "the tools have room for temporary files"

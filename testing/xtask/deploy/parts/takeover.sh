@@ -1,46 +1,59 @@
 # shellcheck shell=bash
-# The recipe of docs/operating/kubernetes.md, on volumes that members in Go wrote in the layout of Bitnami's chart.
+# The recipe of docs/operating/takeover.md, on volumes that members in Go wrote in the layout of Bitnami's chart.
 # shellcheck source=../common.sh
 . "$(dirname "$0")/../common.sh"
 OLD_CHART=$HERE/bitnami
-etcdctl_options=(--user=root:secret)
-writer_options=(--password=secret)
+etcdctl_options=(--user=root:PASSWORD)
+writer_options=(--password=PASSWORD)
+page() { manual takeover "$@"; }
 has_version() { prints "\"etcdcluster\":\"$1" curl -fsS http://etcd.takeover.svc.cluster.local:2379/version; }
 member_ids() { ctl member list | cut -d, -f1 | sort; }
+compare() { helm upgrade etcd "$CHART" --reset-values -f takeover.yaml --dry-run=server "$@"; }
 
 step "three members in Go"
-docker build -q -f "$REPOSITORY/deploy/docker/prebuilt.Dockerfile" -t go-etcd:1 go-image >/dev/null
-load_images go-etcd
+load_go_image
 enter_namespace takeover
-helm install etcd "$OLD_CHART" "${WAIT[@]}" --set jwtKey="$(openssl genrsa 2>/dev/null)" >/dev/null
-eventually kubectl exec etcd-0 -- etcdctl user add root:secret
+enter_directory
+helm install etcd "$OLD_CHART" "${WAIT[@]}" --set jwtKey="$(openssl genrsa 2>/dev/null)" >/dev/null 2>&1
+eventually kubectl exec etcd-0 -- etcdctl user add root:PASSWORD
 kubectl exec etcd-0 -- etcdctl auth enable >/dev/null 2>&1
 start_writer http://etcd.takeover.svc.cluster.local:2379
 ids=$(member_ids)
-sed 's/\bNAME\b/etcd/; /^config:/a\  quota-backend-bytes: 4294967296' "$CHART/bitnami.yaml" >takeover.yaml
-take_over() { helm upgrade etcd "$CHART" --reset-values -f takeover.yaml "${WAIT[@]}" "$@" >/dev/null; }
+sed 's/\bNAME\b/etcd/; s/^replicaCount: 1/replicaCount: 3/' "$CHART/bitnami.yaml" >takeover.yaml
 
 step "values that do not fit are refused"
 when_deleted() { kubectl patch statefulset etcd -p "spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: $1}}" >/dev/null; }
 when_deleted Delete
-refuses 'would delete its claims' take_over
+refuses 'would delete its claims' compare
 when_deleted Retain
-refuses 'has to be a copy' take_over --set replicaCount=3,auth.existingSecret=etcd
-for secret in etcd etcd-jwt-token; do
-    kubectl patch secret $secret --dry-run=client -o yaml --type=json \
-        -p "[{op: replace, path: /metadata, value: {name: $secret-copy}}]" | kubectl create -f - >/dev/null
-done
-refuses replicaCount=3 take_over
-refuses 'existingCluster=true' take_over --set replicaCount=3,existingCluster=false
-refuses 'would change ETCD_ROOT_PASSWORD_FILE\.' take_over --set replicaCount=3,auth.existingSecret=
-refuses 'addresses like http://etcd-0.etcd-headless.takeover' take_over --set replicaCount=3,clusterDomain=other.local
-refuses 'Keep persistence.size=8Gi' take_over --set replicaCount=3,persistence.size=7Gi
-refuses 'would change ETCD_QUOTA_BACKEND_BYTES\.' take_over --set replicaCount=3,config.quota-backend-bytes=1
-refuses 'would change ETCD_LISTEN_CLIENT_URLS\.' take_over --set replicaCount=3,tls.client.enabled=true,tls.client.existingSecret=tls
+refuses 'has to be a copy' compare --set auth.existingSecret=etcd
+page "Take over" 2
+refuses replicaCount=3 compare --set replicaCount=1
+refuses 'existingCluster=true' compare --set existingCluster=false
+refuses 'addresses like http://etcd-0.etcd-headless.takeover' compare --set clusterDomain=other.local
+refuses 'Keep persistence.size=8Gi' compare --set persistence.size=7Gi
+refuses env.ETCD_ROOT_PASSWORD_FILE compare --set auth.existingSecret=
+refuses env.ETCD_LISTEN_CLIENT_URLS compare --set tls.client.enabled=true,tls.client.existingSecret=tls
+refuses 'resources.limits.memory: "384Mi"' compare --set resources.limits=null
+
+step "every setting that would be dropped is named"
+# The command has to fail. In a list, only the comparison of its output counts.
+page "Take over" 3 || false
+equal "$(sed -n 's/^  \([^:]*\):.*/\1/p' "$printed" | xargs)" "CronJob/etcd-snapshotter env.ETCD_QUOTA_BACKEND_BYTES \
+networkPolicy.clients pod.nodeSelector.kubernetes.io/os pod.tolerations service.nodePort service.type"
+sed -i '/^config:/a\  quota-backend-bytes: 4294967296' takeover.yaml
+cat >>takeover.yaml <<END
+takeoverDrops: [CronJob/etcd-snapshotter]
+networkPolicy: {clients: [{podSelector: {matchLabels: {etcd-client: "true"}}}]}
+nodeSelector: {kubernetes.io/os: linux}
+tolerations: [{key: dedicated, operator: Exists}]
+service: {type: NodePort, nodePort: 32379}
+END
 
 step "the takeover, under writes"
-take_over --set replicaCount=3
+page "Take over" 4
 check_cluster 3
+check_writes http://192.0.2.11:32379
 equal "$(member_ids)" "$ids"
 eventually has_version 3.7
 
@@ -50,12 +63,9 @@ stop_writer
 check_cluster 3
 
 step "the way back"
-for version in 3.6 3.5; do
-    eventually ctl downgrade enable $version
-    eventually has_version $version
-done
-take_over --wait-for-jobs --set replicaCount=3,returnToEtcd=3.5
-rollback 1
+page "The way back" 1
+page "The way back" 2
+rollback 1 2>/dev/null
 check_cluster 3
 equal "$(kubectl get pod etcd-0 -o 'jsonpath={.spec.containers[0].image}')" go-etcd:1
 
@@ -63,11 +73,9 @@ step "pods that remove their member when they stop are refused"
 kubectl patch statefulset etcd -p '{"spec": {"template": {"spec": {"containers": [
     {"name": "etcd", "lifecycle": {"preStop": {"exec": {"command": ["etcd", "--version"]}}}}]}}}}' >/dev/null
 eventually prints preStop kubectl get pod etcd-2 -o yaml
-refuses removeMemberOnContainerTermination take_over
+refuses removeMemberOnContainerTermination compare
 
-step "the takeover with a stop, as for the dependency of another chart"
-helm uninstall etcd --wait >/dev/null
-kubectl wait --for=delete pod/etcd-{0,1,2} --timeout=${TIMEOUT_SECS}s >/dev/null
-install -f takeover.yaml --set replicaCount=3,auth.enabledByHand=true
+step "the takeover with a stop"
+page "With a stop"
 check_cluster 3
 leave_namespace

@@ -1,0 +1,14 @@
+{{- /* Tells a pod without data which members to look for. It is no part of the pod, so scaling restarts none. */ -}}
+{{- define "keelson.configMap" -}}
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: {{ include "keelson.name" . }}-members}
+data:
+  ETCD_INITIAL_CLUSTER_STATE: {{ ternary "existing" "new" .Values.existingCluster }}
+  ETCD_INITIAL_CLUSTER: {{ include "keelson.members" (list . (ternary 5 .Values.replicaCount .Values.existingCluster)) }}
+  # A rollback to chart 0.4.0 reads these in a hook, as the last argument of `etcdctl member set`.
+  {{- range list 1 3 }}
+  shrink-to-{{ . }}: {{ gt (int $.Values.replicaCount) . | ternary "--timeout=80s" "--help" }}
+  {{- end }}
+{{- end }}
+{{- include "keelson.configMap" . | list . "configMap" | include "keelson.object" }}

@@ -1,0 +1,135 @@
+# shellcheck shell=bash
+# The commands of docs/operating/kubernetes.md, with an S3 server for the archive.
+# shellcheck source=../common.sh
+. "$(dirname "$0")/../common.sh"
+page() { manual kubernetes "$@"; }
+admin() { kubectl exec deploy/etcd-admin -- etcdctl "$@"; }
+use_password() { etcdctl_options=(--user="root:$1") writer_options=(--password="$1" --ca="$PWD/client-ca.crt"); }
+write() { start_writer "https://etcd.$namespace.svc.cluster.local:2379"; }
+
+set_value() { # a line for values.yaml, which replaces that of the same key
+    sed -i "/^${1%%:*}:/d" values.yaml
+    echo "$1" >>values.yaml
+}
+use_directory() { # the data directory, which is also the archive's prefix
+    set_value "persistence: {directory: $1}"
+    sed -i "s|s3://backups/[^\"]*|s3://backups/$namespace-$1|" values.yaml
+}
+presents_new_certificate() {
+    equal "$(openssl s_client -connect "etcd-$1.etcd-headless.$namespace.svc.cluster.local:$2" </dev/null 2>/dev/null | openssl x509)" \
+        "$(kubectl get secret "etcd-$3" -o 'jsonpath={.data.tls\.crt}' | base64 -d)"
+}
+
+step "an S3 server"
+if mkdir s3 2>/dev/null; then
+    echo '{"identities": [{"name": "a", "credentials": [{"accessKey": "id", "secretKey": "secret"}],
+      "actions": ["Read", "Write", "List"]}]}' >s3/users.json
+    background weed weed server -ip=192.0.2.11 -master.peers=none -master.volumeSizeLimitMB=64 -volume.max=100 -dir=s3 \
+        -s3 -s3.config=s3/users.json
+    eventually curl -fsS -X POST http://192.0.2.11:8888/buckets/backups/
+fi
+enter_directory
+printf '%s\n' AWS_{ACCESS_KEY_ID=id,SECRET_ACCESS_KEY=secret,REGION=any,ENDPOINT_URL=http://192.0.2.11:8333} >s3.env
+
+step "install"
+enter_namespace "$PART"
+python3 -B "$HERE/manual.py" print "$REPOSITORY/docs/operating/kubernetes.md" Install | sed "s|/prod|/$namespace|" >values.yaml
+page Install 2
+page "Issue or renew certificates"
+if is_rendered; then
+    page "Argo CD and helm template"
+    set_value "existingCluster: true"
+    upgrade -f values.yaml
+else
+    page Install 3
+fi
+page Install 4
+use_password PASSWORD
+write
+check_cluster 3
+refuses 'user name is empty' kubectl exec etcd-0 -- etcdctl get key
+pods=$(pod_ids etcd-{0,1,2})
+
+step "renew the certificates"
+page "Issue or renew certificates"
+for pod in 0 1 2; do
+    eventually presents_new_certificate $pod 2379 client
+    eventually presents_new_certificate $pod 2380 peer
+done
+
+step "scale"
+page "Upgrade and scale"
+check_cluster 5
+upgrade -f values.yaml
+wait_for_deletion etcd-{3,4}
+kubectl delete pvc data-etcd-{3,4} >/dev/null
+stop_writer
+
+step "change root's password"
+page "Change root's password"
+use_password NEW_PASSWORD
+write
+
+step "grow the volumes"
+set_value "persistence: {size: 16Gi}"
+is_rendered || refuses 'cascade=orphan' upgrade -f values.yaml
+page "Grow the volumes"
+equal "$(kubectl get statefulset,pvc -o 'jsonpath={..resources.requests.storage}')" "16Gi 16Gi 16Gi 16Gi"
+equal "$(pod_ids etcd-{0,1,2})" "$pods"
+
+step "replace a lost volume"
+old_id=$(member_id etcd-2)
+page "Replace a lost volume"
+eventually has_other_id etcd-2 "$old_id"
+stop_writer
+check_cluster 3
+
+step "save a backup"
+page "Save a backup"
+
+step "recover from a lost majority"
+kubectl delete pvc data-etcd-{0,2} --wait=false >/dev/null
+kubectl delete pod etcd-{0,2} >/dev/null
+eventually prints 'etcdutl recover' kubectl logs etcd-0
+page "Recover from a lost majority" 1
+page "Recover from a lost majority" 2
+use_directory data-2
+sed -i 's/^persistence: {/&size: 16Gi, /' values.yaml
+page "Recover from a lost majority" 3
+check_cluster 3
+
+step "restore a backup"
+admin put /app/mode wrong >/dev/null
+page "Recover from a lost majority" 1
+page "Restore a backup"
+sed -i 's/data-2/data-3/' values.yaml
+page "Recover from a lost majority" 3
+write
+check_cluster 3
+stop_writer
+eventually prints 'Lag: +0 revisions' admin archive status
+
+step "all is lost"
+if is_rendered; then kubectl delete statefulset/etcd deploy/etcd-admin; else helm uninstall etcd; fi >/dev/null
+kubectl delete pvc --all >/dev/null
+
+if ! is_rendered; then
+    step "a restore from a wrong URL starts no member"
+    helm install etcd "$CHART" -f values.yaml --set restore.enabled=true,existingCluster=false,persistence.directory=data \
+        --set archive.url=s3://backups/wrong >/dev/null
+    eventually prints 'there is no archive at this URL' kubectl logs etcd-0 -c check-archive
+    helm uninstall etcd >/dev/null
+    kubectl delete pvc --all >/dev/null
+fi
+
+step "restore from the archive"
+page "Restore from the archive"
+check_cluster 3
+is_rendered || refuses 'To restore again' helm upgrade etcd "$CHART" --reuse-values --set restore.revision=2
+set_value "persistence: {size: 16Gi}"
+write
+upgrade -f values.yaml
+stop_writer
+check_cluster 3
+eventually prints 'Lag: +0 revisions' admin archive status
+leave_namespace
