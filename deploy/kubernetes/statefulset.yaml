@@ -3,11 +3,14 @@
 #
 #   kubectl apply -k deploy/kubernetes
 #
+# Before an upgrade from 0.4.0 or earlier, label the pods. Otherwise the services reach none until the first is replaced.
+#
+#   kubectl label pod etcd-0 etcd-1 etcd-2 app.kubernetes.io/instance=keelson-kubernetes
+#
 # ETCD_INITIAL_CLUSTER counts at a member's first start only, so `kubectl scale` alone adds nobody. Up, one at a time:
 # `etcdctl member add etcd-3 --learner --peer-urls=http://etcd-3.etcd-peers:2380`, then etcd-3 into ETCD_INITIAL_CLUSTER,
 # ETCD_INITIAL_CLUSTER_STATE=existing and `replicas: 4`, then `etcdctl member promote` with its id until that is taken: a
-# learner is not ready. Down: `etcdctl member remove` of the highest number, then fewer replicas. Its old volume must not
-# be used again when you scale up.
+# learner is not ready. Down: `etcdctl member remove` of the highest number, then fewer replicas, then delete its claim.
 #
 # A pod whose volume is lost waits for 30 seconds, and then has the cluster replace it under a new member ID. A second one
 # within an hour is not ready until `etcdctl member replace etcd-N` is run: see docs/incidents/runbooks.md.
@@ -19,7 +22,7 @@ metadata:
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: etcd}
+  selector: {app.kubernetes.io/name: etcd, app.kubernetes.io/instance: keelson-kubernetes}
   ports:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}
@@ -31,7 +34,7 @@ metadata:
   name: etcd
   labels: {app.kubernetes.io/name: etcd}
 spec:
-  selector: {app.kubernetes.io/name: etcd}
+  selector: {app.kubernetes.io/name: etcd, app.kubernetes.io/instance: keelson-kubernetes}
   ports:
     - {name: client, port: 2379}
 ---
@@ -42,7 +45,7 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: etcd}
+    matchLabels: {app.kubernetes.io/name: etcd, app.kubernetes.io/instance: keelson-kubernetes}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -58,11 +61,12 @@ spec:
   # With the default, every deleted pod would return with the new revision, even while the rollout is stuck on it. The null
   # removes that default from an existing StatefulSet.
   updateStrategy: {type: RollingUpdate, rollingUpdate: null}
+  # Kubernetes can't change this selector. A StatefulSet also checks the names of its pods, which a service does not.
   selector:
     matchLabels: {app.kubernetes.io/name: etcd}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: etcd}
+      labels: {app.kubernetes.io/name: etcd, app.kubernetes.io/instance: keelson-kubernetes}
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "2381"
@@ -87,13 +91,13 @@ spec:
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: {app.kubernetes.io/name: etcd}
+                  matchLabels: {app.kubernetes.io/name: etcd, app.kubernetes.io/instance: keelson-kubernetes}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: etcd}
+            matchLabels: {app.kubernetes.io/name: etcd, app.kubernetes.io/instance: keelson-kubernetes}
       containers:
         - name: etcd
           image: keelson:latest

@@ -1,7 +1,6 @@
 # /etc/kubernetes/manifests/etcd.yaml of a control-plane node, as kubeadm writes it: same flags, certificates and probes.
-# Here the node is cp1, 192.0.2.11. Only the image differs from etcd's. kubeadm takes its tag for the version of etcd, and
-# writes this file again at an upgrade, so set the image in kubeadm's configuration, not only here:
-# see docs/operating/kubernetes.md.
+# Here the node is cp1, 192.0.2.11. Only the image and the last flag differ from etcd's. kubeadm writes this file again at
+# an upgrade, so set both in its configuration, not only here: see docs/operating/kubeadm.md.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -43,6 +42,7 @@ spec:
         - --feature-gates=InitialCorruptCheck=true
         - --watch-progress-notify-interval=5s
         - --snapshot-count=10000
+        - --auto-replace-delay=0
       ports:
         - {name: probe-port, containerPort: 2381, protocol: TCP}
       livenessProbe:
