@@ -49,7 +49,10 @@ pub enum Invalid {
     ElectionTooShort { election: u64, heartbeat: u64 },
     #[error("--election-timeout[{0}ms] is too long, and should be set less than {ELECTION_MAX_MS}ms")]
     ElectionTooLong(u64),
-    #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
+    #[error(
+        "--advertise-client-urls is required when --listen-client-urls is set explicitly; set it to the URL \
+         at which clients reach this member, such as --advertise-client-urls=http://etcd1:2379"
+    )]
     AdvertiseClientMissing,
     #[error("undefined auto-compaction-mode")]
     CompactionModeMissing,

@@ -142,7 +142,8 @@ fn invalid_settings_have_etcds_error_messages() {
         ),
         (
             &["--listen-client-urls=http://127.0.0.1:7777"],
-            "--advertise-client-urls is required when --listen-client-urls is set explicitly",
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly; set it to \
+             the URL at which clients reach this member, such as --advertise-client-urls=http://etcd1:2379",
         ),
         (&["--max-learners=-1"], "--max-learners must be >=0 (set to -1)"),
         (&["--auto-compaction-mode="], "undefined auto-compaction-mode"),
