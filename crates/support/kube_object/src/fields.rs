@@ -169,8 +169,10 @@ mod tests {
         );
         let downloaded = std::process::Command::new("go")
             .args(["mod", "download", "-json", &module])
-            .output();
-        let downloaded: Value = serde_json::from_slice(&downloaded.unwrap().stdout).unwrap();
+            .output()
+            .expect("this test needs `go`; install it, as `.ci/run` does");
+        assert!(downloaded.status.success(), "cannot get {module}: {downloaded:?}");
+        let downloaded: Value = serde_json::from_slice(&downloaded.stdout).unwrap();
         let samples = format!("{}/testdata/HEAD", downloaded["Dir"].as_str().unwrap());
         let (mut compared, mut different) = (0, Vec::new());
         for entry in std::fs::read_dir(samples).unwrap() {
