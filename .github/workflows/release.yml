@@ -1,4 +1,5 @@
-# Publishes the tag vVERSION as a release of this repository, and its image in the repository's container registry.
+# Publishes the tag vVERSION as a release of this repository, its image as ghcr.io/OWNER/REPOSITORY, and its
+# chart as oci://ghcr.io/OWNER/REPOSITORY/charts/keelson. After the first release, check that both are public.
 # This workflow passes actionlint, but has never run on GitHub.
 name: Release
 
@@ -14,6 +15,9 @@ defaults:
     shell: bash
 
 jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
   # Each architecture is built on its own machine, because only there can it be trained.
   programs:
     strategy:
@@ -24,7 +28,7 @@ jobs:
       image: rust:1.95.0-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - run: |
@@ -33,13 +37,13 @@ jobs:
           apt-get update && apt-get install -y iproute2
           rustup component add llvm-tools
           cargo xtask release programs
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: ${{ matrix.runner }}
           path: target/programs
 
   publish:
-    needs: programs
+    needs: [ci, programs]
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95.0-bookworm
@@ -47,39 +51,65 @@ jobs:
     permissions:
       contents: write
       packages: write
+      id-token: write
+      attestations: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           path: target/programs
           merge-multiple: true
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - name: Pack
-        env:
-          SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}
+      - name: Get the schema of Zeabur's templates
+        uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          repository: zeabur/zeabur
+          sparse-checkout: schema
+          path: target/zeabur
+          persist-credentials: false
+      - name: Prepare
         run: |
           git config --global --add safe.directory "$PWD"
-          apt-get update && apt-get install -y buildah debhelper gh jq
-          micromamba create -y -p /opt/tools -c conda-forge kubernetes-helm syft
+          apt-get update && apt-get install -y buildah debhelper gh iproute2 jq lsof net-tools
+          micromamba create -y -p /opt/tools -c conda-forge check-jsonschema kubernetes-helm=4 syft
+          ln -s /opt/tools/bin/{check-jsonschema,helm,syft} /usr/local/bin/
           chmod +x target/programs/*/etcd*
-          PATH=$PATH:/opt/tools/bin cargo xtask release pack
-      - name: Publish
+          echo "IMAGE_REPOSITORY=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
+      - name: Pack and check
+        run: |
+          SOURCE_URL=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY cargo xtask release pack
+          KEELSON_ZEABUR_SCHEMA=$PWD/target/zeabur/schema cargo xtask release check
+      - name: Push the image and the chart
+        id: push
         env:
           GH_TOKEN: ${{ github.token }}
           STORAGE_DRIVER: vfs
+        run: |
+          buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
+          helm registry login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
+          cargo xtask release push
+          echo "digest=$(cat target/image-digest)" >>"$GITHUB_OUTPUT"
+      # Private repositories have attestations only with GitHub Enterprise Cloud.
+      - name: Sign the image
+        if: ${{ !github.event.repository.private }}
+        uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
+        with:
+          subject-name: ${{ env.IMAGE_REPOSITORY }}
+          subject-digest: ${{ steps.push.outputs.digest }}
+      - name: Sign the files
+        if: ${{ !github.event.repository.private }}
+        uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
+        with:
+          subject-checksums: target/artifacts/SHA256SUMS
+      - name: Publish the files
+        env:
+          GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
         run: |
-          version=${GITHUB_REF_NAME#v}
-          buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
-          buildah manifest create all
-          for archive in target/artifacts/*.docker.tar.gz; do
-            gzip -dc "$archive" >image.tar
-            buildah manifest add all "containers-storage:$(buildah pull --quiet docker-archive:image.tar)"
-          done
-          buildah manifest push --all --format v2s2 all "docker://ghcr.io/${GITHUB_REPOSITORY,,}:$version"
-          gh release create "$GITHUB_REF_NAME" --verify-tag --title "Keelson $version" --notes "See CHANGELOG.md." target/artifacts/*
+          gh release create "$GITHUB_REF_NAME" --verify-tag --title "Keelson ${GITHUB_REF_NAME#v}" \
+            --notes "See CHANGELOG.md." target/artifacts/*
