@@ -25,9 +25,9 @@
 //! them, and [`crash_everywhere`] does so at each in turn. Nothing depends on time or chance: the same calls
 //! result in the same disk.
 //!
-//! A sync can fail as on Linux ([`SimDisk::fail_sync`]): the sectors that were not written stay in the cache, and count as
-//! clean. The next process reads them, and its syncs succeed without writing them. They are gone after
-//! [`SimDisk::evict_cache`], and after a clean reboot, which is a crash with [`Keep::All`].
+//! A sync can fail as on Linux ([`SimDisk::fail_sync`]): the sectors that were not written stay in the cache,
+//! and count as clean. The next process reads them, and its syncs succeed without writing them. They are gone
+//! after [`SimDisk::evict_cache`], and after a clean reboot, which is a crash with [`Keep::All`].
 //!
 //! Invariant: if no sync has failed, the durable bytes plus all pending changes are the live bytes.
 //!
@@ -44,7 +44,7 @@ use std::{
     sync::Arc,
 };
 
-use disk::{Disk, File, Inode, SECTOR};
+use disk::{Disk, File, IfTaken, Inode, SECTOR};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::content::{Change, Content, Survival};
@@ -285,14 +285,15 @@ impl SimDisk {
         (result, self.0.lock().trace.take().unwrap_or_default())
     }
 
-    /// Makes the `nth` sync from now (1: the next one) fail with EIO. Of the sectors that it covers, only those in `written`
-    /// reach the disk, and later syncs do not cover the others. Lengths and names are not lost in this way: a file
-    /// system whose journal fails accepts no more changes, which is like a crash.
+    /// Makes the `nth` sync from now (1: the next one) fail with EIO. Of the sectors that it covers, only
+    /// those in `written` reach the disk, and later syncs do not cover the others. Lengths and names are not
+    /// lost in this way: a file system whose journal fails accepts no more changes, which is like a crash.
     pub fn fail_sync(&self, nth: u64, written: Keep) {
         self.0.lock().failing_sync = Some((nth, written));
     }
 
-    /// Drops clean sectors from the cache, except those in `keep`. This changes only what a failed sync has not written.
+    /// Drops clean sectors from the cache, except those in `keep`. This changes only what a failed sync has
+    /// not written.
     pub fn evict_cache(&self, keep: Keep) {
         let mut survival = Survival::new(keep);
         for node in &mut self.0.lock().nodes {
@@ -703,13 +704,11 @@ impl Disk for SimDisk {
         Ok(Inode { device: 0, number })
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.enter().rename(from, to)
-    }
-
-    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn rename(&self, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()> {
         let mut state = self.enter();
-        state.check_is_free(to)?;
+        if taken == IfTaken::Fail {
+            state.check_is_free(to)?;
+        }
         state.rename(from, to)
     }
 

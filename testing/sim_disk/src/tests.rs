@@ -82,7 +82,8 @@ fn sim_disk_can_tear_the_last_write() {
 #[test]
 fn sim_disk_loses_rename_without_directory_sync() {
     let (disk, _) = with_file(1);
-    disk.rename(Path::new("/f"), Path::new("/g")).unwrap();
+    disk.rename(Path::new("/f"), Path::new("/g"), IfTaken::Replace)
+        .unwrap();
     let names = |disk: &SimDisk| disk.list(Path::new("/")).unwrap();
     assert_eq!(names(&disk), ["g"]);
     assert_eq!(names(&disk.after_crash(Keep::None)), ["f"]);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use data_dir::{FetchError, Fetched, Refetch};
+use data_dir::{FetchError, Fetched, Refetch, StorageError};
 use proto::raftpb::{Message, MessageType};
 use snapshot_db::v2store;
 use state_transfer::{Source, decode_position, decode_records, read_records, record_requests};
@@ -13,7 +13,7 @@ use store::Copies;
 
 use crate::check::log::Written;
 use crate::cluster::Cluster;
-use crate::process::{Data, Process, ProcessError, data_dir, failed};
+use crate::process::{Data, Process, ProcessError, data_dir, failed, state_options};
 use crate::transfer;
 
 impl Cluster {
@@ -117,12 +117,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Replaces the store of a host without a process, if another member provides a state that fits.
+    /// Replaces the store of a host without a process, if another member provides a state that fits, or else
+    /// if its log reaches back.
     pub fn refetch_store(&mut self, id: u64) -> Result<(), ProcessError> {
         let disk = Arc::new(self.host(id).disk.clone());
-        let refetch = Refetch::of(disk, &data_dir()).map_err(failed("reading the log"))?;
-        let refetch = refetch.expect("the history has an identity");
-        let fetching = refetch.begin().map_err(failed("creating a store"))?;
+        let read = || {
+            let refetch = Refetch::of(disk.clone(), &data_dir()).map_err(failed("reading the log"))?;
+            Ok(refetch.expect("the history has an identity"))
+        };
+        let fetching = read()?.begin().map_err(failed("creating a store"))?;
         let mut state = None;
         for donor in self.donors(id) {
             while state.is_none()
@@ -136,8 +139,15 @@ impl Cluster {
                 }
             }
         }
+        let now = UNIX_EPOCH + Duration::from_micros(self.now);
         let Some(state) = state else {
-            return fetching.abandon().map_err(failed("abandoning a store"));
+            fetching.abandon().map_err(failed("abandoning a store"))?;
+            let rebuilt = read()?.rebuild(state_options(&self.plan), "damaged", now);
+            // The server is refused then, and tries to fetch the state again at its next start.
+            if !matches!(rebuilt, Err(StorageError::TooManyAside(..))) {
+                self.counts.rebuilt += u64::from(rebuilt.map_err(failed("rebuilding the store"))?);
+            }
+            return Ok(());
         };
         let metadata = transfer::metadata(&state);
         self.note("fetches a store", id, [metadata.index, metadata.term, 0]);
@@ -145,7 +155,6 @@ impl Cluster {
         if !host.synced.holds(metadata.index, metadata.term) {
             host.unsynced.push(Written::of_snapshot(&metadata));
         }
-        let now = UNIX_EPOCH + Duration::from_micros(self.now);
         fetching
             .finish(&state, "damaged", now)
             .map_err(failed("replacing the store"))?;

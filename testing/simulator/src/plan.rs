@@ -16,7 +16,8 @@ pub enum Fault {
     PowerLoss,
     /// A machine loses power during one of the next operations of its disk.
     TornWrite,
-    /// One of the next syncs of a disk fails. What it has not written stays in the machine's memory for a while.
+    /// One of the next syncs of a disk fails. What it has not written stays in the machine's memory for a
+    /// while.
     FailedSync,
     /// A process stops in order, and its machine reboots.
     Reboot,

@@ -81,8 +81,8 @@ impl ProcessError {
     }
 }
 
-/// Ignores the error of background work that the server would try again later: the disk is full, or the sync of a new
-/// file has failed. After a `SyncError::Disk`, the store accepts no more writes.
+/// Ignores the error of background work that the server would try again later: the disk is full, or the sync
+/// of a new file has failed. After a `SyncError::Disk`, the store accepts no more writes.
 pub fn unless_retried(result: Result<(), ProcessError>) -> Result<(), ProcessError> {
     let is_fatal = |error: &ProcessError| error.mentions("Sync(Disk") || error.mentions("the store: Disk");
     match result {
@@ -242,6 +242,14 @@ impl Start<'_> {
     }
 }
 
+pub fn state_options(plan: &Plan) -> StateOptions {
+    StateOptions {
+        election_timeout_ms: 10 * plan.tick_ms,
+        request_timeout_ms: REQUEST_TIMEOUT_MS,
+        learners_max: LEARNERS_MAX,
+    }
+}
+
 /// The description of one of the first members.
 pub fn description(id: u64) -> state_machine::Member {
     state_machine::Member {
@@ -288,11 +296,7 @@ impl Process {
             &restored.entries,
             restored.hard_state,
         );
-        let options = StateOptions {
-            election_timeout_ms: 10 * start.plan.tick_ms,
-            request_timeout_ms: REQUEST_TIMEOUT_MS,
-            learners_max: LEARNERS_MAX,
-        };
+        let options = state_options(start.plan);
         let state = data_dir::load_state(
             options,
             &store,

@@ -132,9 +132,7 @@ pub fn create_directory(config: &ArchiveConfig) -> Option<std::path::PathBuf> {
     let Ok(Location::Directory(path)) = Location::parse(&config.url) else {
         return None;
     };
-    disk::Disk::create_dir_all(&disk::RealDisk, &path)
-        .ok()
-        .map(|()| path)
+    disk::create_dir(&disk::RealDisk, &path).ok().map(|()| path)
 }
 
 impl Archiver {

@@ -58,7 +58,7 @@ pub fn save(config: &Config, affiliation: &Affiliation) -> Result<(), FileError>
     let (flags, affiliation) = (Some(flags(config)), affiliation.clone());
     with_file(config, |path| {
         let json = serde_json::to_vec(&File { flags, affiliation })?;
-        RealDisk.create_dir_all(&config.member_dir())?;
+        disk::create_dir(&RealDisk, &config.member_dir())?;
         disk::replace_file(&RealDisk, path, &[IoSlice::new(&json)])
     })
 }

@@ -1,8 +1,9 @@
 //! Replaces the store of a member that does not run by the state of another one: see [`data_dir::Refetch`]. A member does so
 //! by itself if it can't use its store, and on an operator's order if its contents are wrong.
 //!
-//! It needs a member of the same lineage that has a quorum. Without one, the store stays as it is. That quorum must
-//! not include this member, so that the state has every acknowledged write even if this member's log has lost its end.
+//! It needs a member of the same lineage that has a quorum. That quorum must not include this member, so
+//! that the state has every acknowledged write even if this member's log has lost its end. Without one, an
+//! unusable store is rebuilt from the log if that reaches back, and else stays as it is.
 //!
 //! A start replaces the whole store, because it does not know the key of a damaged record, and so can't tell which keys
 //! are still right.
@@ -15,7 +16,7 @@ use data_dir::{Fetched, Fetching, Refetch, StorageError, removal};
 use disk::RealDisk;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::StatusCode;
-use replica::{Replica, data_dir_of};
+use replica::{Replica, data_dir_of, state_options_of};
 use settings::Config;
 use types::MemberId;
 
@@ -108,14 +109,26 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
             FetchStore::Ordered(_) => "an operator has requested the state of another member",
         };
         let failed = |error: StorageError| format!("{reason}. The store cannot be replaced: {error}");
-        let refetch = Refetch::of(Arc::new(RealDisk), &dir).map_err(failed)?;
-        let refetch = refetch.filter(|_| !is_store_mounted(config)).ok_or(reason)?;
+        let read = || -> Result<Refetch, String> {
+            let refetch = Refetch::of(Arc::new(RealDisk), &dir).map_err(failed)?;
+            Ok(refetch.filter(|_| !is_store_mounted(config)).ok_or(reason)?)
+        };
+        let rebuild_or = |error: String| {
+            let rebuild = |it: Refetch| it.rebuild(state_options_of(config), reason, SystemTime::now());
+            if matches!(why, FetchStore::Ordered(_)) || !rebuild(read()?).map_err(failed)? {
+                return Err(error);
+            }
+            tracing::warn!(error = reason, "rebuilt the store from the raft log");
+            Ok(())
+        };
+        let refetch = read()?;
         let (mut donors, patience) = match why {
             FetchStore::Unusable(_) => (refetch.peer_urls(), GIVE_UP_AFTER),
             FetchStore::Ordered(urls) => (urls.clone(), ORDER_ENDS_AFTER),
         };
         if donors.is_empty() {
-            return Err(reason.to_owned());
+            drop(refetch);
+            return rebuild_or(reason.to_owned());
         }
         removal::check_room_aside(&RealDisk, &dir).map_err(failed)?;
         tracing::warn!(
@@ -153,7 +166,7 @@ pub fn fetch_store<'a>(context: &'a Context, why: &'a FetchStore) -> LocalBoxFut
                 } else {
                     "no member with a quorum has provided its state, so keep this data directory until the other members serve"
                 };
-                Err(format!("{advice}: {reason}"))
+                rebuild_or(format!("{advice}: {reason}"))
             }
         }
     })

@@ -216,9 +216,8 @@ fn write_db(disk: &dyn Disk, export: Export, db: &Path) -> Result<(), ConvertErr
         offset += piece.len() as u64;
         failed.is_none()
     })?;
-    let synced = failed.map_or_else(|| file.sync_data(), Err);
-    synced.map_err(error_at(db))?;
-    Ok(removal::move_to_free_name(disk, &tmp, db)?)
+    let publish = || disk::publish(disk, &*file, &tmp, db, disk::IfTaken::Fail);
+    failed.map_or_else(publish, Err).map_err(error_at(db))
 }
 
 fn error_at(path: &Path) -> impl FnOnce(io::Error) -> ConvertError + use<> {

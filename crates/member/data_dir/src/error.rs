@@ -7,7 +7,7 @@ use snapshot_db::ImportError;
 use thiserror::Error;
 use types::{Index, Term};
 
-use crate::{DataDir, GroupMismatch, InstallError};
+use crate::{DataDir, GroupMismatch, InstallError, LoadStateError};
 
 /// The cure for data that is of no use.
 const REPLACE: &str = "remove this member from the cluster, move its data directory aside, and add it again, or restore a backup";
@@ -16,6 +16,11 @@ const REPLACE: &str = "remove this member from the cluster, move its data direct
 pub enum StorageError {
     #[error("cannot access data directory: {path}: {error}")]
     Directory { path: PathBuf, error: std::io::Error },
+    #[error(
+        "cannot rename {0}, as in a lower layer of an overlay file system: copy the data directory to a \
+         volume, and try again there"
+    )]
+    Immovable(PathBuf),
     /// The directory was written by Go etcd, but its log is missing.
     #[error(
         "{0} has an etcd database in member/snap/db, but no raft log: restore its member/wal (see \
@@ -74,6 +79,8 @@ pub enum StorageError {
     Store(#[from] store::OpenError),
     #[error(transparent)]
     StoreSync(#[from] store::SyncError),
+    #[error(transparent)]
+    State(#[from] LoadStateError),
     #[error("cannot compare the store with etcd's database: {0}")]
     Compare(#[from] mvcc::ReadError),
     /// The store ends before the log begins.
@@ -107,10 +114,17 @@ pub enum StorageError {
     /// The log does not continue the store or the database.
     #[error(
         "{state} does not belong to the raft log in {}, which {how}. Put the files of one member and one time \
-         together; a backup needs `etcdutl snapshot restore`. `etcdutl recover DIRECTORY --data-dir=NEW` makes a new cluster \
-         of what there is. Otherwise {REPLACE}", wal.display()
+         together; a backup needs `etcdutl snapshot restore`. Otherwise move the data directory and any \
+         --wal-dir aside, and run `etcdctl member replace` for this member. Only if the other members have \
+         no quorum, run `etcdutl recover` with all directories, which makes a new cluster", wal.display()
     )]
     Misfit { state: Found, how: String, wal: PathBuf },
+    #[error(
+        "the database in {} was restored with the raft log in its directory wal, but --wal-dir has another \
+         one, whose entries would be applied to the backup: move {} aside, and the restored log there",
+        member.display(), wal.display()
+    )]
+    TwoLogs { member: PathBuf, wal: PathBuf },
     #[error(
         "the store {} and the database {} cannot both belong to the raft log in {}, which ends at entry {last}; \
          nothing was changed. {hint}Keep the one that came with the log, and move the other aside: `etcdutl snapshot \

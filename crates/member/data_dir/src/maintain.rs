@@ -3,11 +3,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
-use disk::{Disk, File, RealDisk};
+use disk::{Disk, RealDisk};
 use prost::Message;
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::raftpb::{Entry, EntryType};
+use rustix::fs::{FlockOperation, flock};
 use snapshot_db::{Change, ImportError};
 use state_machine::Version;
 use store::Store;
@@ -72,7 +74,7 @@ pub fn defrag(data_dir: &Path, mut report: impl FnMut(u64, u64)) -> Result<Outco
     let _locked = has_log.then(|| lock_log(&disk, &dir)).transpose()?;
     match database {
         Some(db) => {
-            let _database = lock_database(&*disk, &db)?;
+            let _database = lock_database(&db)?;
             rewrite(&*disk, &db, &Change::Nothing, &mut report)
         }
         None => {
@@ -134,18 +136,18 @@ fn go_database(disk: &dyn Disk, data_dir: &Path) -> Result<Option<PathBuf>, Main
     }
 }
 
-/// Takes the lock that Go etcd holds while it runs.
-fn lock_database(disk: &dyn Disk, db: &Path) -> Result<Arc<dyn File>, MaintainError> {
-    let unable = |error| ImportError::Open {
-        file: db.to_owned(),
-        error,
+/// Takes the `flock` that Go etcd holds while it runs.
+fn lock_database(db: &Path) -> Result<fs::File, MaintainError> {
+    let lock = || {
+        let file = fs::OpenOptions::new().read(true).write(true).open(db)?;
+        flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+        io::Result::Ok(file)
     };
-    let file = disk.open_writable(db).map_err(unable)?;
-    if file.try_lock().map_err(unable)? {
-        Ok(file)
-    } else {
-        Err(StorageError::Store(store::OpenError::Locked(db.to_owned())).into())
-    }
+    let file = db.to_owned();
+    lock().map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => StorageError::Store(store::OpenError::Locked(file)).into(),
+        _ => ImportError::Open { file, error }.into(),
+    })
 }
 
 fn rewrite(

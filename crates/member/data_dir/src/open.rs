@@ -331,9 +331,7 @@ fn create_pinned(disk: &Pinned, dir: &Path) -> Result<(), StorageError> {
     let create = || {
         // An existing directory is pinned first, so that no step fails without the reason if it is moved.
         disk.pin(dir)?;
-        disk.create_dir_all(dir)?;
-        // Also if it existed: a process that was killed may have created it.
-        disk.sync_dir(disk::parent(dir))?;
+        disk::create_dir(disk, dir)?;
         disk.pin(dir)
     };
     create().map_err(StorageError::at(dir))

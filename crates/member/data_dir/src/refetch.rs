@@ -4,6 +4,9 @@
 //! `member/kv.fetched`. Then the log records its position if it does not have that entry, as for a snapshot from the
 //! leader. Only then is the old store moved aside, and the new one renamed. After a crash at any step, the next start finds
 //! a store that the log continues, or one that is damaged, behind or missing, and begins again.
+//!
+//! If no other member can help, the store is [rebuilt](Refetch::rebuild) from the log, provided that it
+//! reaches back.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -13,15 +16,19 @@ use cluster_policy::lineage::Lineage;
 use disk::{Disk, Pinned};
 use mvcc::Mvcc;
 use proto::raftpb::{Snapshot, SnapshotMetadata};
+use proto::storepb::Commit;
 use proto::walpb;
 use state_transfer::{Received, Refusal, decode_state, encode_position};
 use store::Store;
 use thiserror::Error;
 use types::{ClusterId, Index, MemberId};
-use wal::SnapDir;
+use wal::{SnapDir, Wal};
 
-use crate::survey::ReadLog;
-use crate::{DataDir, InstallError, LineageFiles, LoggedCluster, Options, StorageError, exists, removal};
+use crate::state::apply_entries;
+use crate::survey::{ReadLog, is_of_restore};
+use crate::{
+    DataDir, InstallError, LineageFiles, LoggedCluster, Options, StateOptions, StorageError, exists, removal,
+};
 
 /// A directory whose store is to be replaced. Its log is locked, and nothing is changed yet.
 pub struct Refetch {
@@ -105,6 +112,65 @@ impl Refetch {
             store,
             mvcc: recovered.mvcc,
         })
+    }
+
+    /// Brings the store to the start of the log, with entries that older files of the log still have. A store
+    /// that ends too early is continued. Any other is moved aside for this `reason`, and all entries are
+    /// applied to a new one. Returns false, and changes nothing, if entries are missing.
+    pub fn rebuild(self, options: StateOptions, reason: &str, now: SystemTime) -> Result<bool, StorageError> {
+        let end = self.start().index;
+        let Refetch {
+            disk,
+            dir,
+            log,
+            lineage,
+            ..
+        } = self;
+        drop(log.wal);
+        let store = Store::read(disk.clone(), &dir.store(), store::Options::default());
+        let is_missing = matches!(store, Ok(None));
+        let short = store.ok().flatten().filter(|it| it.commit().applied_index < end);
+        let from = short.as_ref().map_or(0, |it| it.commit().applied_index);
+        let (earlier, later): (Vec<_>, Vec<_>) = log.recorded.iter().partition(|it| it.index <= from);
+        let Some(start) = earlier.into_iter().max_by_key(|it| it.index) else {
+            return Ok(false);
+        };
+        let Ok(wal) = Wal::read(disk.clone(), &dir.wal(), start) else {
+            return Ok(false);
+        };
+        let entries = &wal.replay.entries;
+        let until = |index| &entries[..entries.partition_point(|entry| entry.index <= index)];
+        let last = |index| {
+            until(index)
+                .last()
+                .map_or((start.index, start.term), |it| (it.index, it.term))
+        };
+        // A leader's snapshot may have replaced entries, and the keys of a restored backup are in none.
+        let is_in_log = |it: &&walpb::Snapshot| last(it.index) == (it.index, it.term) && !is_of_restore(it);
+        // The disk that has damaged the store may also have lost the end of the log.
+        let reached = match &short {
+            Some(short) => Ok(Some(short.commit().clone())),
+            None => Store::last_intact_commit(&*disk, &dir.store()),
+        };
+        let is_continued = |it: Commit| last(it.applied_index) == (it.applied_index, it.term);
+        if !reached.is_ok_and(|it| it.is_none_or(is_continued)) || !later.iter().all(is_in_log) {
+            return Ok(false);
+        }
+
+        if let Some(short) = short {
+            removal::set_segments_aside(&*disk, &dir, &short.unlisted_segments()?, now)?;
+        } else if !is_missing {
+            removal::check_room_aside(&*disk, &dir)?;
+            // After a crash, this directory shows why the store is missing.
+            disk::create_dir(&*disk, &dir.fetched_store()).map_err(StorageError::at(&dir.member()))?;
+            removal::set_aside(&*disk, &dir.store(), reason, now)?;
+        }
+        let (store, recovered) = Store::open(disk.clone(), dir.store(), store::Options::default())?;
+        LineageFiles::new(disk, &dir)
+            .save(&lineage)
+            .map_err(StorageError::Lineage)?;
+        apply_entries(options, &store, recovered, until(end), |_| {})?;
+        Ok(true)
     }
 
     fn start(&self) -> SnapshotMetadata {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cluster_policy::lineage::Lineage;
-use disk::{Disk, File, Inode, RealDisk};
+use disk::{Disk, File, IfTaken, Inode, RealDisk};
 use proto::walpb;
 use store::Store;
 use types::{Revision, print};
@@ -102,10 +102,7 @@ pub(crate) fn set_segments_aside(
         return Ok(());
     }
     let aside = aside_name(disk, &dir.store(), now)?;
-    let created = disk
-        .create_dir_all(&aside)
-        .and_then(|()| disk.sync_dir(&dir.member()));
-    created.map_err(StorageError::at(&aside))?;
+    disk::create_dir(disk, &aside).map_err(StorageError::at(&aside))?;
     for segment in segments {
         move_to_free_name(
             disk,
@@ -245,9 +242,7 @@ fn move_store_and_log(disk: &dyn Disk, dir: &DataDir, now: SystemTime) -> Result
     if exists(disk, &store)? {
         move_to_free_name(disk, &store, &moved_store)?;
     }
-    disk.create_dir_all(&moved_log)
-        .map_err(StorageError::at(&moved_log))?;
-    disk.sync_dir(&log).map_err(StorageError::at(&log))?;
+    disk::create_dir(disk, &moved_log).map_err(StorageError::at(&moved_log))?;
     let mut names = disk.list(&log).map_err(StorageError::at(&log))?;
     // After a crash, the first segments are a log too.
     names.reverse();
@@ -314,7 +309,7 @@ impl NewDir {
     /// Creates a directory and its missing parents. Fails if it exists.
     pub(crate) fn create(path: &Path) -> io::Result<NewDir> {
         let parents = disk::missing_dirs(&RealDisk, disk::parent(path))?;
-        RealDisk.create_dir_all(disk::parent(path))?;
+        disk::create_dir(&RealDisk, disk::parent(path))?;
         std::fs::DirBuilder::new().mode(0o700).create(path)?;
         Ok(NewDir {
             path: path.to_owned(),
@@ -399,11 +394,9 @@ fn free_name(disk: &dyn Disk, prefix: &Path, now: SystemTime) -> io::Result<Path
 
 /// Renames a file or directory durably. Fails instead of replacing another one.
 pub(crate) fn move_to_free_name(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StorageError> {
-    let renamed = disk
-        .rename_new(from, to)
-        .and_then(|()| disk.sync_dir(disk::parent(from)));
-    renamed.map_err(|error| match error.kind() {
+    disk::rename(disk, from, to, IfTaken::Fail).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => StorageError::at(to)(error),
+        io::ErrorKind::CrossesDevices => StorageError::Immovable(from.to_owned()),
         _ => StorageError::at(from)(error),
     })
 }
@@ -444,7 +437,6 @@ mod tests {
             "remove_dir",
             "remove_file(",
             "rename(",
-            "rename_new(",
             "disk.remove(",
             "Disk.remove(",
         ];

@@ -149,8 +149,9 @@ pub fn is_unfinished(disk: &dyn Disk, dir: &DataDir) -> bool {
 /// The directory in which a restore works. It is within the data directory, so it is on the same volume, and a member
 /// that is started there sees that the restore has not ended. It is removed when this is dropped.
 pub struct Workspace {
-    dir: NewDir,
+    /// Closed first, because NFS cannot remove a directory with an open file.
     _lock: Arc<dyn File>,
+    dir: NewDir,
 }
 
 impl Workspace {
@@ -222,7 +223,7 @@ fn create<E: From<RestoreError>>(
     write_db: impl FnOnce(&Path, NewCluster<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     let snap_dir = member.join("snap");
-    disk.create_dir_all(&snap_dir).map_err(error_at(&snap_dir))?;
+    disk::create_dir(&**disk, &snap_dir).map_err(error_at(&snap_dir))?;
     let bootstrap = Bootstrap::of_new_cluster(&restore.name, &restore.initial_cluster, &restore.token);
     let new_cluster = NewCluster {
         members: &bootstrap.members,
@@ -242,12 +243,9 @@ fn create<E: From<RestoreError>>(
     };
     write_log(disk, &snap_dir, wal_dir, &metadata, &new_cluster, restore.now)?;
     let place = restore.data_dir.join("member");
-    disk.sync_dir(member).map_err(error_at(member))?;
-    disk.sync_dir(disk::parent(member)).map_err(error_at(member))?;
     removal::remove_empty_dirs(&place);
     removal::move_to_free_name(&**disk, member, &place).map_err(moving)?;
     new_log.into_iter().for_each(NewDir::keep);
-    disk.sync_dir(&restore.data_dir).map_err(error_at(&place))?;
     for member in new_cluster.members {
         tracing::info!(
             "cluster-id" = %bootstrap.cluster_id,

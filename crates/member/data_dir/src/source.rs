@@ -16,11 +16,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use disk::{Disk, RealDisk};
-use lease::Lessor;
-use mvcc::Head;
-use parking_lot::Mutex;
 use snapshot_db::{Database, ImportError};
-use state_machine::{Effect, Machine};
 use store::Store;
 use thiserror::Error;
 use tracing::subscriber::NoSubscriber;
@@ -29,14 +25,11 @@ use types::Index;
 use crate::recover::{Copy, KnownEntry};
 use crate::removal::{NewDir, is_kept_copy};
 use crate::restore::{RestoreError, check_hash};
+use crate::state::apply_entries;
 use crate::survey::ReadLog;
 use crate::{
-    DataDir, LineageFiles, LoadStateError, LoadedState, Options, StateOptions, Storage, StorageError,
-    count_keys, load_state,
+    DataDir, LineageFiles, LoadStateError, Options, Refetch, StateOptions, Storage, StorageError, count_keys,
 };
-
-/// Entries that are applied before the store is synced.
-const ENTRIES_PER_BATCH: usize = 1000;
 
 /// Bytes that are copied at a time.
 const COPY_BYTES: usize = 1 << 20;
@@ -73,10 +66,6 @@ pub enum SourceError {
     Storage(String),
     #[error(transparent)]
     State(#[from] LoadStateError),
-    #[error(transparent)]
-    Apply(#[from] state_machine::Fatal),
-    #[error("cannot apply a membership change: {0}")]
-    ConfChange(#[from] consensus::ConfChangeError),
     #[error(transparent)]
     Sync(#[from] store::SyncError),
     #[error("cannot read the store: {0}")]
@@ -232,9 +221,17 @@ pub fn read_member(
     let open = || -> Result<_, StorageError> {
         // Read first, because the open directory locks the log.
         let marks = dropped_marks(&disk, &dir);
-        Ok((Storage::open(disk, &dir, options, None, now)?, marks?))
+        Ok((
+            Storage::open(disk.clone(), &dir, options.clone(), None, now)?,
+            marks?,
+        ))
     };
-    let storage = tracing::subscriber::with_default(NoSubscriber::default(), open);
+    let rebuild =
+        || Refetch::of(disk.clone(), &dir)?.map_or(Ok(false), |it| it.rebuild(STATE_OPTIONS, "", now));
+    let storage = tracing::subscriber::with_default(NoSubscriber::default(), || match open() {
+        Err(error) if error.needs_another_store() && rebuild()? => open(),
+        opened => opened,
+    });
     let lineage = LineageFiles::new(Arc::new(RealDisk), &dir).of_store();
     let lineage = lineage.map(|lineage| lineage.id);
     let (storage, marks) = match storage {
@@ -277,10 +274,7 @@ fn is_log_unusable(error: &StorageError) -> bool {
 /// Returns a directory for the temporary copy, and the path for the backup. The former is removed first, as its space
 /// may be needed for the next copy.
 fn prepare(scratch: &Path) -> Result<(NewDir, PathBuf), SourceError> {
-    let created = RealDisk
-        .create_dir_all(scratch)
-        .and_then(|()| NewDir::create(&scratch.join("data")));
-    let copied = created.map_err(|error| SourceError::Write {
+    let copied = NewDir::create(&scratch.join("data")).map_err(|error| SourceError::Write {
         path: scratch.to_owned(),
         error,
     })?;
@@ -333,36 +327,18 @@ fn apply_log(
         restored,
         ..
     } = storage;
-    let mvcc = recovered.mvcc;
-    let LoadedState { machine, lessor, .. } =
-        load_state(STATE_OPTIONS, &store, &mvcc, recovered.tables, recovered.commit)?;
-    let (mut machine, lessor): (Machine, Mutex<Lessor>) = (machine, Mutex::new(lessor));
-    let mut head = Head::new(mvcc.clone());
-    let mut conf_state = restored.conf_state;
-    let mut last = (restored.snapshot.term, restored.snapshot.index);
-    let is_new = |entry: &&proto::raftpb::Entry| entry.index > restored.applied;
-    let entries: Vec<_> = restored.entries.iter().filter(is_new).collect();
-    if let Some(entry) = restored.entries.last() {
-        last = (entry.term, entry.index);
-    }
+    let mvcc = recovered.mvcc.clone();
+    let last = restored.entries.last();
+    let last = last.map_or((restored.snapshot.term, restored.snapshot.index), |last| {
+        (last.term, last.index)
+    });
     let committed = restored.hard_state.commit.max(restored.applied);
     let mut committed_revision = mvcc.current();
-    for batch in entries.chunks(ENTRIES_PER_BATCH) {
-        for entry in batch {
-            let applied = machine.apply(&mut head, &lessor, entry, 0)?;
-            if let Effect::ConfChange(change) = applied.effect {
-                conf_state = consensus::apply_conf_change(&conf_state, &change)?;
-            }
-            let sealed = head.seal(entry.index, entry.term, Some(conf_state.clone()));
-            let (revision, compacted) = (sealed.commit.revision, sealed.commit.compact_revision);
-            store.append(sealed);
-            mvcc.publish(revision, compacted);
-            if entry.index <= committed {
-                committed_revision = revision;
-            }
+    apply_entries(STATE_OPTIONS, &store, recovered, &restored.entries, |commit| {
+        if commit.applied_index <= committed {
+            committed_revision = commit.revision;
         }
-        store.sync_step()?;
-    }
+    })?;
     write_backup(store.snapshot()?, backup)?;
     let mut marks = BTreeMap::from([(
         restored.snapshot.index,
@@ -382,7 +358,13 @@ fn apply_log(
         entries: marks,
         revision: mvcc.current(),
         keys: count_keys(&mvcc).map_err(LoadStateError::from)?,
-        voters: conf_state.voters.iter().copied().collect(),
+        voters: store
+            .appended()
+            .conf_state
+            .unwrap_or_default()
+            .voters
+            .into_iter()
+            .collect(),
     })
 }
 

@@ -1,16 +1,20 @@
 //! Restores the state that a member keeps in memory from its store: members, alarms, versions, users and
-//! leases.
+//! leases. Also applies entries to a store that no member runs on.
 
 use std::sync::Arc;
 
 use lease::Lessor;
-use mvcc::{KvRef, Mvcc, RangeError, ReadError, Wait};
+use mvcc::{Head, KvRef, Mvcc, RangeError, ReadError, Wait};
 use parking_lot::Mutex;
+use proto::raftpb::Entry;
 use proto::storepb::Commit;
-use state_machine::Machine;
-use store::{Store, Tables};
+use state_machine::{Effect, Machine};
+use store::{Recovered, Store, Tables};
 use thiserror::Error;
 use types::{KeyRange, LeaseId, Revision};
+
+/// Entries that [`apply_entries`] applies before it syncs the store.
+const ENTRIES_PER_SYNC: usize = 1000;
 
 /// The settings that the state machine depends on.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +33,10 @@ pub enum LoadStateError {
     Values(#[from] RangeError),
     #[error(transparent)]
     Store(#[from] store::SyncError),
+    #[error(transparent)]
+    Apply(#[from] state_machine::Fatal),
+    #[error("cannot apply a membership change: {0}")]
+    ConfChange(#[from] consensus::ConfChangeError),
 }
 
 impl LoadStateError {
@@ -94,6 +102,40 @@ pub(crate) fn load_state_after(
         lessor,
         commit,
     })
+}
+
+/// Applies the entries that follow the store's last one, durably. Calls `applied` with the commit of each.
+pub(crate) fn apply_entries(
+    options: StateOptions,
+    store: &Store,
+    Recovered {
+        mvcc, tables, commit, ..
+    }: Recovered,
+    entries: &[Entry],
+    mut applied: impl FnMut(&Commit),
+) -> Result<(), LoadStateError> {
+    let LoadedState {
+        mut machine,
+        lessor,
+        commit,
+    } = load_state(options, store, &mvcc, tables, commit)?;
+    let (mut head, lessor) = (Head::new(mvcc.clone()), Mutex::new(lessor));
+    let mut conf_state = commit.conf_state.unwrap_or_default();
+    let first = entries.partition_point(|entry| entry.index <= commit.applied_index);
+    for entries in entries[first..].chunks(ENTRIES_PER_SYNC) {
+        for entry in entries {
+            if let Effect::ConfChange(change) = machine.apply(&mut head, &lessor, entry, 0)?.effect {
+                conf_state = consensus::apply_conf_change(&conf_state, &change)?;
+            }
+            let batch = head.seal(entry.index, entry.term, Some(conf_state.clone()));
+            let commit = batch.commit.clone();
+            store.append(batch);
+            mvcc.publish(commit.revision, commit.compact_revision);
+            applied(&commit);
+        }
+        store.sync_step()?;
+    }
+    Ok(())
 }
 
 /// Attaches all keys to their leases. Every stored key contains the ID of its lease.

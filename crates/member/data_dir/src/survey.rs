@@ -63,6 +63,13 @@ impl Survey {
         if let (Some(store), Some(State { is_blank: false, .. })) = (&store, &facts.database) {
             facts.overlap = compare(store, &Database::open(&**disk, &dir.database())?)?;
         }
+        if let (Some(log), None, Some(database)) = (&facts.log, &facts.store, &facts.database)
+            && log.last() > database.index
+            && has_other_log(disk, dir, database.index)
+        {
+            let (member, wal) = (dir.member(), dir.wal());
+            return Err(StorageError::TwoLogs { member, wal });
+        }
         Ok(Survey { facts, log, store })
     }
 
@@ -234,8 +241,22 @@ fn newest_snapshot(file: Option<raftpb::Snapshot>, recorded: &[walpb::Snapshot])
     }
 }
 
+/// Whether `--wal-dir` hides a log that a restore has written for the database at this index. A log that was
+/// left behind when it was copied to `--wal-dir` is older than the database.
+fn has_other_log(disk: &Arc<dyn Disk>, dir: &DataDir, index: u64) -> bool {
+    let hidden = DataDir::new(&dir.path, None);
+    let is_restored = |log: ReadLog| {
+        log.wal.replay.entries.is_empty()
+            && log
+                .recorded
+                .iter()
+                .any(|it| is_of_restore(it) && it.index == index)
+    };
+    dir.wal_dir.is_some() && ReadLog::of(disk, &hidden).is_ok_and(is_restored)
+}
+
 /// Only a restore saves a snapshot before the first election.
-fn is_of_restore(record: &walpb::Snapshot) -> bool {
+pub(crate) fn is_of_restore(record: &walpb::Snapshot) -> bool {
     record.index > 0 && record.term == BOOTSTRAP_TERM
 }
 

@@ -45,4 +45,6 @@ pub mod snapshot_stream;
 mod start;
 
 pub use replica::{Proposer, Replica, Witness, alarm_request};
-pub use start::{Running, StartError, StartOptions, data_dir_of, start, unconfirmed_member};
+pub use start::{
+    Running, StartError, StartOptions, data_dir_of, start, state_options_of, unconfirmed_member,
+};

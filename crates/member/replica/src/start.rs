@@ -14,7 +14,7 @@ use settings::Config;
 
 use threads::{Channels, Loops};
 
-pub use data::data_dir_of;
+pub use data::{data_dir_of, state_options_of};
 pub use error::StartError;
 pub use lineage::unconfirmed_member;
 pub use options::StartOptions;

@@ -26,9 +26,8 @@
 //! as if certificates were never renewed.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -203,7 +202,7 @@ pub fn probe_landlock() -> ExitCode {
 fn create_directories(config: &Config) -> Result<(), ConfineError> {
     let log_directory = disk::parent(&config.wal_path()).to_owned();
     for directory in [config.member_dir(), log_directory] {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+        let made = disk::create_dir(&disk::RealDisk, &directory);
         made.map_err(|cause| ConfineError::CreateDirectory { directory, cause })?;
     }
     Ok(())

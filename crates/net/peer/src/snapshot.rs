@@ -236,15 +236,15 @@ impl Receiver {
         let number = FILES.fetch_add(1, Relaxed);
         let announced = self.incoming.snapshot_path(&message);
         let temporary = disk::with_suffix(&announced, &format!(".{number}.tmp"));
-        let written = write_file(&*self.disk, &temporary, received, &*self.metrics).and_then(|len| {
-            let inspected = self.incoming.inspect(message, &temporary);
-            let message = inspected.map_err(io::Error::other)?;
-            let path = self.incoming.snapshot_path(&message);
-            self.disk.rename(&temporary, &path)?;
-            self.disk.sync_dir(disk::parent(&path))?;
-            self.metrics.database_saved(began.elapsed());
-            Ok((message, path, len))
-        });
+        let written =
+            write_file(&*self.disk, &temporary, received, &*self.metrics).and_then(|(file, len)| {
+                let inspected = self.incoming.inspect(message, &temporary);
+                let message = inspected.map_err(io::Error::other)?;
+                let path = self.incoming.snapshot_path(&message);
+                disk::publish(&*self.disk, &*file, &temporary, &path, disk::IfTaken::Replace)?;
+                self.metrics.database_saved(began.elapsed());
+                Ok((message, path, len))
+            });
         if written.is_err() {
             // There may be no file yet. If it can't be removed, the next start does so.
             let _ = self.disk.remove(&temporary);
@@ -258,7 +258,7 @@ fn write_file(
     path: &Path,
     mut received: mpsc::Receiver<Portion>,
     metrics: &dyn PeerMetrics,
-) -> io::Result<u64> {
+) -> io::Result<(Arc<dyn disk::File>, u64)> {
     let file = disk.create(path)?;
     let sync = || {
         let began = Instant::now();
@@ -276,7 +276,7 @@ fn write_file(
             }
             Some(Portion::End) => {
                 sync()?;
-                return Ok(len);
+                return Ok((file, len));
             }
         }
         if len - synced >= SYNC_BYTES {

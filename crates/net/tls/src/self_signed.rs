@@ -4,11 +4,11 @@
 //! The directory may have been created by etcd. Its keys are P-521, while ours are P-256, which more TLS
 //! libraries support. Either server accepts both.
 
-use std::fs::{DirBuilder, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+
+use disk::RealDisk;
 
 use crate::chain::format_time;
 use crate::{Identity, IssueError, NewCertificate};
@@ -44,19 +44,16 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u64) -> Result<Identity,
         cert: dir.join("cert.pem"),
         key: dir.join("key.pem"),
     };
-    if identity.cert.exists() && identity.key.exists() {
+    // After a power loss, etcd and releases up to 0.4.0 may have left empty files.
+    let has_content = |file: &Path| file.metadata().is_ok_and(|found| found.len() > 0);
+    if has_content(&identity.cert) && has_content(&identity.key) {
         return Ok(identity);
     }
     let write_error = |file: &Path| {
         let file = file.to_owned();
         move |cause| SelfSignedError::Write { file, cause }
     };
-    let mut builder = DirBuilder::new();
-    builder
-        .recursive(true)
-        .mode(0o700)
-        .create(dir)
-        .map_err(write_error(dir))?;
+    disk::create_dir(&RealDisk, dir).map_err(write_error(dir))?;
     let now = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .map_or(0, |time| time.as_secs() as i64);
@@ -71,20 +68,12 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u64) -> Result<Identity,
         (&identity.key, issued.key_pem()),
         (&identity.cert, issued.certificate_pem()),
     ] {
-        write(file, &content).map_err(write_error(file))?;
+        disk::replace_file(&RealDisk, file, &[IoSlice::new(content.as_bytes())])
+            .map_err(write_error(file))?;
     }
     tracing::info!(path = %identity.cert.display(), "created cert file");
     tracing::info!(path = %identity.key.display(), "created key file");
     Ok(identity)
-}
-
-/// Writes a file that only its owner can read. The file appears only when it is complete.
-fn write(file: &Path, content: &str) -> io::Result<()> {
-    let whole = file.with_extension("new");
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    options.open(&whole)?.write_all(content.as_bytes())?;
-    std::fs::rename(whole, file)
 }
 
 #[cfg(test)]
@@ -108,6 +97,16 @@ mod tests {
         let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&target), mode(&identity.key)), (0o700, 0o600));
         assert!(Server::new(&Settings::default(), &identity, HTTP).is_ok());
+    }
+
+    #[test]
+    fn self_signed_certificate_replaces_files_that_a_power_loss_has_emptied() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["cert.pem", "key.pem"] {
+            std::fs::write(dir.path().join(name), "").unwrap();
+            let identity = self_signed(dir.path(), &["localhost".into()], 1).unwrap();
+            assert!(Server::new(&Settings::default(), &identity, HTTP).is_ok());
+        }
     }
 
     #[test]

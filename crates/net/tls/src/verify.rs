@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
@@ -12,7 +12,7 @@ use rustls::{
 };
 
 use crate::Allowed;
-use crate::certificate::{Certificate, PublicKey};
+use crate::certificate::Certificate;
 use crate::chain::{Authorities, Purpose, Refusal};
 use crate::describe::store_reason;
 use crate::signature::{check_tls12, check_tls13};
@@ -85,24 +85,35 @@ fn rustls_error(refusal: Refusal, now: UnixTime, host: Option<&ServerName<'_>>) 
     error.into()
 }
 
-/// Checks a handshake's signature, which proves that the other end has the key of its certificate.
-type Check = fn(
-    &PublicKey,
-    &[u8],
-    &DigitallySignedStruct,
-    &WebPkiSupportedAlgorithms,
-) -> Result<HandshakeSignatureValid, Error>;
+/// The methods that both verifiers need. A handshake's signature proves that the other end has the key of its
+/// certificate.
+macro_rules! verify_handshake_signatures {
+    () => {
+        verify_handshake_signatures!(verify_tls12_signature, check_tls12);
+        verify_handshake_signatures!(verify_tls13_signature, check_tls13);
 
-fn check_handshake_signature(
-    check: Check,
-    message: &[u8],
-    certificate: &CertificateDer<'_>,
-    signed: &DigitallySignedStruct,
-    provider: &CryptoProvider,
-) -> Result<HandshakeSignatureValid, Error> {
-    let certificate = Certificate::read(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let algorithms = &provider.signature_verification_algorithms;
-    check(&certificate.key, message, signed, algorithms)
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.provider
+                .signature_verification_algorithms
+                .supported_schemes()
+        }
+    };
+    ($method:ident, $check:ident) => {
+        fn $method(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let (certificate, _) = read(certificate, &[])?;
+            $check(
+                &certificate.key,
+                message,
+                signed,
+                &self.provider.signature_verification_algorithms,
+            )
+        }
+    };
 }
 
 /// Verifies the certificates of clients.
@@ -160,29 +171,7 @@ impl ClientCertVerifier for ClientVerifier {
         }
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_handshake_signature(check_tls12, message, certificate, signed, &self.provider)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_handshake_signature(check_tls13, message, certificate, signed, &self.provider)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
-    }
+    verify_handshake_signatures!();
 }
 
 /// The rule for accepting servers' certificates.
@@ -228,27 +217,5 @@ impl ServerCertVerifier for ServerVerifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_handshake_signature(check_tls12, message, certificate, signed, &self.provider)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        check_handshake_signature(check_tls13, message, certificate, signed, &self.provider)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
-    }
+    verify_handshake_signatures!();
 }

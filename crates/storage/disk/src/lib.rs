@@ -13,9 +13,11 @@
 //!   does not make its name durable.
 //! * Until then any part of what was written may survive a crash, in units of whole [`SECTOR`]s.
 //! * After a failed sync the state of the bytes that it covered is unknown, and a second sync that succeeds
-//!   does not save them. The caller must stop.
+//!   does not save them. The caller must stop. The next process may still read them, and has to
+//!   [`write_again`].
 
 mod capabilities;
+mod durable;
 mod pinned;
 mod platform;
 mod real;
@@ -23,6 +25,7 @@ mod removal;
 mod sync_delay;
 mod unsynced;
 
+pub use durable::{IfTaken, create_dir, dropped_from_cache, publish, rename, replace_file, write_again};
 pub use pinned::Pinned;
 pub use real::RealDisk;
 pub use removal::RemovedFiles;
@@ -64,10 +67,8 @@ pub trait Disk: Send + Sync {
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// Returns what a path leads to. Links are followed.
     fn inode(&self, path: &Path) -> io::Result<Inode>;
-    /// Renames a file or directory atomically. Replaces an existing file or empty directory.
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Like [`rename`](Self::rename), but fails with [`io::ErrorKind::AlreadyExists`] if `to` exists.
-    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Renames a file or directory atomically.
+    fn rename(&self, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()>;
     /// Removes a file. Open handles can still use it.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and everything in it.
@@ -115,8 +116,7 @@ pub trait File: Send + Sync {
     /// Reserves space up to `len`, and extends a shorter file to this length with zeros. Never truncates.
     fn allocate(&self, len: u64) -> io::Result<()>;
     /// Locks the file for this handle. Returns `false` if another handle, in this or another process, has
-    /// locked it. Do not open a file that this process has locked: closing the second handle may release the
-    /// lock that other processes see.
+    /// locked it. It is the lock that etcd takes on its raft log.
     fn try_lock(&self) -> io::Result<bool>;
 
     /// Fills `buf`, or fails with [`io::ErrorKind::UnexpectedEof`].
@@ -137,17 +137,6 @@ pub fn read_file(file: &dyn File) -> io::Result<Vec<u8>> {
     let read = file.read_at(&mut bytes, 0)?;
     bytes.truncate(read);
     Ok(bytes)
-}
-
-/// Replaces the content of a file atomically and durably: after a crash it has either the old content or all
-/// of `parts`. Uses `<path>.tmp`, which is overwritten if it exists.
-pub fn replace_file(disk: &dyn Disk, path: &Path, parts: &[IoSlice<'_>]) -> io::Result<()> {
-    let tmp = with_suffix(path, ".tmp");
-    let file = disk.create(&tmp)?;
-    file.write_at(parts, 0)?;
-    file.sync_data()?;
-    disk.rename(&tmp, path)?;
-    disk.sync_dir(parent(path))
 }
 
 /// Returns the directories that [`Disk::create_dir_all`] would create, the innermost first.

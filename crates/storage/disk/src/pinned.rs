@@ -4,7 +4,7 @@
 //! over a directory, or moves another directory into its place, these paths lead to other files with the same names.
 //!
 //! A directory can also be exchanged between the check of its inode and the next system call. So the check is repeated after
-//! a file is opened, and callers use [`Disk::rename_new`] unless they mean to replace a file.
+//! a file is opened, and callers use [`IfTaken::Fail`] unless they mean to replace a file.
 //! The removal of an obsolete file and the replacement of a manifest or checkpoint follow the check at once, but are not
 //! atomic with it.
 //!
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::{Disk, File, Inode, error_at};
+use crate::{Disk, File, IfTaken, Inode, error_at};
 
 /// Forwards everything to another disk, as long as the pinned paths lead to the directories that they led to.
 pub struct Pinned {
@@ -123,12 +123,8 @@ impl Disk for Pinned {
         self.explain(self.disk.inode(path))
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.change(|disk| disk.rename(from, to))
-    }
-
-    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.change(|disk| disk.rename_new(from, to))
+    fn rename(&self, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()> {
+        self.change(|disk| disk.rename(from, to, taken))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

@@ -6,8 +6,11 @@ pub(crate) use calls::*;
 mod calls {
     use std::fs::File;
     use std::io::{self, IoSlice, IoSliceMut};
+    use std::os::fd::AsRawFd;
 
-    use rustix::fs::{FallocateFlags, FlockOperation};
+    use nix::fcntl::{FcntlArg, fcntl};
+    use nix::libc;
+    use rustix::fs::FallocateFlags;
     use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
     pub(crate) fn read_cached(file: &File, buf: &mut [u8], offset: u64) -> Result<usize, Errno> {
@@ -26,9 +29,19 @@ mod calls {
         rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len)
     }
 
-    /// Takes a record lock on a file that has a `flock`.
-    pub(crate) fn lock_records(file: &File) -> Result<(), Errno> {
-        rustix::fs::fcntl_lock(file, FlockOperation::NonBlockingLockExclusive)
+    /// Takes or releases an open file description lock on the whole file. It also excludes the record locks
+    /// that releases up to 0.4.0 take.
+    pub(crate) fn set_lock(file: &File, is_locked: bool) -> Result<(), Errno> {
+        let lock = libc::flock {
+            l_type: if is_locked { libc::F_WRLCK } else { libc::F_UNLCK } as _,
+            l_whence: libc::SEEK_SET as _,
+            l_start: 0,
+            l_len: 0,
+            l_pid: 0,
+        };
+        let set = fcntl(file.as_raw_fd(), FcntlArg::F_OFD_SETLK(&lock));
+        set.map(drop)
+            .map_err(|error| Errno::from_raw_os_error(error as i32))
     }
 }
 
@@ -58,8 +71,7 @@ mod calls {
         Err(Errno::OPNOTSUPP)
     }
 
-    /// A `flock` already excludes record locks here, including one of this process.
-    pub(crate) fn lock_records(_: &File) -> Result<(), Errno> {
-        Ok(())
+    pub(crate) fn set_lock(_: &File, _: bool) -> Result<(), Errno> {
+        Err(Errno::OPNOTSUPP)
     }
 }

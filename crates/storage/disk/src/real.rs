@@ -6,16 +6,17 @@ use std::{
     os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     path::Path,
     sync::Arc,
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use rustix::buffer::spare_capacity;
 use rustix::{
-    fs::{CWD, FlockOperation, RenameFlags},
+    fs::{CWD, FlockOperation, RenameFlags, flock},
     io::{Errno, retry_on_intr},
 };
 
 use crate::capabilities::{is_unsupported, makes_writes_durable};
-use crate::{Disk, File, Inode, platform, sync_delay};
+use crate::{Disk, File, IfTaken, Inode, platform, sync_delay};
 
 // Only the owner may read the data.
 const DIR_MODE: u32 = 0o700;
@@ -53,6 +54,7 @@ impl Disk for RealDisk {
         Ok(Arc::new(RealFile {
             file,
             syncs_writes: false,
+            is_locked: false.into(),
         }))
     }
 
@@ -84,18 +86,17 @@ impl Disk for RealDisk {
         })
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
-    }
-
-    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn rename(&self, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()> {
+        if taken == IfTaken::Replace {
+            return fs::rename(from, to);
+        }
         match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
             // As on NFS.
             Err(error) if is_unsupported(error) => {
                 if self.exists(to)? {
                     Err(io::ErrorKind::AlreadyExists.into())
                 } else {
-                    self.rename(from, to)
+                    fs::rename(from, to)
                 }
             }
             renamed => Ok(renamed?),
@@ -111,9 +112,13 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::OpenOptions::new().read(true).open(dir)?.sync_all()?;
+        let synced = fs::OpenOptions::new().read(true).open(dir)?.sync_all();
         sync_delay::wait();
-        Ok(())
+        match synced {
+            // Some network and read-only file systems cannot sync a directory.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+            synced => synced,
+        }
     }
 
     fn free_bytes(&self, dir: &Path) -> u64 {
@@ -129,13 +134,28 @@ struct RealFile {
     file: fs::File,
     /// Whether a write with `RWF_DSYNC` is durable on this file system.
     syncs_writes: bool,
+    is_locked: AtomicBool,
 }
 
 impl RealFile {
     fn writable(file: fs::File) -> Self {
         let system = retry_on_intr(|| rustix::fs::fstatfs(&file));
         let syncs_writes = system.is_ok_and(|system| makes_writes_durable(system.f_type as u64));
-        RealFile { file, syncs_writes }
+        RealFile {
+            file,
+            syncs_writes,
+            is_locked: false.into(),
+        }
+    }
+
+    /// Like etcd, uses `flock` only where the other kind is missing. On NFS, a file cannot have both.
+    fn set_lock(&self, is_locked: bool) -> Result<(), Errno> {
+        retry_on_intr(|| match platform::set_lock(&self.file, is_locked) {
+            Err(error) if !is_unsupported(error) => Err(error),
+            Err(_) if is_locked => flock(&self.file, FlockOperation::NonBlockingLockExclusive),
+            Err(_) => flock(&self.file, FlockOperation::Unlock),
+            Ok(()) => Ok(()),
+        })
     }
 
     /// Writes with one basic system call per part.
@@ -149,9 +169,12 @@ impl RealFile {
 }
 
 impl Drop for RealFile {
-    /// Closing alone does not release a `flock` while a child process that is being started has a copy of the descriptor.
+    /// Closing alone does not release the lock while a child process that is being started has a copy of the
+    /// descriptor.
     fn drop(&mut self) {
-        let _ = rustix::fs::flock(&self.file, FlockOperation::Unlock);
+        if *self.is_locked.get_mut() {
+            let _ = self.set_lock(false);
+        }
     }
 }
 
@@ -247,18 +270,12 @@ impl File for RealFile {
         }
     }
 
-    /// Takes two locks, because Go locks its databases with `flock` and its logs with record locks. `flock`
-    /// also excludes a second handle of this process; the record lock excludes a Go member. If only the first
-    /// is free, it is released again.
     fn try_lock(&self) -> io::Result<bool> {
-        let exclusive = FlockOperation::NonBlockingLockExclusive;
-        let flock = |operation| retry_on_intr(|| rustix::fs::flock(&self.file, operation));
-        let lock = flock(exclusive).and_then(|()| {
-            let record_lock = retry_on_intr(|| platform::lock_records(&self.file));
-            record_lock.or_else(|error| flock(FlockOperation::Unlock).and(Err(error)))
-        });
-        match lock {
-            Ok(()) => Ok(true),
+        match self.set_lock(true) {
+            Ok(()) => {
+                self.is_locked.store(true, Ordering::Relaxed);
+                Ok(true)
+            }
             Err(Errno::WOULDBLOCK | Errno::ACCESS) => Ok(false),
             Err(e) => Err(e.into()),
         }
@@ -298,9 +315,6 @@ fn write_all(
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufRead, BufReader};
-    use std::process::{Command, Stdio};
-
     use super::*;
     use crate::{read_file, replace_file};
 
@@ -332,15 +346,18 @@ mod tests {
     }
 
     #[test]
-    fn create_new_and_rename_new_replace_nothing() {
+    fn create_new_and_rename_can_refuse_a_taken_name() {
         let dir = tempfile::tempdir().unwrap();
         let [a, b, c] = ["a", "b", "c"].map(|name| dir.path().join(name));
         replace_file(&RealDisk, &a, &[IoSlice::new(b"data")]).unwrap();
         RealDisk.create_new(&b).unwrap();
-        for refused in [RealDisk.create_new(&a).map(drop), RealDisk.rename_new(&b, &a)] {
+        for refused in [
+            RealDisk.create_new(&a).map(drop),
+            RealDisk.rename(&b, &a, IfTaken::Fail),
+        ] {
             assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         }
-        RealDisk.rename_new(&a, &c).unwrap();
+        RealDisk.rename(&a, &c, IfTaken::Fail).unwrap();
         assert_eq!(read_file(&*RealDisk.open(&c).unwrap()).unwrap(), b"data");
         assert_eq!(RealDisk.list(dir.path()).unwrap(), ["b", "c"]);
     }
@@ -418,38 +435,37 @@ mod tests {
         assert!(RealDisk.open_writable(&path).unwrap().try_lock().unwrap());
     }
 
-    /// Record locks exclude only other processes, so this test runs itself as a second one.
+    /// Releases up to 0.4.0 take a record lock, which also conflicts with ours within one process.
     #[test]
-    fn lock_is_released_if_a_go_member_has_the_record_lock() {
-        const TEST: &str = "real::tests::lock_is_released_if_a_go_member_has_the_record_lock";
-        const FILE: &str = "DISK_TEST_LOCKED_FILE";
-        let exclusive = FlockOperation::NonBlockingLockExclusive;
-        let open = |path: &Path| fs::OpenOptions::new().read(true).write(true).open(path);
-        if let Some(path) = std::env::var_os(FILE) {
-            let file = open(path.as_ref()).unwrap();
-            rustix::fs::fcntl_lock(&file, exclusive).unwrap();
-            println!("\nlocked");
-            // The other process closes the pipe at its end.
-            io::stdin().read_line(&mut String::new()).unwrap();
-            return;
-        }
+    #[cfg(target_os = "linux")]
+    fn lock_and_the_record_lock_of_older_releases_exclude_each_other() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
         let file = RealDisk.create(&path).unwrap();
-        let mut go_member = Command::new(std::env::current_exe().unwrap())
-            .args([TEST, "--exact", "--nocapture"])
-            .env(FILE, &path)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut lines = BufReader::new(go_member.stdout.take().unwrap()).lines();
-        assert!(lines.any(|line| line.unwrap() == "locked"));
+        let older = for_writing().open(&path).unwrap();
+        let lock_records = || rustix::fs::fcntl_lock(&older, FlockOperation::NonBlockingLockExclusive);
+        lock_records().unwrap();
         assert!(!file.try_lock().unwrap());
-        rustix::fs::flock(open(&path).unwrap(), exclusive).unwrap();
-        drop(go_member.stdin.take());
-        assert!(go_member.wait().unwrap().success());
+        rustix::fs::fcntl_lock(&older, FlockOperation::Unlock).unwrap();
         assert!(file.try_lock().unwrap());
+        // This would release a record lock.
+        drop(RealDisk.open(&path).unwrap());
+        assert_eq!(lock_records(), Err(Errno::WOULDBLOCK));
+    }
+
+    /// NFS turns a `flock` into a record lock, which would conflict with the other one.
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn lock_takes_no_flock_beside_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
+        let file = RealDisk.create(&path).unwrap();
+        assert!(file.try_lock().unwrap());
+        flock(
+            for_writing().open(&path).unwrap(),
+            FlockOperation::NonBlockingLockExclusive,
+        )
+        .unwrap();
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::{Disk, File, Inode};
+use crate::{Disk, File, IfTaken, Inode};
 
 /// Forwards everything to another disk except syncs, which do nothing. For clusters whose data may be lost,
 /// such as tests and demonstrations.
@@ -51,12 +51,8 @@ impl<D: Disk> Disk for Unsynced<D> {
         self.0.inode(path)
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.0.rename(from, to)
-    }
-
-    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.0.rename_new(from, to)
+    fn rename(&self, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()> {
+        self.0.rename(from, to, taken)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

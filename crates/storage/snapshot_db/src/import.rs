@@ -160,8 +160,7 @@ pub fn import(
     };
     // If the directory can't be removed now, the next import removes it.
     let commit = build().inspect_err(|_| drop(disk.remove_dir_all(&new)))?;
-    disk.rename(&new, into).map_err(failed(into))?;
-    disk.sync_dir(disk::parent(into)).map_err(failed(into))?;
+    disk::rename(&**disk, &new, into, disk::IfTaken::Replace).map_err(failed(into))?;
     Ok(commit)
 }
 

@@ -98,10 +98,7 @@ pub fn rewrite(
     }
     writer.finish(&mut pending);
     flush(&mut pending, 0)?;
-    file.sync_data().map_err(failed)?;
-    disk.rename(&tmp, to).map_err(failed)?;
-    disk.sync_dir(disk::parent(to)).map_err(failed)?;
-    Ok(())
+    disk::publish(disk, &*file, &tmp, to, disk::IfTaken::Replace).map_err(failed)
 }
 
 /// Returns the names of all buckets, in the order of the file.

@@ -373,10 +373,7 @@ impl Received {
     }
 
     fn save(&self, name: &str, request: &Bytes) -> io::Result<()> {
-        if !self.disk.exists(&self.dir)? {
-            self.disk.create_dir_all(&self.dir)?;
-            self.disk.sync_dir(disk::parent(&self.dir))?;
-        }
+        disk::create_dir(&*self.disk, &self.dir)?;
         let path = self.dir.join(name);
         disk::replace_file(&*self.disk, &path, &[IoSlice::new(request)]).map_err(error_at(&path))
     }

@@ -115,7 +115,7 @@ impl<'a> Extension<'a> {
             index: index_without(mvcc, self.revision, &dropped),
         };
         Ok(Loaded {
-            found: StoreFiles::read_after(kept, disk, dir, &added, 0)?,
+            found: StoreFiles::read_after(kept, disk, dir, &added)?,
             files,
             manifest,
             kept_revision: Some(self.revision),

@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::Disk;
+use disk::{Disk, File, IfTaken};
 use prost::Message;
 use proto::storepb::Commit;
 
@@ -173,27 +174,24 @@ impl Manifest {
         Ok(Some(manifest))
     }
 
-    /// Writes this manifest next to the current one and syncs it. The files that it names must be durable
-    /// already.
-    pub fn stage(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
+    /// Makes the names of the files that this manifest lists durable, and writes it next to the current one.
+    pub fn stage(&self, disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, DiskError> {
+        disk.sync_dir(dir).map_err(DiskError::at("syncing", dir))?;
         let path = dir.join(MANIFEST_NEXT);
         let write = || {
             let file = disk.create(&path)?;
             let [head, body] = frame(self)?;
             file.write_at(&[IoSlice::new(&head), IoSlice::new(&body)], 0)?;
-            file.sync_data()
+            Ok(file)
         };
         write().map_err(DiskError::at("writing", &path))
     }
 
     /// Replaces the current manifest by the staged one, durably.
-    pub fn publish(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
+    pub fn publish(disk: &dyn Disk, dir: &Path, staged: &dyn File) -> Result<(), DiskError> {
         let path = dir.join(MANIFEST);
-        let replace = || {
-            disk.rename(&dir.join(MANIFEST_NEXT), &path)?;
-            disk.sync_dir(dir)
-        };
-        replace().map_err(DiskError::at("replacing", &path))
+        disk::publish(disk, staged, &dir.join(MANIFEST_NEXT), &path, IfTaken::Replace)
+            .map_err(DiskError::at("replacing", &path))
     }
 
     /// Sets the version to the oldest one that suffices, so that older releases can open the store if possible.

@@ -231,7 +231,7 @@ impl<'a> Load<'a> {
             ..Manifest::default()
         };
         manifest.set_version();
-        let found = StoreFiles::read(&*store.disk, &store.dir, &manifest, 0)?;
+        let found = StoreFiles::read(&*store.disk, &store.dir, &manifest)?;
         Ok(Loaded {
             files,
             manifest,
@@ -293,13 +293,9 @@ impl Loaded<'_> {
                 hold.forget_rows(commit.applied_index);
             }
             let (disk, dir) = (&*store.disk, &store.dir);
-            // The names of the files must be durable before the manifest refers to them.
-            disk.sync_dir(dir)
-                .map_err(DiskError::at("syncing", dir))
-                .and_then(|()| manifest.stage(disk, dir))
-                .map_err(SyncError::retryable)?;
+            let staged = manifest.stage(disk, dir).map_err(SyncError::retryable)?;
             files.names.clear();
-            Manifest::publish(disk, dir).map_err(SyncError::Disk)?;
+            Manifest::publish(disk, dir, &*staged).map_err(SyncError::Disk)?;
             let StoreParts {
                 state,
                 writer: next,

@@ -8,7 +8,10 @@
 //! before all of this has succeeded.
 //!
 //! Recovery need not know whether the data after the last complete batch is torn or damaged: either the raft log
-//! still has those entries, or the store is refused.
+//! still has those entries, or the member refuses the store.
+//!
+//! What can be read need not be on the disk: the last process may have ended before a sync, or because one
+//! failed. So the batches that its last sync may have covered are written again.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
@@ -32,7 +35,7 @@ use crate::index_checkpoint::IndexCheckpoint;
 use crate::index_writer::IndexCoverage;
 use crate::leftovers::unlisted_segments;
 use crate::replay::{Limits, Replay, find_last_batch};
-use crate::segment::{SEGMENT_HEADER, Segment};
+use crate::segment::{SEGMENT_HEADER, Segment, SegmentFile};
 use crate::state::{Position, State};
 use crate::tail::Tail;
 use crate::verify::Verification;
@@ -72,13 +75,13 @@ impl Store {
         options: Options,
     ) -> Result<(Arc<Store>, Recovered), OpenError> {
         let dir = dir.into();
-        create_dir(&*disk, &dir)?;
+        disk::create_dir(&*disk, &dir).map_err(DiskError::at("creating", &dir))?;
         let lock = lock(&*disk, &dir)?;
         let manifest = match load_manifest(&*disk, &dir)? {
             Some(manifest) => manifest,
             None => create(&*disk, &dir)?,
         };
-        let files = StoreFiles::read(&*disk, &dir, &manifest, options.replay_from)?;
+        let files = StoreFiles::read(&*disk, &dir, &manifest)?;
         files.start(disk, dir, options, manifest, Some(lock)).open()
     }
 
@@ -94,15 +97,35 @@ impl Store {
         let Some(manifest) = load_manifest(&*disk, dir)? else {
             return Ok(None);
         };
-        let files = StoreFiles::read(&*disk, dir, &manifest, options.replay_from)?;
+        let files = StoreFiles::read(&*disk, dir, &manifest)?;
         Ok(Some(files.start(disk, dir.to_owned(), options, manifest, lock)))
     }
 
     /// Returns the last complete batch of a store that nothing writes to, even if it is locked. Returns `None` if
     /// there is no store.
     pub fn last_commit(disk: &dyn Disk, dir: &Path) -> Result<Option<Commit>, OpenError> {
-        let read = |manifest| Ok(StoreFiles::read(disk, dir, &manifest, 0)?.commit);
+        let read = |manifest| Ok(StoreFiles::read(disk, dir, &manifest)?.commit);
         load_manifest(disk, dir)?.map(read).transpose()
+    }
+
+    /// Like [`last_commit`](Self::last_commit) for a store with damaged records. Reads only the state
+    /// checkpoint and the open segment, so the result may be a little too old.
+    pub fn last_intact_commit(disk: &dyn Disk, dir: &Path) -> Result<Option<Commit>, OpenError> {
+        let manifest = load_manifest(disk, dir)?.unwrap_or_default();
+        let Some(entry) = manifest.segments.last() else {
+            return Ok(None);
+        };
+        let open = Segment::open(disk, dir, entry)?;
+        let state: StateFile = load(disk, dir, &manifest.state_checkpoint)?.unwrap_or_default();
+        let start = if state.segment_id == open.id {
+            state.segment_offset
+        } else {
+            open.len
+        };
+        let len = open.file.file.len().map_err(DiskError::at("measuring", dir))?;
+        Ok(find_last_batch(&open.file, start..len.max(start))?
+            .commit
+            .or(state.commit))
     }
 }
 
@@ -112,8 +135,9 @@ pub struct UnopenedStore {
     recovered: Recovered,
     /// The end of the last complete batch, and a description of the bytes after it.
     end: Damage,
-    /// Length of the open segment's file.
+    /// Length of the open segment's file, and of the part that is known to be durable.
     file_len: u64,
+    synced_len: u64,
 }
 
 impl UnopenedStore {
@@ -141,14 +165,16 @@ impl UnopenedStore {
         Ok(unlisted_segments(&*self.store.disk, &self.store.dir, manifest)?)
     }
 
-    /// Cuts off what follows the last complete batch, and removes leftovers.
+    /// Cuts off what follows the last complete batch, makes the rest durable, and removes leftovers.
     pub fn open(mut self) -> Result<(Arc<Store>, Recovered), OpenError> {
         let (disk, dir) = (&*self.store.disk, &self.store.dir);
         // A copy of a store may lack the file.
         if self.store.lock.get().is_none() {
             let _ = self.store.lock.set(lock(disk, dir)?);
         }
-        self.recovered.cut = self.cut()?;
+        // A crash could still bring back the previous manifest, which may list the leftovers.
+        disk.sync_dir(dir).map_err(DiskError::at("syncing", dir))?;
+        self.recovered.cut = self.settle_end()?;
         let manifest = self.store.writer.lock().manifest.clone();
         for name in disk.list(dir).map_err(DiskError::at("listing", dir))? {
             if is_store_file(&name) && !manifest.contains(&name) {
@@ -159,36 +185,23 @@ impl UnopenedStore {
         Ok((self.store, self.recovered))
     }
 
-    fn cut(&self) -> Result<Option<Cut>, OpenError> {
-        let (file, len) = {
-            let state = self.store.state.read();
-            (Arc::clone(&state.open.file), state.open.len)
-        };
-        if self.file_len == len {
-            return Ok(None);
-        }
-        let cut = || {
-            file.file.set_len(len)?;
-            file.file.sync_data()
-        };
-        cut().map_err(DiskError::at("cutting", &file.path))?;
-        Ok(Some(Cut {
-            file: file.path.clone(),
+    fn settle_end(&self) -> Result<Option<Cut>, OpenError> {
+        let open = Arc::clone(&self.store.state.read().open.file);
+        let (SegmentFile { path, file, .. }, len) = (&*open, self.end.offset);
+        let cut = (self.file_len > len).then(|| Cut {
+            file: path.clone(),
             offset: len,
             bytes: self.file_len - len,
-        }))
+        });
+        if cut.is_some() {
+            file.set_len(len).map_err(DiskError::at("cutting", path))?;
+        }
+        disk::write_again(&**file, self.synced_len..len).map_err(DiskError::at("writing", path))?;
+        if find_last_batch(&open, self.synced_len..len)?.offset < len {
+            return Err(DiskError::at("writing", path)(disk::dropped_from_cache()).into());
+        }
+        Ok(cut)
     }
-}
-
-/// Creates the directory, durably.
-fn create_dir(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
-    let missing = disk::missing_dirs(disk, dir).map_err(DiskError::at("looking for", dir))?;
-    disk.create_dir_all(dir).map_err(DiskError::at("creating", dir))?;
-    for made in &missing {
-        let parent = disk::parent(made);
-        disk.sync_dir(parent).map_err(DiskError::at("syncing", parent))?;
-    }
-    Ok(())
 }
 
 fn lock(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, OpenError> {
@@ -248,9 +261,7 @@ fn create(disk: &dyn Disk, dir: &Path) -> Result<Manifest, OpenError> {
     };
     let first = Segment::create(disk, dir, Revision::FIRST + 1, manifest.new_id())?;
     manifest.segments.push(first.open_entry());
-    disk.sync_dir(dir).map_err(DiskError::at("syncing", dir))?;
-    manifest.stage(disk, dir)?;
-    Manifest::publish(disk, dir)?;
+    Manifest::publish(disk, dir, &*manifest.stage(disk, dir)?)?;
     Ok(manifest)
 }
 
@@ -260,6 +271,7 @@ pub(crate) struct StoreFiles {
     open: Segment,
     /// Length of the open segment's file. What follows the last complete batch is not valid.
     file_len: u64,
+    synced_len: u64,
     /// The end of the last complete batch, and a description of the bytes after it.
     end: Damage,
     pub commit: Commit,
@@ -282,13 +294,8 @@ pub(crate) struct KeptContent {
 }
 
 impl StoreFiles {
-    pub fn read(
-        disk: &dyn Disk,
-        dir: &Path,
-        manifest: &Manifest,
-        replay_from: u64,
-    ) -> Result<StoreFiles, OpenError> {
-        StoreFiles::read_after(KeptContent::default(), disk, dir, manifest, replay_from)
+    pub fn read(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -> Result<StoreFiles, OpenError> {
+        StoreFiles::read_after(KeptContent::default(), disk, dir, manifest)
     }
 
     /// Like [`read`](Self::read), for a manifest that names only what follows `kept`.
@@ -297,7 +304,6 @@ impl StoreFiles {
         disk: &dyn Disk,
         dir: &Path,
         manifest: &Manifest,
-        replay_from: u64,
     ) -> Result<StoreFiles, OpenError> {
         let damaged = |what| Damage::new(&dir.join(MANIFEST), 0, what);
         let opened = manifest
@@ -308,7 +314,7 @@ impl StoreFiles {
         let open = segments.last().ok_or_else(|| damaged("it lists no segments"))?;
         let file = Arc::clone(&open.file);
         let file_len = file.file.len().map_err(DiskError::at("measuring", &file.path))?;
-        let end = find_last_batch(open, file_len)?;
+        let end = find_last_batch(&file, SEGMENT_HEADER.into()..file_len)?;
 
         let state: Option<StateFile> = load(disk, dir, &manifest.state_checkpoint)?;
         let checkpoint = state.as_ref().map(StateFile::position);
@@ -331,6 +337,7 @@ impl StoreFiles {
         if start == last && end.offset < start_at {
             return Err(Damage::new(&file.path, end.offset, end.why).into());
         }
+        let synced_len = end.synced.max(if start == last { start_at } else { 0 });
         let (checkpoint_of_index, unusable_checkpoint) = load_index(disk, dir, &manifest.index_checkpoint);
         let mut index_coverage = match unusable_checkpoint {
             Some(_) => IndexCoverage::unusable(),
@@ -387,17 +394,12 @@ impl StoreFiles {
             ..
         } = replay;
         let end = Damage::new(&file.path, end.offset, end.why);
-        if commit.applied_index.saturating_add(1) < replay_from {
-            return Err(OpenError::Gap {
-                damage: end,
-                replay_from,
-            });
-        }
         let open = sealed.pop().ok_or_else(|| damaged("it lists no segments"))?;
         Ok(StoreFiles {
             sealed,
             open,
             file_len,
+            synced_len,
             end,
             commit,
             tables,
@@ -425,7 +427,7 @@ impl StoreFiles {
         manifest
             .complete_after
             .get_or_insert(self.commit.compact_revision);
-        let (end, file_len) = (self.end.clone(), self.file_len);
+        let (end, file_len, synced_len) = (self.end.clone(), self.file_len, self.synced_len);
         let unusable_checkpoint = self.unusable_checkpoint.take();
         let StoreParts {
             state,
@@ -467,6 +469,7 @@ impl StoreFiles {
             recovered,
             end,
             file_len,
+            synced_len,
         }
     }
 

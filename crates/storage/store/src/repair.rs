@@ -114,8 +114,9 @@ impl Store {
         let is_kept = segment.file.damage.is_found()
             && names().iter().filter(|name| name.ends_with(SET_ASIDE)).count() < SET_ASIDE_MAX;
         if is_kept {
-            // If this fails, or a crash undoes it, the next start finds a segment that the manifest does not name.
-            drop(self.disk.rename(path, &disk::with_suffix(path, SET_ASIDE)))
+            // If this fails, the next start finds a segment that the manifest does not name.
+            let aside = disk::with_suffix(path, SET_ASIDE);
+            drop(disk::rename(&*self.disk, path, &aside, disk::IfTaken::Replace))
         } else {
             self.remove_gradually(&segment.file_name(), Some(&segment.file.file))
         }

@@ -5,7 +5,7 @@
 //! together in the index. In the order of the log, each insert would go to a different part of a tree that is
 //! far larger than the processor's caches.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
@@ -24,6 +24,7 @@ use crate::files::{StateFile, TableEntry};
 use crate::index_checkpoint::SegmentChanges;
 use crate::revision_index::{BitSet, NewChange};
 use crate::segment::{SEGMENT_HEADER, Scanned, Scanner, Segment, SegmentFile};
+use crate::state::SYNC_BYTES;
 use crate::writer::apply_table_change;
 
 /// Number of segments that are read ahead of the index. One is enough to keep both threads busy. Each takes
@@ -35,32 +36,46 @@ const UNKNOWN_COMMIT: &str = "the commit record has an unknown format";
 /// The end of the last complete batch in the open segment.
 pub(crate) struct End {
     pub offset: u64,
+    /// The beginning of the first batch that may have been written together with that one. What precedes it
+    /// is durable.
+    pub synced: u64,
     /// The commit of that batch, if there is one.
     pub commit: Option<Commit>,
     /// Why what follows is not a complete batch.
     pub why: String,
 }
 
-pub(crate) fn find_last_batch(open: &Segment, file_len: u64) -> Result<End, OpenError> {
-    let mut scanner = Scanner::new(Arc::clone(&open.file), u64::from(SEGMENT_HEADER), file_len);
-    let (mut offset, mut commit) = (u64::from(SEGMENT_HEADER), None);
+/// Reads the records in a range of the open segment, which begins with a batch.
+pub(crate) fn find_last_batch(open: &Arc<SegmentFile>, range: Range<u64>) -> Result<End, OpenError> {
+    let mut scanner = Scanner::new(Arc::clone(open), range.start, range.end);
+    let (mut offset, mut commit, mut starts) = (range.start, None, VecDeque::new());
     let why = loop {
         match scanner.next()? {
             Scanned::Record { at, frame, .. } if frame.kind == Kind::Commit => {
-                let unknown = |_| Damage::new(&open.file.path, at, UNKNOWN_COMMIT);
+                let unknown = |_| Damage::new(&open.path, at, UNKNOWN_COMMIT);
                 commit = Some(Commit::decode(frame.body).map_err(unknown)?);
+                starts.push_back(offset);
+                while starts[0] + SYNC_BYTES <= offset {
+                    starts.pop_front();
+                }
                 offset = at + frame.len() as u64;
             }
             Scanned::Record { .. } => {}
             Scanned::End => break "the file ends".into(),
             // Its checksum is correct, so this is not a torn write: a newer version wrote it.
             Scanned::Broken(at, why @ DecodeError::Unknown) => {
-                return Err(Damage::new(&open.file.path, at, why).into());
+                return Err(Damage::new(&open.path, at, why).into());
             }
             Scanned::Broken(at, why) => break format!("at byte {at}: {why}"),
         }
     };
-    Ok(End { offset, commit, why })
+    let synced = starts.front().copied().unwrap_or(offset);
+    Ok(End {
+        offset,
+        synced,
+        commit,
+        why,
+    })
 }
 
 /// Which part of a segment to read, and which revisions it may have.

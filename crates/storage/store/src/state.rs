@@ -12,6 +12,9 @@ use crate::revision_index::NewChange;
 use crate::segment::{Segment, SegmentFile};
 use crate::tail::Tail;
 
+/// All batches of one sync begin within this many bytes. That limits what a start has to write again.
+pub(crate) const SYNC_BYTES: u64 = 4 << 20;
+
 pub(crate) struct State {
     /// In revision order. The list is replaced as a whole, so a reader can continue with the one it has
     /// cloned.
@@ -75,7 +78,7 @@ impl State {
         let mut end = self.open.len;
         let mut batches = vec![];
         for batch in self.tail.unsynced() {
-            if end >= target {
+            if end >= target.min(self.open.len + SYNC_BYTES) {
                 break;
             }
             end += batch.bytes.len() as u64;

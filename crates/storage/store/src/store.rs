@@ -29,12 +29,9 @@ const MARK_CHUNK: usize = 256;
 /// The small tables: etcd's buckets other than `key`. A table without rows may be missing.
 pub type Tables = BTreeMap<Table, BTreeMap<Bytes, Bytes>>;
 
-/// Sizes, and where the raft log begins.
+/// The sizes of segments, checkpoints and caches.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// First raft entry that can be replayed after a restart. A store that ends before it is refused, because
-    /// it was damaged after the log had been released. 0: nothing was released yet.
-    pub replay_from: u64,
     /// Size at which a segment is sealed while the store is small, in bytes.
     pub segment_bytes_min: u64,
     /// Size at which a segment is sealed once the store is [`SEGMENTS`] times as large.
@@ -60,7 +57,6 @@ pub const SEGMENTS: u64 = 16;
 impl Default for Options {
     fn default() -> Self {
         Options {
-            replay_from: 0,
             segment_bytes_min: 1 << 20,
             segment_bytes_max: 64 << 20,
             index_checkpoint_min: 64 << 20,

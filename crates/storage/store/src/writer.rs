@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use disk::File;
 use mvcc::TableChange;
 use prost::Message;
 use proto::storepb::Commit;
@@ -66,9 +67,10 @@ pub(crate) struct Edit {
     pub dead: Option<DeadFile>,
 }
 
-/// An edit that is on the disk but not in effect yet.
+/// An edit that is written but not in effect yet.
 pub(crate) struct Staged {
     manifest: Manifest,
+    file: Arc<dyn File>,
     /// Position and size of the new state checkpoint.
     state: Option<(Position, u64)>,
     /// Names of the checkpoints that are replaced.
@@ -207,13 +209,9 @@ impl Writer {
             dead,
         } = edit;
         let commit = store.state.read().synced.clone();
-        let mut staged = Staged {
-            manifest: Manifest::default(),
-            state: None,
-            old: vec![],
-        };
+        let (mut new_state, mut old) = (None, vec![]);
         if manifest.index_checkpoint != self.manifest.index_checkpoint {
-            staged.old.push(self.manifest.index_checkpoint.clone());
+            old.push(self.manifest.index_checkpoint.clone());
         }
         let mut made = vec![MANIFEST_NEXT.to_owned()];
         let mut write = || {
@@ -222,34 +220,30 @@ impl Writer {
                 let file = state_file(&self.tables, commit.clone(), position);
                 made.extend([name.clone(), format!("{name}.tmp")]);
                 write_message(disk, &dir.join(&name), &file)?;
-                staged.state = Some((position, file.encoded_len() as u64));
-                staged
-                    .old
-                    .push(std::mem::replace(&mut manifest.state_checkpoint, name));
+                new_state = Some((position, file.encoded_len() as u64));
+                old.push(std::mem::replace(&mut manifest.state_checkpoint, name));
             }
             if let Some(file) = &dead {
                 let name = checkpoint_name("dead", commit.revision, manifest.new_id());
                 made.extend([name.clone(), format!("{name}.tmp")]);
                 write_message(disk, &dir.join(&name), file)?;
-                staged
-                    .old
-                    .push(std::mem::replace(&mut manifest.dead_checkpoint, name));
+                old.push(std::mem::replace(&mut manifest.dead_checkpoint, name));
             }
-            // The names of the files must be durable before the manifest refers to them.
-            disk.sync_dir(dir).map_err(DiskError::at("syncing", dir))?;
             manifest.set_version();
             manifest.stage(disk, dir)
         };
-        if let Err(error) = write() {
-            made.iter().for_each(|name| remove_leftover(store, name));
-            return Err(error);
-        }
-        Ok(Staged { manifest, ..staged })
+        let file = write().inspect_err(|_| made.iter().for_each(|name| remove_leftover(store, name)))?;
+        Ok(Staged {
+            manifest,
+            file,
+            state: new_state,
+            old,
+        })
     }
 
     /// Puts a staged edit into effect.
     pub fn publish(&mut self, store: &Store, staged: Staged) -> Result<(), SyncError> {
-        Manifest::publish(&*store.disk, &store.dir).map_err(SyncError::Disk)?;
+        Manifest::publish(&*store.disk, &store.dir, &*staged.file).map_err(SyncError::Disk)?;
         self.manifest = staged.manifest;
         if let Some((position, bytes)) = staged.state {
             (

@@ -8,15 +8,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use disk::{Disk, File, RemovedFiles};
+use disk::{Disk, File, IfTaken, RemovedFiles};
 use prost::Message;
 use proto::{raftpb, walpb};
 use types::Index;
 
 use crate::{
-    DataLimit, OpenError, Repaired, Replay, WriteError,
+    Damage, DataLimit, OpenError, Repaired, Replay, WriteError,
     buffered::BufferedFile,
-    frame::{Encoder, Kind},
+    frame::{Encoder, Kind, Record},
     preparer::{self, Preparer},
     replay::{self, Replayer, Snapshots},
     segment::{self, Name, Position, ReadError},
@@ -122,11 +122,7 @@ impl Wal {
         if !list_segments_if_any(&*disk, dir)?.is_empty() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        disk.create_dir_all(dir)?;
-        // Needed even if the directory existed: a process that was killed may have created it and not synced
-        // it.
-        let parent = disk::parent(dir);
-        disk.sync_dir(parent).map_err(disk::error_at(parent))?;
+        disk::create_dir(&*disk, dir)?;
         let mut wal = Wal::new(disk, dir, options, Bytes::copy_from_slice(metadata));
         wal.begin_segment(Name {
             sequence: 0,
@@ -147,20 +143,11 @@ impl Wal {
     /// Returns the snapshots that the log in `dir` has a record of and that are committed, oldest first. A
     /// member may start from each of them. Reads the whole log and changes nothing.
     pub fn snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<walpb::Snapshot>, OpenError> {
-        let names = list_segments(disk, dir)?;
         let mut snapshots = Snapshots::default();
-        let mut previous_crc = None;
-        for name in &names {
-            let path = dir.join(name.file_name());
-            let file = disk.open(&path).map_err(io_error(&path))?;
-            let context = segment::Context {
-                previous_crc: previous_crc.or(name.initial_crc()),
-                is_last: Some(name) == names.last(),
-            };
-            let end = segment::read(&*file, context, |record, _| snapshots.apply(record))
-                .map_err(read_error(&path))?;
-            previous_crc = Some(end.position.crc);
-        }
+        let open = |_, path: &Path| disk.open(path).map_err(io_error(path));
+        read_segments(dir, &list_segments(disk, dir)?, open, |record, _| {
+            snapshots.apply(record)
+        })?;
         Ok(snapshots.usable())
     }
 
@@ -199,32 +186,20 @@ impl Wal {
             .collect();
 
         let mut replayer = Replayer::new(start, limit);
-        let mut tail = None;
-        for &name in &names[from..] {
-            let path = dir.join(name.file_name());
-            let file = disk.open_writable(&path).map_err(io_error(&path))?;
-            if !file.try_lock().map_err(io_error(&path))? {
+        let lock = |name, path: &Path| {
+            let file = disk.open_writable(path).map_err(io_error(path))?;
+            if !file.try_lock().map_err(io_error(path))? {
                 return Err(OpenError::Locked {
                     file: path.display().to_string(),
                 });
             }
-            let previous_crc = tail
-                .as_ref()
-                .map_or(name.initial_crc(), |tail: &Tail| Some(tail.end.position.crc));
-            let context = segment::Context {
-                previous_crc,
-                is_last: Some(&name) == names.last(),
-            };
-            let end = segment::read(&*file, context, |record, position| {
-                replayer.apply(record, position)
-            })
-            .map_err(read_error(&path))?;
             segments.push_back(Segment {
                 name,
                 file: Some(file.clone()),
             });
-            tail = Some(Tail { path, file, end });
-        }
+            Ok(file)
+        };
+        let tail = read_segments(dir, &names[from..], lock, |record, at| replayer.apply(record, at))?;
         let Some(mut tail) = tail else {
             return Err(OpenError::Missing {
                 dir: dir.display().to_string(),
@@ -238,10 +213,7 @@ impl Wal {
             });
         }
         if let Some(orphans) = replayer.orphans {
-            tail.end = segment::End {
-                position: orphans.position,
-                torn: true,
-            };
+            (tail.end.position, tail.end.torn) = (orphans.position, true);
         }
         let at = tail.end.position.at;
         replayer
@@ -368,9 +340,9 @@ impl Wal {
         while self.segments.len() > files_max && self.segments[0].file.is_none() {
             let path = self.dir.join(self.segments[0].name.file_name());
             self.removed.remove(&*self.disk, &path, None)?;
+            self.segments.pop_front();
             // Each removal is synced, so that a crash does not leave a gap.
             self.disk.sync_dir(&self.dir)?;
-            self.segments.pop_front();
             removed += 1;
         }
         Ok(removed)
@@ -513,20 +485,10 @@ impl UnopenedWal {
     /// Reads the entries again with another limit. The log stays locked meanwhile.
     pub fn reread(&mut self, limit: DataLimit<'_>) -> Result<(), OpenError> {
         let mut replayer = Replayer::new(&self.start, limit);
-        let mut previous_crc = None;
-        for Segment { name, file } in &self.segments {
-            let Some(file) = file else { continue };
-            let path = self.dir.join(name.file_name());
-            let context = segment::Context {
-                previous_crc: previous_crc.or(name.initial_crc()),
-                is_last: path == self.tail.path,
-            };
-            let end = segment::read(&**file, context, |record, position| {
-                replayer.apply(record, position)
-            })
-            .map_err(read_error(&path))?;
-            previous_crc = Some(end.position.crc);
-        }
+        let locked = self.segments.iter().filter(|segment| segment.file.is_some());
+        let names: Vec<Name> = locked.map(|segment| segment.name).collect();
+        let open = |_, path: &Path| self.disk.open(path).map_err(io_error(path));
+        read_segments(&self.dir, &names, open, |record, at| replayer.apply(record, at))?;
         (self.replay, self.dropped) = replayer.finish();
         Ok(())
     }
@@ -545,12 +507,9 @@ impl UnopenedWal {
         // Leftovers are removed first, because the repair and the allocation may need their space.
         remove_leftovers(&*disk, &dir).map_err(io_error(&dir))?;
         replay.repaired = tail.repair(&*disk).map_err(io_error(&tail.path))?;
-        // If the previous process was killed, what was just read may be in the page cache only.
-        let sync_tail = || {
-            tail.file.allocate(options.segment_bytes)?;
-            tail.file.sync_data()
-        };
-        sync_tail().map_err(io_error(&tail.path))?;
+        let reserved = tail.file.allocate(options.segment_bytes);
+        let written = reserved.and_then(|()| segment::write_again(&*tail.file, tail.end));
+        written.map_err(io_error(&tail.path))?;
 
         let Position { at, crc } = tail.end.position;
         // Most segments but the first are filled. A wrong guess only costs time.
@@ -611,10 +570,29 @@ impl Tail {
             }
             at += chunk.len().max(1) as u64;
         }
-        copy.sync_data()?;
-        disk.rename(&tmp, path)?;
-        disk.sync_dir(disk::parent(path))
+        disk::publish(disk, &*copy, &tmp, path, IfTaken::Replace)
     }
+}
+
+/// Reads the last segments of a log, and calls `visit` with each record. Returns the last segment.
+fn read_segments(
+    dir: &Path,
+    names: &[Name],
+    mut open: impl FnMut(Name, &Path) -> Result<Arc<dyn File>, OpenError>,
+    mut visit: impl FnMut(&Record<'_>, Position) -> Result<(), Damage>,
+) -> Result<Option<Tail>, OpenError> {
+    let mut tail: Option<Tail> = None;
+    for name in names {
+        let path = dir.join(name.file_name());
+        let file = open(*name, &path)?;
+        let context = segment::Context {
+            previous_crc: tail.map(|tail| tail.end.position.crc).or(name.initial_crc()),
+            is_last: Some(name) == names.last(),
+        };
+        let end = segment::read(&*file, context, &mut visit).map_err(read_error(&path))?;
+        tail = Some(Tail { path, file, end });
+    }
+    Ok(tail)
 }
 
 fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<Name>, OpenError> {

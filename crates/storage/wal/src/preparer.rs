@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use disk::{Disk, File};
+use disk::{Disk, File, IfTaken};
 use parking_lot::Mutex;
 
 /// Most bytes of zeros that are written for one sync. Small, so that appends do not wait for long.
@@ -158,9 +158,7 @@ impl Preparer {
             return Err(io::ErrorKind::ResourceBusy.into());
         }
         file.write_at(content, 0)?;
-        file.sync_data()?;
-        self.0.disk.rename_new(&tmp, path)?;
-        self.0.disk.sync_dir(&self.0.dir)?;
+        disk::publish(&*self.0.disk, &*file, &tmp, path, IfTaken::Fail)?;
         Ok((file, filled))
     }
 }

@@ -85,6 +85,8 @@ pub(crate) struct End {
     pub position: Position,
     /// Whether a torn write follows.
     pub torn: bool,
+    /// The last sync mark, or the end of the header. Only what precedes it is known to be durable.
+    pub synced: Position,
 }
 
 /// Why a segment cannot be read.
@@ -110,12 +112,16 @@ pub(crate) fn read(
 ) -> Result<End, ReadError> {
     let mut segment = BufferedFile::new(file)?;
     let mut position = read_header(&mut segment, context.previous_crc, &mut visit)?;
+    let mut synced = position;
     loop {
         let Position { at, crc } = position;
         let wrong = match read_frame(&mut segment, at)? {
             Frame::Record(record, size) => match record.verify(crc) {
                 Ok(after) => {
                     visit(&record, position).map_err(|what| ReadError::Damaged(at, what))?;
+                    if record.kind == Kind::Checksum {
+                        synced = position;
+                    }
                     position = Position {
                         at: at + size,
                         crc: after,
@@ -132,8 +138,29 @@ pub(crate) fn read(
             Tail::Torn(_) if context.is_last => true,
             Tail::Torn(what) | Tail::Damaged(what) => return Err(ReadError::Damaged(at, what)),
         };
-        return Ok(End { position, torn });
+        return Ok(End {
+            position,
+            torn,
+            synced,
+        });
     }
+}
+
+/// Makes the records after the last sync mark durable. The last process may have ended before their sync, or
+/// because that failed.
+pub(crate) fn write_again(file: &dyn File, end: End) -> io::Result<()> {
+    let Position { mut at, mut crc } = end.synced;
+    disk::write_again(file, at..end.position.at)?;
+    let mut segment = BufferedFile::new(file)?;
+    while at < end.position.at
+        && let Frame::Record(record, size) = read_frame(&mut segment, at)?
+        && let Ok(after) = record.verify(crc)
+    {
+        (at, crc) = (at + size, after);
+    }
+    (at == end.position.at)
+        .then_some(())
+        .ok_or_else(disk::dropped_from_cache)
 }
 
 /// Reads the frame at offset `at`, which may be past the end of the file.

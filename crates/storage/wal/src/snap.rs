@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use disk::{Disk, error_at};
+use disk::{Disk, IfTaken, error_at};
 use prost::Message;
 use proto::{raftpb, snappb, walpb};
 
@@ -54,12 +54,8 @@ impl SnapDir {
     /// # Errors
     /// The disk's error with the path in front, as in the other methods.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> io::Result<Self> {
-        let prepare = || {
-            disk.create_dir_all(dir)?;
-            disk.sync_dir(disk::parent(dir))?;
-            disk.list(dir)
-        };
-        let files = prepare().map_err(error_at(dir))?;
+        disk::create_dir(&*disk, dir).map_err(error_at(dir))?;
+        let files = disk.list(dir).map_err(error_at(dir))?;
         for file in files.iter().filter(|file| file.ends_with(".snap.tmp")) {
             let path = dir.join(file);
             disk.remove(&path).map_err(error_at(&path))?;
@@ -92,7 +88,7 @@ impl SnapDir {
         let loaded = Self::find_newest(&*self.disk, &self.dir, valid)?;
         for path in &loaded.broken {
             let aside = disk::with_suffix(path, ".broken");
-            self.disk.rename(path, &aside).map_err(error_at(path))?;
+            disk::rename(&*self.disk, path, &aside, IfTaken::Replace).map_err(error_at(path))?;
         }
         Ok(loaded)
     }

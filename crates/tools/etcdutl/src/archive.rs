@@ -203,23 +203,20 @@ fn verify(source: &ArchiveSource, format: Format) -> Result<String, Failure> {
 }
 
 fn keygen(path: &Path) -> Result<String, Failure> {
-    use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
+    use disk::{Disk, IfTaken, RealDisk};
+    use std::io::IoSlice;
 
     if archive::is_secret_key(path) {
         return Err(Error::KeyAsFile.into());
     }
     check_free(path)?;
+    let tmp = disk::with_suffix(path, ".tmp");
     let write = || {
-        let mut file = std::fs::File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path)?;
-        file.write_all(archive::generate_key().as_bytes())?;
-        file.sync_all()
+        let file = RealDisk.create_new(&tmp)?;
+        file.write_at(&[IoSlice::new(archive::generate_key().as_bytes())], 0)?;
+        disk::publish(&RealDisk, &*file, &tmp, path, IfTaken::Fail)
     };
-    write().map_err(disk::error_at(path))?;
+    write().map_err(disk::error_at(&tmp))?;
     Ok(format!(
         "Created {}. Keep a copy away from the cluster: nothing can be restored without it.\n",
         path.display()

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use conformance::cluster::Cluster;
 use conformance::cluster::network::Network;
-use conformance::command::etcdctl;
+use conformance::command::{etcdctl, run};
 use conformance::grpc_client::channel;
 use conformance::load::Load;
 use conformance::trial::{self, Trial};
@@ -24,7 +24,7 @@ use testkit::{eventually, http};
 use tonic::{Code, Status};
 
 use crate::lineages::wait_for_health;
-use crate::lost_data::{Members, content};
+use crate::lost_data::{Members, content, copy};
 
 const VICTIMS: [&str; 2] = ["victim/0", "victim/1"];
 
@@ -54,6 +54,14 @@ pub fn trials() -> Vec<Trial> {
             trial::runtime()?.block_on(replace_a_store_without_a_quorum(tools))
         }),
         Trial::new(
+            "damaged_store_is_rebuilt_from_the_log_without_a_donor",
+            |tools: &Tools| trial::runtime()?.block_on(rebuild_a_store(tools)),
+        ),
+        Trial::new(
+            "damaged_log_without_its_end_names_member_replace_before_recover",
+            |tools: &Tools| trial::runtime()?.block_on(cut_the_log(tools)),
+        ),
+        Trial::new(
             "damaged_log_is_refused_and_names_member_replace",
             |tools: &Tools| trial::runtime()?.block_on(damage_the_log(tools)),
         ),
@@ -75,6 +83,44 @@ async fn damage_the_log(tools: &Tools) -> Result<(), String> {
     let is_refused = !first.wait_for_exit().await?.success() && first.has_logged("etcdctl member replace");
     expect(is_refused, &first.log_end())?;
     expect(content(&first.data_dir())? == before, "the directory has changed")
+}
+
+async fn cut_the_log(tools: &Tools) -> Result<(), String> {
+    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 3], &[]).await?;
+    let (wal, older) = (
+        cluster.server(0).data_dir().join("member/wal"),
+        cluster.server(0).directory().join("older"),
+    );
+    cluster.stop(0).await?;
+    copy(&wal, &older)?;
+    cluster.launch(0).await?;
+    put_until_acknowledged(cluster.server(0), "key", Bytes::new()).await?;
+    cluster.stop(0).await?;
+    let replaced = fs::remove_dir_all(&wal).and_then(|()| fs::rename(older, wal));
+    replaced.map_err(|error| error.to_string())?;
+    cluster.spawn(0).await?;
+    cluster.server_mut(0).wait_for_exit().await?;
+    let advice = "`etcdctl member replace` for this member. Only if the other members have no quorum, run";
+    expect(cluster.server(0).has_logged(advice), &cluster.server(0).log_end())
+}
+
+/// Up to 0.4.0, a failed sync left a hole that showed after the next reboot.
+async fn rebuild_a_store(tools: &Tools) -> Result<(), String> {
+    let mut server = Server::start(&tools.ours, &["--snapshot-count=2".to_owned()]).await?;
+    put_victims(&server).await?;
+    let (path, at) = locate_victim(&server, VICTIMS[0]).await?;
+    server.stop().await?;
+    flip_bit(&path, at)?;
+    let etcdutl = tools.with_our_tools().etcdutl;
+    let report = run(&etcdutl, &["recover", &server.data_dir().to_string_lossy()])?;
+    expect(report.contains("every acknowledged write"), &report)?;
+    server.launch().await?;
+    expect(
+        server.has_logged("rebuilt the store from the raft log"),
+        &server.log_end(),
+    )?;
+    let (_, value) = put(&server, VICTIMS[0], Bytes::new()).await?;
+    expect(value == value_of(VICTIMS[0]), "the value is lost")
 }
 
 /// A donor without a quorum may lack acknowledged writes, and the member's log may have lost them too.

@@ -26,6 +26,7 @@ pub fn trials() -> Vec<Trial> {
     }
     vec![
         trial!(store_is_read_alone_if_its_log_is_unusable),
+        trial!(restored_member_refuses_the_old_log_in_its_wal_dir),
         trial!(root_leaves_files_to_the_owner_of_the_data_directory),
         trial!(bump_revision_counts_in_hashes_for_etcd_and_not_for_keelson),
         trial!(bump_revision_leaves_equal_hashes_in_a_migration_and_back).with_etcd(),
@@ -100,6 +101,56 @@ async fn store_is_read_alone_if_its_log_is_unusable(tools: &Tools) -> Result<(),
         is_preferred && report["copies"][0]["logError"].is_string(),
         report,
     )
+}
+
+/// Some playbooks restore by replacing only the directory `member`.
+async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> Result<(), String> {
+    let mut server = Server::start(&tools.ours, &[]).await?;
+    let (member, scratch) = (server.data_dir().join("member"), server.directory().to_owned());
+    let [wal, backup, restored] = ["log", "backup.db", "restored"].map(|name| scratch.join(name));
+    // The log that stays behind after this move is no obstacle.
+    server.stop().await?;
+    copy(&member.join("wal"), &wal)?;
+    server.add_flag(format!("--wal-dir={}", text(&wal)));
+    server.launch().await?;
+    put(tools, &server, &["before"]).await?;
+    etcdctl(tools, server.address(), &["snapshot", "save", &text(&backup)]).await?;
+    put(tools, &server, &["after"]).await?;
+    server.stop().await?;
+
+    let (name, url) = (server.name(), server.peer_url());
+    let flags = [
+        format!("--data-dir={}", text(&restored)),
+        format!("--name={name}"),
+        format!("--initial-cluster={name}={url}"),
+        format!("--initial-advertise-peer-urls={url}"),
+    ];
+    let words = [
+        "snapshot",
+        "restore",
+        &text(&backup),
+        &flags[0],
+        &flags[1],
+        &flags[2],
+        &flags[3],
+    ];
+    run(&tools.etcdutl, &words)?;
+    let replace = |from: &Path, to: &Path| {
+        fs::remove_dir_all(to).map_err(|error| error.to_string())?;
+        copy(from, to)
+    };
+    replace(&restored.join("member"), &member)?;
+    server.spawn()?;
+    server.wait_for_exit().await?;
+    expect(
+        server.has_logged("but --wal-dir has another one"),
+        server.log_end(),
+    )?;
+
+    replace(&member.join("wal"), &wal)?;
+    server.launch().await?;
+    let keys = etcdctl(tools, server.address(), &["get", "", "--prefix", "--keys-only"]).await?;
+    expect(keys.trim() == "before", keys)
 }
 
 /// Changes a bit where the file has these bytes.

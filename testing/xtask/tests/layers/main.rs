@@ -2,6 +2,7 @@
 //! do I/O, because none of its dependencies can.
 
 mod circles;
+mod durable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

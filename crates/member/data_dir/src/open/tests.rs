@@ -554,7 +554,8 @@ fn data_dir_that_was_exchanged_is_not_changed_by_the_open_store() {
     storage
         .store
         .append(Head::new(storage.recovered.mvcc.clone()).seal(1, 1, None));
-    disk.rename(Path::new("/data"), Path::new("/unused")).unwrap();
+    disk.rename(Path::new("/data"), Path::new("/unused"), disk::IfTaken::Replace)
+        .unwrap();
     copy(&real, "/data", &disk);
     let error = storage.store.close().unwrap_err().to_string();
     assert!(error.contains("was exchanged"), "{error}");
@@ -575,7 +576,8 @@ fn start_with_exchange(
         let disk = disk.clone();
         move || {
             disk.create_dir_all(Path::new(part)).unwrap();
-            disk.rename(Path::new(part), hidden).unwrap();
+            disk.rename(Path::new(part), hidden, disk::IfTaken::Replace)
+                .unwrap();
             copy(&arriving, part, &disk);
         }
     });

@@ -1,3 +1,5 @@
+mod rebuild;
+
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;

@@ -61,7 +61,7 @@ pub struct MaintenanceLoop {
     pub hashes_compactions: bool,
     /// The compact revision up to which history was removed from the index.
     pub index_compacted: i64,
-    /// Whether the next segment of the raft log waits for room on the disk.
+    /// Whether the next segment of the raft log is still to be prepared.
     pub needs_log_file: bool,
     pub metrics: Arc<Metrics>,
     pub failure: Failure,
@@ -117,29 +117,21 @@ pub fn disk_usage(status: &SharedStatus, store: &Store) -> DiskUsage {
 impl MaintenanceLoop {
     /// Runs until the queue is closed.
     pub fn run(mut self) {
-        let mut tasks = Vec::new();
         let (mut maintenance, started) = (Maintenance::new(Intervals::default()), Instant::now());
         if self.disk.is_disk_nearly_full() {
             warn_of_full_disk();
         }
-        while self.queue.drain(&mut tasks, Some(started + maintenance.next())) {
-            for task in tasks.drain(..) {
-                maintenance.wake();
-                match task {
-                    MaintenanceTask::Compact(revision) => self.compact(revision),
-                    MaintenanceTask::RaftSnapshot {
-                        metadata,
-                        replicated,
-                        drops_all_entries,
-                    } => self.save_raft_snapshot(metadata, &replicated, drops_all_entries),
-                    MaintenanceTask::PrepareLog => self.prepare_log(),
-                    MaintenanceTask::FreeLogFiles => {}
-                }
-            }
+        let mut lacks_room = false;
+        while self.run_tasks(started + maintenance.next(), &mut maintenance) {
             self.measure_disk();
             self.free_removed_files();
             if self.needs_log_file {
-                self.prepare_log();
+                self.prepare_log(&mut maintenance);
+            }
+            if !std::mem::replace(&mut lacks_room, self.needs_log_file) && lacks_room {
+                tracing::warn!(
+                    "the disk has no room for the next log file; free some space, or the member will stop"
+                );
             }
             let thread = PacedThread {
                 started,
@@ -149,30 +141,38 @@ impl MaintenanceLoop {
         }
     }
 
-    /// Waits for room instead of failing, because a failed attempt takes the last bytes of the disk for a moment.
-    fn prepare_log(&mut self) {
-        if !self.preparer.has_room() {
-            self.free_removed_files();
-        }
-        let was_waiting = std::mem::replace(&mut self.needs_log_file, !self.preparer.has_room());
-        if self.needs_log_file {
-            if !was_waiting {
-                tracing::warn!(
-                    "the disk has no room for the next log file; free some space, or the member will stop"
-                );
+    /// Waits for tasks until the deadline, and runs them. Returns whether the queue is open.
+    fn run_tasks(&mut self, deadline: Instant, maintenance: &mut Maintenance) -> bool {
+        let mut tasks = Vec::new();
+        let is_open = self.queue.drain(&mut tasks, Some(deadline));
+        for task in tasks {
+            maintenance.wake();
+            match task {
+                MaintenanceTask::Compact(revision) => self.compact(revision),
+                MaintenanceTask::RaftSnapshot {
+                    metadata,
+                    replicated,
+                    drops_all_entries,
+                } => self.save_raft_snapshot(metadata, &replicated, drops_all_entries),
+                MaintenanceTask::PrepareLog => self.needs_log_file = true,
+                MaintenanceTask::FreeLogFiles => {}
             }
+        }
+        is_open
+    }
+
+    /// Waits for room instead of failing, because a failed attempt takes the last bytes of the disk for a
+    /// moment. On a slow disk the file takes minutes, so tasks run between its writes.
+    fn prepare_log(&mut self, maintenance: &mut Maintenance) {
+        if !self.preparer.is_ready() && !self.preparer.has_room() {
             return;
         }
         let prepared = self.preparer.clone().prepare(|| {
-            self.pause_for_disk();
+            self.run_tasks(Instant::now() + DISK_PAUSE, maintenance);
             self.measure_disk();
-            // Small steps would keep tasks waiting for seconds.
-            if self.queue.is_empty() {
-                self.disk.pace().step_bytes()
-            } else {
-                DiskPace::Normal.step_bytes()
-            }
+            self.disk.pace().step_bytes()
         });
+        self.needs_log_file = false;
         if let Err(error) = prepared {
             tracing::warn!(
                 error = %error,
@@ -187,8 +187,8 @@ impl MaintenanceLoop {
         let (log, store) = (&self.removed_log_files, self.store.removed_files());
         while log.free_slice(SLICE_BYTES) || store.free_slice(SLICE_BYTES) {
             // Waiting tasks indicate a heavy load. With pauses, files would be removed faster than they are freed.
-            if self.queue.is_empty() && self.disk.pace() != DiskPace::Urgent {
-                self.pause_for_disk();
+            if self.queue.is_empty() && !self.queue.is_closed() && self.disk.pace() != DiskPace::Urgent {
+                std::thread::sleep(DISK_PAUSE);
             }
         }
     }
@@ -201,13 +201,6 @@ impl MaintenanceLoop {
             (false, true) => warn_of_full_disk(),
             (true, false) => tracing::info!("the disk is no longer nearly full"),
             _ => {}
-        }
-    }
-
-    /// Leaves the disk to the raft log for a moment, unless the member is stopping.
-    fn pause_for_disk(&self) {
-        if !self.queue.is_closed() {
-            std::thread::sleep(DISK_PAUSE);
         }
     }
 

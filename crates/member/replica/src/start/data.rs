@@ -84,11 +84,7 @@ pub fn open(config: &Config, bootstrap: Option<&Bootstrap>) -> Result<(SharedDat
     }
     let restored_digest = state_transfer::restored_digest(&recovered.tables);
     let mvcc = recovered.mvcc;
-    let state_options = StateOptions {
-        election_timeout_ms: config.election_timeout.as_millis() as u64,
-        request_timeout_ms: config.request_timeout().as_millis() as u64,
-        learners_max: config.max_learners,
-    };
+    let state_options = state_options_of(config);
     let LoadedState {
         machine,
         lessor,
@@ -132,4 +128,12 @@ pub fn open(config: &Config, bootstrap: Option<&Bootstrap>) -> Result<(SharedDat
 /// The data directory in this configuration.
 pub fn data_dir_of(config: &Config) -> DataDir {
     DataDir::new(&config.data_dir, config.wal_dir.as_deref())
+}
+
+pub fn state_options_of(config: &Config) -> StateOptions {
+    StateOptions {
+        election_timeout_ms: config.election_timeout.as_millis() as u64,
+        request_timeout_ms: config.request_timeout().as_millis() as u64,
+        learners_max: config.max_learners,
+    }
 }

@@ -179,11 +179,8 @@ impl Disk for WatchedDisk {
     fn inode(&self, path: &Path) -> io::Result<disk::Inode> {
         self.0.inode(path)
     }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.0.rename(from, to)
-    }
-    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.0.rename_new(from, to)
+    fn rename(&self, from: &Path, to: &Path, taken: disk::IfTaken) -> io::Result<()> {
+        self.0.rename(from, to, taken)
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.0.remove(path)?;

@@ -20,7 +20,6 @@ pub const DIR: &str = "/member/kv";
 /// Segments of a few records, so that a short history fills many.
 pub fn small_options() -> Options {
     Options {
-        replay_from: 0,
         segment_bytes_min: 300,
         segment_bytes_max: 2000,
         index_checkpoint_min: 900,

@@ -112,9 +112,10 @@ fn recover(image: SimDisk, synced: &Commit, model: Model, replay: u64) {
     before.check(&fixture.store, &fixture.mvcc, &commit, true);
     drop((fixture, recovered.mvcc));
 
-    let ((mut fixture, again), ops) = image.traced(open);
+    let files = image.files();
+    let (mut fixture, again) = open();
     assert_eq!((again.commit, again.cut), (commit.clone(), None));
-    assert_eq!(ops, [], "the second recovery finds nothing to do");
+    assert!(image.files() == files, "the second recovery changes nothing");
 
     fixture.model = before;
     let missing = model.commits.last().map_or(0, |last| last.applied_index) - commit.applied_index;
@@ -231,11 +232,8 @@ impl Disk for CrashTestDisk {
     fn inode(&self, path: &Path) -> io::Result<disk::Inode> {
         self.disk.inode(path)
     }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.after(self.disk.rename(from, to))
-    }
-    fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.after(self.disk.rename_new(from, to))
+    fn rename(&self, from: &Path, to: &Path, taken: disk::IfTaken) -> io::Result<()> {
+        self.after(self.disk.rename(from, to, taken))
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.after(self.disk.remove(path))

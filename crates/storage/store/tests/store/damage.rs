@@ -8,7 +8,7 @@ use std::sync::Arc;
 use disk::{Disk, RealDisk};
 use mvcc::{Cursor, ReadError, Restored, Values, Wait};
 use sim_disk::{Keep, SimDisk};
-use store::{OpenError, Options, Recovered, RewriteError, Rewriting, SyncError};
+use store::{OpenError, Options, Recovered, RewriteError, Rewriting, Store, SyncError};
 use types::Revision;
 
 use crate::common::{DIR, Fixture, Random, empty_commit, small_options};
@@ -47,6 +47,17 @@ fn open(disk: &SimDisk, options: Options) -> Result<Fixture, OpenError> {
     Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options).map(|(fixture, _)| fixture)
 }
 
+/// Refuses a store that ends too early, as a member does whose raft log begins after `index`.
+fn open_up_to(disk: &SimDisk, index: u64) -> Result<(Fixture, Recovered), OpenError> {
+    let shared = Arc::new(disk.clone());
+    let read = Store::read(shared.clone(), Path::new(DIR), small_options())?.unwrap();
+    if read.commit().applied_index < index {
+        return Err(read.gap(index + 1));
+    }
+    drop(read);
+    Fixture::open(shared, Path::new(DIR), small_options())
+}
+
 fn open_segment(disk: &SimDisk) -> PathBuf {
     let names = disk.list(Path::new(DIR)).unwrap();
     let last = names.iter().rfind(|name| name.ends_with(".seg")).unwrap();
@@ -73,18 +84,13 @@ fn flipped_bit_in_any_file_is_reported_with_path_and_offset() {
     let disk = SimDisk::new();
     let Fixture { model, .. } = used_store(&disk);
     let commit = model.commits.last().unwrap();
-    let replay_from = commit.applied_index + 1;
-    let options = Options {
-        replay_from,
-        ..small_options()
-    };
     let (open_segment, mut random) = (open_segment(&disk), Random(0));
     let mut found_later = BTreeMap::new();
     for (path, bytes) in disk.files() {
         for offset in 0..bytes.len() {
             let bit = random.below(8) as u8;
             disk.flip_bit(&path, offset, bit);
-            let opened = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options.clone());
+            let opened = open_up_to(&disk, commit.applied_index);
             let is_named = |message: &str| {
                 assert!(
                     message.contains(path.to_str().unwrap()) && message.contains("at byte"),
@@ -123,7 +129,7 @@ fn flipped_bit_in_any_file_is_reported_with_path_and_offset() {
         found_later[&true] > 100 && found_later[&false] > 1000,
         "{found_later:?}"
     );
-    let opened = Fixture::open(Arc::new(disk.clone()), Path::new(DIR), options);
+    let opened = open_up_to(&disk, commit.applied_index);
     let (fixture, recovered) = opened.expect("the undamaged store");
     assert_eq!(reported_later(&fixture, &recovered), "nothing");
 }
@@ -217,19 +223,11 @@ fn wrong_versions_in_an_index_checkpoint_are_corrected() {
 #[test]
 fn store_that_fails_to_open_is_unchanged() {
     let disk = SimDisk::new();
-    let replay_from = used_store(&disk).commit().applied_index + 1;
+    let index = used_store(&disk).commit().applied_index;
     let path = open_segment(&disk);
     disk.flip_bit(&path, disk.contents(&path).len() - 1, 0);
     let before = disk.files();
-    let (result, ops) = disk.traced(|| {
-        open(
-            &disk,
-            Options {
-                replay_from,
-                ..small_options()
-            },
-        )
-    });
+    let (result, ops) = disk.traced(|| open_up_to(&disk, index));
     assert!(matches!(result, Err(OpenError::Gap { .. })));
     assert_eq!((ops, disk.files()), (vec![], before));
 }

@@ -4,6 +4,7 @@ mod common;
 mod crash;
 mod damage;
 mod extend;
+mod failed_sync;
 mod formats;
 mod full_disk;
 mod hold;

@@ -230,6 +230,37 @@ fn wal_keeps_confirmed_state_after_crash_in_any_operation() {
 }
 
 #[test]
+fn wal_is_durable_after_a_start_that_follows_any_failed_sync() {
+    for work in [mixed_work, commit_only_work] {
+        for (nth, written) in (1..40).flat_map(|nth| Keep::ways(SUBSETS).map(move |written| (nth, written))) {
+            for cached in [Keep::All, Keep::Subset(nth)] {
+                let (disk, mut oracle) = (disk(), Oracle::new());
+                disk.fail_sync(nth, written);
+                if work(&disk, &mut oracle).is_none() {
+                    disk.evict_cache(cached);
+                    check(&oracle, &disk);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn start_fails_if_the_cache_drops_the_entries_of_a_failed_sync_after_they_were_read() {
+    let disk = disk();
+    let mut wal = create(&disk, OPTIONS);
+    disk.fail_sync(1, Keep::None);
+    wal.append(&[entry(1, 1, 100)], None);
+    wal.sync().unwrap_err();
+    drop(wal);
+    let read = Wal::read(Arc::new(disk.clone()), dir(), &walpb::Snapshot::default());
+    disk.evict_cache(Keep::None);
+    let error = read.unwrap().open(OPTIONS).err().unwrap().to_string();
+    assert!(error.contains("has just left the cache"), "{error}");
+    assert_eq!(recover(&disk).unwrap().2.entries, []);
+}
+
+#[test]
 fn wal_opens_after_losing_unsynced_commit_indexes() {
     assert!(crash_everywhere_in(commit_only_work) > 20);
 }

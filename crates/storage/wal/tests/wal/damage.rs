@@ -403,6 +403,7 @@ fn missing_segment_is_reported() {
         .rename(
             &segments(&unrelated)[1],
             &dir().join("0000000000000002-0000000000000005.wal"),
+            disk::IfTaken::Fail,
         )
         .unwrap();
     assert!(matches!(replay(&unrelated), Err(OpenError::Missing { .. })));

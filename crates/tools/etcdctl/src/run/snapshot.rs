@@ -1,6 +1,6 @@
 //! The `snapshot` commands. A backup is a file with a member's database, followed by its SHA-256.
 
-use std::fs::{File, OpenOptions, remove_file, rename};
+use std::fs::{File, OpenOptions, remove_file};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cli_output::progress::{Progress, Unit};
 use client::Client;
+use disk::{Disk, IfTaken, RealDisk, with_suffix};
 use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
@@ -55,7 +56,7 @@ async fn save(context: &Context, path: &Path) -> Result<(), Failure> {
     let received = received.unwrap_or_else(|_| Err(interrupted("context deadline exceeded")));
     if let Target::File { part } = &target {
         match received {
-            Ok(_) => rename(part, path).map_err(|error| write_failure(path, &error, None))?,
+            Ok(_) => publish(part, path).map_err(|error| write_failure(path, &error, None))?,
             // An incomplete backup is useless.
             Err(_) => drop(remove_file(part)),
         }
@@ -163,10 +164,12 @@ fn write_failure(path: &Path, error: &io::Error, bytes: Option<u64>) -> Failure 
     }
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
+fn publish(part: &Path, path: &Path) -> io::Result<()> {
+    match disk::publish(&RealDisk, &*RealDisk.open(part)?, part, path, IfTaken::Replace) {
+        // A directory that may be written but not read cannot be synced.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied && !part.exists() => Ok(()),
+        published => published,
+    }
 }
 
 /// Writes the backup to `target` and checks its SHA-256. Returns the version of the server.

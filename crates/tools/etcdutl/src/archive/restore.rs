@@ -14,12 +14,11 @@ use cli_output::progress::Steps;
 use data_dir::removal::NewDir;
 use data_dir::restore::{Restore, Workspace, is_unfinished};
 use data_dir::{DataDir, Storage};
-use disk::{Disk, RealDisk, Unsynced};
+use disk::{Disk, IfTaken, RealDisk, Unsynced};
 use initial_cluster::{Url, show_cluster};
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use snapshot_db::Export;
-use tempfile::TempPath;
 
 use super::{check_free, peers, report};
 use crate::arguments::{ArchiveRestore, ArchiveSource, NewMember};
@@ -108,7 +107,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     workspace.finish(&request, |db, new_cluster| {
         let export = Export::for_new_cluster(restored.snapshot, new_cluster);
         let (unfinished, mut left) = (disk::with_suffix(db, ".tmp"), export.len());
-        write_file(&unfinished, &mut progress, |send| {
+        write_file(&unfinished, db, &mut progress, |send| {
             let written = export.write(|piece| {
                 left -= piece.len() as u64;
                 send(left, piece)
@@ -116,7 +115,7 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
             written.map(drop)
         })?;
         drop(scratch);
-        persist(unfinished, db)
+        Ok::<_, Failure>(())
     })?;
     Ok(done.report(format))
 }
@@ -176,10 +175,9 @@ fn create_backup(
     );
     let (backup, id) = (scratch.path().join("backup"), restored.history.id);
     let compacted = restored.snapshot.commit().compact_revision;
-    write_file(&backup, progress, |send| {
+    write_file(&backup, file, progress, |send| {
         snapshot_db::backup(restored.snapshot, compacted, Some(id).filter(|id| *id != 0), send)
     })?;
-    persist(backup, file)?;
     Ok(done)
 }
 
@@ -198,7 +196,7 @@ fn load(
     progress: &mut Interruptible,
 ) -> Result<Restored, Failure> {
     let dir = scratch.path().join("store");
-    RealDisk.create_dir_all(&dir).map_err(disk::error_at(&dir))?;
+    disk::create_dir(&RealDisk, &dir).map_err(disk::error_at(&dir))?;
     let restore = archive::Restore {
         target,
         disk: Arc::new(Unsynced(RealDisk)),
@@ -351,17 +349,11 @@ impl Interruptible {
     }
 }
 
-/// Gives a complete file its name, durably. Fails if that name is taken.
-fn persist(file: PathBuf, name: &Path) -> Result<(), Failure> {
-    let moved = TempPath::try_from_path(file)
-        .and_then(|file| Ok(file.persist_noclobber(name)?))
-        .and_then(|()| RealDisk.sync_dir(disk::parent(name)));
-    Ok(moved.map_err(disk::error_at(name))?)
-}
-
-/// Creates a durable file. `export` sends its pieces, each with the number of bytes that follow it, until one is refused.
+/// Writes a file at `path`, and publishes it as `name`, which must be free. `export` sends its pieces, each
+/// with the number of bytes that follow it, until one is refused.
 fn write_file<E: std::error::Error>(
     path: &Path,
+    name: &Path,
     progress: &mut Interruptible,
     export: impl FnOnce(&mut dyn FnMut(u64, Bytes) -> bool) -> Result<(), E>,
 ) -> Result<(), Failure> {
@@ -376,7 +368,7 @@ fn write_file<E: std::error::Error>(
         result.is_ok()
     })?;
     result?;
-    Ok(file.sync_data().map_err(disk::error_at(path))?)
+    Ok(disk::publish(&RealDisk, &*file, path, name, IfTaken::Fail).map_err(disk::error_at(name))?)
 }
 
 #[cfg(test)]

@@ -1,0 +1,77 @@
+//! Makes files, directories and their names durable.
+//!
+//! Every file that has to survive a power loss gets its name from [`publish`], or is listed by a manifest
+//! that does. A test in `testing/xtask/tests/layers` fails for code that creates or renames files in another
+//! way.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::Path;
+
+use crate::{Disk, File, missing_dirs, parent, with_suffix};
+
+/// Bytes that [`write_again`] has in memory.
+const PIECE_BYTES: u64 = 256 << 10;
+
+/// What a rename does if the new name is taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfTaken {
+    /// Replace the file, or the directory if it is empty.
+    Replace,
+    /// Fail with [`io::ErrorKind::AlreadyExists`].
+    Fail,
+}
+
+/// Syncs the complete `file` at `from`, and renames it durably. After a crash, `to` is unchanged or has all
+/// of it.
+pub fn publish(disk: &dyn Disk, file: &dyn File, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()> {
+    file.sync_data()?;
+    rename(disk, from, to, taken)
+}
+
+/// Renames a file or directory whose content is durable, and syncs both names.
+pub fn rename(disk: &dyn Disk, from: &Path, to: &Path, taken: IfTaken) -> io::Result<()> {
+    disk.rename(from, to, taken)?;
+    disk.sync_dir(parent(to))?;
+    if parent(from) != parent(to) {
+        disk.sync_dir(parent(from))?;
+    }
+    Ok(())
+}
+
+/// Publishes `parts` as the content of a file. Uses `<path>.tmp`, which is overwritten if it exists.
+pub fn replace_file(disk: &dyn Disk, path: &Path, parts: &[IoSlice<'_>]) -> io::Result<()> {
+    let tmp = with_suffix(path, ".tmp");
+    let file = disk.create(&tmp)?;
+    file.write_at(parts, 0)?;
+    publish(disk, &*file, &tmp, path, IfTaken::Replace)
+}
+
+/// Creates a directory and its missing parents durably.
+pub fn create_dir(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let missing = missing_dirs(disk, dir)?;
+    disk.create_dir_all(dir)?;
+    if !missing.is_empty() {
+        return missing.iter().try_for_each(|made| disk.sync_dir(parent(made)));
+    }
+    // A process that was killed may have created it, unless it is in another user's directory.
+    match disk.sync_dir(parent(dir)) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        synced => synced,
+    }
+}
+
+/// Makes a range durable that an earlier process has written. A sync alone would skip what a failed one has
+/// left in the cache. The cache may drop that at any time, so the caller has to check the range afterwards.
+pub fn write_again(file: &dyn File, range: Range<u64>) -> io::Result<()> {
+    for at in range.clone().step_by(PIECE_BYTES as usize) {
+        let piece = file.read_to_vec_at(PIECE_BYTES.min(range.end - at) as usize, at)?;
+        file.write_at(&[IoSlice::new(&piece)], at)?;
+    }
+    file.sync_data()
+}
+
+/// The error for a range that fails its check after [`write_again`].
+pub fn dropped_from_cache() -> io::Error {
+    io::Error::other("its end had not reached the disk, and has just left the cache; start again")
+}

@@ -1,0 +1,124 @@
+//! Files and directories that have to survive a power loss are created and renamed by the functions of crate
+//! `disk` that sync them. Clippy cannot enforce that, because the crates that do I/O allow all disallowed
+//! methods.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use crate::circles::read_modules;
+
+/// Calls that create a file. They are right in a module that also calls `disk::publish`.
+const CREATING: [&str; 5] = [
+    "isk.create(",
+    "create_new(",
+    "create(true)",
+    "File::create",
+    "isk::create(",
+];
+
+/// Calls that give a name without a sync.
+const NAMING: [&str; 10] = [
+    "rename(",
+    "renameat",
+    ".persist(",
+    ".persist_noclobber(",
+    "hard_link(",
+    "fs::write(",
+    "fs::copy(",
+    "create_dir(",
+    "create_dir_all(",
+    "DirBuilder::new",
+];
+
+/// The modules that may do so, each with the reason.
+const EXCEPTIONS: [(&str, &str); 15] = [
+    ("archiver::times", "a crash may lose the last times"),
+    (
+        "bucket",
+        "`object_store` syncs objects, and this module their directories",
+    ),
+    (
+        "data_dir::removal",
+        "`NewDir` is temporary, or holds a log that syncs it",
+    ),
+    ("data_dir::restore", "the file is only locked"),
+    ("data_dir::source", "the copies are temporary"),
+    ("demo", "a demonstration's data is temporary"),
+    ("disk", "it has these functions"),
+    ("etcdctl::run::doctor::bundle", "a report can be made again"),
+    ("etcdctl::run::shell", "manual pages can be made again"),
+    ("etcdutl", "its root only writes manual pages"),
+    ("logging", "the log of messages is not synced"),
+    (
+        "past::plan_file",
+        "the journal is appended to under its name, and syncs its directory",
+    ),
+    (
+        "store::index_writer",
+        "the manifest lists the file when it is synced",
+    ),
+    ("store::recovery", "the file is only locked"),
+    ("store::segment", "the manifest lists the file when it is synced"),
+];
+
+/// Exceptions that include all modules of their crate.
+const WHOLE_CRATES: [&str; 3] = ["demo", "disk", "logging"];
+
+#[test]
+fn durable_files_are_named_only_by_functions_that_sync() {
+    let mut found = BTreeMap::new();
+    for package in super::packages() {
+        let manifest = Path::new(package["manifest_path"].as_str().expect("a path"));
+        let name = package["name"].as_str().expect("a name");
+        if !manifest
+            .ancestors()
+            .nth(3)
+            .is_some_and(|it| it.ends_with("crates"))
+        {
+            continue;
+        }
+        let mut sources = BTreeMap::new();
+        read_modules(&manifest.with_file_name("src"), &[], &mut sources);
+        for (mut module, source) in sources {
+            module.retain(|_| !WHOLE_CRATES.contains(&name));
+            module.insert(0, name.to_owned());
+            found.extend(unsynced_call(&source).map(|call| (module.join("::"), call)));
+        }
+    }
+    for (module, reason) in EXCEPTIONS {
+        assert!(
+            found.remove(module).is_some(),
+            "{module} needs no exception ({reason})"
+        );
+    }
+    assert!(
+        found.is_empty(),
+        "use disk::publish, replace_file, rename or create_dir, which sync: {found:#?}"
+    );
+}
+
+#[test]
+fn unsynced_calls_are_found_outside_comments_and_tests() {
+    for (source, expected) in [
+        ("self.disk\n    .create(&path)", Some("isk.create(")),
+        ("disk.create(&tmp); disk::publish(", None),
+        ("disk::publish(); std::fs::rename(a, b)", Some("rename(")),
+        ("disk::rename(a, b); disk::create_dir(c)", None),
+        ("disk.create_dir_all(c)", Some("create_dir_all(")),
+        ("// fs::write(\n#[cfg(test)]\nmod tests { fs::write(", None),
+    ] {
+        assert_eq!(unsynced_call(source), expected, "{source}");
+    }
+}
+
+fn unsynced_call(source: &str) -> Option<&'static str> {
+    let code = source
+        .split("#[cfg(test)]\nmod tests {")
+        .next()
+        .unwrap_or_default();
+    let lines = code.lines().map(str::trim).filter(|line| !line.starts_with("//"));
+    let code: String = lines.collect();
+    let code = code.replace("disk::rename(", "").replace("disk::create_dir(", "");
+    let creating = CREATING.into_iter().filter(|_| !code.contains("disk::publish("));
+    creating.chain(NAMING).find(|call| code.contains(call))
+}
