@@ -20,6 +20,9 @@ pub struct MemoryBucket {
     pub objects: Mutex<BTreeMap<String, Bytes>>,
     /// The clock of the storage.
     pub secs: Mutex<i64>,
+    /// Whether it refuses all writes.
+    pub is_full: Mutex<bool>,
+    written_tags: Mutex<Vec<(String, u32)>>,
     written_secs: Mutex<BTreeMap<String, i64>>,
     /// For the next requests. Later ones succeed. So do reads, whose order depends on threads.
     pub faults: Mutex<VecDeque<Fault>>,
@@ -37,9 +40,14 @@ impl MemoryBucket {
 
 impl Bucket for MemoryBucket {
     fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
+        if *self.is_full.lock() {
+            return Err(Error::Bucket("no space".into()));
+        }
         self.request(|objects, _| {
             let is_new = !objects.contains_key(name);
             if is_new {
+                let tag = crc32c::crc32c(&content);
+                self.written_tags.lock().push((name.to_owned(), tag));
                 objects.insert(name.to_owned(), content);
                 self.written_secs
                     .lock()
@@ -53,7 +61,7 @@ impl Bucket for MemoryBucket {
         Ok(self.objects.lock().get(name).cloned())
     }
 
-    fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {
+    fn list(&self, dir: &str, after: &str, take: &mut dyn FnMut(Listed) -> bool) -> Result<(), Error> {
         let dir = format!("{dir}/");
         self.request(|objects, _| {
             let below = objects
@@ -64,10 +72,11 @@ impl Bucket for MemoryBucket {
                     name: name.clone(),
                     bytes: content.len() as u64,
                     secs: self.written_secs.lock().get(name).copied().unwrap_or(0),
-                    tag: crc32c::crc32c(content).into(),
+                    tag: crc32c::crc32c(content),
                 })
-                .collect()
+                .all(take)
         })
+        .map(drop)
     }
 
     fn top_level(&self) -> Result<Vec<String>, Error> {
@@ -76,6 +85,10 @@ impl Bucket for MemoryBucket {
             names.dedup();
             names.into_iter().map(str::to_owned).collect()
         })
+    }
+
+    fn take_written(&self) -> Vec<(String, u32)> {
+        std::mem::take(&mut *self.written_tags.lock())
     }
 
     fn remove(&self, names: &[String]) -> Result<(), Error> {

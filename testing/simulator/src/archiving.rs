@@ -1,10 +1,11 @@
-//! All members write one archive, through a bucket that loses requests and responses. It is compared with the model.
+//! All members write one archive, through a bucket that loses requests and responses. It is compared with the
+//! model.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Archive, Error, Member, Now, PeerRecord, Restore, Target};
+use archive::{Archive, Error, Member, Now, Restore, Target};
 use moment::timeline::Mark;
 use mvcc::Table;
 use prost::Message;
@@ -59,16 +60,14 @@ impl Cluster {
             id,
             cluster_id: 1,
             history_id: Some(1),
+            is_migrated: false,
             run: 0,
-            earlier_runs: &[],
-            is_alone: false,
-            is_forced: false,
-            last_history: None,
+            peer_retention: Duration::ZERO,
             store,
             timeline: &archiver.timeline,
             catch_up: &|| is_current,
             is_connected: &|other| self.hosts.get(&other).is_some_and(|host| host.process.is_some()),
-            ask: &|_| PeerRecord::Absent,
+            records: &Vec::new,
             proceed: &|| true,
             clock: &|| now,
         };
@@ -135,6 +134,7 @@ impl Cluster {
             let target = Target::Revision(revision);
             let restore = Restore {
                 target,
+                last_section: None,
                 disk: Arc::new(SimDisk::new()),
                 dir: Path::new("/kv"),
                 compacts: true,

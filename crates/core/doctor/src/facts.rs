@@ -103,6 +103,10 @@ pub struct Archive {
     pub problem: Option<String>,
     /// Why the last check has failed, or an object that is missing.
     pub damage: Option<String>,
+    /// Why old objects stay.
+    pub removal_error: Option<String>,
+    /// Whether moments within the retention are gone.
+    pub is_shortened: bool,
 }
 
 impl Archive {
@@ -114,6 +118,7 @@ impl Archive {
             lag_secs: value("keelson_archive_lag_seconds")? as i64,
             problem: (value("keelson_archive_failing")? > 0.0).then(String::new),
             damage: is_check_failed.then(String::new),
+            removal_error: (value("keelson_archive_removal_failing") > Some(0.0)).then(String::new),
             is_check_failed,
             ..Archive::default()
         };
@@ -127,6 +132,7 @@ impl Archive {
             error: hide(self.error),
             problem: hide(self.problem),
             damage: hide(self.damage),
+            removal_error: hide(self.removal_error),
             ..self
         }
     }

@@ -71,6 +71,9 @@ pub enum Problem {
     ArchiveDamaged {
         damage: String,
     },
+    ArchiveGrows {
+        error: String,
+    },
     ArchiveGaps {
         gaps: usize,
     },
@@ -214,6 +217,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::ArchiveFails { .. } => "archive-fails",
         Problem::ArchiveUnconfirmed { .. } => "archive-unconfirmed",
         Problem::ArchiveDamaged { .. } => "archive-damaged",
+        Problem::ArchiveGrows { .. } => "archive-grows",
         Problem::ArchiveGaps { .. } => "archive-gap",
         Problem::Replaced { .. } => "member-replaced",
         Problem::NoResponse { .. } => "no-response",

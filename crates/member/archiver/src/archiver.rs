@@ -1,12 +1,13 @@
 //! Runs crate [`archive`] on two threads: one uploads changes, and the other does the upkeep.
 //!
 //! No request waits for either. The only effect on the member is the store's hold on compacted changes, which
-//! [`limit_hold`] ends before it does harm. All work runs on threads named `archive-…`, in which a panic does not end the
-//! process.
+//! [`limit_hold`] ends before it does harm. Only threads named `archive-…` touch the storage, or even its
+//! path. A panic in them does not end the process.
 
 mod peers;
 mod record;
 mod report;
+mod storage;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +19,7 @@ use archive::{
     Archive, Archived, Bucket, Error, HistoryDirectory, Member, Now, Repair, Settings, Status, Upkeep,
     Uploader,
 };
-use bucket::Location;
+use cluster_policy::lineage::Origin;
 use parking_lot::{Condvar, Mutex};
 use proto::etcdserverpb::AlarmType;
 use proto::keelson::v1::ArchiveCheck;
@@ -29,10 +30,11 @@ use tokio::runtime::Handle;
 use types::MemberId;
 
 use crate::times::Times;
-use record::Record;
+use record::{Entry, Record};
 
 pub use peers::RUNS_PATH;
 pub use report::write_metrics;
+pub use storage::{check, contained, open_directory};
 
 /// Compacted changes that a member keeps while they are not archived.
 const HELD_BYTES_MAX: u64 = 1 << 30;
@@ -46,8 +48,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const FIRST_UPLOAD_WAIT: Duration = Duration::from_secs(4);
 /// The time for which the member tries to learn the revision of the cluster.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// A member that does not upload computes a status that passes only once in this many periods of upkeep.
-const STANDBY_PERIODS: u32 = 5;
+/// A status that passes is computed after each round of upkeep, and at least once in this many of its
+/// periods.
+const STATUS_PERIODS: u32 = 5;
 /// A failure that lasts is logged at this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -57,8 +60,8 @@ pub struct Archiver {
     /// Set once the bucket could be opened.
     opened: OnceLock<Opened>,
     record: OnceLock<Record>,
-    /// Whether the cluster has had another member since the start.
-    has_had_peers: AtomicBool,
+    /// Tells this process's sections from those of others with the same member ID.
+    run: u64,
     state: Mutex<State>,
     stop_requested: Condvar,
     upload_ended: Condvar,
@@ -66,10 +69,13 @@ pub struct Archiver {
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// Held while a client reads the archive, which takes some 100 MB.
     pub reading: Arc<tokio::sync::Mutex<()>>,
+    /// Held while a request for the status lists it, so that a storage that hangs takes one thread only.
+    listing: Arc<tokio::sync::Mutex<()>>,
 }
 
 struct Opened {
     bucket: Arc<dyn Bucket>,
+    is_in_data_dir: bool,
     uploader: Mutex<Uploader>,
     upkeep: Mutex<Upkeep>,
 }
@@ -93,46 +99,8 @@ struct State {
     /// The time from the last status to the next.
     status_pause: Duration,
     is_flushed: bool,
-}
-
-/// Checks the key, the bucket and its permissions. It leaves nothing behind, unless the bucket forbids removals.
-pub fn check(config: &ArchiveConfig) -> Result<(), Error> {
-    contained(|| probe(config))
-}
-
-/// Does work for the archive on a thread of its own, so that a panic is only an error.
-pub fn contained<T: Send>(work: impl FnOnce() -> Result<T, Error> + Send) -> Result<T, Error> {
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name("archive-request".to_owned());
-        let thread = thread.spawn_scoped(scope, work);
-        let thread = thread.map_err(|error| Error::Store(error.to_string()))?;
-        thread.join().unwrap_or(Err(Error::Panicked))
-    })
-}
-
-fn probe(config: &ArchiveConfig) -> Result<(), Error> {
-    if let Some(key_file) = &config.key_file {
-        archive::Keys::read(key_file)?;
-    }
-    if let Ok(Location::Directory(path)) = Location::parse(&config.url)
-        && let Some(existing) = path.ancestors().find(|it| it.exists()).filter(|it| *it != path)
-    {
-        let access = rustix::fs::access(existing.join("."), rustix::fs::Access::WRITE_OK);
-        return access.map_err(|error| Error::Bucket(format!("cannot create {}: {error}", path.display())));
-    }
-    let archive = Archive::new(bucket::open(&config.url)?, config.key_file.clone());
-    if let Some(error) = archive.probe(replica::request_ids::random_seed())? {
-        archive::warn_cannot_remove(&error);
-    }
-    Ok(())
-}
-
-/// Creates the directory of a `file://` archive, and returns it. An error shows when it is opened.
-pub fn create_directory(config: &ArchiveConfig) -> Option<std::path::PathBuf> {
-    let Ok(Location::Directory(path)) = Location::parse(&config.url) else {
-        return None;
-    };
-    disk::create_dir(&disk::RealDisk, &path).ok().map(|()| path)
+    /// The key with which this member encrypts, as the last request for the status has found it.
+    public_key: String,
 }
 
 impl Archiver {
@@ -142,22 +110,20 @@ impl Archiver {
             times,
             opened: OnceLock::new(),
             record: OnceLock::new(),
-            has_had_peers: AtomicBool::new(false),
+            run: replica::request_ids::random_seed(),
             state: Mutex::default(),
             stop_requested: Condvar::new(),
             upload_ended: Condvar::new(),
             is_stopping: AtomicBool::new(false),
             threads: Mutex::default(),
             reading: Arc::default(),
+            listing: Arc::default(),
         }
     }
 
     /// Starts the threads. The member must have caught up.
     pub fn start(self: &Arc<Self>, replica: &Arc<Replica>, runtime: &Handle) {
         self.state.lock().is_starting = true;
-        if self.is_in_data_dir(replica) {
-            tracing::warn!("the archive is in the data directory, and would be lost with it");
-        }
         type Work = fn(&Archiver, &Arc<Replica>, &Handle);
         for (name, work) in [
             ("archive-upload", Self::upload as Work),
@@ -185,16 +151,6 @@ impl Archiver {
         self.upload_ended.notify_all();
     }
 
-    fn is_in_data_dir(&self, replica: &Replica) -> bool {
-        let (Ok(Location::Directory(path)), Ok(data_dir)) = (
-            Location::parse(&self.config.url),
-            replica.config.data_dir.canonicalize(),
-        ) else {
-            return false;
-        };
-        path.canonicalize().unwrap_or(path).starts_with(data_dir)
-    }
-
     /// Uploads the last changes if that is quick, and ends the threads.
     pub fn stop(&self) {
         let threads = std::mem::take(&mut *self.threads.lock());
@@ -211,9 +167,6 @@ impl Archiver {
             opened.bucket.close();
         }
         threads.into_iter().for_each(|thread| drop(thread.join()));
-        if let Some(record) = self.record.get() {
-            record.end();
-        }
     }
 
     /// The last revision that is known to be archived.
@@ -222,7 +175,7 @@ impl Archiver {
             .lock()
             .archived
             .as_ref()
-            .map_or(0, |archived| archived.revision)
+            .map_or(0, |it| it.position.revision)
     }
 
     /// This member's history, or why it has none. Blocks if the first upload has not found that out yet.
@@ -244,17 +197,14 @@ impl Archiver {
 
     /// Compares the archive with the store now. Blocks until that is done.
     pub fn check(&self, replica: &Arc<Replica>, runtime: &Handle) -> Result<ArchiveCheck, Error> {
-        contained(|| {
-            let (_, opened) = (self.archived()?, self.open()?);
-            let mut upkeep = opened.upkeep.lock();
-            let check = self.as_member(replica, runtime, true, |member| {
-                upkeep.check(member, &opened.uploader)
-            })?;
-            self.record(replica).set_compared();
-            self.note_end(opened);
-            self.compute_status(replica, runtime);
-            Ok(check)
-        })
+        let (_, opened) = (self.archived()?, self.opened.get().ok_or(Error::NoResponse)?);
+        let upkeep = opened.upkeep.lock();
+        let check = self.as_member(replica, runtime, true, |member| {
+            upkeep.check(member, &opened.uploader)
+        })?;
+        self.note_end(replica, opened);
+        self.compute_status(replica, runtime);
+        Ok(check)
     }
 
     fn note_leader(&self, replica: &Replica) {
@@ -262,14 +212,23 @@ impl Archiver {
         self.state.lock().has_no_leader = has_no_leader;
     }
 
-    /// Publishes the end of the archive after an upload by the upkeep, without waiting for the next upload.
-    fn note_end(&self, opened: &Opened) {
-        if let Some(archived) = opened.uploader.try_lock().and_then(|it| it.archived()) {
+    /// Publishes and records the end of the archive. If the other thread uploads, it does that afterwards.
+    fn note_end(&self, replica: &Replica, opened: &Opened) {
+        let Some(uploader) = opened.uploader.try_lock() else {
+            return;
+        };
+        if let Some(archived) = uploader.archived() {
+            if archived.has_begun() {
+                let entry = Entry::new(archived.history.name, &self.config.url);
+                self.record(replica).change(|record| record.entry = entry);
+            }
             self.state.lock().archived = Some(archived);
         }
+        self.upload_ended.notify_all();
     }
 
-    /// Plans a restore, and compares it with the cluster. The result also counts for the metrics, and sets off a repair.
+    /// Plans a restore, and compares it with the cluster. The result also counts for the metrics, and sets
+    /// off a repair.
     fn compute_status(&self, replica: &Arc<Replica>, runtime: &Handle) -> Status {
         let compute = |member: &Member<'_>| self.archived()?.status(member, &self.settings());
         let computed = self.as_member(replica, runtime, false, compute);
@@ -278,8 +237,7 @@ impl Archiver {
         let status = computed.unwrap_or_else(|error| state.status_with(error));
         let has_failed_before = state.status.as_ref().is_some_and(|(it, _)| !it.passes());
         state.status_pause = if status.passes() {
-            let is_uploader = status.summary.uploader == replica.id.0;
-            period * if is_uploader { 1 } else { STANDBY_PERIODS }
+            period * STATUS_PERIODS
         } else if has_failed_before {
             (state.status_pause * 2).clamp(self.settings().intervals(1), period)
         } else {
@@ -294,53 +252,47 @@ impl Archiver {
     }
 
     fn record(&self, replica: &Replica) -> &Record {
-        self.record.get_or_init(|| {
-            let run = replica::request_ids::random_seed();
-            let dir = replica::data_dir_of(&replica.config).store();
-            Record::begin(
-                &dir,
-                run,
-                replica.last_index_at_start,
-                replica.config.force_new_cluster,
-            )
-        })
+        self.record
+            .get_or_init(|| Record::read(&replica::data_dir_of(&replica.config).store()))
     }
 
-    fn open(&self) -> Result<&Opened, Error> {
+    /// `pending` keeps an attempt that hangs, so that no second one is started.
+    fn open(&self, replica: &Replica, pending: &mut Option<storage::Opening>) -> Result<&Opened, Error> {
         if let Some(opened) = self.opened.get() {
             return Ok(opened);
         }
-        create_directory(&self.config);
-        let bucket = bucket::open(&self.config.url)?;
-        let settings = self.settings();
+        let attempt = pending
+            .take()
+            .unwrap_or_else(|| storage::open(self.config.url.clone(), &replica.config));
+        let result = storage::wait(&attempt, storage::OPEN_WAIT);
+        *pending = matches!(result, Err(Error::NoResponse)).then_some(attempt);
+        let ((bucket, is_in_data_dir), settings) = (result?, self.settings());
+        if is_in_data_dir {
+            tracing::warn!("the archive is in the data directory, and would be lost with it");
+        }
         let archive = Archive::new(bucket.clone(), self.config.key_file.clone());
         Ok(self.opened.get_or_init(|| Opened {
             bucket,
+            is_in_data_dir,
             uploader: Mutex::new(Uploader::new(archive, settings)),
             upkeep: Mutex::new(Upkeep::new(settings)),
         }))
     }
 
     fn upload(&self, replica: &Arc<Replica>, runtime: &Handle) {
-        let mut is_last = false;
+        let (mut is_last, mut pending) = (false, None);
         loop {
             self.state.lock().behind_since.get_or_insert_with(Instant::now);
             let step = |member: &Member<'_>| {
-                let mut uploader = self.open()?.uploader.lock();
+                let opened = self.open(replica, &mut pending)?;
                 let step = if is_last {
                     Uploader::last_step
                 } else {
                     Uploader::step
                 };
-                step(&mut uploader, member)?;
-                let archived = uploader.archived();
-                if let Some(archived) = archived
-                    .as_ref()
-                    .filter(|it| member.last_history != Some(it.history.name))
-                {
-                    self.record(replica).set_history(archived.history.name);
-                }
-                Ok(archived)
+                let result = step(&mut opened.uploader.lock(), member);
+                self.note_end(replica, opened);
+                result
             };
             self.note_leader(replica);
             self.end_upload(self.as_member(replica, runtime, false, step), is_last);
@@ -348,12 +300,16 @@ impl Archiver {
                 return;
             }
             is_last = !self.wait(self.config.interval);
+            // A storage that was never opened gets no last upload, which could only delay the stop.
+            if is_last && self.opened.get().is_none() {
+                return self.end_upload(Err(Error::Interrupted), true);
+            }
         }
     }
 
-    fn end_upload(&self, result: Result<Option<Archived>, Error>, is_last: bool) {
+    fn end_upload(&self, result: Result<(), Error>, is_last: bool) {
         let mut state = self.state.lock();
-        let result = result.map(|archived| (state.archived, state.behind_since) = (archived, None));
+        state.behind_since.take_if(|_| result.is_ok());
         if result.is_ok() && state.upload_error.is_some() {
             tracing::info!("the archive works again");
             state.status_pause = Duration::ZERO;
@@ -364,27 +320,27 @@ impl Archiver {
     }
 
     fn keep_up(&self, replica: &Arc<Replica>, runtime: &Handle) {
+        let mut asked_at = Instant::now();
         // A first base is due soon, even if uploads are rare.
         while self.wait(self.config.interval.min(Duration::from_secs(1))) {
+            if asked_at.elapsed() >= self.settings().upkeep_period()
+                || self.peer_retention(replica) == Duration::MAX
+            {
+                self.ask_peers(replica, runtime);
+                asked_at = Instant::now();
+            }
             let Some(opened) = self.opened.get() else {
                 continue;
             };
             self.note_leader(replica);
-            let (record, mut upkeep) = (self.record(replica), opened.upkeep.lock());
+            let mut upkeep = opened.upkeep.lock();
             let repair = std::mem::take(&mut self.state.lock().repair);
             upkeep.request(repair);
-            // This store may have replaced a wrong one, from which the archive was written.
-            if !record.is_compared() {
-                upkeep.request(Repair::Compare);
-            }
             let result = self.as_member(replica, runtime, true, |member| {
                 upkeep.step(member, &opened.uploader)
             });
             drop(upkeep);
-            if result == Ok(true) {
-                record.set_compared();
-                self.note_end(opened);
-            }
+            self.note_end(replica, opened);
             let mut state = self.state.lock();
             if result != Ok(false) {
                 state.upkeep_error = state.log_failure(result.clone().map(drop));
@@ -393,12 +349,11 @@ impl Archiver {
                 .status
                 .as_ref()
                 .is_none_or(|(_, at)| at.elapsed() >= state.status_pause);
-            let is_outdated = result == Ok(true) && repair == Repair::None && state.is_uploader(replica);
+            let is_outdated = result == Ok(true) && repair == Repair::None;
             let has_work = state.archived.is_some() && (is_due || is_outdated);
             drop(state);
             if has_work {
                 self.compute_status(replica, runtime);
-                self.upload_ended.notify_all();
             }
         }
     }
@@ -445,26 +400,21 @@ impl Archiver {
             }
             !(is_long && is_stopping())
         };
-        let record = self.record(replica);
-        let has_peers = replica.members().len() > 1;
-        record.set_has_peers(has_peers);
         let barrier = async || tokio::time::timeout(CATCH_UP_TIMEOUT, replica.read_barrier()).await;
         let member = Member {
             id: replica.id.0,
             cluster_id: replica.cluster_id.0,
             history_id: history.map(|it| it.id),
-            run: record.run,
-            earlier_runs: &record.earlier_runs,
-            is_alone: !(self.has_had_peers.fetch_or(has_peers, Ordering::SeqCst) || has_peers),
-            is_forced: replica.config.force_new_cluster,
-            last_history: record.history(),
+            is_migrated: history.is_none_or(|it| it.origin == Origin::Earlier),
+            run: self.run,
+            peer_retention: self.peer_retention(replica),
             store: &replica.store,
             timeline: &self.times.timeline,
             catch_up: &|| {
                 !is_stopping() && replica.leader().is_some() && runtime.block_on(barrier()) == Ok(Ok(()))
             },
             is_connected: &|id| replica.peers.active_since(MemberId(id)).is_some(),
-            ask: &|id| self.ask(replica, runtime, id),
+            records: &|| self.ask_peers(replica, runtime),
             proceed: &proceed,
             clock: &|| Now {
                 secs: moment::secs(SystemTime::now()),
@@ -476,12 +426,6 @@ impl Archiver {
 }
 
 impl State {
-    fn is_uploader(&self, replica: &Replica) -> bool {
-        self.archived
-            .as_ref()
-            .is_some_and(|it| it.uploader == replica.id.0)
-    }
-
     /// The last known state of the archive, with the reason why there is no newer one.
     fn status_with(&self, problem: Error) -> Status {
         Status {
@@ -511,8 +455,8 @@ impl State {
     }
 }
 
-/// Lets the store drop compacted changes that are not archived, if they take too much space. The archive then gets a gap,
-/// unless another member has them. The next upload that succeeds restores the hold.
+/// Lets the store drop compacted changes that are not archived, if they take too much space. The archive then
+/// gets a gap, unless another member has them. The next upload that succeeds restores the hold.
 pub async fn limit_hold(replica: Arc<Replica>, archiver: Arc<Archiver>) {
     let mut full_since = None;
     loop {
@@ -563,10 +507,9 @@ mod tests {
 
     #[test]
     fn panic_ends_only_the_archive_and_shows_as_its_error() {
-        assert_eq!(contained::<()>(|| panic!("in a request")), Err(Error::Panicked));
         let archiver = archiver();
         archiver.end_after_panic(|| panic!("in an upload"));
-        archiver.end_upload(Ok(None), true);
+        archiver.end_upload(Ok(()), true);
         assert_eq!(archiver.facts().error, Some(Error::Panicked.to_string()));
         assert!(!archiver.wait(Duration::from_secs(3600)));
     }

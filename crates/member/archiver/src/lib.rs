@@ -7,4 +7,4 @@
 mod archiver;
 pub mod times;
 
-pub use archiver::{Archiver, RUNS_PATH, check, contained, create_directory, limit_hold, write_metrics};
+pub use archiver::{Archiver, RUNS_PATH, check, contained, limit_hold, open_directory, write_metrics};

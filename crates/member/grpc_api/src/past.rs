@@ -23,8 +23,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, KeyRange};
 
-use crate::responses::blocking;
-
 /// Messages that may wait for a client that reads slowly.
 const READ_QUEUE: usize = 4;
 /// A client that takes no message for this time loses its turn.
@@ -63,23 +61,28 @@ impl archive_server::Archive for Past {
         &self,
         request: Request<ArchiveStatusRequest>,
     ) -> Result<Response<ArchiveStatusResponse>, Status> {
-        let (past, (head, _), runtime) = (self.clone(), access::split(request), Handle::current());
-        past.access.require_root(&head).await.map_err(status)?;
-        blocking(move || Ok(Response::new(archiver(&past)?.status(&past.replica, &runtime)))).await?
+        self.access
+            .require_root(&access::split(request).0)
+            .await
+            .map_err(status)?;
+        Ok(Response::new(archiver(self)?.status(&self.replica).await))
     }
 
     async fn check(&self, request: Request<ArchiveCheckRequest>) -> Result<Response<ArchiveCheck>, Status> {
-        let (past, (head, _), runtime) = (self.clone(), access::split(request), Handle::current());
-        past.access.require_root(&head).await.map_err(status)?;
-        let turn = archiver(&past)?.reading.clone().lock_owned().await;
-        let check = move || {
+        self.access
+            .require_root(&access::split(request).0)
+            .await
+            .map_err(status)?;
+        let (archiver, replica, runtime) = (archiver(self)?.clone(), self.replica.clone(), Handle::current());
+        let turn = archiver.reading.clone().lock_owned().await;
+        let check = contained(move || {
             let _turn = turn;
-            archiver(&past)?
-                .check(&past.replica, &runtime)
-                .map(Response::new)
-                .map_err(|error| refusal(&error, true))
-        };
-        blocking(check).await?
+            archiver.check(&replica, &runtime)
+        });
+        check
+            .await
+            .map(Response::new)
+            .map_err(|error| refusal(&error, true))
     }
 
     async fn read(&self, request: Request<ArchiveReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
@@ -94,25 +97,19 @@ impl archive_server::Archive for Past {
         let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
         past.access.may_read(&identity, &range).map_err(status)?;
         let is_root = past.replica.status.auth().require_root(&identity).is_ok();
-        let member = past.clone();
-        let find_history = move || {
-            archiver(&member)?
-                .history()
-                .map_err(|error| refusal(&error, is_root))
-        };
-        let history = blocking(find_history).await??;
-        let turn = archiver(&past)?.reading.clone().lock_owned().await;
+        let archiver = archiver(&past)?.clone();
+        let turn = archiver.reading.clone().lock_owned().await;
         let (sender, receiver) = mpsc::channel(READ_QUEUE);
         let runtime = Handle::current();
-        let reader = tasks::run_blocking(move || {
+        let reader = contained(move || {
             let _turn = turn;
             let send = |message| runtime.block_on(sender.send_timeout(Ok(message), READ_STALL_MAX));
-            contained(|| history.send_changes(&request, &mut |message| send(message).is_ok()))
+            archiver
+                .history()?
+                .send_changes(&request, &mut |message| send(message).is_ok())
         });
-        let failure = stream::once(reader).flat_map(move |result| {
-            let error = result.unwrap_or(Err(Error::Interrupted)).err();
-            stream::iter(error.map(|error| Err(refusal(&error, is_root))))
-        });
+        let failure = stream::once(reader)
+            .flat_map(move |result| stream::iter(result.err().map(|error| Err(refusal(&error, is_root)))));
         let still_permitted = move |message| {
             let current = past.replica.status.auth().identity(&identity.user);
             past.access

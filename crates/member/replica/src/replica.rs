@@ -81,8 +81,6 @@ pub struct Replica {
     pub may_have_published: AtomicBool,
     /// The commit index that the log had when the process started.
     pub commit_at_start: Index,
-    /// The last entry that the data directory had then. No earlier process has applied a later one from it.
-    pub last_index_at_start: Index,
     /// The revision at which this member has caught up after its start.
     pub backlog_end: AtomicI64,
     /// When the process started. Lease times count from here.

@@ -127,7 +127,7 @@ pub enum ConfineError {
 /// and before other threads start.
 pub fn confine(config: &Config) -> Result<Confined, ConfineError> {
     create_directories(config)?;
-    let confined = AllowedPaths::of(config).confine()?;
+    let confined = AllowedPaths::of(config).confine(archiver::open_directory(config))?;
     if confined != Confined::NotAtAll {
         tls::set_permission_hint(PERMISSION_HINT);
     }
@@ -192,7 +192,7 @@ pub fn probe_landlock() -> ExitCode {
         read: [PathBuf::from("/")].into(),
         ..AllowedPaths::default()
     };
-    match paths.confine() {
+    match paths.confine(None) {
         Ok(Confined::Fully | Confined::Partly) => ExitCode::SUCCESS,
         Ok(Confined::NotAtAll) | Err(_) => ExitCode::from(PROBE_REFUSED),
     }
@@ -265,7 +265,6 @@ impl AllowedPaths {
             paths
                 .system
                 .extend(files.flat_map(|file| directories_of_file(&file)));
-            paths.write.extend(archiver::create_directory(archive));
         }
         if config.enable_pprof {
             // Profiles read the names of functions from the binary and its libraries.
@@ -325,7 +324,8 @@ impl AllowedPaths {
         self.read.extend(file.into_iter().flat_map(directories_of_file));
     }
 
-    fn confine(&self) -> Result<Confined, ConfineError> {
+    /// The directory of the archive is open already, because a call with its path may hang.
+    fn confine(&self, archive: Option<fs::File>) -> Result<Confined, ConfineError> {
         let mut rules = Ruleset::default()
             .handle_access(AccessFs::from_all(VERSION))?
             .create()?;
@@ -340,6 +340,9 @@ impl AllowedPaths {
             .flat_map(|(paths, access)| paths.iter().map(move |path| (path, *access)))
         {
             rules = rules.add_rule(rule(PathFd::new(path)?, path, access))?;
+        }
+        if let Some(directory) = archive {
+            rules = rules.add_rule(PathBeneath::new(directory, WRITE))?;
         }
         for path in &self.system {
             if let Ok(open) = PathFd::new(path) {
@@ -540,7 +543,7 @@ mod tests {
                 .map(PathBuf::from)
                 .collect(),
         };
-        let thread = std::thread::spawn(move || match paths.confine().unwrap() {
+        let thread = std::thread::spawn(move || match paths.confine(None).unwrap() {
             Confined::NotAtAll => eprintln!("this kernel has no Landlock"),
             _ => std::thread::spawn(move || check(&data, &certs, &other, &sockets))
                 .join()

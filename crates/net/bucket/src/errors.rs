@@ -13,7 +13,8 @@ pub(crate) const NO_AUTHORITIES: &str = "No CA certificates";
 /// Begins the text of a timeout.
 pub(crate) const NO_PROGRESS: &str = "no progress";
 
-/// Words of an error and their cure, in which `*` stands for the variables of the cloud. The first that fits counts.
+/// Words of an error and their cure, in which `*` stands for the variables of the cloud. The first that fits
+/// counts.
 const CURES: [(&[&str], &str); 13] = [
     (
         &["NoSuchBucket", "ContainerNotFound", "404 Not Found"],
@@ -82,8 +83,9 @@ pub(crate) fn explain(location: &Location, what: &str, error: &object_store::Err
         .iter()
         .filter(|it| it.is_secret() && it.value.len() >= SECRET_LEN_MIN);
     let text = one_line(&secrets.fold(with_causes(error), |text, it| text.replace(&it.value, "***")));
+    let start: String = text.chars().take(TEXT_CHARS_MAX).collect();
     archive::Error::Bucket(format!(
-        "cannot {what} {location}: {} ({text})",
+        "cannot {what} {location}: {} ({start})",
         cure(location, &text)
     ))
 }
@@ -129,14 +131,13 @@ fn one_line(text: &str) -> String {
         _ => word,
     });
     let line = words.collect::<Vec<_>>().join(" ");
-    let printable = line.chars().filter(|it| !it.is_control());
-    printable.take(TEXT_CHARS_MAX).collect()
+    line.chars().filter(|it| !it.is_control()).collect()
 }
 
 fn cure(location: &Location, text: &str) -> String {
     let Some(prefix) = location.variable_prefix() else {
         let cure = if text.contains("Permission denied") {
-            "open the directory to this user; if it was mounted after a member's start, restart the member, \
+            "open the directory to this user; if it was missing or hung at a member's start, restart the member, \
              because --confine-files hides it"
         } else if text.contains("No such file") {
             "the directory does not exist; mount its volume, or create it for a new archive"
@@ -185,6 +186,16 @@ mod tests {
         let text = explain(&location, "delete from", &error).to_string();
         assert!(text.contains("the permission is missing"), "{text}");
         assert!(!is_transient(&location, &error), "{text}");
+    }
+
+    #[test]
+    fn bucket_error_has_the_cure_even_if_its_cause_is_cut_off() {
+        let (location, error) = failure(&format!("{} 403 Forbidden", "name, ".repeat(200)));
+        let text = explain(&location, "remove from", &error).to_string();
+        assert!(
+            text.contains("the permission is missing") && !text.contains("403"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -7,7 +7,8 @@
 //! | `gs://BUCKET/PREFIX` | `GOOGLE_*`, or the same |
 //! | `az://CONTAINER/PREFIX` | `AZURE_*`, or the same |
 //!
-//! A bucket has a runtime of its own, which runs only while a call blocks. So it must not be called by a task.
+//! A bucket has a runtime of its own, which runs only while a call blocks. So it must not be called by a
+//! task.
 
 // This crate uses the network and reads the environment.
 #![allow(clippy::disallowed_methods)]
@@ -16,9 +17,10 @@ mod errors;
 mod location;
 mod variables;
 
+use std::cell::RefCell;
 use std::fs::{DirBuilder, File, Permissions};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,6 +44,8 @@ const OBJECT_BYTES_MAX: u64 = 1 << 30;
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The progress of an upload can't be seen, so it gets the time that this rate needs: 250 kbit/s.
 const UPLOAD_BYTES_PER_SEC_MIN: u64 = 32 << 10;
+/// A call on a directory that hangs keeps its thread.
+const FILE_THREADS_MAX: usize = 16;
 /// The names that are removed with one deadline.
 const REMOVALS_MAX: usize = 100;
 
@@ -72,7 +76,7 @@ struct Objects {
     runtime: Option<Runtime>,
     is_closed: watch::Sender<bool>,
     on_retry: Option<OnRetry>,
-    written: Mutex<Vec<(String, u64)>>,
+    written: Mutex<Vec<(String, u32)>>,
 }
 
 impl Objects {
@@ -80,6 +84,7 @@ impl Objects {
         let location = Location::parse(url).map_err(Error::Bucket)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .thread_name("archive-files")
+            .max_blocking_threads(FILE_THREADS_MAX)
             .enable_all()
             .build();
         Ok(Objects {
@@ -144,7 +149,8 @@ impl Objects {
         Ok(())
     }
 
-    /// Like [`Self::put`], but a file and its new directories are open only to their owner.
+    /// Like [`Self::put`], but a file and its new directories are open only to their owner. That is the owner
+    /// of the directory above, if this process may give them away: root runs tools on the members' archive.
     async fn put_private(&self, name: &str, content: Bytes) -> object_store::Result<()> {
         let Location::Directory(root) = &self.location else {
             return self.put(name, content).await;
@@ -153,25 +159,34 @@ impl Objects {
         let (file, same_file) = (root.join(name), root.join(name));
         let _ = tasks::run_blocking(move || create_private_parents(file)).await;
         self.put(name, content).await?;
-        let restrict = move || std::fs::set_permissions(same_file, Permissions::from_mode(0o600));
+        let restrict = move || {
+            std::fs::set_permissions(&same_file, Permissions::from_mode(0o600))?;
+            inherit_owner(&same_file)
+        };
         let _ = tasks::run_blocking(restrict).await;
         Ok(())
     }
 }
 
 /// Some storages quote an ETag in a response, but not in a list.
-fn tag(bytes: u64, e_tag: Option<String>) -> u64 {
+fn tag(bytes: u64, e_tag: Option<String>) -> u32 {
     let e_tag = e_tag.unwrap_or_default();
-    BuildHasherDefault::<DefaultHasher>::default().hash_one((bytes, e_tag.trim_matches('"')))
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((bytes, e_tag.trim_matches('"'))) as u32
 }
 
 fn create_private_parents(file: PathBuf) -> std::io::Result<()> {
     let missing: Vec<_> = file.ancestors().skip(1).take_while(|it| !it.exists()).collect();
     for dir in missing.into_iter().rev() {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let _ = inherit_owner(dir);
         File::open(dir.join(".."))?.sync_all()?;
     }
     Ok(())
+}
+
+fn inherit_owner(path: &std::path::Path) -> std::io::Result<()> {
+    let above = path.parent().unwrap_or(path).metadata()?;
+    lchown(path, Some(above.uid()), Some(above.gid()))
 }
 
 /// `object_store` panics if it can't form a request.
@@ -195,14 +210,15 @@ async fn in_time<T>(
     })
 }
 
-/// Passes on the items of a stream. It may take any time, as long as they keep coming.
+/// Passes on the items of a stream until `take` returns false. It may take any time, as long as they keep
+/// coming.
 async fn each_in_time<T>(
     mut items: impl Stream<Item = object_store::Result<T>> + Unpin,
-    mut take: impl FnMut(T),
+    mut take: impl FnMut(T) -> bool,
 ) -> object_store::Result<()> {
-    while let Some(item) = in_time(STALL_MAX, async { items.next().await.transpose() }).await? {
-        take(item);
-    }
+    while let Some(item) = in_time(STALL_MAX, async { items.next().await.transpose() }).await?
+        && take(item)
+    {}
     Ok(())
 }
 
@@ -232,11 +248,15 @@ impl Bucket for Objects {
                 })),
                 // As a stream, a file would be read in pieces of 8 KiB.
                 Ok(object) if matches!(self.location, Location::Directory(_)) => {
-                    Ok(Ok(Some(object.bytes().await?)))
+                    Ok(Ok(Some(in_time(STALL_MAX, object.bytes()).await?)))
                 }
                 Ok(object) => {
                     let mut content = Vec::with_capacity(object.meta.size as usize);
-                    each_in_time(object.into_stream(), |piece| content.extend_from_slice(&piece)).await?;
+                    let add = |piece: Bytes| {
+                        content.extend_from_slice(&piece);
+                        true
+                    };
+                    each_in_time(object.into_stream(), add).await?;
                     Ok(Ok(Some(content.into())))
                 }
                 Err(object_store::Error::NotFound { .. }) => Ok(Ok(None)),
@@ -245,23 +265,25 @@ impl Bucket for Objects {
         })?
     }
 
-    fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {
+    fn list(&self, dir: &str, after: &str, take: &mut dyn FnMut(Listed) -> bool) -> Result<(), Error> {
+        // Only requests to clouds are repeated. Those list in order, so the next attempt goes on after the
+        // last name.
+        let (after, take) = (RefCell::new(after.to_owned()), RefCell::new(take));
         self.call("list", async || {
-            let objects = match after {
+            let objects = match after.borrow().as_str() {
                 "" => self.store.list(Some(&dir.into())),
                 after => self.store.list_with_offset(Some(&dir.into()), &after.into()),
             };
-            let mut listed = Vec::new();
             let add = |object: object_store::ObjectMeta| {
-                listed.push(Listed {
+                after.replace(object.location.to_string());
+                take.borrow_mut()(Listed {
                     name: object.location.into(),
                     bytes: object.size,
                     secs: object.last_modified.timestamp(),
                     tag: tag(object.size, object.e_tag),
                 })
             };
-            each_in_time(objects, add).await?;
-            Ok(listed)
+            each_in_time(objects, add).await
         })
     }
 
@@ -287,12 +309,12 @@ impl Bucket for Objects {
                     Err(object_store::Error::NotFound { .. }) => Ok(()),
                     result => result.map(drop),
                 });
-                each_in_time(removed, drop).await
+                each_in_time(removed, |()| true).await
             })
         })
     }
 
-    fn take_written(&self) -> Vec<(String, u64)> {
+    fn take_written(&self) -> Vec<(String, u32)> {
         std::mem::take(&mut *self.written.lock())
     }
 
@@ -315,6 +337,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn directory_bucket_gives_new_objects_to_the_owner_of_the_archive() {
+        let dir = tempfile::tempdir().unwrap();
+        // Only root can do this. For other users the owner is the same anyway.
+        let _ = lchown(dir.path(), Some(4242), None);
+        let bucket = open(&format!("file://{}", dir.path().display())).unwrap();
+        bucket.create("a/b", Bytes::new()).unwrap();
+        let owner = |name| dir.path().join(name).metadata().unwrap().uid();
+        assert_eq!(["a", "a/b"].map(owner), [owner(""); 2]);
+    }
+
+    #[test]
     fn directory_bucket_never_overwrites_and_lists_after_a_name() {
         let dir = tempfile::tempdir().unwrap();
         let bucket = open(&format!("file://{}", dir.path().display())).unwrap();
@@ -324,11 +357,21 @@ mod tests {
         assert_eq!(bucket.get("a/b/2"), Ok(Some("true".into())));
         let mode = |name| dir.path().join(name).metadata().unwrap().permissions().mode() & 0o777;
         assert_eq!(["a", "a/b", "a/b/1"].map(mode), [0o700, 0o700, 0o600]);
-        let listed = bucket.list("a", "a/b/1").unwrap();
+        let list = |after, goes_on| {
+            let mut listed = Vec::new();
+            let mut take = |it| {
+                listed.push(it);
+                goes_on
+            };
+            bucket.list("a", after, &mut take).unwrap();
+            listed
+        };
+        assert_eq!([true, false].map(|goes_on| list("", goes_on).len()), [2, 1]);
+        let listed = list("a/b/1", true);
         assert!(matches!(&listed[..], [Listed { name, bytes: 4, secs: 1.., .. }] if name == "a/b/2"));
         assert_eq!(bucket.take_written()[1], ("a/b/2".to_owned(), listed[0].tag));
         std::fs::write(dir.path().join("a/b/2"), "other").unwrap();
-        assert_ne!(bucket.list("a", "a/b/1").unwrap()[0].tag, listed[0].tag);
+        assert_ne!(list("a/b/1", true)[0].tag, listed[0].tag);
         assert_eq!(bucket.remove(&["c".into(), "d".into()]), Ok(()));
         assert_eq!(
             (bucket.get("c"), bucket.top_level()),

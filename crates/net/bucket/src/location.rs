@@ -12,7 +12,7 @@ use object_store::client::{DnsFuture, DnsResolver};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
-use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
 use url::Url;
 
 use crate::errors;
@@ -20,12 +20,15 @@ use crate::variables::{self, Variable};
 
 /// Short, because the callers repeat their work, and report errors meanwhile.
 const RETRIES_MAX: usize = 3;
+/// With this pause, the retries last longer than the second in which some storages take one write to a name.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(400);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Names a file with further authorities.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
-/// The variables that name files with credentials or authorities. Tokens among them are replaced while a process runs.
+/// The variables that name files with credentials or authorities. Tokens among them are replaced while a
+/// process runs.
 const FILE_VARIABLES: [&str; 10] = [
     CA_BUNDLE,
     "AWS_WEB_IDENTITY_TOKEN_FILE",
@@ -115,7 +118,8 @@ impl Location {
         let variables = used_variables(url.scheme(), self.variables());
         variables.iter().try_for_each(Variable::check).map_err(invalid)?;
         let options = client_options(&variables).map_err(invalid)?;
-        // A system without authorities can still use an endpoint without TLS, or the authorities of the bundle.
+        // A system without authorities can still use an endpoint without TLS, or the authorities of the
+        // bundle.
         let needs_none = |it: &Variable| it.value.starts_with("http://") || it.name == CA_BUNDLE;
         let bucket = match build(url, &variables, options.clone()) {
             Err(error)
@@ -179,7 +183,10 @@ fn build(
     let retry = RetryConfig {
         max_retries: RETRIES_MAX,
         retry_timeout: RETRY_TIMEOUT,
-        ..RetryConfig::default()
+        backoff: BackoffConfig {
+            init_backoff: RETRY_PAUSE_MIN,
+            ..BackoffConfig::default()
+        },
     };
     macro_rules! build {
         ($builder:expr) => {{

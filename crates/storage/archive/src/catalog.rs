@@ -6,22 +6,31 @@ use std::fmt;
 
 use crate::Listed;
 use crate::descent::{ParentName, ReplacedName};
-use crate::starts::{DISPUTED, StartName};
 
 /// Ends the name of the last part of a base. It is written last and removed first.
 const LAST: &str = "-last";
 
+/// Sections are merged at most twice, usually into minutes and then into hours.
+pub(crate) const LEVEL_MAX: u8 = 2;
+
 /// An object with consecutive sections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     /// The number of merges that its sections have been through.
     pub level: u8,
     pub first: u64,
     pub last: u64,
     pub bytes: u64,
+    pub tag: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Part {
+    pub bytes: u64,
+    pub tag: u32,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BaseName {
     /// The base is the state at the end of this section.
     pub sequence: u64,
@@ -31,11 +40,10 @@ pub(crate) struct BaseName {
     pub member: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Base {
     pub name: BaseName,
-    /// The sizes of the listed parts.
-    pub parts: BTreeMap<u32, u64>,
+    pub parts: BTreeMap<u32, Part>,
     /// `None` while it is being written or removed.
     pub last_part: Option<u32>,
     /// When its newest part was written, by the clock of the storage.
@@ -58,10 +66,8 @@ pub(crate) struct Catalog {
     pub checks: Vec<CheckName>,
     pub parent: Option<ParentName>,
     pub replaced: Vec<ReplacedName>,
-    pub starts: Vec<StartName>,
-    pub is_disputed: bool,
-    /// The [`Listed::tag`] of each object, by its full name.
-    pub tags: BTreeMap<String, u64>,
+    /// Objects with changes that begin before this section were not listed.
+    pub listed_from: u64,
     pub bytes: u64,
     pub objects: u64,
     /// When the newest object was written, by the clock of the storage.
@@ -72,21 +78,23 @@ impl Changes {
     /// The name of a new section follows from its number alone, so only one member can create it.
     pub fn single(sequence: u64) -> Self {
         Changes {
-            level: 0,
             first: sequence,
             last: sequence,
-            bytes: 0,
+            ..Changes::default()
         }
     }
 
-    fn parse(level: &str, name: &str, bytes: u64) -> Option<Self> {
+    /// `None` for other objects.
+    pub fn of(listed: &Listed) -> Option<Self> {
+        let (level, name) = listed.name.split_once("/changes/")?.1.split_once('/')?;
         let (first, last) = name.split_once('-').unwrap_or((name, name));
         let (level, first, last) = (level.parse().ok()?, first.parse().ok()?, last.parse().ok()?);
         (0 < first && first <= last && last < u64::MAX / 2).then_some(Changes {
             level,
             first,
             last,
-            bytes,
+            bytes: listed.bytes,
+            tag: listed.tag,
         })
     }
 }
@@ -142,7 +150,7 @@ impl Base {
     }
 
     pub fn bytes(&self) -> u64 {
-        self.parts.values().sum()
+        self.parts.values().map(|it| it.bytes).sum()
     }
 }
 
@@ -166,54 +174,49 @@ impl fmt::Display for CheckName {
 }
 
 impl Catalog {
-    /// The names begin with the history's directory.
-    pub fn of(listed: &[Listed]) -> Catalog {
-        let (mut catalog, mut bases) = (Catalog::default(), BTreeMap::new());
-        for Listed {
-            name,
-            bytes,
-            secs,
-            tag,
-        } in listed
-        {
-            catalog.tags.insert(name.clone(), *tag);
-            catalog.written_secs = catalog.written_secs.max(*secs);
-            (catalog.bytes, catalog.objects) = (catalog.bytes + bytes, catalog.objects + 1);
-            match name.split('/').collect::<Vec<_>>()[1..] {
-                ["changes", level, name] => catalog.changes.extend(Changes::parse(level, name, *bytes)),
-                ["checks", name] => catalog.checks.extend(CheckName::parse(name)),
-                // Members that begin a history at once may name different places. The earliest is shared for sure.
-                ["parent", name] => {
-                    catalog.parent = catalog.parent.into_iter().chain(ParentName::parse(name)).min()
-                }
-                ["replaces", name] => catalog.replaced.extend(ReplacedName::parse(name)),
-                ["starts", name] => catalog.starts.extend(StartName::parse(name)),
-                [DISPUTED] => catalog.is_disputed = true,
-                ["bases", name, part] => {
-                    let (Some(name), Ok(number)) =
-                        (BaseName::parse(name), part.trim_end_matches(LAST).parse())
-                    else {
-                        continue;
-                    };
-                    let base = bases.entry(name).or_insert(Base {
-                        name,
-                        parts: BTreeMap::new(),
-                        last_part: None,
-                        written_secs: 0,
+    /// The name begins with the history's directory. [`Self::sort`] has to follow.
+    pub fn add(&mut self, listed: &Listed) {
+        let Listed { bytes, secs, tag, .. } = *listed;
+        self.written_secs = self.written_secs.max(secs);
+        (self.bytes, self.objects) = (self.bytes + bytes, self.objects + 1);
+        self.changes.extend(Changes::of(listed));
+        match listed.name.split('/').collect::<Vec<_>>()[1..] {
+            ["checks", name] => self.checks.extend(CheckName::parse(name)),
+            // Members that begin a history at once may name different places. The earliest is shared for
+            // sure.
+            ["parent", name] => self.parent = self.parent.into_iter().chain(ParentName::parse(name)).min(),
+            ["replaces", name] => self.replaced.extend(ReplacedName::parse(name)),
+            ["bases", name, part] => {
+                let (Some(name), Ok(number)) = (BaseName::parse(name), part.trim_end_matches(LAST).parse())
+                else {
+                    return;
+                };
+                let at = self
+                    .bases
+                    .binary_search_by_key(&name, |it| it.name)
+                    .unwrap_or_else(|at| {
+                        self.bases.insert(
+                            at,
+                            Base {
+                                name,
+                                ..Base::default()
+                            },
+                        );
+                        at
                     });
-                    base.written_secs = base.written_secs.max(*secs);
-                    base.parts.insert(number, *bytes);
-                    base.last_part = part.ends_with(LAST).then_some(number).or(base.last_part);
-                }
-                _ => {}
+                let base = &mut self.bases[at];
+                base.written_secs = base.written_secs.max(secs);
+                base.parts.insert(number, Part { bytes, tag });
+                base.last_part = part.ends_with(LAST).then_some(number).or(base.last_part);
             }
+            _ => {}
         }
-        catalog
-            .changes
-            .sort_by_key(|it| (it.first, Reverse(it.last), Reverse(it.level)));
-        catalog.checks.sort();
-        catalog.bases = bases.into_values().collect();
-        catalog
+    }
+
+    pub fn sort(&mut self) {
+        self.changes
+            .sort_unstable_by_key(|it| (it.first, Reverse(it.last), Reverse(it.level)));
+        self.checks.sort();
     }
 
     /// The objects that have all listed sections. The others are covered by one of these.
@@ -253,6 +256,14 @@ impl Catalog {
         self.bases.iter().map(|it| it.name).chain(checked)
     }
 
+    pub fn has_failed_check(&self, base: BaseName) -> bool {
+        self.checks.iter().any(|it| it.has_failed && it.base == base)
+    }
+
+    pub fn newest_base(&self) -> Option<&Base> {
+        self.complete_bases().next_back()
+    }
+
     /// False if the history may still be waiting for its first base.
     pub fn has_begun(&self) -> bool {
         self.bases.iter().any(|it| it.last_part.is_some())
@@ -282,7 +293,7 @@ impl Catalog {
             .filter_map(|base| Some(base.part(base.missing_part()?)));
         let start = self
             .complete_bases()
-            .next()
+            .find(|base| base.name.sequence >= self.listed_from)
             .map_or(u64::MAX / 2, |base| base.name.sequence);
         let mut next = start + 1;
         let sections = self.needed().filter(|it| it.last > start).filter_map(|it| {
@@ -312,12 +323,16 @@ mod tests {
             "changes/0/x",
             "notes.txt",
         ];
-        let catalog = Catalog::of(&names.map(|name| Listed {
-            name: format!("h/{name}"),
-            bytes: 1,
-            secs: 0,
-            tag: 0,
-        }));
+        let mut catalog = Catalog::default();
+        for name in names.iter().rev() {
+            catalog.add(&Listed {
+                name: format!("h/{name}"),
+                bytes: 1,
+                secs: 0,
+                tag: 0,
+            });
+        }
+        catalog.sort();
         let following: Vec<_> = catalog.following(1).map(|it| it.to_string()).collect();
         assert_eq!(following, names[3..5]);
         assert_eq!(

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use mvcc::KvFields;
-use store::{Snapshot, Tables};
+use store::Snapshot;
 
 use crate::catalog::{Base, Catalog};
 use crate::format::Kind;
@@ -63,7 +63,8 @@ impl HistoryDirectory {
             .map(drop)
     }
 
-    /// Compares the state at the end of a section with a snapshot. It needs no files, and some 20 bytes for each key.
+    /// Compares the state at the end of a section with a snapshot. It needs no files, and some 20 bytes for
+    /// each key.
     pub(crate) fn compare(
         &self,
         member: &Member<'_>,
@@ -71,27 +72,24 @@ impl HistoryDirectory {
         base: &Base,
         (snapshot, sequence): (&Snapshot, u64),
     ) -> Result<(), Error> {
-        let (mut keys, mut tables) = (CurrentKeys::default(), Tables::new());
+        let mut keys = CurrentKeys::default();
         let mut sink = |kind| {
-            match kind {
-                Kind::Change(change) => keys.add(change.tombstone, &change.kv)?,
-                other => other.apply_to(&mut tables),
+            if let Kind::Change(change) = kind {
+                keys.add(change.tombstone, &change.kv)?;
             }
             member.step()
         };
-        let reached = self
-            .replay(&whole(catalog, sequence), base, &mut sink, &mut |_, _| Ok(()))?
-            .mark;
+        let reached = self.replay(&whole(catalog, sequence), base, &mut sink, &mut |_, _| Ok(()))?;
         let archived = keys.take_digest();
         for change in snapshot.changes() {
-            let change = change.map_err(Error::of_store)?;
+            let change = change?;
             keys.add(change.tombstone, &change.kv)?;
             member.step()?;
         }
         let revision = snapshot.commit().revision;
-        let what = if (reached.revision, archived) != (revision, keys.take_digest()) {
+        let what = if (reached.mark.revision, archived) != (revision, keys.take_digest()) {
             "the keys"
-        } else if state_transfer::digest_tables(&tables) != state_transfer::digest_tables(snapshot.tables()) {
+        } else if reached.tables != state_transfer::digest_tables(snapshot.tables()) {
             "the leases, alarms, users or roles"
         } else {
             return Ok(());
@@ -118,10 +116,7 @@ struct CurrentKeys(HashMap<u64, u64>);
 impl CurrentKeys {
     fn add(&mut self, tombstone: bool, kv: &[u8]) -> Result<(), Error> {
         let mut hasher = DefaultHasher::new();
-        KvFields::parse(kv)
-            .map_err(Error::of_store)?
-            .key
-            .hash(&mut hasher);
+        KvFields::parse(kv)?.key.hash(&mut hasher);
         let key = hasher.finish();
         crc32c::crc32c(kv).hash(&mut hasher);
         if tombstone {

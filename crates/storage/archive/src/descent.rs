@@ -1,8 +1,8 @@
 //! How the histories of an archive descend from each other, and which of them a restore means.
 //!
-//! The descent is in the names of objects, so that no clock, key or failed read can choose among histories. A history that
-//! began with all of its parent *replaces* it, until the parent gets another section. A restore without flags needs
-//! exactly one history that is not replaced.
+//! The descent is in the names of objects, so that no clock, key or failed read can choose among histories. A
+//! history that began with all of its parent *replaces* it, until the parent gets another section. A restore
+//! without flags needs exactly one history that is not replaced.
 
 use std::fmt;
 
@@ -13,9 +13,11 @@ use crate::catalog::Catalog;
 use crate::replay::Plan;
 use crate::{Archive, Error, HistoryDirectory, HistoryName, Target};
 
-/// The row of table `meta` with the newest history that the archive had at the restore. It permits a cluster to add one.
+/// The row of table `meta` with the newest history that the archive had at the restore. It permits a cluster
+/// to add one.
 pub(crate) const ORIGIN_ROW: &[u8] = b"keelsonArchiveOrigin";
-/// The row with the [`Fork`] from which a cluster was restored, and the parent's last section if nothing was left out.
+/// The row with the [`Fork`] from which a cluster was restored, and the parent's last section if nothing was
+/// left out.
 pub(crate) const FORK_ROW: &[u8] = b"keelsonArchiveFork";
 
 /// The place up to which a history shares the past of another.
@@ -53,10 +55,18 @@ pub struct Selection {
     pub history: HistoryDirectory,
     /// The highest revision in the names of any history.
     pub highest_revision: i64,
-    /// The revisions with which restored histories have begun.
-    pub first_revisions: Vec<i64>,
+    pub restored: Vec<RestoredHistory>,
     /// Histories that were lost before their first base.
     pub skipped: Vec<HistoryName>,
+}
+
+/// A history that began with a restore from another.
+#[derive(Clone, Copy)]
+pub struct RestoredHistory {
+    pub history: HistoryName,
+    pub fork: Fork,
+    /// The revision with which it began, after the bump.
+    pub first_revision: i64,
 }
 
 impl Archive {
@@ -79,6 +89,16 @@ impl Archive {
             (None, history) => history?,
         };
         let is_skipped = |(_, it): &&(HistoryDirectory, Catalog)| name.is_none() && !it.has_begun();
+        // A copy has the lineage of its parent.
+        let restored = |(it, catalog): &(HistoryDirectory, Catalog)| {
+            let ParentName { fork, first_revision } =
+                catalog.parent.filter(|name| name.fork.parent.id != it.name.id)?;
+            Some(RestoredHistory {
+                history: it.name,
+                fork,
+                first_revision,
+            })
+        };
         Ok(Selection {
             history,
             highest_revision: descent
@@ -87,11 +107,7 @@ impl Archive {
                 .map(|(_, it)| it.highest_revision())
                 .max()
                 .unwrap_or(0),
-            first_revisions: descent
-                .0
-                .iter()
-                .filter_map(|(_, it)| Some(it.parent?.first_revision))
-                .collect(),
+            restored: descent.0.iter().filter_map(restored).collect(),
             skipped: descent
                 .0
                 .iter()
@@ -115,7 +131,7 @@ impl Archive {
     pub(crate) fn descent(&self) -> Result<Descent, Error> {
         let mut all = Vec::new();
         for history in self.histories()? {
-            let catalog = history.catalog()?;
+            let catalog = history.recent_catalog()?;
             // Some storages go on listing a directory after its objects were removed.
             all.extend((catalog.objects > 0).then_some((history, catalog)));
         }
@@ -193,6 +209,15 @@ impl Descent {
         Ok(found)
     }
 
+    /// The fork of a cluster that was restored from this archive, and the parent's last section if the
+    /// restore has left nothing out.
+    pub fn restored_from(&self, tables: &Tables) -> Option<(Fork, Option<u64>)> {
+        let row = tables.get(&Table::Meta)?.get(FORK_ROW)?;
+        let (fork, sequence) = Fork::parse(str::from_utf8(row).ok()?)?;
+        self.catalog(fork.parent)?;
+        Some((fork, u64::try_from(sequence).ok().filter(|it| *it > 0)))
+    }
+
     /// The generation of a new history. Those of removed histories that others still name are not used again.
     pub fn next_generation(&self) -> u32 {
         let names = self.0.iter().flat_map(|(history, catalog)| {
@@ -263,13 +288,6 @@ impl Fork {
             Target::Revision(revision) => revision <= self.revision,
             Target::Time(secs) => secs <= self.secs,
         }
-    }
-
-    /// The fork of a restored cluster, and the parent's last section if the restore has left nothing out.
-    pub(crate) fn of_restored(tables: &Tables) -> Option<(Fork, Option<u64>)> {
-        let row = tables.get(&Table::Meta)?.get(FORK_ROW)?;
-        let (fork, sequence) = Fork::parse(str::from_utf8(row).ok()?)?;
-        Some((fork, u64::try_from(sequence).ok().filter(|it| *it > 0)))
     }
 
     pub(crate) fn with(&self, number: impl fmt::Display) -> String {

@@ -44,16 +44,12 @@ pub enum Error {
     #[error("a copy of this cluster has taken over history {0}; stop the copy, or give it another URL")]
     Diverged(String),
     #[error(
-        "another copy of a member's data directory has run since the one in this cluster, so this member does not write to history {0}. If this cluster is a copy, give it another URL; if only one member has old data, the next put ends this"
+        "history {0} has vanished from this URL, so nothing is written there; mount the volume or put the objects back, or give all members another URL to begin anew"
     )]
-    Displaced(String),
-    #[error(
-        "only member {0:x} can confirm that the archive is this cluster's and not a copy's, and it does not respond; start it, or remove it"
-    )]
-    Unconfirmed(u64),
+    Vanished(String),
     #[error("the archive lacks the changes of the last {secs} s")]
     Behind { secs: i64 },
-    #[error("{error}; use --history for one that has it: {names}")]
+    #[error("{error}; use --history for one that has it, in etcdctl with --from=URL: {names}")]
     Elsewhere { error: Box<Error>, names: String },
     #[error("there is no archive at this URL, but other files, such as {0:?}; check the prefix")]
     NoArchive(String),
@@ -79,14 +75,14 @@ pub enum Error {
     Lagging,
     #[error("the storage does not respond; check the network and the endpoint")]
     NoResponse,
-    #[error("the archive has not been compared with this member's store yet")]
+    #[error("the archive has not been compared with this member's store yet; try again")]
     NotCompared,
     #[error(
         "the key has changed, and the base that makes the earlier key unnecessary is not written yet; keep that key, and try again"
     )]
     KeyChanged,
-    #[error("{0} objects have changed in the storage, and were not read since; try again")]
-    Unread(usize),
+    #[error("object {0} has changed in the storage, and the archive was not checked since; try again")]
+    Changed(String),
     #[error("a defect has stopped work on the archive; report the panic in the log, and restart the member")]
     Panicked,
     #[error("it was interrupted")]
@@ -97,6 +93,11 @@ impl Error {
     /// Whether other objects than those that were read may still serve.
     pub fn is_damage(&self) -> bool {
         matches!(self, Error::Missing(_) | Error::Damaged { .. })
+    }
+
+    /// Whether it concerns only the object that was read.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.is_damage() || matches!(self, Error::WrongKey { .. })
     }
 
     /// Whether a missing or damaged object has this name in its path, as the parts of a base have the base's.
@@ -121,6 +122,25 @@ impl Error {
         Error::Store(error.to_string())
     }
 }
+
+macro_rules! from_store_errors {
+    ($($cause:ty),*) => {$(
+        impl From<$cause> for Error {
+            fn from(cause: $cause) -> Self {
+                Error::of_store(cause)
+            }
+        }
+    )*};
+}
+
+from_store_errors!(
+    store::LoadError,
+    store::OpenError,
+    store::SyncError,
+    mvcc::Malformed,
+    mvcc::RangeError,
+    mvcc::ReadError
+);
 
 fn describe(nearest: &Nearest) -> String {
     let show = |mark: Mark| format!("revision {} at {}", mark.revision, moment::format(mark.secs));

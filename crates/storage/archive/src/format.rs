@@ -28,13 +28,10 @@ pub(crate) struct Section {
     /// The reason for which a check has failed.
     #[prost(string, tag = "4")]
     pub failure: String,
-    /// The run of the member that has written it. This and the later fields are not in sections that 0.3.0 has written or
-    /// merged, so they can't be a part of a [`Position`].
-    #[prost(fixed64, tag = "5")]
+    /// A random number of the process that has written it. This and the later fields are not in sections that
+    /// 0.3.0 has written or merged, so they can't be a part of a [`Position`].
+    #[prost(fixed64, tag = "9")]
     pub run: u64,
-    /// Whether that member was the only one of its cluster.
-    #[prost(bool, tag = "6")]
-    pub is_alone: bool,
     /// Whether each table change is at its place.
     #[prost(bool, optional, tag = "7")]
     pub has_each_row: Option<bool>,
@@ -43,12 +40,14 @@ pub(crate) struct Section {
     pub tables: Option<u64>,
 }
 
+/// The end of a section.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct Position {
+pub struct Position {
     /// The number of the section that ends here. The first is 1.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// The number of the last section that stands for a gap. Such a section has no events, and the first one is one.
+    /// The number of the last section that stands for a gap. Such a section has no events, and the first one
+    /// is one.
     #[prost(uint64, tag = "2")]
     pub gap: u64,
     /// All changes up to this revision are archived.
@@ -75,7 +74,7 @@ pub(crate) struct Position {
 
 /// The seconds that the marks may have twice, because a clock was set back.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct RepeatedTimes {
+pub struct RepeatedTimes {
     /// The last section in which that has happened.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
@@ -86,7 +85,7 @@ pub(crate) struct RepeatedTimes {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct LastChange {
+pub struct LastChange {
     #[prost(int64, tag = "1")]
     pub main: i64,
     #[prost(uint32, tag = "2")]
@@ -153,10 +152,11 @@ impl From<Kind> for Event {
 }
 
 impl From<Change> for Kind {
-    fn from(change: Change) -> Self {
-        let Change {
+    fn from(
+        Change {
             rev, tombstone, kv, ..
-        } = change;
+        }: Change,
+    ) -> Self {
         Kind::Change(ArchivedChange {
             main: rev.main,
             sub: rev.sub,
@@ -193,7 +193,7 @@ impl Kind {
     }
 
     /// Changes the tables, if this is an event of theirs.
-    pub fn apply_to(self, tables: &mut Tables) {
+    pub fn apply_to(&self, tables: &mut Tables) {
         match self {
             Kind::ClearTables(()) => tables.clear(),
             Kind::Row(row) => {
@@ -201,9 +201,9 @@ impl Kind {
                     return;
                 };
                 // They are copied, so that they do not keep their object in memory.
-                match row.value {
+                match &row.value {
                     Some(value) => {
-                        rows.insert(Bytes::copy_from_slice(&row.key), Bytes::copy_from_slice(&value))
+                        rows.insert(Bytes::copy_from_slice(&row.key), Bytes::copy_from_slice(value))
                     }
                     None => rows.remove(&row.key),
                 };
@@ -217,12 +217,11 @@ impl Kind {
 pub(crate) fn rows_of(tables: &Tables, table: Table) -> impl Iterator<Item = Kind> {
     let rows = tables.get(&table).into_iter().flatten();
     rows.map(move |(key, value)| {
-        TableChange {
-            table,
+        Kind::Row(Row {
+            table: table as u32,
             key: key.clone(),
             value: Some(value.clone()),
-        }
-        .into()
+        })
     })
 }
 

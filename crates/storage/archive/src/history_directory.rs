@@ -4,9 +4,9 @@ use moment::timeline::Mark;
 use prost::Message;
 use proto::keelson::v1::ArchiveCheck;
 
-use crate::catalog::{Base, Catalog, Changes};
+use crate::catalog::{Base, Catalog, Changes, LEVEL_MAX};
 use crate::format::{Object, Position, RepeatedTimes, Section};
-use crate::{Archive, Error, Fork, HistoryName, Keys, Member};
+use crate::{Archive, Error, Fork, HistoryName, Keys, Listed, Member};
 
 #[derive(Clone)]
 pub struct HistoryDirectory {
@@ -28,7 +28,6 @@ pub struct Span {
 pub(crate) struct Head {
     pub position: Position,
     pub run: u64,
-    pub is_alone: bool,
     pub tables: Option<u64>,
 }
 
@@ -37,9 +36,8 @@ pub struct Summary {
     pub spans: Vec<Span>,
     pub bytes: u64,
     pub objects: u64,
-    /// The member that has written the last section, and the revision at its end. 0 if it can't be read.
+    /// The member that has written the last section. 0 if it can't be read.
     pub uploader: u64,
-    pub revision: i64,
     pub last_check: Option<ArchiveCheck>,
     /// Objects that are missing or can't be read.
     pub problems: Vec<Error>,
@@ -83,24 +81,73 @@ impl HistoryDirectory {
             bytes: catalog.bytes,
             objects: catalog.objects,
             uploader: end.uploader,
-            revision: end.revision,
             last_check,
             problems,
         })
     }
 
+    /// Lists all objects.
     pub(crate) fn catalog(&self) -> Result<Catalog, Error> {
-        Ok(Catalog::of(
-            &self.archive.bucket.list(&self.name.to_string(), "")?,
-        ))
+        self.catalog_of([Default::default()], usize::MAX)
+    }
+
+    /// Lists all objects if they are few, and otherwise leaves out the changes before the newest base. So its
+    /// cost does not grow with the history.
+    pub(crate) fn recent_catalog(&self) -> Result<Catalog, Error> {
+        let max = self.archive.listed_max;
+        let whole = self.catalog_of([Default::default()], max)?;
+        if whole.changes.len() <= max {
+            return Ok(whole);
+        }
+        let bases = ("bases".to_owned(), String::new());
+        let names = self.catalog_of([bases.clone()], max)?;
+        let newest = names.newest_base();
+        let sequence = newest.map_or(0, |it| it.name.sequence);
+        // These come first, so that no base or check is of a later section than those that are listed.
+        let others = [bases, (String::new(), "changes/9".into())];
+        let changes = (0..=LEVEL_MAX).map(|level| level_from(level, sequence));
+        Ok(Catalog {
+            listed_from: sequence,
+            ..self.catalog_of(others.into_iter().chain(changes), usize::MAX)?
+        })
     }
 
     /// Lists only the sections from `sequence` on that are not merged. The newest one never is.
     pub(crate) fn catalog_from(&self, sequence: u64) -> Result<Catalog, Error> {
-        let after = self.path(&Changes::single(sequence.saturating_sub(1)).to_string());
-        Ok(Catalog::of(
-            &self.archive.bucket.list(&self.path("changes/0"), &after)?,
-        ))
+        self.catalog_of([level_from(0, sequence)], usize::MAX)
+    }
+
+    /// Lists directories, each after a name, until the catalog has more than `max` objects with changes.
+    fn catalog_of(
+        &self,
+        dirs: impl IntoIterator<Item = (String, String)>,
+        max: usize,
+    ) -> Result<Catalog, Error> {
+        let mut catalog = Catalog::default();
+        for (dir, after) in dirs {
+            self.list(&dir, &after, &mut |listed| {
+                catalog.add(&listed);
+                catalog.changes.len() <= max
+            })?;
+        }
+        catalog.sort();
+        Ok(catalog)
+    }
+
+    pub(crate) fn list(
+        &self,
+        dir: &str,
+        after: &str,
+        take: &mut dyn FnMut(Listed) -> bool,
+    ) -> Result<(), Error> {
+        let after = if after.is_empty() {
+            String::new()
+        } else {
+            self.path(after)
+        };
+        self.archive
+            .bucket
+            .list(self.path(dir).trim_end_matches('/'), &after, take)
     }
 
     pub(crate) fn head_of(&self, catalog: &Catalog) -> Result<Option<Head>, Error> {
@@ -110,13 +157,8 @@ impl HistoryDirectory {
         Ok(self.read_changes(changes)?.last().map(|section| Head {
             position: section.to,
             run: section.run,
-            is_alone: section.is_alone,
             tables: section.tables,
         }))
-    }
-
-    fn position_at(&self, changes: Changes, sequence: u64) -> Result<Position, Error> {
-        Ok(self.read_changes(changes)?[(sequence - changes.first) as usize].to)
     }
 
     /// Reads the last part of a base, which has no events.
@@ -128,11 +170,12 @@ impl HistoryDirectory {
             .ok_or_else(|| Error::damaged(&self.path(&name), "it has no section"))
     }
 
-    /// Reads two objects or a few for each span. Those that can't be read are added to `problems`. A span begins with a
-    /// base that the present keys open.
+    /// Reads two objects or a few for each span. Those that can't be read are added to `problems`. A span
+    /// begins with a base that the present keys open.
     pub(crate) fn spans(&self, catalog: &Catalog, problems: &mut Vec<Error>) -> Result<Vec<Span>, Error> {
         let mut spans: Vec<Span> = Vec::new();
-        for base in catalog.complete_bases() {
+        let is_listed = |base: &&Base| base.name.sequence >= catalog.listed_from;
+        for base in catalog.complete_bases().filter(is_listed) {
             match spans.last_mut() {
                 Some(span) if base.name.sequence <= span.end.sequence => span.bases.push(base.clone()),
                 _ => {
@@ -140,6 +183,15 @@ impl HistoryDirectory {
                         spans.push(self.span_from(base, start, catalog, problems)?);
                     }
                 }
+            }
+        }
+        // Where the changes are not listed, only gaps end a span, and it is known up to its last base.
+        for base in catalog.complete_bases().rev().filter(|it| !is_listed(it)) {
+            if let Some(span) = spans.first_mut().filter(|it| it.end.gap <= base.name.sequence) {
+                span.first = base.mark();
+                span.bases.insert(0, base.clone());
+            } else if let Some(start) = note_unreadable(self.read_base_end(base), problems)? {
+                spans.insert(0, self.span_from(base, start, catalog, problems)?);
             }
         }
         Ok(spans)
@@ -159,7 +211,10 @@ impl HistoryDirectory {
             .find(|it| it.last >= last)
             .filter(|_| last > start)
         {
-            match note_unreadable(self.position_at(changes, last), problems)? {
+            let position = self
+                .read_changes(changes)
+                .map(|it| it[(last - changes.first) as usize].to);
+            match note_unreadable(position, problems)? {
                 Some(position) if position.gap <= start => {
                     end = position;
                     break;
@@ -249,16 +304,6 @@ impl Head {
         let own = state_transfer::digest_tables(member.snapshot()?.tables());
         Ok(self.tables.is_some_and(|digest| digest != own))
     }
-
-    /// Whether the tables differ although the member has not changed them since this section.
-    pub fn contradicts_tables(&self, member: &Member<'_>) -> Result<bool, Error> {
-        let differs = self.has_other_tables(member)?;
-        Ok(differs
-            && member
-                .store
-                .rows_after(self.position.index)
-                .is_some_and(|rows| rows.is_empty()))
-    }
 }
 
 impl Position {
@@ -269,17 +314,34 @@ impl Position {
     }
 }
 
+/// The directory of a level, and the name after which it has the objects that begin with `sequence` or later.
+fn level_from(level: u8, sequence: u64) -> (String, String) {
+    let dir = format!("changes/{level}");
+    // The name of a merged object goes on after its first number.
+    let after = format!(
+        "{dir}/{:012}{}",
+        sequence.saturating_sub(1),
+        if level > 0 { "." } else { "" }
+    );
+    (dir, after)
+}
+
 /// Moves an error to the end of `problems` if it concerns only the object that was read.
 pub(crate) fn note_unreadable<T>(
     result: Result<T, Error>,
     problems: &mut Vec<Error>,
 ) -> Result<Option<T>, Error> {
     match result {
-        Err(error) if error.is_damage() || matches!(error, Error::WrongKey { .. }) => {
+        Err(error) if error.is_unreadable() => {
             problems.retain(|known| *known != error);
             problems.push(error);
             Ok(None)
         }
         result => result.map(Some),
     }
+}
+
+/// `None` if the object that was read is missing, damaged, or has another key.
+pub(crate) fn if_readable<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    note_unreadable(result, &mut Vec::new())
 }

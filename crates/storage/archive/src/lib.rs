@@ -5,15 +5,17 @@
 //!     └───── Upkeep ────► bases/…               History::restore, History::send_changes ◄── base + changes
 //! ```
 //!
-//! A [`HistoryDirectory`] is a sequence of numbered *sections* with changes, table rows and marks of time. Each begins at the
-//! position at which the one before it ends. A *base* is the whole state at the end of a section. All members compute the
-//! same changes, so any of them can write the next section. `docs/formats/archive.md` describes the objects.
+//! A [`HistoryDirectory`] is a sequence of numbered *sections* with changes, table rows and marks of time.
+//! Each begins at the position at which the one before it ends. A *base* is the whole state at the end of a
+//! section. All members compute the same changes, so any of them can write the next section.
+//! `docs/formats/archive.md` describes the objects.
 //!
 //! Invariants:
 //! * an object never changes, and is created only if its name is free. That is the only lock between members;
 //! * a member continues a history only if its own store continues the last section;
 //! * an object is removed only after those that take its place were read back;
-//! * a member adds sections and bases only to its own history, and removes nothing from another;
+//! * a member adds sections and bases only to its own history, and removes another only once it is replaced
+//!   and has expired;
 //! * only the names of objects decide which history a restore means.
 //!
 //! All calls block. The clock is behind [`Member`], and the network behind [`Bucket`].
@@ -21,19 +23,19 @@
 mod bucket;
 mod catalog;
 mod check;
+mod choice;
 mod descent;
 mod envelope;
 mod error;
+mod findings;
 mod format;
 mod history_directory;
 mod history_name;
-mod inspection;
 mod member;
 mod repeated;
 mod replay;
 mod restore;
 mod section;
-mod starts;
 mod status;
 mod upkeep;
 mod uploader;
@@ -41,19 +43,18 @@ mod uploader;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 pub use bucket::{Bucket, Listed};
-pub use descent::{Fork, Selection};
+pub use descent::{Fork, RestoredHistory, Selection};
 pub use envelope::{Keys, generate_key, is_secret_key};
 pub use error::Error;
+pub use format::{LastChange, Position, RepeatedTimes};
 pub use history_directory::{HistoryDirectory, Span, Summary};
 pub use history_name::HistoryName;
-pub use member::{EarlierRun, Member, Now, PeerRecord, Settings};
+pub use member::{Member, Now, Recorded, Settings};
 pub use replay::{Report, Target};
 pub use restore::{Restore, Restored};
 pub use status::Status;
-pub use upkeep::{Repair, Upkeep, warn_cannot_remove};
+pub use upkeep::{Repair, Upkeep};
 pub use uploader::{Archived, Uploader};
 
 /// Begins the names of the objects that test a bucket.
@@ -64,12 +65,18 @@ const PROBE: &str = "probe-";
 pub struct Archive {
     bucket: Arc<dyn Bucket>,
     key_file: Option<PathBuf>,
+    /// If a history has more objects with changes, routine work lists them only from the newest base on.
+    pub listed_max: usize,
 }
 
 impl Archive {
     /// The key file is read again for each object, so it can be replaced at any time.
     pub fn new(bucket: Arc<dyn Bucket>, key_file: Option<PathBuf>) -> Self {
-        Archive { bucket, key_file }
+        Archive {
+            bucket,
+            key_file,
+            listed_max: 5000,
+        }
     }
 
     /// All histories, the oldest first.
@@ -87,9 +94,9 @@ impl Archive {
             .collect())
     }
 
-    /// Checks that objects can be listed, written and read, and are never overwritten. `id` tells callers apart. Returns
-    /// the error of the removal, which an archive can do without.
-    pub fn probe(&self, id: u64) -> Result<Option<Error>, Error> {
+    /// Checks that objects can be listed, written and read, and are never overwritten. `id` tells callers
+    /// apart. An archive can do without removals, so their failure is only logged.
+    pub fn probe(&self, id: u64) -> Result<(), Error> {
         let (name, content) = (format!("{PROBE}{id:x}"), self.keys()?.seal(&[])?);
         if self.histories()?.is_empty()
             && let Some(name) = self.other_file()?
@@ -98,13 +105,16 @@ impl Archive {
         }
         self.bucket.create(&name, content.clone())?;
         let overwrites = self.bucket.create(&name, content)?;
-        let read: Result<Option<Bytes>, Error> = self.bucket.get(&name);
+        let read = self.bucket.get(&name);
         let removed = self.bucket.remove(std::slice::from_ref(&name));
-        match (overwrites, read?) {
-            (true, _) => Err(Error::Overwrites),
-            (false, None) => Err(Error::Missing(name)),
-            (false, Some(_)) if removed == Err(Error::Interrupted) => Err(Error::Interrupted),
-            (false, Some(_)) => Ok(removed.err()),
+        match (overwrites, read?, removed) {
+            (true, ..) => Err(Error::Overwrites),
+            (_, None, _) => Err(Error::Missing(name)),
+            (.., Err(error)) if error != Error::Interrupted => {
+                upkeep::warn_cannot_remove(&error);
+                Ok(())
+            }
+            (.., removed) => removed,
         }
     }
 

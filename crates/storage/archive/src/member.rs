@@ -5,7 +5,6 @@ use std::time::Duration;
 use moment::timeline::Timeline;
 use parking_lot::Mutex;
 use store::{Snapshot, Store};
-use types::Index;
 
 use crate::{Error, HistoryName};
 
@@ -14,16 +13,12 @@ pub struct Member<'a> {
     pub cluster_id: u64,
     /// The identity of its history, if it has one.
     pub history_id: Option<u64>,
-    /// A random number for this start of the member. 0 if its data directory could not record it.
+    /// Whether the cluster is older than its lineage, so that a history may have an earlier one in its name.
+    pub is_migrated: bool,
+    /// A random number for this start of the member.
     pub run: u64,
-    /// The earlier starts from this very directory.
-    pub earlier_runs: &'a [EarlierRun],
-    /// Whether it has been the only member of its cluster since its start.
-    pub is_alone: bool,
-    /// Whether it was started with `--force-new-cluster`.
-    pub is_forced: bool,
-    /// The history that it has last continued with this data directory.
-    pub last_history: Option<HistoryName>,
+    /// The longest retention of the other members. [`Duration::MAX`] if one is not known.
+    pub peer_retention: Duration,
     /// The store, [held](Store::hold) since it was opened.
     pub store: &'a Store,
     /// The marks of time. Their writer holds the lock while it reads the commit for a mark.
@@ -32,32 +27,19 @@ pub struct Member<'a> {
     pub catch_up: &'a dyn Fn() -> bool,
     /// Whether this member has a connection to another one.
     pub is_connected: &'a dyn Fn(u64) -> bool,
-    /// Asks another member for its record.
-    pub ask: &'a dyn Fn(u64) -> PeerRecord,
+    /// The histories in the records of this member and of the others that respond.
+    pub records: &'a dyn Fn() -> Vec<Recorded>,
     /// Called between the steps of long work. It may pause, and returns false to end the work.
     pub proceed: &'a dyn Fn() -> bool,
     pub clock: &'a dyn Fn() -> Now,
 }
 
+/// The history that a member has last continued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EarlierRun {
-    pub run: u64,
-    /// The last entry that the run has left in this directory. If the run has archived a later one, this directory is a copy.
-    pub last_index: Index,
-}
-
-/// The response of another member about the starts from its data directory.
-#[derive(Clone, Debug)]
-pub enum PeerRecord {
-    Runs {
-        run: u64,
-        earlier_runs: Vec<EarlierRun>,
-        /// Whether it has continued a history with this directory. If not, its earlier starts are unknown to it.
-        has_history: bool,
-    },
-    /// It keeps no record, as Go and release 0.3.0, or is no member.
-    Absent,
-    NoResponse,
+pub struct Recorded {
+    pub history: HistoryName,
+    /// Whether that was at the present URL.
+    pub is_here: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -68,14 +50,14 @@ pub struct Now {
     pub uptime: Duration,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Settings {
     /// The time between two uploads.
     pub interval: Duration,
     pub retention: Duration,
     /// Bytes of changes after which a section or a part of a base ends.
     pub section_bytes: usize,
-    /// The number of small objects that are worth merging.
+    /// The number of objects that are worth merging.
     pub merged_objects: usize,
 }
 
@@ -89,6 +71,11 @@ impl Settings {
         }
     }
 
+    /// The longest retention of any member.
+    pub fn retention_of(&self, member: &Member<'_>) -> Duration {
+        self.retention.max(member.peer_retention)
+    }
+
     /// A multiple of the interval, in which a long one counts as a second.
     pub fn intervals(&self, count: u32) -> Duration {
         self.interval.min(Duration::from_secs(1)) * count
@@ -99,8 +86,8 @@ impl Settings {
         self.intervals(30)
     }
 
-    /// The time between two rounds of upkeep. Merged sections are removed a round later. By then no uploader relies on
-    /// their names being taken.
+    /// The time between two rounds of upkeep. Merged sections are removed a round later. By then no uploader
+    /// relies on their names being taken.
     pub fn upkeep_period(&self) -> Duration {
         self.head_validity().saturating_mul(2)
     }
@@ -108,7 +95,7 @@ impl Settings {
 
 impl Member<'_> {
     pub(crate) fn snapshot(&self) -> Result<Snapshot, Error> {
-        self.store.snapshot().map_err(Error::of_store)
+        Ok(self.store.snapshot()?)
     }
 
     pub(crate) fn now(&self) -> Now {

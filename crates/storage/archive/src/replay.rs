@@ -3,6 +3,7 @@
 use moment::timeline::{Mark, Nearest};
 use mvcc::KvFields;
 use proto::keelson::v1::{ArchiveReadRequest, ArchiveReadResponse};
+use store::Tables;
 use types::{KeyRange, Revision};
 
 use crate::catalog::{Base, Catalog, Changes};
@@ -11,7 +12,7 @@ use crate::repeated::Place;
 use crate::{Error, HistoryDirectory, Span};
 
 /// Objects that are fetched and decrypted at the same time.
-pub(crate) const PARALLEL_READS: usize = 4;
+const PARALLEL_READS: usize = 4;
 /// Size at which a message of [`HistoryDirectory::send_changes`] ends. gRPC's usual limit is 4 MiB.
 const MESSAGE_BYTES: usize = 256 << 10;
 
@@ -50,6 +51,8 @@ pub(crate) struct Reached {
     pub has_tables: bool,
     /// Whether the replay has passed on all events of the plan.
     pub is_end: bool,
+    /// The digest of the tables at the end of the last section that was begun.
+    pub tables: u64,
 }
 
 impl HistoryDirectory {
@@ -98,7 +101,8 @@ impl HistoryDirectory {
         };
         let is_after = |span: &Span| match first_mark {
             Some(place) => span.end.sequence >= place.sequence,
-            // A base is named after the end of its second. Only a later mark shows that nothing else changed in it.
+            // A base is named after the end of its second. Only a later mark shows that nothing else changed
+            // in it.
             None => target
                 .cmp(Mark {
                     secs: span.end.secs,
@@ -150,7 +154,7 @@ impl HistoryDirectory {
                 .zip(in_parallel(numbers, |number| self.read(&base.part(*number))))
             {
                 replay.base_part(&self.path(&base.part(*number)), part?)?;
-                done += base.parts[number];
+                done += base.parts[number].bytes;
                 report(done, total)?;
             }
         }
@@ -261,7 +265,7 @@ impl HistoryDirectory {
     }
 }
 
-pub(crate) fn in_parallel<T: Sync, R: Send>(
+fn in_parallel<T: Sync, R: Send>(
     items: &[T],
     read: impl Fn(&T) -> Result<R, Error> + Sync,
 ) -> Vec<Result<R, Error>> {
@@ -350,6 +354,9 @@ struct Replay<'a> {
     rows: Vec<Kind>,
     first_mark: Place,
     has_tables: bool,
+    /// The tables at the end of the last section that was begun, and the digest that its writer had for them.
+    tables: Tables,
+    digest: Option<u64>,
 }
 
 impl<'a> Replay<'a> {
@@ -364,20 +371,41 @@ impl<'a> Replay<'a> {
             revision: base.name.revision,
             mark: base.mark(),
             rows: Vec::new(),
+            tables: Tables::new(),
+            digest: None,
         }
     }
 
     fn reached(&self, mark: Mark, is_end: bool) -> Reached {
+        // The digests differ if the cluster has continued a section in which a copy of it had changed only
+        // tables.
+        let tables = state_transfer::digest_tables(&self.tables);
         Reached {
             mark,
-            has_tables: self.has_tables,
+            has_tables: self.has_tables && self.digest.is_none_or(|it| it == tables),
+            tables,
             is_end,
         }
+    }
+
+    fn mark_at(&self, secs: i64) -> Mark {
+        Mark {
+            secs,
+            revision: self.revision,
+            index: 0,
+        }
+    }
+
+    fn follow_tables(&mut self, section: &Section) {
+        self.digest = section.tables;
+        let kinds = section.events.iter().filter_map(|it| it.kind.as_ref());
+        kinds.for_each(|kind| kind.apply_to(&mut self.tables));
     }
 
     fn base_part(&mut self, name: &str, sections: Vec<Section>) -> Result<(), Error> {
         for section in sections {
             self.position = section.to;
+            self.follow_tables(&section);
             for event in section.events {
                 let kind = self.check(name, event.kind)?;
                 if self.last_change.main > self.revision {
@@ -399,6 +427,7 @@ impl<'a> Replay<'a> {
         }
         let (sequence, lacks_rows) = (section.to.sequence, section.lacks_rows());
         self.has_tables &= !lacks_rows;
+        self.follow_tables(&section);
         for (event, kind) in section.events.into_iter().enumerate() {
             let target = match self.target {
                 Target::Time(_) if (Place { sequence, event }) < self.first_mark => Target::Latest,
@@ -416,23 +445,16 @@ impl<'a> Replay<'a> {
                     self.pass_on(Kind::Change(change))?;
                 }
                 (Kind::Mark(mark), Target::Time(secs)) if mark.secs > secs => {
-                    let after = Mark {
-                        secs: mark.secs,
-                        revision: self.revision,
-                        index: 0,
-                    };
                     if self.revision != self.mark.revision {
-                        return Err(self.target.between(Some(self.mark), Some(after)));
+                        return Err(self
+                            .target
+                            .between(Some(self.mark), Some(self.mark_at(mark.secs))));
                     }
                     self.doubt_untimed_rows();
                     return Ok(Some(Mark { secs, ..self.mark }));
                 }
                 (Kind::Mark(mark), target) => {
-                    self.mark = Mark {
-                        secs: mark.secs,
-                        revision: self.revision,
-                        index: 0,
-                    };
+                    self.mark = self.mark_at(mark.secs);
                     self.pass_on(Kind::Mark(mark))?;
                     if target == Target::Time(self.mark.secs) {
                         return Ok(Some(self.mark));
@@ -467,10 +489,7 @@ impl<'a> Replay<'a> {
             self.doubt_untimed_rows();
         }
         self.rows.drain(..).try_for_each(&mut *self.sink)?;
-        Ok(Mark {
-            revision: self.revision,
-            ..self.mark
-        })
+        Ok(self.mark_at(self.mark.secs))
     }
 
     fn check(&mut self, name: &str, kind: Option<Kind>) -> Result<Kind, Error> {

@@ -25,6 +25,9 @@ const UNKNOWN_TTL_SECS: i64 = 60;
 
 pub struct Restore<'a> {
     pub target: Target,
+    /// Ignores later sections, so that the result is that of an earlier restore with this
+    /// [`Restored::last_section`].
+    pub last_section: Option<u64>,
     pub disk: Arc<dyn Disk>,
     /// An empty directory for the store. The caller removes it.
     pub dir: &'a Path,
@@ -44,11 +47,15 @@ pub struct Restored {
     pub has_tables: bool,
     /// Whether that history has nothing later, so that the new one replaces it.
     pub is_whole: bool,
+    /// Set if the changes of tables that are archived later could still belong to the revision.
+    pub last_section: Option<u64>,
 }
 
 impl HistoryDirectory {
     pub fn restore(&self, restore: &Restore<'_>, report: Report<'_>) -> Result<Restored, Error> {
-        let (history, plan) = self.locate(restore.target)?;
+        let (history, mut plan) = self.locate(restore.target)?;
+        plan.last_sequence = restore.last_section.unwrap_or(plan.last_sequence);
+        plan.bases.retain(|it| it.name.sequence <= plan.last_sequence);
         let mut damage: Vec<Error> = Vec::new();
         for base in plan.bases.iter().rev() {
             match history.load(restore, &plan, base, report) {
@@ -72,9 +79,8 @@ impl HistoryDirectory {
             compression: false,
             ..store::Options::default()
         };
-        let (store, empty) =
-            Store::open(restore.disk.clone(), restore.dir, options).map_err(Error::of_store)?;
-        let (mut load, mut tables) = (store.load().map_err(Error::of_store)?, Tables::new());
+        let (store, empty) = Store::open(restore.disk.clone(), restore.dir, options)?;
+        let (mut load, mut tables) = (store.load()?, Tables::new());
         let mut sink = |kind| match kind {
             Kind::Change(it) => load
                 .push_change(Revision::new(it.main, it.sub), it.tombstone, &it.kv)
@@ -88,6 +94,7 @@ impl HistoryDirectory {
             mark: reached,
             mut has_tables,
             is_end,
+            ..
         } = self.replay(plan, base, &mut sink, report)?;
         let last_sequence = plan.catalog.last_number();
         let is_whole = restore.target == Target::Latest || is_end && plan.last_sequence == last_sequence;
@@ -129,10 +136,8 @@ impl HistoryDirectory {
             rows.iter()
                 .for_each(|(key, value)| batch.table(commit.revision, *table, key, Some(value)));
         }
-        load.push(&batch.seal(commit.clone())).map_err(Error::of_store)?;
-        load.finish()
-            .and_then(|loaded| loaded.adopt(&empty.mvcc))
-            .map_err(Error::of_store)?;
+        load.push(&batch.seal(commit.clone()))?;
+        load.finish().and_then(|loaded| loaded.adopt(&empty.mvcc))?;
 
         for id in unknown_leases(&store, &empty.mvcc, &tables)? {
             has_tables = false;
@@ -149,8 +154,8 @@ impl HistoryDirectory {
             );
         }
         store.append(batch.seal(commit.clone()));
-        let snapshot = store.snapshot().map_err(Error::of_store)?;
-        let digest = state_transfer::digest_current(&snapshot, &empty.mvcc).map_err(Error::of_store)?;
+        let snapshot = store.snapshot()?;
+        let digest = state_transfer::digest_current(&snapshot, &empty.mvcc)?;
         batch.table(
             commit.revision,
             Table::Meta,
@@ -159,32 +164,28 @@ impl HistoryDirectory {
         );
         store.append(batch.seal(commit));
         Ok(Restored {
-            snapshot: store.snapshot().map_err(Error::of_store)?,
+            snapshot: store.snapshot()?,
             reached,
             damage: Vec::new(),
             history: self.name,
             has_tables,
             is_whole,
+            last_section: is_end.then_some(plan.last_sequence),
         })
     }
 }
 
 /// The leases of current keys that the tables lack. Without them, these keys would never expire.
 fn unknown_leases(store: &Store, mvcc: &Arc<mvcc::Mvcc>, tables: &Tables) -> Result<BTreeSet<i64>, Error> {
-    let (snapshot, view) = (store.snapshot().map_err(Error::of_store)?, mvcc.view());
+    let (snapshot, view) = (store.snapshot()?, mvcc.view());
     let mut unknown = BTreeSet::new();
     for change in snapshot.changes_with_lease() {
-        let change = change.map_err(Error::of_store)?;
-        let kv = KvFields::parse(&change.kv).map_err(Error::of_store)?;
+        let change = change?;
+        let kv = KvFields::parse(&change.kv)?;
         let is_known = tables
             .get(&Table::Lease)
             .is_some_and(|rows| rows.contains_key(&kv.lease.to_be_bytes()[..]));
-        if !is_known
-            && view
-                .get(kv.key)
-                .map_err(Error::of_store)?
-                .is_some_and(|key| key.mod_rev == change.rev)
-        {
+        if !is_known && view.get(kv.key)?.is_some_and(|key| key.mod_rev == change.rev) {
             unknown.insert(kv.lease);
         }
     }

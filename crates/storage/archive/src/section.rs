@@ -39,10 +39,12 @@ pub(crate) fn has_news(member: &Member<'_>, head: &Position) -> bool {
 /// The seconds by which the member's last mark is later than the archive's, if it has a mark to add.
 pub(crate) fn unmarked_secs(member: &Member<'_>, head: &Position) -> Option<i64> {
     let last = member.timeline.lock().marks().next_back()?;
-    is_new(&last, head, member).then(|| last.secs.saturating_sub(head.secs))
+    (last.secs > marked_until(member, head) && follows(&last, head))
+        .then(|| last.secs.saturating_sub(head.secs))
 }
 
-/// The section after `head`, which the snapshot must include. It is a gap if the store no longer has the next changes.
+/// The section after `head`, which the snapshot must include. It is a gap if the store no longer has the next
+/// changes.
 pub(crate) fn next_section(
     member: &Member<'_>,
     snapshot: &Snapshot,
@@ -58,7 +60,6 @@ pub(crate) fn next_section(
         from: *head,
         to,
         run: member.run,
-        is_alone: member.is_alone,
         ..Section::default()
     };
     match snapshot.all_changes_from(head.next()).filter(|_| head.gap > 0) {
@@ -81,11 +82,7 @@ impl Section {
             gap: self.to.sequence,
             revision: commit.revision,
             index: commit.applied_index,
-            last: last
-                .transpose()
-                .map_err(Error::of_store)?
-                .as_ref()
-                .map(LastChange::from),
+            last: last.transpose()?.as_ref().map(LastChange::from),
             is_timed: false,
             ..self.to
         };
@@ -118,7 +115,7 @@ impl Section {
         let mut placed = placed.into_iter().peekable();
         let mut bytes = 0;
         for change in changes {
-            let change = change.map_err(Error::of_store)?;
+            let change = change?;
             self.to.revision = change.rev.main - 1;
             while let Some(event) = placed.next_if(|it| it.revision < change.rev.main) {
                 // Other members have other batches, so a batch counts only once all its rows are archived.
@@ -148,8 +145,9 @@ impl Section {
     }
 }
 
-/// The table changes and marks between `head` and the snapshot, in order, and whether each table change is among them.
-/// If not, the tables are replaced at the end. Their leases also come first, because the changes may need them.
+/// The table changes and marks between `head` and the snapshot, in order, and whether each table change is
+/// among them. If not, the tables are replaced at the end. Their leases also come first, because the changes
+/// may need them.
 fn rows_and_marks(member: &Member<'_>, snapshot: &Snapshot, head: &Position) -> (Vec<Placed>, bool) {
     let (commit, tables) = (snapshot.commit(), snapshot.tables());
     let place = |revision, index| {
@@ -184,10 +182,6 @@ fn rows_and_marks(member: &Member<'_>, snapshot: &Snapshot, head: &Position) -> 
 fn marked_until(member: &Member<'_>, head: &Position) -> i64 {
     let is_ahead = head.secs > member.now().secs + CLOCK_SKEW_MAX_SECS;
     if is_ahead { 0 } else { head.secs }
-}
-
-fn is_new(mark: &moment::timeline::Mark, head: &Position, member: &Member<'_>) -> bool {
-    mark.secs > marked_until(member, head) && follows(mark, head)
 }
 
 fn follows(mark: &moment::timeline::Mark, head: &Position) -> bool {

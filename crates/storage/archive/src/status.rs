@@ -1,9 +1,11 @@
 //! The archive's status: the result of a restore without flags, compared with the cluster.
 
+use std::time::Duration;
+
 use crate::catalog::Catalog;
+use crate::choice::Fit;
 use crate::format::Position;
 use crate::history_directory::Head;
-use crate::uploader::continues;
 use crate::{Archived, Error, Member, Repair, Settings, Summary, Target};
 
 /// The lag that passes, beyond one interval. The largest object is uploaded within it on any usable link.
@@ -13,11 +15,16 @@ const UPLOAD_SECS_MAX: i64 = 30;
 pub struct Status {
     /// The summary of this member's history.
     pub summary: Summary,
-    /// The revisions of the cluster that the restore would lack, and the age of the first change that it would lack.
+    /// The revisions of the cluster that the restore would lack, and the age of the first change that it
+    /// would lack.
     pub lag_revisions: i64,
     pub lag_secs: i64,
     /// Why the restore would fail, give other data, or lag by more than an upload.
     pub problem: Option<Error>,
+    /// Why old objects stay.
+    pub removal_error: Option<Error>,
+    /// Whether moments within the retention are gone, because the oldest objects were removed too early.
+    pub is_shortened: bool,
 }
 
 impl Status {
@@ -29,9 +36,8 @@ impl Status {
     /// The work with which the member can end the problem.
     pub fn repair(&self) -> Repair {
         match self.problem {
-            None | Some(Error::Lagging | Error::Unread(_)) => Repair::None,
-            Some(Error::Differs { .. }) => Repair::Compare,
-            Some(Error::Damaged { .. }) => Repair::Check,
+            None | Some(Error::Lagging | Error::NotCompared) => Repair::None,
+            Some(Error::Damaged { .. } | Error::Changed(_)) => Repair::Check,
             Some(_) => Repair::Review,
         }
     }
@@ -45,17 +51,18 @@ impl Archived {
         let descent = history.archive.descent()?;
         let empty = Catalog::default();
         let catalog = descent.catalog(history.name).unwrap_or(&empty);
-        let summary = history.summary_of(catalog)?;
+        let mut summary = history.summary_of(catalog)?;
         let end = summary.spans.last().map(|it| it.end).unwrap_or_default();
         let lag_secs = lag_secs(member, revision, &end, summary.head.as_ref())?;
         let find_problem = || {
             let plan =
                 history.plan_with(catalog.clone(), &summary.spans, &summary.problems, Target::Latest)?;
-            if let Some(base) = plan.bases.last().filter(|_| plan.bases.len() > 1) {
+            let base = plan.bases.last().ok_or(Error::NoBase)?;
+            if plan.bases.len() > 1 {
                 history.read_base_end(base)?;
             }
-            if catalog.last_sequence() < self.sequence {
-                return Err(history.missing_section(self.sequence));
+            if catalog.last_sequence() < self.position.sequence {
+                return Err(history.missing_section(self.position.sequence));
             }
             if !is_current {
                 return Err(Error::Lagging);
@@ -64,7 +71,7 @@ impl Archived {
                 .head
                 .as_ref()
                 .ok_or_else(|| history.missing_section(end.sequence))?;
-            if catalog.has_unknown_start(member) || !continues(member, catalog, head, Some(self.sequence))? {
+            if head.fit(member)? == Fit::Contradicts {
                 return Err(Error::Diverged(history.name.to_string()));
             }
             match descent.default() {
@@ -73,26 +80,25 @@ impl Archived {
                 Err(Error::Ambiguous { names }) => return Err(Error::Rivals(names)),
                 Err(error) => return Err(error),
             }
-            if head.contradicts_tables(member)? {
-                return Err(Error::Differs {
-                    revision: end.revision,
-                    what: "the leases, alarms, users or roles",
-                });
-            }
             if lag_secs > UPLOAD_SECS_MAX.saturating_add_unsigned(settings.interval.as_secs()) {
                 return Err(Error::Behind { secs: lag_secs });
             }
-            if plan
-                .bases
-                .last()
-                .is_some_and(|it| it.name.sequence < self.old_key_end)
-            {
+            if base.name.sequence < self.findings.lock().old_key_end {
                 return Err(Error::KeyChanged);
             }
-            self.inspection.run(history, &plan, summary.uploader == member.id)
+            self.findings.lock().compare_tags(history, catalog, base)?;
+            if self.awaits_check(member.id) {
+                return Err(Error::NotCompared);
+            }
+            Ok(())
         };
         let problem = find_problem().err();
+        let findings = self.findings.lock();
+        summary.bytes += findings.unlisted.0;
+        summary.objects += findings.unlisted.1;
         Ok(Status {
+            removal_error: findings.removal_error.clone(),
+            is_shortened: is_shortened(member, catalog, settings),
             lag_revisions: (revision - end.revision).max(0),
             lag_secs,
             problem,
@@ -101,7 +107,23 @@ impl Archived {
     }
 }
 
-/// The time since the cluster was last known to have nothing that follows `end`. It is at least 1 if the archive lags.
+/// The retention keeps a base that is older than itself, unless the history has never had one.
+fn is_shortened(member: &Member<'_>, catalog: &Catalog, settings: &Settings) -> bool {
+    /// A history gets its first base before it has this many sections.
+    const FIRST_BASE_MAX: u64 = 1000;
+    let (Some(base), Some(changes)) = (catalog.complete_bases().next(), catalog.changes.first()) else {
+        return false;
+    };
+    let has_lost_start =
+        changes.first > 1 && (catalog.listed_from == 0 || base.name.sequence > FIRST_BASE_MAX);
+    let retention = settings.retention_of(member);
+    has_lost_start
+        && retention < Duration::MAX
+        && member.now().secs.abs_diff(base.name.secs) < retention.as_secs()
+}
+
+/// The time since the cluster was last known to have nothing that follows `end`. It is at least 1 if the
+/// archive lags.
 fn lag_secs(member: &Member<'_>, revision: i64, end: &Position, head: Option<&Head>) -> Result<i64, Error> {
     let first_lacking_row = match (member.store.rows_after(end.index), head) {
         (Some(rows), _) => rows.first().map(|row| row.index),

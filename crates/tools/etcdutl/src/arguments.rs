@@ -167,6 +167,9 @@ pub struct ArchiveRestore {
     /// The revision to restore.
     #[arg(long, alias = "rev", value_parser = go_int)]
     pub revision: Option<i64>,
+    /// Ignore what was archived after this section. The printed commands have it, so that all members get the same leases, users and roles.
+    #[arg(long, value_name = "NUMBER", requires = "revision")]
+    pub last_section: Option<u64>,
     /// Write a backup instead of a data directory. etcd's etcdutl can restore it too.
     #[arg(long, value_name = "FILE", conflicts_with = "NewMember")]
     pub output: Option<PathBuf>,

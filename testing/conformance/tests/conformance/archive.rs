@@ -1,7 +1,7 @@
 //! The archive, with real processes: `--archive-url`, `etcdctl archive` and `etcdutl archive`.
 
-mod copy;
 mod load;
+mod members;
 mod restore;
 mod s3;
 
@@ -68,8 +68,8 @@ pub fn trials() -> Vec<Trial> {
             |tools: &Tools| trial::runtime()?.block_on(restore::with_variables(&tools.with_our_tools())),
         ),
         Trial::new(
-            "new_member_of_a_copy_does_not_write_to_the_origin",
-            |tools: &Tools| trial::runtime()?.block_on(copy::add_member(&tools.with_our_tools())),
+            "no_member_begins_anew_while_the_volume_is_not_mounted",
+            |tools: &Tools| trial::runtime()?.block_on(members::lose_the_volume(&tools.with_our_tools())),
         ),
         Trial::new("archive_in_the_data_directory_is_noted", |tools: &Tools| {
             trial::runtime()?.block_on(archive_in_data_dir(&tools.with_our_tools()))
@@ -298,6 +298,13 @@ async fn lose_everything(tools: &Tools) -> Result<(), String> {
     ))
     .await?;
     expect(earlier.contains("precious"), "the parent is not read")?;
+    let plan = ctl(&format!(
+        "--user=root:secret undo key --rev=2 --history=1 --dry-run --from={} --archive-key-file={}",
+        place.url,
+        place.path("key")
+    ))
+    .await?;
+    expect(plan.contains("from which this cluster was restored"), &plan)?;
     let status = ctl("--user=root:secret archive status").await?;
     expect(status.contains("002-"), &status)?;
     place.etcdutl("verify", &[]).await.map(drop)

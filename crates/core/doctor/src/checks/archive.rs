@@ -14,7 +14,9 @@ pub(super) fn uploads(facts: &Facts) -> Vec<Finding> {
         let problem = match archive.problem.clone() {
             Some(problem) if error.is_none() => Problem::ArchiveUnconfirmed { problem },
             _ if error.is_some() || lag_secs > LAG_MAX_SECS => Problem::ArchiveFails { error, lag_secs },
-            _ => return None,
+            _ => Problem::ArchiveGrows {
+                error: archive.removal_error.clone()?,
+            },
         };
         Some((Gravity::Warning, problem))
     })
@@ -88,6 +90,11 @@ mod tests {
             "keelson_archive_lag_seconds 0\nkeelson_archive_failing 1\nkeelson_archive_check_failed 0\n";
         let of_metrics = Archive::from_metrics(&crate::metrics::Metrics::parse(metrics)).unwrap();
         assert_eq!(ids([of_metrics, fine()]), ["archive-unconfirmed"]);
+        let growing = Archive {
+            removal_error: Some("denied".into()),
+            ..fine()
+        };
+        assert_eq!(ids([growing, fine()]), ["archive-grows"]);
         let damaged = Archive {
             damage: Some("missing".into()),
             is_check_failed: true,

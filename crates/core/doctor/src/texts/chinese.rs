@@ -78,6 +78,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             format!("原因：{damage}。新的基準備份會讓之後的時間點可以還原。"),
             "請查看 etcdctl archive status，並找出是什麼更動或刪除了物件，例如儲存桶的規則。".to_owned(),
         ),
+        Problem::ArchiveGrows { error } => (
+            format!("{member} 無法刪除封存中的舊物件"),
+            format!("原因：{error}。封存會持續變大，已刪除的值也仍可讀取。"),
+            "請允許成員刪除物件。".to_owned(),
+        ),
         Problem::ArchiveGaps { gaps } => (
             format!("封存有 {gaps} 個缺口"),
             "在沒有成員能上傳的期間，變更已被壓縮並捨棄。".to_owned(),

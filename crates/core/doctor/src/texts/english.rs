@@ -93,6 +93,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             format!("Reason: {damage}. A new base makes the later ones restorable again."),
             "See etcdctl archive status. Find out what has changed or removed objects, such as a rule of the bucket.".to_owned(),
         ),
+        Problem::ArchiveGrows { error } => (
+            format!("{member} cannot remove old objects from the archive"),
+            format!("Reason: {error}. The archive keeps growing, and deleted values stay readable."),
+            "Permit the members to delete objects.".to_owned(),
+        ),
         Problem::ArchiveGaps { gaps } => (
             format!("The archive has gaps: {gaps}"),
             "Changes were compacted and dropped while no member could upload them.".to_owned(),

@@ -1,73 +1,86 @@
-//! Exchanges the runs in the members' records. `docs/formats/peer.md` describes the request.
+//! Exchanges the members' histories and retentions. `docs/formats/peer.md` describes the request.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use archive::{EarlierRun, PeerRecord};
+use archive::Recorded;
 use bytes::Bytes;
 use cluster::member_client::MemberClient;
 use http::StatusCode;
 use replica::Replica;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
-use types::Index;
 
 use super::Archiver;
+use super::record::Entry;
 
-/// Returns the runs of a member. Those without an archive respond with 204, and Go and release 0.3.0 with 404.
+/// Returns the record of a member. Those without an archive respond with 204, and Go and release 0.3.0 with
+/// 404.
 pub const RUNS_PATH: &str = "/keelson/runs";
 
-#[derive(Serialize, Deserialize)]
-struct Runs {
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Response {
+    #[serde(flatten)]
+    entry: Entry,
+    retention_secs: u64,
+    /// Release 0.4.0 needs these three fields, and takes their defaults for a member that knows nothing.
     run: u64,
-    earlier_runs: Vec<(u64, Index)>,
+    earlier_runs: Vec<(u64, u64)>,
     has_history: bool,
 }
 
 impl Archiver {
     /// The body of the response to [`RUNS_PATH`]. `None` until the archive has started.
     pub fn runs_json(&self) -> Option<Vec<u8>> {
-        let record = self.record.get()?;
-        let runs = Runs {
-            run: record.run,
-            earlier_runs: record
-                .earlier_runs
-                .iter()
-                .map(|it| (it.run, it.last_index))
-                .collect(),
-            has_history: record.history().is_some(),
+        let response = Response {
+            entry: self.record.get()?.get().entry,
+            retention_secs: self.config.retention.as_secs(),
+            ..Response::default()
         };
-        serde_json::to_vec(&runs).ok()
+        serde_json::to_vec(&response).ok()
     }
 
-    pub(super) fn ask(&self, replica: &Arc<Replica>, runtime: &Handle, id: u64) -> PeerRecord {
-        let members = replica.members();
-        let Some(member) = members.iter().find(|it| it.id.0 == id) else {
-            return PeerRecord::Absent;
+    /// Returns the histories that this member and the others have recorded. The record keeps the others'
+    /// retentions, and their history if it has none, because they may be removed before this member reaches
+    /// the storage.
+    pub(super) fn ask_peers(&self, replica: &Arc<Replica>, runtime: &Handle) -> Vec<Recorded> {
+        let (client, mut peers) = (MemberClient::of(replica), replica.members());
+        peers.retain(|it| it.id != replica.id && !self.is_stopping.load(Ordering::SeqCst));
+        let ask = async |urls: &[String]| match client.get(urls, RUNS_PATH, Bytes::new()).await.ok()? {
+            (StatusCode::OK, body) => serde_json::from_slice(&body).ok(),
+            (StatusCode::NO_CONTENT | StatusCode::NOT_FOUND, _) => Some(Response::default()),
+            _ => None,
         };
-        if self.is_stopping.load(Ordering::SeqCst) {
-            return PeerRecord::NoResponse;
-        }
-        let client = MemberClient::of(replica);
-        match runtime.block_on(client.get(&member.peer_urls, RUNS_PATH, Bytes::new())) {
-            Ok((StatusCode::OK, body)) => {
-                serde_json::from_slice(&body).map_or(PeerRecord::NoResponse, Runs::into_record)
+        let responses = runtime.block_on(tasks::join_all(peers.iter().map(|it| ask(&it.peer_urls))));
+        let (url, mut histories) = (&self.config.url, Vec::new());
+        self.record(replica).change(|record| {
+            for (peer, response) in peers.iter().zip(responses) {
+                let Some(response) = response else { continue };
+                record
+                    .retentions
+                    .insert(peer.id.to_string(), response.retention_secs);
+                histories.extend(response.entry.seen_from(url));
+                if record.entry == Entry::default() {
+                    record.entry = response.entry;
+                }
             }
-            Ok((StatusCode::NO_CONTENT | StatusCode::NOT_FOUND, _)) => PeerRecord::Absent,
-            _ => PeerRecord::NoResponse,
-        }
+            histories.extend(record.entry.seen_from(url));
+        });
+        histories
     }
-}
 
-impl Runs {
-    fn into_record(self) -> PeerRecord {
-        let earlier_runs = self.earlier_runs.into_iter();
-        PeerRecord::Runs {
-            run: self.run,
-            earlier_runs: earlier_runs
-                .map(|(run, last_index)| EarlierRun { run, last_index })
-                .collect(),
-            has_history: self.has_history,
-        }
+    /// The longest retention of the other members. [`Duration::MAX`] if one has run, but never responded.
+    pub(super) fn peer_retention(&self, replica: &Replica) -> Duration {
+        let (known, members) = (self.record(replica).get().retentions, replica.members());
+        let peers = members
+            .iter()
+            .filter(|it| it.id != replica.id && !it.name.is_empty());
+        let retentions = peers.map(|it| known.get(&it.id.to_string()).copied());
+        let longest = retentions
+            .map(|secs| secs.map_or(Duration::MAX, Duration::from_secs))
+            .max();
+        longest.unwrap_or_default()
     }
 }

@@ -9,12 +9,16 @@ use proto::keelson::v1::{ArchiveSpan, ArchiveStatusResponse, Mark};
 use replica::Replica;
 use tokio::runtime::Handle;
 
-use super::{Archiver, State};
+use super::{Archiver, State, contained};
 
-/// The time for which a request waits for the comparison after a first start.
+/// The time for which a request waits for the check with which a member begins to upload.
 const COMPARISON_WAIT: Duration = Duration::from_secs(2);
 /// While uploads fail or hang, a request waits only this long for the storage. `etcdctl` waits for 5 s.
 const STORAGE_WAIT: Duration = Duration::from_secs(3);
+
+const IN_DATA_DIR: &str = "the archive is in the data directory, and would be lost with it";
+const SHORTENED: &str = "earlier moments within the retention are gone; unless it was shorter then, look for a rule of \
+                         the storage that expires objects";
 
 impl Archiver {
     /// The time for which uploads have failed or not ended.
@@ -25,17 +29,18 @@ impl Archiver {
 
     /// The last status, updated by this member's uploads and failures since. It makes no request.
     pub fn facts(&self) -> doctor::Archive {
-        let (behind_secs, is_compared) = (self.lag_secs(), self.is_compared());
+        let behind_secs = self.lag_secs();
         let state = self.state.lock();
         let unknown = Status::default();
         let status = state.status.as_ref().map_or(&unknown, |(status, _)| status);
         let summary = &status.summary;
         let first = summary.spans.first().map(|span| span.first).unwrap_or_default();
         let last = summary.spans.last().map(|span| span.last).unwrap_or_default();
-        let later = state
+        let end = state
             .archived
             .as_ref()
             .filter(|_| state.status.is_some() && status.problem.is_none());
+        let later = end.map(|it| it.position).unwrap_or_default();
         let stuck = state
             .status
             .as_ref()
@@ -48,51 +53,50 @@ impl Archiver {
         doctor::Archive {
             first_secs: first.secs,
             first_revision: first.revision,
-            last_secs: later.map_or(0, |it| it.secs).max(last.secs),
-            last_revision: later.map_or(0, |it| it.revision).max(last.revision),
+            last_secs: later.secs.max(last.secs),
+            last_revision: later.revision.max(last.revision),
             gaps: summary.spans.len().saturating_sub(1),
             lag_secs: behind_secs.max(stuck_secs),
             bytes: summary.bytes,
             checked_secs: check.map_or(0, |check| check.secs),
             is_check_failed: failure.is_some(),
             error: state.errors().next().as_ref().map(Error::to_string),
-            problem: state.problem(is_compared).as_ref().map(Error::to_string),
+            problem: state.problem().as_ref().map(Error::to_string),
+            removal_error: status.removal_error.as_ref().map(Error::to_string),
+            is_shortened: status.is_shortened,
             damage: failure.or_else(|| summary.problems.first().map(Error::to_string)),
         }
     }
 
-    fn is_compared(&self) -> bool {
-        self.record.get().is_some_and(|record| record.is_compared())
-    }
-
-    /// Lists the archive, which blocks.
-    pub fn status(self: &Arc<Self>, replica: &Arc<Replica>, runtime: &Handle) -> ArchiveStatusResponse {
-        let history = self.history();
-        let status = match &history {
-            Ok(_) => self.status_in_time(replica, runtime),
-            Err(error) => self.state.lock().status_with(error.clone()),
-        };
-        let not_compared = (!self.is_compared()).then_some(Error::NotCompared);
-        let problem = status.problem.or(not_compared);
+    /// Lists the archive on a thread of its own.
+    pub async fn status(self: &Arc<Self>, replica: &Arc<Replica>) -> ArchiveStatusResponse {
+        let status = self.status_in_time(replica).await;
         let mut problems: Vec<String> = self.state.lock().errors().map(|it| it.to_string()).collect();
         // A storage that fails would be named twice.
         let is_news = |it: &Error| problems.is_empty() || !matches!(it, Error::Bucket(_) | Error::NoResponse);
-        problems.extend(problem.filter(is_news).map(|it| it.to_string()));
+        problems.extend(status.problem.filter(is_news).map(|it| it.to_string()));
         problems.dedup();
         let summary = status.summary;
         let repeated = summary.repeated_secs.map(|secs| {
             let [first, last] = secs.map(moment::format);
             format!("a clock was set back from {last} to {first}; --at refuses the seconds that it has shown twice")
         });
-        let in_data_dir = self.is_in_data_dir(replica);
-        let mut notes: Vec<String> = summary
-            .problems
-            .iter()
-            .map(Error::to_string)
-            .chain(repeated)
-            .collect();
-        notes.extend(
-            in_data_dir.then(|| "the archive is in the data directory, and would be lost with it".into()),
+        let in_data_dir = self.opened.get().is_some_and(|it| it.is_in_data_dir);
+        let others = [
+            repeated,
+            in_data_dir.then(|| IN_DATA_DIR.into()),
+            status
+                .removal_error
+                .map(|error| format!("old objects are not removed: {error}")),
+            status.is_shortened.then(|| SHORTENED.into()),
+            self.record.get().map(|_| self.describe_retention(replica)),
+        ];
+        let mut notes = Vec::from_iter(
+            summary
+                .problems
+                .iter()
+                .map(Error::to_string)
+                .chain(others.into_iter().flatten()),
         );
         notes.retain(|note| !problems.contains(note));
         let mark = |it: moment::timeline::Mark| {
@@ -101,16 +105,14 @@ impl Archiver {
                 revision: it.revision,
             })
         };
-        let keys = self
-            .config
-            .key_file
-            .as_deref()
-            .and_then(|file| Keys::read(file).ok());
+        let state = self.state.lock();
         ArchiveStatusResponse {
             url: self.config.url.clone(),
-            history: history
-                .map(|history| history.name.to_string())
-                .unwrap_or_default(),
+            history: state
+                .archived
+                .iter()
+                .map(|it| it.history.name.to_string())
+                .collect(),
             spans: summary
                 .spans
                 .iter()
@@ -126,35 +128,55 @@ impl Archiver {
             lag_secs: status.lag_secs,
             last_check: summary.last_check,
             problems,
-            public_key: keys.map(|keys| keys.public_key()).unwrap_or_default(),
+            public_key: state.public_key.clone(),
             notes,
         }
     }
 
+    fn describe_retention(&self, replica: &Replica) -> String {
+        match self.config.retention.max(self.peer_retention(replica)) {
+            Duration::MAX => "nothing expires until each member has reported its retention".to_owned(),
+            longest => format!(
+                "the retention is {}, the longest of any member",
+                types::go::duration(longest)
+            ),
+        }
+    }
+
     /// If the storage can't be listed, the lag is that against the last known end.
-    fn status_in_time(self: &Arc<Self>, replica: &Arc<Replica>, runtime: &Handle) -> Status {
+    async fn status_in_time(self: &Arc<Self>, replica: &Arc<Replica>) -> Status {
+        let (archiver, member, runtime) = (self.clone(), replica.clone(), Handle::current());
         let is_failing = self.lag_secs() > 0;
-        let is_pending = |_: &mut State| !is_failing && !self.is_compared();
-        self.upload_ended
-            .wait_while_for(&mut self.state.lock(), is_pending, COMPARISON_WAIT);
-        let ((sender, receiver), member, runtime) =
-            (std::sync::mpsc::sync_channel(1), replica.clone(), runtime.clone());
-        let archiver = self.clone();
-        let compute = move || {
-            let status = archiver.compute_status(&member, &runtime);
-            let _ = sender.send(status);
+        let compute = async {
+            let turn = self.listing.clone().lock_owned().await;
+            contained(move || {
+                let _turn = turn;
+                let keys = archiver
+                    .config
+                    .key_file
+                    .as_deref()
+                    .and_then(|file| Keys::read(file).ok());
+                archiver.state.lock().public_key = keys.map(|it| it.public_key()).unwrap_or_default();
+                archiver.archived()?;
+                let is_pending = |state: &mut State| {
+                    !is_failing
+                        && state
+                            .archived
+                            .as_ref()
+                            .is_some_and(|it| it.awaits_check(member.id.0))
+                };
+                archiver
+                    .upload_ended
+                    .wait_while_for(&mut archiver.state.lock(), is_pending, COMPARISON_WAIT);
+                Ok(archiver.compute_status(&member, &runtime))
+            })
+            .await
         };
-        // If the thread does not start or panics, the channel is closed.
-        let _ = std::thread::Builder::new()
-            .name("archive-status".to_owned())
-            .spawn(compute);
-        let status = match receiver.recv_timeout(if is_failing { STORAGE_WAIT } else { Duration::MAX }) {
-            Ok(status) => status,
-            Err(std::sync::mpsc::RecvTimeoutError::Timeout) => {
-                self.state.lock().status_with(Error::NoResponse)
-            }
-            _ => self.state.lock().status_with(Error::Panicked),
-        };
+        let limit = if is_failing { STORAGE_WAIT } else { Duration::MAX };
+        let computed = tokio::time::timeout(limit, compute)
+            .await
+            .unwrap_or(Err(Error::NoResponse));
+        let status = computed.unwrap_or_else(|error| self.state.lock().status_with(error));
         if !matches!(status.problem, Some(Error::Bucket(_) | Error::NoResponse)) {
             return status;
         }
@@ -169,11 +191,11 @@ impl Archiver {
 
 impl State {
     /// Why a restore without flags is not known to give the data of the cluster.
-    fn problem(&self, is_compared: bool) -> Option<Error> {
+    fn problem(&self) -> Option<Error> {
         match &self.status {
             _ if self.has_no_leader => Some(Error::Lagging),
-            Some((status, _)) if is_compared || status.problem.is_some() => status.problem.clone(),
-            _ => Some(Error::NotCompared),
+            Some((status, _)) => status.problem.clone(),
+            None => Some(Error::NotCompared),
         }
     }
 }
@@ -225,6 +247,16 @@ pub fn write_metrics(archive: &doctor::Archive, out: &mut Text) {
             "keelson_archive_check_failed",
             "Whether that check has failed.",
             flag(archive.is_check_failed),
+        ),
+        (
+            "keelson_archive_removal_failing",
+            "Whether this member cannot remove old objects from the archive.",
+            flag(archive.removal_error.is_some()),
+        ),
+        (
+            "keelson_archive_shortened",
+            "Whether moments within the retention are gone, because the oldest objects were removed too early.",
+            flag(archive.is_shortened),
         ),
     ] {
         out.family(name, "gauge", help);

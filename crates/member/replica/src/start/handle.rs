@@ -72,10 +72,6 @@ pub fn create(
 
     let restored = data.restored;
     let commit_at_start = restored.hard_state.commit;
-    let last_logged = restored
-        .entries
-        .last()
-        .map_or(restored.snapshot.index, |it| it.index);
     let outputs = Outputs {
         log: channels.log.clone(),
         committed: channels.committed.clone(),
@@ -120,7 +116,6 @@ pub fn create(
         may_have_published: false.into(),
         backlog_end: 0.into(),
         commit_at_start,
-        last_index_at_start: last_logged.max(data.commit.applied_index),
         started,
     });
     Ok((replica, watch_loop))

@@ -11,7 +11,8 @@ use crate::{Error, HistoryDirectory, Member, Settings, Uploader};
 const SECTIONS_MIN: u64 = 32;
 const AGE_MAX_SECS: u64 = 24 * 3600;
 
-/// Whether the newest base does not lead to the head, is slow to restore from, or keeps old objects from being removed.
+/// Whether the newest base does not lead to the head, is slow to restore from, or keeps old objects from
+/// being removed.
 pub(super) fn is_due(
     member: &Member<'_>,
     history: &HistoryDirectory,
@@ -19,22 +20,19 @@ pub(super) fn is_due(
     head: &Position,
     settings: &Settings,
 ) -> Result<bool, Error> {
-    let Some(base) = catalog.complete_bases().next_back() else {
+    let Some(base) = catalog.newest_base() else {
         return Ok(true);
     };
     let name = base.name;
-    let has_failed = catalog
-        .checks
-        .iter()
-        .any(|check| check.has_failed && check.base == name);
     let bytes: u64 = catalog
         .following(name.sequence)
         .map(|changes| changes.bytes)
         .sum();
     // One section may follow only for the time of the base.
     let has_changes = head.revision > name.revision || head.sequence > name.sequence + 1;
-    let is_old = member.now().secs.abs_diff(name.secs) > AGE_MAX_SECS.min(settings.retention.as_secs() / 2);
-    if has_failed
+    let is_old =
+        member.now().secs.abs_diff(name.secs) > AGE_MAX_SECS.min(settings.retention_of(member).as_secs() / 2);
+    if catalog.has_failed_check(name)
         || name.sequence < head.gap
         || catalog.reach(name.sequence) < head.sequence
         || bytes > base.bytes().max(SECTIONS_MIN * settings.section_bytes as u64)
@@ -94,7 +92,7 @@ pub(super) fn write(
     let mut events: Vec<Event> = all_rows(snapshot.tables()).map(Event::from).collect();
     let mut bytes = 0;
     for change in snapshot.changes() {
-        let change = change.map_err(Error::of_store)?;
+        let change = change?;
         bytes += size_of::<Event>() + change.kv.len();
         events.push(Kind::from(change).into());
         if bytes >= settings.section_bytes {

@@ -1,17 +1,15 @@
-//! Joins small objects, so that a restore needs few requests. Their sections stay as they are.
+//! Joins neighboring objects, so that a restore needs few requests. Their sections stay as they are.
 
 use prost::Message;
 
-use crate::catalog::{Catalog, Changes};
-use crate::history_directory::note_unreadable;
+use crate::catalog::{Catalog, Changes, LEVEL_MAX};
+use crate::history_directory::if_readable;
 use crate::{Error, HistoryDirectory, Member, Settings};
 
-/// Sections are merged at most twice, usually into minutes and then into hours.
-const LEVEL_MAX: u8 = 2;
-/// An object is small if this many of its size make a full section.
-const SMALL_PART: u64 = 32;
+/// Fewer objects are not worth uploading again, even if no other can join them.
+const CLOSED_GROUP_MIN: usize = 4;
 
-/// Merges each long run of small objects of one level. Returns whether there was one.
+/// Merges each group of neighbors that is long, or can't grow. Returns whether there was one.
 pub(super) fn merge(
     member: &Member<'_>,
     history: &HistoryDirectory,
@@ -20,34 +18,55 @@ pub(super) fn merge(
 ) -> Result<bool, Error> {
     let mut objects: Vec<Changes> = catalog.needed().collect();
     // Uploaders find the end of the history by the newest section.
-    objects.pop();
-    let is_small =
-        |it: &Changes| it.level < LEVEL_MAX && it.bytes <= settings.section_bytes as u64 / SMALL_PART;
+    let newest = objects.pop().map_or(0, |it| it.first);
     // No object spans a base, so that retention can remove what precedes it, and a new key needs no old one.
     let ends_at_base = |it: &Changes| catalog.bases.iter().any(|base| base.name.sequence == it.last);
-    let belong_together = |a: &Changes, b: &Changes| {
-        is_small(a) && is_small(b) && a.level == b.level && a.last + 1 == b.first && !ends_at_base(a)
-    };
     let mut has_merged = false;
-    for run in objects
-        .chunk_by(belong_together)
-        .filter(|run| run.len() >= settings.merged_objects)
-    {
-        let mut rest = run;
-        while rest.len() > 1 {
-            rest = &rest[merge_first(history, rest, settings.section_bytes)?..];
-            has_merged = true;
-            member.step()?;
+    for level in 1..=LEVEL_MAX {
+        let mut rest = &objects[..];
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let mut belong_together = |pair: &[Changes]| {
+                bytes += pair[0].bytes;
+                pair.iter().all(|it| it.level < level)
+                    && pair[0].last + 1 == pair[1].first
+                    && bytes + pair[1].bytes <= settings.section_bytes as u64
+                    && !ends_at_base(&pair[0])
+            };
+            let count = 1 + rest.windows(2).take_while(|it| belong_together(it)).count();
+            let mut group;
+            (group, rest) = rest.split_at(count);
+            let is_closed = group[count - 1].last + 1 != newest;
+            let is_long = group.iter().filter(|it| it.level + 1 == level).count() >= settings.merged_objects;
+            if is_long || is_closed && count >= CLOSED_GROUP_MIN {
+                while group.len() > 1 {
+                    group = &group[merge_first(history, group, level, settings.section_bytes)?..];
+                    member.step()?;
+                }
+                has_merged = true;
+            }
+        }
+        if has_merged {
+            objects = history
+                .recent_catalog()?
+                .needed()
+                .filter(|it| it.last < newest)
+                .collect();
         }
     }
     Ok(has_merged)
 }
 
-/// Merges the first objects of a run, up to an unreadable one. Returns how many it is done with.
-fn merge_first(history: &HistoryDirectory, run: &[Changes], bytes_max: usize) -> Result<usize, Error> {
+/// Merges the first objects of a group, up to an unreadable one. Returns how many it is done with.
+fn merge_first(
+    history: &HistoryDirectory,
+    group: &[Changes],
+    level: u8,
+    bytes_max: usize,
+) -> Result<usize, Error> {
     let (mut sections, mut bytes, mut count) = (Vec::new(), 0, 0);
-    for changes in run {
-        let Some(read) = note_unreadable(history.read_changes(*changes), &mut Vec::new())? else {
+    for changes in group {
+        let Some(read) = if_readable(history.read_changes(*changes))? else {
             break;
         };
         bytes += read.iter().map(Message::encoded_len).sum::<usize>();
@@ -57,13 +76,17 @@ fn merge_first(history: &HistoryDirectory, run: &[Changes], bytes_max: usize) ->
             break;
         }
     }
-    if let Some(last) = run[..count].last() {
-        let merged = Changes {
-            level: last.level + 1,
-            first: run[0].first,
-            ..*last
-        };
-        history.create(&merged.to_string(), sections)?;
+    if let Some(last) = group[..count].last() {
+        let first = group[0].first;
+        history.create(
+            &Changes {
+                level,
+                first,
+                ..*last
+            }
+            .to_string(),
+            sections,
+        )?;
     }
     Ok(count.max(1))
 }
@@ -79,14 +102,13 @@ pub(super) fn covered(catalog: &Catalog) -> Vec<Changes> {
         .collect()
 }
 
-/// Returns the names of those of `earlier` that are covered by an object that can be read. A damaged cover is returned
+/// Removes those of `earlier` that are covered by an object that can be read. A damaged cover is removed
 /// instead, if its sources are all there.
-pub(super) fn removable(
+pub(super) fn remove_covered(
     history: &HistoryDirectory,
     catalog: &Catalog,
     earlier: &[Changes],
-) -> Result<Vec<String>, Error> {
-    let mut names = Vec::new();
+) -> Result<(), Error> {
     for cover in catalog.needed().filter(|it| it.level > 0) {
         let is_covered = |it: &&Changes| **it != cover && cover.first <= it.first && it.last <= cover.last;
         let sources = Catalog {
@@ -97,12 +119,12 @@ pub(super) fn removable(
             continue;
         }
         match history.read_changes(cover) {
-            Ok(_) => names.extend(sources.changes.iter().map(Changes::to_string)),
+            Ok(_) => history.remove(sources.changes.iter().map(Changes::to_string))?,
             Err(Error::Damaged { .. }) if sources.reach(cover.first - 1) == cover.last => {
-                names.push(cover.to_string())
+                history.remove([cover.to_string()])?
             }
-            Err(error) => drop(note_unreadable::<()>(Err(error), &mut Vec::new())?),
+            read => drop(if_readable(read)?),
         }
     }
-    Ok(names)
+    Ok(())
 }

@@ -1,24 +1,24 @@
-//! Finds the objects that no moment within the retention needs.
+//! Removes the objects that no moment within the retention needs.
 
-use crate::catalog::{Base, BaseName, Catalog, CheckName};
-use crate::history_directory::note_unreadable;
+use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
+use crate::history_directory::if_readable;
 use crate::section::CLOCK_SKEW_MAX_SECS;
-use crate::{Error, HistoryDirectory, Member};
+use crate::{Error, HistoryDirectory, Listed, Member};
 
 /// Another member's unfinished base that is older than this is not being written any more.
 const ABANDONED_SECS: i64 = 24 * 3600;
 /// Results of checks that are kept.
 const CHECKS_MAX: usize = 8;
 
-/// Returns groups of names, to be removed one after the other. Whichever of them are removed, the rest of the history
-/// restores all moments from `cutoff` on. `damaged` remembers bases that could not be read.
-pub(super) fn outdated(
+/// Wherever this is interrupted, the rest of the history restores all moments from `cutoff` on. `damaged`
+/// remembers bases that could not be read.
+pub(super) fn remove_outdated(
     member: &Member<'_>,
     history: &HistoryDirectory,
     catalog: &Catalog,
     cutoff: i64,
     damaged: &mut Vec<BaseName>,
-) -> Result<Vec<Vec<String>>, Error> {
+) -> Result<(), Error> {
     let oldest = oldest_needed(member, history, catalog, cutoff, damaged)?;
     let is_outdated = |base: &&Base| match base.last_part {
         Some(_) => oldest.is_some_and(|oldest| base.name < oldest),
@@ -27,10 +27,6 @@ pub(super) fn outdated(
     let bases = catalog.bases.iter().filter(is_outdated);
     let last_parts = bases.clone().filter_map(|base| Some(base.part(base.last_part?)));
     let parts = bases.flat_map(|base| base.parts.keys().map(|number| base.part(*number)));
-    let changes = catalog
-        .changes
-        .iter()
-        .filter(|it| oldest.is_some_and(|oldest| it.last < oldest.sequence));
     // A check with a wrong time would hide the later ones.
     let now = member.now().secs;
     let (checks, future): (Vec<&CheckName>, Vec<&CheckName>) = catalog
@@ -39,11 +35,58 @@ pub(super) fn outdated(
         .partition(|it| it.secs <= now + CLOCK_SKEW_MAX_SECS);
     let future = future.iter().filter(|it| !checks.is_empty() && !it.has_failed);
     let checks = checks.iter().rev().skip(CHECKS_MAX).chain(future);
-    let rest = parts
-        .chain(changes.map(ToString::to_string))
-        .chain(checks.map(ToString::to_string))
-        .chain(catalog.outdated_starts().map(ToString::to_string));
-    Ok(vec![last_parts.collect(), rest.collect()])
+    history.remove(last_parts)?;
+    history.remove(parts.chain(checks.map(ToString::to_string)))?;
+    let Some(oldest) = oldest else {
+        return Ok(());
+    };
+    remove_listed(history, "changes", |it| {
+        Changes::of(it).is_some_and(|it| it.last < oldest.sequence)
+    })
+}
+
+/// Removes the replaced histories that were last written before `cutoff`, if `own` is the one that a restore
+/// means.
+pub(super) fn remove_replaced(own: &HistoryDirectory, cutoff: i64) -> Result<(), Error> {
+    if own.archive.histories()?.len() < 2 {
+        return Ok(());
+    }
+    let descent = own.archive.descent()?;
+    if !descent.default().is_ok_and(|it| it.name == own.name) {
+        return Ok(());
+    }
+    // The oldest go first, because a later one may have the only record that they are replaced.
+    let replaced = descent.histories().filter(|(it, _)| descent.is_replaced(it.name));
+    for (history, catalog) in replaced.take_while(|(_, it)| it.written_secs < cutoff) {
+        // It counts as replaced as long as a name has the number of its last section.
+        let last = format!("{:012}", catalog.last_number());
+        remove_listed(history, "", |it| !it.name.contains(&last))?;
+        remove_listed(history, "", |_| true)?;
+        tracing::info!(history = %history.name, "removed a replaced history from the archive, because it has expired");
+    }
+    Ok(())
+}
+
+/// Removes objects of a directory, without keeping all names in memory.
+fn remove_listed(
+    history: &HistoryDirectory,
+    dir: &str,
+    is_outdated: impl Fn(&Listed) -> bool,
+) -> Result<(), Error> {
+    let (max, mut before) = (history.archive.listed_max, Vec::new());
+    loop {
+        let mut names = Vec::new();
+        history.list(dir, "", &mut |it| {
+            names.extend(is_outdated(&it).then_some(it.name));
+            names.len() < max
+        })?;
+        // A storage may confirm removals that it does not make.
+        if names.is_empty() || names == before {
+            return Ok(());
+        }
+        history.archive.bucket.remove(&names)?;
+        before = names;
+    }
 }
 
 /// The newest base that is not later than `cutoff` and can be read, if anything precedes it.
@@ -67,14 +110,10 @@ fn oldest_needed(
         if !has_older_base && catalog.changes.iter().all(|it| it.last >= base.name.sequence) {
             break;
         }
-        let has_failed = catalog
-            .checks
-            .iter()
-            .any(|check| check.has_failed && check.base == base.name);
-        if has_failed || damaged.contains(&base.name) {
+        if catalog.has_failed_check(base.name) || damaged.contains(&base.name) {
             continue;
         }
-        match note_unreadable(history.verify_base(member, base), &mut Vec::new())? {
+        match if_readable(history.verify_base(member, base))? {
             Some(()) => return Ok(Some(base.name)),
             None => damaged.push(base.name),
         }

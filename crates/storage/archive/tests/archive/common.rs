@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use archive::{
-    Archive, EarlierRun, Error, HistoryDirectory, HistoryName, Member, Now, PeerRecord, Repair, Restore,
-    Restored, Settings, Status, Target, Upkeep, Uploader,
+    Archive, Error, HistoryDirectory, HistoryName, Member, Now, Recorded, Restore, Restored, Settings,
+    Status, Target, Upkeep, Uploader,
 };
 use bytes::Bytes;
 use moment::timeline::{Mark, Timeline};
@@ -33,6 +33,9 @@ pub const SETTINGS: Settings = Settings {
     merged_objects: 5,
 };
 
+/// The history that a member has last continued, and its URL then.
+pub type Record = (HistoryName, u32);
+
 pub struct Node {
     pub id: u64,
     pub history_id: Option<u64>,
@@ -46,16 +49,16 @@ pub struct Node {
     pub has_peers: bool,
     /// Members that are not connected even then.
     pub unreachable: Vec<u64>,
-    /// The responses of the other members. Those that are not here keep no record.
-    pub peer_records: BTreeMap<u64, PeerRecord>,
-    pub is_alone: bool,
-    pub is_forced: bool,
+    /// The records of the other members that respond.
+    pub peer_records: Vec<Record>,
+    pub peer_retention: Duration,
+    pub is_migrated: bool,
+    /// Stands for the URL of the archive.
+    pub url: u32,
     /// Whether it can confirm that it is up to date.
     pub has_quorum: bool,
-    /// This field and the next two are the record in its data directory.
-    pub run: u64,
-    earlier_runs: Vec<EarlierRun>,
-    pub last_history: Option<HistoryName>,
+    pub record: Option<Record>,
+    run: u64,
     /// Two reads of a clock never have the same result.
     clock_reads: Cell<u32>,
     disk: SimDisk,
@@ -153,13 +156,13 @@ impl Node {
             archive: archive.clone(),
             has_peers: true,
             unreachable: Vec::new(),
-            peer_records: BTreeMap::new(),
-            is_alone: false,
-            is_forced: false,
+            peer_records: Vec::new(),
+            peer_retention: Duration::ZERO,
+            is_migrated: false,
+            url: 0,
             has_quorum: true,
             run: RUNS.fetch_add(1, Ordering::Relaxed),
-            earlier_runs: Vec::new(),
-            last_history: None,
+            record: None,
             disk,
             index: recovered.commit.applied_index,
             timeline: Mutex::default(),
@@ -171,49 +174,26 @@ impl Node {
     pub fn restart(self) -> Node {
         let (archive, id, disk, secs) = (self.archive.clone(), self.id, self.disk.clone(), self.secs);
         self.store.sync_step().unwrap();
-        let (earlier_runs, last_history) = (self.runs(), self.last_history);
-        let (history_id, is_alone, clock_error) = (self.history_id, self.is_alone, self.clock_error);
+        let (record, url, history_id, clock_error) =
+            (self.record, self.url, self.history_id, self.clock_error);
+        let is_migrated = self.is_migrated;
         drop(self);
         let node = Node::open(&archive, id, disk, secs);
         Node {
-            earlier_runs,
-            last_history,
+            record,
+            url,
             history_id,
-            is_alone,
+            is_migrated,
             clock_error,
             ..node
         }
     }
 
-    /// The runs that a start from its directory would find now.
-    fn runs(&self) -> Vec<EarlierRun> {
-        let (run, last_index) = (self.run, self.index);
-        [&self.earlier_runs[..], &[EarlierRun { run, last_index }]].concat()
-    }
-
-    /// Makes this a member that was started from a copy of the other's data directory. It must have the same writes.
+    /// Makes this a member that was started from a copy of the other's data directory. It must have the same
+    /// writes.
     pub fn copy_record_of(&mut self, other: &Node) {
-        self.earlier_runs = other.runs();
-        (self.last_history, self.history_id) = (other.last_history, other.history_id);
-        (self.is_alone, self.secs) = (other.is_alone, other.secs);
-    }
-
-    /// Makes this a member that was started from a copy of the files of a running one.
-    pub fn forget_runs(&mut self) {
-        self.earlier_runs.clear();
-    }
-
-    /// Its ID, and its response to other members.
-    pub fn record(&self) -> (u64, PeerRecord) {
-        if !self.has_quorum {
-            return (self.id, PeerRecord::NoResponse);
-        }
-        let record = PeerRecord::Runs {
-            run: self.run,
-            earlier_runs: self.earlier_runs.clone(),
-            has_history: self.last_history.is_some(),
-        };
-        (self.id, record)
+        (self.record, self.url) = (other.record, other.url);
+        (self.history_id, self.secs) = (other.history_id, other.secs);
     }
 
     /// The last upload before a stop.
@@ -226,16 +206,12 @@ impl Node {
     pub fn status(&self) -> Result<Status, Error> {
         let archived = self.uploader.lock().archived().ok_or(Error::NoResponse)?;
         let status = self.as_member(|member| archived.status(member, &SETTINGS))?;
-        self.request(status.repair());
+        self.upkeep.lock().request(status.repair());
         Ok(status)
     }
 
     pub fn problem(&self) -> Option<Error> {
         self.status().unwrap().problem
-    }
-
-    pub fn request(&self, repair: Repair) {
-        self.upkeep.lock().request(repair);
     }
 
     pub fn put(&mut self, key: &str, value: &str) {
@@ -299,13 +275,19 @@ impl Node {
     /// Begins the next second, uploads, and does the upkeep that is due.
     pub fn tick(&mut self) -> Result<(), Error> {
         self.mark();
-        let result = self.as_member(|member| {
-            self.uploader.lock().step(member)?;
-            self.upkeep.lock().step(member, &self.uploader).map(drop)
+        let (uploaded, kept_up) = self.as_member(|member| {
+            let uploaded = self.uploader.lock().step(member);
+            (uploaded, self.upkeep.lock().step(member, &self.uploader))
         });
-        let archived = self.uploader.lock().archived();
-        self.last_history = archived.map(|it| it.history.name).or(self.last_history);
-        result
+        self.note_end();
+        uploaded.and(kept_up.map(drop))
+    }
+
+    /// Updates the record, as a member does after each step.
+    pub fn note_end(&mut self) {
+        let archived = self.uploader.lock().archived().filter(|it| it.has_begun());
+        let own = archived.map(|it| (it.history.name, self.url));
+        self.record = own.or(self.record).or(self.peer_records.first().copied());
     }
 
     pub fn wait(&mut self, secs: usize) {
@@ -325,16 +307,20 @@ impl Node {
             id: self.id,
             cluster_id: 1,
             history_id: self.history_id,
+            is_migrated: self.is_migrated || self.history_id.is_none(),
             run: self.run,
-            earlier_runs: &self.earlier_runs,
-            is_alone: self.is_alone,
-            is_forced: self.is_forced,
-            last_history: self.last_history,
+            peer_retention: self.peer_retention,
             store: &self.store,
             timeline: &self.timeline,
             catch_up: &|| self.has_quorum,
             is_connected: &|id| id != 0 && self.has_peers && !self.unreachable.contains(&id),
-            ask: &|id| self.peer_records.get(&id).cloned().unwrap_or(PeerRecord::Absent),
+            records: &|| {
+                let seen = |&(history, url): &Record| Recorded {
+                    history,
+                    is_here: url == self.url,
+                };
+                self.record.iter().chain(&self.peer_records).map(seen).collect()
+            },
             proceed: &|| true,
             clock: &|| Now {
                 secs: self.secs + self.clock_error,
@@ -382,8 +368,17 @@ impl State {
 }
 
 pub fn load(history: &HistoryDirectory, target: Target) -> Result<Restored, Error> {
+    load_until(history, target, None)
+}
+
+pub fn load_until(
+    history: &HistoryDirectory,
+    target: Target,
+    last_section: Option<u64>,
+) -> Result<Restored, Error> {
     let restore = Restore {
         target,
+        last_section,
         disk: Arc::new(SimDisk::new()),
         dir: Path::new("/kv"),
         compacts: false,
@@ -398,6 +393,12 @@ pub fn restore(history: &HistoryDirectory, target: Target) -> Result<State, Erro
 /// A restore without `--history`.
 pub fn restore_default(archive: &TestArchive, target: Target) -> Result<State, Error> {
     restore(&archive.inner.select(None, target)?.history, target)
+}
+
+/// Text that can't be compressed much.
+pub fn noise(mut seed: u64, bytes: usize) -> String {
+    let letter = |_| char::from(b'!' + (types::random::next(&mut seed) % 90) as u8);
+    (0..bytes).map(letter).collect()
 }
 
 pub fn remove_all(bucket: &MemoryBucket, part: &str) {

@@ -6,13 +6,13 @@ use sim_bucket::Fault;
 use state_transfer::restored_digest;
 
 use crate::common::{
-    BUMP, Node, TestArchive, flip_bit, load, names, new_archive, remove_all, restore, restore_default,
+    BUMP, Node, TestArchive, flip_bit, load, load_until, names, new_archive, remove_all, restore,
+    restore_default,
 };
 
 /// Has the revisions 2 and 3.
 fn production(archive: &TestArchive) -> Node {
     let mut node = Node::new(archive, 1);
-    node.is_alone = true;
     node.wait(1);
     for value in ["yesterday", "today"] {
         node.put("key", value);
@@ -158,51 +158,6 @@ fn revision_and_time_follow_the_parents_up_to_the_fork() {
 }
 
 #[test]
-fn copy_of_a_lone_member_never_writes_into_the_history_of_its_origin() {
-    let (bucket, archive) = new_archive();
-    let origin = production(&archive);
-    let mut copy = Node::new(&archive, 1);
-    copy.copy_record_of(&origin);
-    ["yesterday", "today"]
-        .iter()
-        .for_each(|value| copy.put("key", value));
-    let mut origin = origin.restart();
-    origin.wait(1);
-    let objects = names(&bucket, "");
-    copy.delete_all();
-    copy.wait(2);
-    let mut of_origin = names(&bucket, "");
-    of_origin.retain(|name| name.starts_with("001-"));
-    assert_eq!(of_origin, objects);
-    assert!(is_ambiguous(&archive) && matches!(origin.problem(), Some(Error::Rivals(_))));
-}
-
-#[test]
-fn copy_of_a_running_lone_member_does_not_continue_what_its_origin_has_archived_since() {
-    for restarts in [false, true] {
-        let (_, archive) = new_archive();
-        let mut origin = production(&archive);
-        let mut copy = Node::new(&archive, 1);
-        copy.copy_record_of(&origin);
-        ["yesterday", "today"]
-            .iter()
-            .for_each(|value| copy.put("key", value));
-        origin.set_row(Table::AuthUsers, b"of the origin", true);
-        origin.wait(1);
-
-        // It passes the index of the origin before it first reaches the bucket.
-        copy.set_row(Table::AuthUsers, b"of the copy", true);
-        copy.put("key", "junk");
-        let mut copy = if restarts { copy.restart() } else { copy };
-        copy.wait(2);
-        assert!(is_ambiguous(&archive));
-        for node in [&origin, &copy] {
-            assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
-        }
-    }
-}
-
-#[test]
 fn origin_leaves_a_history_into_which_a_copy_of_the_whole_cluster_has_written() {
     let (_, archive) = new_archive();
     let (mut origin, mut copy) = (Node::start(&archive), Node::new(&archive, 1));
@@ -254,18 +209,59 @@ fn history_replaces_its_parent_even_if_the_storage_fails_while_it_begins() {
 }
 
 #[test]
-fn forced_copy_does_not_continue_a_section_without_a_run() {
-    for is_forced in [false, true] {
-        let (_, archive) = new_archive();
-        let (mut origin, mut next) = (Node::new(&archive, 1), Node::new(&archive, 1));
-        // As in release 0.3.0.
-        origin.run = 0;
-        origin.put("key", "precious");
-        origin.wait(2);
-        (next.is_alone, next.is_forced, next.secs) = (true, is_forced, origin.secs);
-        next.put("key", "precious");
-        next.put("key", "junk");
-        next.wait(2);
-        assert_eq!(is_ambiguous(&archive), is_forced);
+fn replaced_history_is_removed_once_it_has_expired_wherever_that_is_interrupted() {
+    let (bucket, archive) = new_archive();
+    let origin = production(&archive);
+    let mut node = started(&started(&origin, Target::Latest, 8), Target::Latest, 9);
+    for requests in 0..45 {
+        node.secs += 60;
+        node.put("key", "value");
+        node.wait(1);
+        let has_expired = node.secs > origin.secs + 1000;
+        assert!(has_expired || archive.inner.histories().unwrap().len() == 3);
+        node = node.restart();
+        *bucket.faults.lock() = [vec![Fault::None; requests], vec![Fault::LostResponse]]
+            .concat()
+            .into();
+        let _ = node.tick();
+        bucket.faults.lock().clear();
+        assert_eq!(archive.inner.history(None).unwrap().name.generation, 3);
+        node.secs += 5;
+        node.peer_retention = std::time::Duration::MAX;
     }
+    assert_eq!(archive.inner.histories().unwrap().len(), 1);
+}
+
+#[test]
+fn history_that_is_not_replaced_never_expires() {
+    let (_, archive) = new_archive();
+    let origin = production(&archive);
+    let mut staging = started(&origin, Target::Revision(2), 8);
+    staging.wait(2500);
+    assert_eq!(restore(&origin.history(), Target::Latest), Ok(origin.state()));
+}
+
+#[test]
+fn last_section_of_a_restore_gives_its_state_again_after_the_archive_has_grown() {
+    let (bucket, archive) = new_archive();
+    let mut node = production(&archive);
+    let first = load(&node.history(), Target::Latest).unwrap();
+    node.set_row(Table::AuthRoles, b"role", true);
+    node.wait(1);
+    // A later base has the same revision, and other tables.
+    let old_base = bucket.objects.lock().clone();
+    remove_all(&bucket, "bases/");
+    node.check();
+    bucket.objects.lock().extend(old_base);
+    node.put("key", "later");
+    node.wait(1);
+    let digest = |last_section| {
+        let restored = load_until(&node.history(), Target::Revision(3), last_section).unwrap();
+        restored_digest(restored.snapshot.tables())
+    };
+    assert_eq!(
+        digest(first.last_section),
+        restored_digest(first.snapshot.tables())
+    );
+    assert_ne!(digest(first.last_section), digest(None));
 }

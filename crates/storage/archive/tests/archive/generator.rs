@@ -1,10 +1,11 @@
 //! Random sequences of writes, copies, restores and faults on one bucket. After each step:
 //!
-//! * if a member's status passes, a restore without flags gives the state of its cluster, up to the stated lag;
+//! * if a member's status passes, a restore without flags gives the state of its cluster, up to the stated
+//!   lag;
 //! * a restore that succeeds gives a state that its history has had, with the tables unless it warns.
 //!
-//! In the end the faults stop, and the status of the chosen cluster has to pass. `KEELSON_ARCHIVE_SEEDS=FIRST..END` selects
-//! other seeds.
+//! In the end the faults stop, the status of the chosen cluster has to pass, and its uploads have to be
+//! merged. `KEELSON_ARCHIVE_SEEDS=FIRST..END` selects other seeds.
 
 // The key files are real ones.
 #![allow(clippy::disallowed_methods)]
@@ -20,7 +21,7 @@ use parking_lot::Mutex;
 use sim_bucket::{Fault, MemoryBucket};
 use store::Snapshot;
 
-use crate::common::{Node, START_SECS, State, TestArchive, load, names, remove_all};
+use crate::common::{Node, START_SECS, State, TestArchive, load, names, noise, remove_all};
 
 const SEEDS: std::ops::Range<u64> = 0..60;
 const STEPS: usize = 50;
@@ -57,20 +58,32 @@ enum Storage {
     Forgets,
     /// Reads of the first history fail.
     FailsReads,
+    /// Each request takes effect, and ends with a timeout.
+    Hangs,
+    /// The volume is not mounted, so requests go to the directory below it.
+    Absent,
+    Full,
+    DeniesRemovals,
 }
 
 #[derive(Default)]
 struct Faulty {
     inner: Arc<MemoryBucket>,
+    below_mount: MemoryBucket,
+    /// The objects that were removed, as a bucket with versioning keeps them.
+    versions: Mutex<BTreeMap<String, Bytes>>,
     storage: Mutex<Storage>,
 }
 
 impl Faulty {
-    fn reach(&self) -> Result<&MemoryBucket, Error> {
-        let is_there = *self.storage.lock() != Storage::Away;
-        is_there
-            .then_some(&*self.inner)
-            .ok_or(Error::Bucket("503".into()))
+    fn request<T>(&self, request: impl FnOnce(&MemoryBucket) -> Result<T, Error>) -> Result<T, Error> {
+        let storage = *self.storage.lock();
+        match storage {
+            Storage::Away => Err(Error::Bucket("503".into())),
+            Storage::Hangs => request(&self.inner).and(Err(Error::NoResponse)),
+            Storage::Absent => request(&self.below_mount),
+            _ => request(&self.inner),
+        }
     }
 }
 
@@ -80,7 +93,8 @@ impl Bucket for Faulty {
         match storage {
             Storage::Conflicts => Ok(false),
             Storage::Forgets => Ok(!self.inner.objects.lock().contains_key(name)),
-            _ => self.reach()?.create(name, content),
+            Storage::Full => Err(Error::Bucket("no space".into())),
+            _ => self.request(|it| it.create(name, content)),
         }
     }
 
@@ -88,25 +102,36 @@ impl Bucket for Faulty {
         if *self.storage.lock() == Storage::FailsReads && name.starts_with("001-") {
             return Err(Error::Bucket("503".into()));
         }
-        self.reach()?.get(name)
+        self.request(|it| it.get(name))
     }
 
-    fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {
-        self.reach()?.list(dir, after)
+    fn list(&self, dir: &str, after: &str, take: &mut dyn FnMut(Listed) -> bool) -> Result<(), Error> {
+        self.request(|it| it.list(dir, after, take))
+    }
+
+    fn take_written(&self) -> Vec<(String, u32)> {
+        self.inner.take_written()
     }
 
     fn top_level(&self) -> Result<Vec<String>, Error> {
-        self.reach()?.top_level()
+        self.request(MemoryBucket::top_level)
     }
 
     fn remove(&self, names: &[String]) -> Result<(), Error> {
-        self.reach()?.remove(names)
+        if *self.storage.lock() == Storage::DeniesRemovals {
+            return Err(Error::Bucket("403".into()));
+        }
+        let version = |name: &String| Some((name.clone(), self.inner.objects.lock().get(name)?.clone()));
+        self.versions.lock().extend(names.iter().filter_map(version));
+        self.request(|it| it.remove(names))
     }
 }
 
 #[derive(Clone, Debug)]
 enum Write {
     Put(u64, u64),
+    /// A value with this many bytes that can't be compressed.
+    Large(u64, usize),
     DeleteAll,
     Row(Table, u64, bool),
     Compact,
@@ -129,6 +154,8 @@ struct Cluster {
     is_running: bool,
     /// The histories that its members have continued.
     histories: Vec<HistoryName>,
+    /// Whether all its members have recorded a history on the volume of the present URL.
+    knows_volume: bool,
 }
 
 struct World {
@@ -137,6 +164,10 @@ struct World {
     secs: i64,
     bucket: Arc<Faulty>,
     earlier_objects: Option<BTreeMap<String, Bytes>>,
+    /// The objects at another URL: the next one at first, and the one before once the members have changed
+    /// theirs.
+    other_place: Option<(BTreeMap<String, Bytes>, bool)>,
+    url: u32,
     /// None, or that of most members and another.
     keys: Vec<PathBuf>,
     clusters: Vec<Cluster>,
@@ -150,6 +181,7 @@ impl Process {
         for write in &log[std::mem::replace(&mut self.applied, log.len())..] {
             match *write {
                 Write::Put(key, value) => self.node.put(&key.to_string(), &value.to_string().repeat(40)),
+                Write::Large(seed, bytes) => self.node.put("large", &noise(seed, bytes)),
                 Write::DeleteAll => self.node.delete_all(),
                 Write::Row(table, key, is_present) => {
                     self.node.set_row(table, &key.to_be_bytes(), is_present)
@@ -159,6 +191,17 @@ impl Process {
                 }
                 Write::Compact => self.node.commit(),
             }
+        }
+    }
+}
+
+impl Cluster {
+    fn note_records(&mut self) {
+        for Process { node, .. } in &mut self.members {
+            node.note_end();
+            let name = node.record.map(|(name, _)| name);
+            self.histories
+                .extend(name.filter(|it| !self.histories.contains(it)));
         }
     }
 }
@@ -184,6 +227,8 @@ impl World {
             secs: START_SECS,
             bucket: Arc::default(),
             earlier_objects: None,
+            other_place: None,
+            url: 0,
             keys: if seed.is_multiple_of(8) {
                 keys.into()
             } else {
@@ -210,15 +255,19 @@ impl World {
     fn archive(&self, key: usize) -> TestArchive {
         let mut archive = TestArchive::new(self.bucket.inner.clone(), None);
         archive.inner = Archive::new(self.bucket.clone(), self.keys.get(key).cloned());
+        if self.seed % 5 < 2 {
+            archive.inner.listed_max = 6;
+        }
         archive
     }
 
     fn process(&self, origin: Option<&Snapshot>, id: u64, key: usize) -> Process {
         let (archive, history_id) = (self.archive(key), 100 + self.clusters.len() as u64);
-        let node = match origin {
+        let mut node = match origin {
             Some(snapshot) => Node::restored(&archive, id, snapshot, history_id),
             None => Node::new(&archive, id),
         };
+        node.url = self.url;
         Process { node, applied: 0 }
     }
 
@@ -227,7 +276,6 @@ impl World {
         let mut members = Vec::new();
         for id in 1..=size {
             let mut process = self.process(origin.as_deref(), id, usize::from(id == 3 && has_other_key));
-            process.node.is_alone = size == 1;
             // The last member of a restored cluster comes late.
             process.node.has_quorum = id < 3 || origin.is_none();
             members.push(process);
@@ -240,18 +288,16 @@ impl World {
             members,
             is_running: true,
             histories: Vec::new(),
+            knows_volume: false,
         });
     }
 
-    /// Starts copies of all members: of their disks, or with odd seeds of their files.
+    /// Starts copies of all members.
     fn copy_cluster(&mut self, at: usize) {
         let origin = &self.clusters[at];
         let copy = |it: &Process| {
             let mut process = self.process(origin.origin.as_deref(), it.node.id, 0);
             process.node.copy_record_of(&it.node);
-            if self.seed % 2 == 1 {
-                process.node.forget_runs();
-            }
             process.catch_up(&origin.log);
             process
         };
@@ -262,6 +308,7 @@ impl World {
             states: origin.states.clone(),
             is_running: true,
             histories: Vec::new(),
+            knows_volume: false,
         };
         self.clusters.push(cluster);
         self.note(format!("cluster {} is a copy of {at}", self.clusters.len() - 1));
@@ -274,6 +321,7 @@ impl World {
             1 => Write::Compact,
             2 | 3 => Write::Row(Table::AuthUsers, key, value.is_multiple_of(2)),
             4 => Write::Row(Table::Lease, 10 + key, value.is_multiple_of(2)),
+            5 => Write::Large(value, [400, 3000, 9000][self.below(3)]),
             _ => Write::Put(key, value),
         };
         self.apply(at, write);
@@ -295,16 +343,18 @@ impl World {
             for cluster in self.clusters.iter_mut().filter(|it| it.is_running) {
                 let cut_off = cluster.members.iter().filter(|it| !it.node.has_quorum);
                 let cut_off: Vec<u64> = cut_off.map(|it| it.node.id).collect();
-                let records: BTreeMap<_, _> = cluster.members.iter().map(|it| it.node.record()).collect();
+                let connected = cluster.members.iter().filter(|it| it.node.has_quorum);
+                let records: Vec<_> = connected.filter_map(|it| it.node.record).collect();
                 for Process { node, .. } in &mut cluster.members {
-                    node.peer_records.clone_from(&records);
+                    node.peer_records = records.iter().copied().filter(|_| node.has_quorum).collect();
                     (node.secs, node.has_peers, node.unreachable) =
                         (self.secs, node.has_quorum, cut_off.clone());
                     let _ = node.tick();
-                    cluster
-                        .histories
-                        .extend(node.last_history.filter(|it| !cluster.histories.contains(it)));
                 }
+                cluster.note_records();
+                let is_here = |it: &Process| it.node.record.is_some_and(|(_, url)| url == self.url);
+                let is_mounted = *self.bucket.storage.lock() != Storage::Absent;
+                cluster.knows_volume |= is_mounted && cluster.members.iter().all(is_here);
             }
             self.secs += 1;
         }
@@ -320,17 +370,22 @@ impl World {
             self.below(self.clusters[at].members.len()),
             self.clusters.len() < CLUSTERS_MAX,
         );
-        match self.below(40) {
+        match self.below(46) {
             0..16 => (0..=self.below(3)).for_each(|_| self.write(at)),
             16..19 => self.restart(at, member),
             19 | 20 => self.cut_off(at, member),
-            21 | 22 => {
+            21 | 22 | 40 => {
                 let faults = [
                     Storage::Away,
                     Storage::Away,
                     Storage::Conflicts,
                     Storage::Forgets,
                     Storage::FailsReads,
+                    Storage::Hangs,
+                    Storage::Absent,
+                    Storage::Absent,
+                    Storage::Full,
+                    Storage::DeniesRemovals,
                 ];
                 let storage = faults[self.below(faults.len())];
                 *self.bucket.storage.lock() = storage;
@@ -356,6 +411,7 @@ impl World {
             34 if has_room => self.copy_cluster(at),
             35 => {
                 let result = self.clusters[at].members[member].node.try_check();
+                self.clusters[at].note_records();
                 self.note(format!("cluster {at}, member {member}: {result:?}"));
             }
             36 => {
@@ -364,6 +420,12 @@ impl World {
                 *self.bucket.inner.faults.lock() = faults.into();
             }
             37 if self.clusters[at].members.len() > 1 => self.empty(at, member),
+            41..45 => self.move_archive(),
+            45 => {
+                let versions = std::mem::take(&mut *self.bucket.versions.lock());
+                self.bucket.inner.objects.lock().extend(versions);
+                self.note("removed objects are back".into());
+            }
             _ => {}
         }
         let secs = [0, 1, 1, 1, 1, 2, 3, 70][self.below(8)];
@@ -427,6 +489,35 @@ impl World {
         ));
     }
 
+    /// Does the next of three steps: copy the objects, give the members the new URL, and copy the old objects
+    /// again.
+    fn move_archive(&mut self) {
+        let bucket = self.bucket.inner.clone();
+        match self.other_place.take() {
+            None => self.other_place = Some((bucket.objects.lock().clone(), false)),
+            Some((new, false)) => {
+                self.other_place = Some((std::mem::replace(&mut *bucket.objects.lock(), new), true));
+                self.change_url();
+            }
+            Some((old, true)) => bucket.objects.lock().extend(old),
+        }
+        self.note(format!(
+            "the archive is moved: {:?}",
+            self.other_place.as_ref().map(|it| it.1)
+        ));
+    }
+
+    fn change_url(&mut self) {
+        self.url += 1;
+        for at in 0..self.clusters.len() {
+            self.clusters[at].knows_volume = false;
+            for member in 0..self.clusters[at].members.len() {
+                self.restart(at, member);
+                self.clusters[at].members[member].node.url = self.url;
+            }
+        }
+    }
+
     fn random_target(&mut self, at: usize) -> Target {
         let state = self.below(self.clusters[at].states.len());
         match self.below(3) {
@@ -461,6 +552,8 @@ impl World {
                 };
                 passes += 1;
                 let who = format!("the status of cluster {at}, member {} passes", node.id - 1);
+                let is_absent = *self.bucket.storage.lock() == Storage::Absent;
+                assert!(!(is_absent && cluster.knows_volume), "{who} without the volume");
                 let restored = node
                     .archive
                     .inner
@@ -533,7 +626,8 @@ impl World {
         true
     }
 
-    /// Leaves one cluster running without faults. Its archive has to become the default, unless the prefix is another's.
+    /// Leaves one cluster running without faults. Its archive has to become the default, unless the prefix is
+    /// another's.
     fn check_recovery(&mut self) {
         let at = self.below(self.clusters.len());
         self.note(format!("only cluster {at} goes on"));
@@ -549,8 +643,12 @@ impl World {
             process.node.archive = archive.clone();
         }
         (0..cluster.members.len()).for_each(|member| self.restart(at, member));
+        self.wait(1);
+        let has_vanished = |it: &mut Process| matches!(it.node.tick(), Err(Error::Vanished(_)));
+        if self.clusters[at].members.iter_mut().any(has_vanished) {
+            self.change_url();
+        }
         for round in 0..4 {
-            // A member that a copy has displaced waits for a change.
             self.apply(at, Write::Put(0, round));
             self.wait(70);
             self.check_statuses();
@@ -565,6 +663,21 @@ impl World {
         let status = node.status().unwrap();
         assert!(status.passes(), "{status:?}");
         self.check_statuses();
+        if self.seed.is_multiple_of(4) {
+            self.check_merging(at);
+        }
+    }
+
+    /// Only the uploads of the last two rounds of upkeep may be objects of their own, whatever their sizes.
+    fn check_merging(&mut self, at: usize) {
+        let before = names(&self.bucket.inner, "changes/0/");
+        for number in 0..200 {
+            self.apply(at, Write::Large(number, if number % 4 == 0 { 400 } else { 1 }));
+            self.wait(1);
+        }
+        let mut added = names(&self.bucket.inner, "changes/0/");
+        added.retain(|it| !before.contains(it));
+        assert!(added.len() < 150, "{} uploads are not merged", added.len());
     }
 }
 

@@ -4,7 +4,7 @@ use archive::{Archive, Bucket, Error, Listed, Target};
 use bytes::Bytes;
 use sim_bucket::{Fault, MemoryBucket};
 
-use crate::common::{Node, names, new_archive, restore};
+use crate::common::{Node, TestArchive, names, new_archive, restore};
 
 fn first_history(bucket: &MemoryBucket) -> Vec<String> {
     let mut names = names(bucket, "");
@@ -105,8 +105,8 @@ impl Bucket for Limited {
         self.inner.get(name)
     }
 
-    fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {
-        self.inner.list(dir, after)
+    fn list(&self, dir: &str, after: &str, take: &mut dyn FnMut(Listed) -> bool) -> Result<(), Error> {
+        self.inner.list(dir, after, take)
     }
 
     fn top_level(&self) -> Result<Vec<String>, Error> {
@@ -142,6 +142,8 @@ fn bucket_must_refuse_to_overwrite_but_need_not_remove() {
         node.wait(1);
     }
     assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+    let status = node.status().unwrap();
+    assert!(status.passes() && status.removal_error.is_some(), "{status:?}");
 }
 
 #[test]
@@ -157,7 +159,7 @@ fn history_without_an_identity_is_continued_only_if_the_store_has_its_last_chang
     old.wait(2);
     old.compact();
     old = old.restart();
-    old.last_history = None;
+    old.record = None;
     old.wait(2);
     assert_eq!(old.history().name.generation, 1);
     let objects = first_history(&bucket);
@@ -218,4 +220,83 @@ fn member_beside_go_continues_its_history_with_a_gap() {
         (1, 2, None)
     );
     assert_eq!(restore(&node.history(), Target::Revision(2)), Ok(earlier));
+}
+
+/// A member that has written and compacted more than the archive has, and kept `old`.
+fn compacted_member(archive: &TestArchive, id: u64, old: &str) -> Node {
+    let mut node = Node::new(archive, id);
+    node.store.hold(i64::MAX, 0);
+    node.put("old", old);
+    (0..50).for_each(|_| node.put("key", "value"));
+    node.compact();
+    node
+}
+
+/// A member whose history has its first two changes.
+fn first_member(archive: &TestArchive, history_id: Option<u64>) -> Node {
+    let mut node = Node::new(archive, 1);
+    node.history_id = history_id;
+    node.put("old", "shared");
+    node.put("key", "value");
+    node.wait(2);
+    node
+}
+
+#[test]
+fn new_member_joins_the_history_that_its_peers_name() {
+    let (_, archive) = new_archive();
+    let mut first = Node::new(&archive, 1);
+    first.history_id = None;
+    first.put("key", "value");
+    first.wait(2);
+    let mut new = compacted_member(&archive, 2, "nothing in the archive confirms this store");
+    new.peer_records.extend(first.record);
+    new.has_peers = false;
+    new.wait(2);
+    assert_eq!((new.history().name, new.problem()), (first.history().name, None));
+}
+
+#[test]
+fn cluster_that_returns_from_etcd_keeps_its_history_if_it_shares_a_key() {
+    for (old, is_migrated, generation) in [
+        ("shared", true, Some(1)),
+        ("other", true, Some(2)),
+        ("shared", false, None),
+    ] {
+        let (_, archive) = new_archive();
+        first_member(&archive, Some(7));
+        let mut returned = compacted_member(&archive, 1, old);
+        (returned.history_id, returned.is_migrated) = (Some(8), is_migrated);
+        let found = returned.tick().ok().map(|()| returned.history().name.generation);
+        assert_eq!(found, generation, "{old}, {is_migrated}");
+    }
+}
+
+#[test]
+fn vanished_history_is_not_begun_again_at_the_same_url() {
+    for (restarts, is_new_member) in [(false, false), (true, false), (true, true)] {
+        let (bucket, archive) = new_archive();
+        let mut node = first_member(&archive, Some(7));
+        let objects = std::mem::take(&mut *bucket.objects.lock());
+        if restarts {
+            node = node.restart();
+        }
+        node.peer_records.extend(node.record.take_if(|_| is_new_member));
+        node.put("key", "later");
+        (0..100).for_each(|_| assert!(matches!(node.tick(), Err(Error::Vanished(_)))));
+        assert_eq!(names(&bucket, ""), [""; 0]);
+
+        *bucket.objects.lock() = objects;
+        node.wait(2);
+        assert_eq!(
+            (restore(&node.history(), Target::Latest), node.problem()),
+            (Ok(node.state()), None)
+        );
+
+        bucket.objects.lock().clear();
+        let mut node = node.restart();
+        node.url += 1;
+        node.wait(2);
+        assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+    }
 }

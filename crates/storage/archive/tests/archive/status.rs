@@ -1,10 +1,10 @@
 //! Status passes only if a restore would give the cluster's data, and sets off the repair otherwise.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use archive::{Archive, Bucket, Error, Listed, Repair, Settings, Target};
+use archive::{Archive, Bucket, Error, Listed, Settings, Target};
 use bytes::Bytes;
 use sim_bucket::MemoryBucket;
 
@@ -24,7 +24,6 @@ fn lost_objects_fail_the_status_until_the_next_round_has_repaired_them() {
         "changes/0/000000000006",
         "changes/0/000000000003",
         "bases/",
-        "",
     ] {
         let (bucket, archive) = new_archive();
         let mut node = Node::start(&archive);
@@ -58,52 +57,27 @@ fn damage_in_the_middle_fails_the_status_until_a_new_base_is_checked() {
             node = node.restart();
             node.wait(1);
         }
-        assert!(node.problem().is_some_and(|it| it.to_string().contains(&name)));
+        assert!(!node.status().unwrap().passes());
+        node.wait(1);
+        let check = node.history().summary().unwrap().last_check.unwrap();
+        assert!(check.failure.contains(&name), "{check:?}");
         node.wait(62);
         assert!(node.status().unwrap().passes());
         assert_eq!(restore_default(&archive, Target::Latest), Ok(node.state()));
     }
 }
 
-/// A storage that can give all objects new tags, as after a move.
-struct Retagged(Arc<MemoryBucket>, AtomicU64);
-
-impl Bucket for Retagged {
-    fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
-        self.0.create(name, content)
-    }
-
-    fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
-        self.0.get(name)
-    }
-
-    fn list(&self, dir: &str, after: &str) -> Result<Vec<Listed>, Error> {
-        let mut listed = self.0.list(dir, after)?;
-        for object in &mut listed {
-            object.tag ^= self.1.load(Ordering::Relaxed);
-        }
-        Ok(listed)
-    }
-
-    fn top_level(&self) -> Result<Vec<String>, Error> {
-        self.0.top_level()
-    }
-
-    fn remove(&self, names: &[String]) -> Result<(), Error> {
-        self.0.remove(names)
-    }
-}
-
 #[test]
-fn status_does_not_pass_while_changed_objects_are_unread() {
+fn status_does_not_pass_until_changed_objects_are_checked() {
     let (bucket, mut archive) = new_archive();
-    let retagged = Arc::new(Retagged(bucket, AtomicU64::new(0)));
+    let retagged = Arc::new(Observed::of(bucket));
     archive.inner = Archive::new(retagged.clone(), None);
     let mut node = Node::start(&archive);
     write(&mut node, 40);
     assert_eq!(node.problem(), None);
-    retagged.1.store(1, Ordering::Relaxed);
-    assert!(matches!(node.problem(), Some(Error::Unread(_))));
+    retagged.retag.store(1, Ordering::Relaxed);
+    assert!(matches!(node.problem(), Some(Error::Changed(_))));
+    node.wait(1);
     assert_eq!(node.problem(), None);
 }
 
@@ -205,7 +179,6 @@ fn member_with_a_fetched_store_replaces_the_base_of_the_wrong_one() {
         node.put("last", "");
     }
     wrong.wait(2);
-    fetched.request(Repair::Compare);
     fetched.wait(1);
     assert_eq!(restore_default(&archive, Target::Latest), Ok(fetched.state()));
 }
@@ -214,4 +187,110 @@ fn member_with_a_fetched_store_replaces_the_base_of_the_wrong_one() {
 fn long_interval_does_not_stretch_the_upkeep() {
     let hour = Duration::from_secs(3600);
     assert_eq!(Settings::new(hour, hour).upkeep_period(), Duration::from_secs(60));
+}
+
+#[test]
+fn intact_object_of_another_place_fails_the_status_until_a_new_base_is_checked() {
+    let [(bucket, mut node), (other, _)] = [5, 6].map(|secs| {
+        let (bucket, archive) = new_archive();
+        let mut node = Node::start(&archive);
+        node.wait(secs);
+        write(&mut node, 5);
+        (bucket, node)
+    });
+    assert_eq!(node.problem(), None);
+    let name = names(&bucket, "changes/0/000000000003").remove(0);
+    bucket
+        .objects
+        .lock()
+        .insert(name.clone(), other.objects.lock()[&name].clone());
+    assert_eq!(node.problem(), Some(Error::Changed(name)));
+    node.wait(62);
+    assert!(node.status().unwrap().passes());
+    assert_eq!(restore_default(&node.archive, Target::Latest), Ok(node.state()));
+}
+
+#[test]
+fn status_notes_that_a_rule_has_removed_the_earliest_moments() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    write(&mut node, 5);
+    assert!(!node.status().unwrap().is_shortened);
+    ["bases/", "changes/0/000000000001"]
+        .iter()
+        .for_each(|it| remove_all(&bucket, it));
+    assert!(node.problem().is_some());
+    node.wait(1);
+    assert!(node.status().unwrap().is_shortened);
+    for _ in 0..30 {
+        node.secs += 100;
+        write(&mut node, 1);
+    }
+    assert!(!node.status().unwrap().is_shortened);
+}
+
+/// A storage that removes nothing.
+#[derive(Default)]
+struct Observed {
+    inner: Arc<MemoryBucket>,
+    listed: AtomicU32,
+    /// Changes the tags of all objects, as a move does.
+    retag: AtomicU32,
+}
+
+impl Observed {
+    fn of(inner: Arc<MemoryBucket>) -> Self {
+        Observed {
+            inner,
+            ..Observed::default()
+        }
+    }
+}
+
+impl Bucket for Observed {
+    fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
+        self.inner.create(name, content)
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
+        self.inner.get(name)
+    }
+
+    fn list(&self, dir: &str, after: &str, take: &mut dyn FnMut(Listed) -> bool) -> Result<(), Error> {
+        self.inner.list(dir, after, &mut |it| {
+            self.listed.fetch_add(1, Ordering::Relaxed);
+            let tag = it.tag ^ self.retag.load(Ordering::Relaxed);
+            take(Listed { tag, ..it })
+        })
+    }
+
+    fn top_level(&self) -> Result<Vec<String>, Error> {
+        self.inner.top_level()
+    }
+
+    fn remove(&self, _: &[String]) -> Result<(), Error> {
+        Err(Error::Bucket("403".into()))
+    }
+}
+
+#[test]
+fn status_of_many_objects_lists_few_and_shows_all() {
+    let (bucket, mut archive) = new_archive();
+    let counting = Arc::new(Observed::of(bucket));
+    archive.inner = Archive::new(counting.clone(), None);
+    archive.inner.listed_max = 20;
+    let mut node = Node::start(&archive);
+    write(&mut node, 560);
+    counting.listed.store(0, Ordering::Relaxed);
+    let status = node.status().unwrap();
+    let (listed, whole) = (
+        counting.listed.load(Ordering::Relaxed),
+        node.history().summary().unwrap(),
+    );
+    assert!(
+        status.passes() && listed < 100 && whole.objects > 560,
+        "{listed} of {whole:?}"
+    );
+    let shown = |it: archive::Summary| (it.spans, it.bytes, it.objects);
+    assert_eq!(shown(status.summary), shown(whole));
 }

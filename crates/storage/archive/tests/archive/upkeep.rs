@@ -3,11 +3,14 @@
 // The key file is a real one.
 #![allow(clippy::disallowed_methods)]
 
+use std::time::Duration;
+
 use archive::{Error, Target};
-use mvcc::Table;
 use sim_bucket::Fault;
 
-use crate::common::{Node, SETTINGS, TestArchive, flip_bit, names, nearest, new_archive, restore};
+use crate::common::{
+    Node, SETTINGS, TestArchive, flip_bit, names, nearest, new_archive, noise, restore, restore_default,
+};
 
 #[test]
 fn retention_and_merging_keep_each_moment_whenever_they_are_interrupted() {
@@ -35,7 +38,7 @@ fn retention_and_merging_keep_each_moment_whenever_they_are_interrupted() {
             .filter(|_| number > 5)
         {
             assert_eq!(
-                restore(&node.history(), Target::Time(*secs)).as_ref(),
+                restore_default(&archive, Target::Time(*secs)).as_ref(),
                 Ok(state),
                 "{number}"
             );
@@ -117,27 +120,15 @@ fn check_names_a_missing_or_damaged_object_and_a_base_follows() {
 
 #[test]
 fn check_finds_that_the_archive_differs_from_the_store() {
-    for differs_in_key in [true, false] {
-        let (_, archive) = new_archive();
-        let (mut uploader, mut other) = (Node::start(&archive), Node::new(&archive, 2));
-        for (node, name) in [(&mut uploader, "a"), (&mut other, "b")] {
-            node.put(if differs_in_key { name } else { "key" }, "");
-            node.set_row(
-                Table::AuthUsers,
-                if differs_in_key { "user" } else { name }.as_bytes(),
-                true,
-            );
-            node.put("last", "");
-            node.wait(1);
-        }
-        assert_eq!(uploader.check().failure, "");
-        assert!(
-            other
-                .check()
-                .failure
-                .contains(if differs_in_key { "the keys" } else { "users" })
-        );
+    let (_, archive) = new_archive();
+    let (mut uploader, mut other) = (Node::start(&archive), Node::new(&archive, 2));
+    for (node, name) in [(&mut uploader, "a"), (&mut other, "b")] {
+        node.put(name, "");
+        node.put("last", "");
+        node.wait(1);
     }
+    assert_eq!(uploader.check().failure, "");
+    assert!(other.check().failure.contains("the keys"));
 }
 
 #[test]
@@ -149,18 +140,6 @@ fn check_runs_once_a_day() {
         node.wait(1);
         assert_eq!(names(&bucket, "-passed").len(), checks);
     }
-}
-
-#[test]
-fn archive_begins_again_after_its_objects_were_removed() {
-    let (bucket, archive) = new_archive();
-    let mut node = Node::start(&archive);
-    bucket.objects.lock().clear();
-    for _ in 0..70 {
-        node.put("key", "value");
-        let _ = node.tick();
-    }
-    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
 }
 
 #[test]
@@ -293,4 +272,67 @@ fn key_that_was_in_the_file_for_a_while_is_not_needed_for_the_latest_revision() 
         assert_eq!(node.problem(), None);
         assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
     }
+}
+
+/// Writes once in 100 seconds.
+fn write_rarely(node: &mut Node, count: usize) {
+    for number in 0..count {
+        node.secs += 99;
+        node.put("key", &number.to_string());
+        node.wait(1);
+    }
+}
+
+fn first_revision(node: &Node) -> i64 {
+    node.status().unwrap().summary.spans[0].first.revision
+}
+
+#[test]
+fn merging_goes_on_between_large_writes() {
+    for large in [400, 3000, 9000] {
+        let (bucket, archive) = new_archive();
+        let mut node = Node::start(&archive);
+        for number in 0..400 {
+            node.put("key", &noise(number, if number % 5 == 0 { large } else { 1 }));
+            node.wait(1);
+        }
+        node.wait(130);
+        let objects = names(&bucket, "changes/").len();
+        assert!(
+            objects < 30 + 2 * 80 * large / SETTINGS.section_bytes,
+            "{large}: {objects}"
+        );
+        assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+    }
+}
+
+#[test]
+fn retention_is_the_longest_of_any_member() {
+    for listed_max in [5, 5000] {
+        let (bucket, mut archive) = new_archive();
+        archive.inner.listed_max = listed_max;
+        let mut node = Node::start(&archive);
+        node.peer_retention = Duration::from_secs(10_000);
+        write_rarely(&mut node, 80);
+        assert_eq!(first_revision(&node), 1);
+        node.peer_retention = Duration::ZERO;
+        write_rarely(&mut node, 1);
+        assert!(first_revision(&node) > 1);
+        assert_eq!(names(&bucket, "/000000000001"), [""; 0]);
+    }
+}
+
+#[test]
+fn retention_of_a_full_storage_needs_no_write_and_status_shows_the_objects() {
+    let (bucket, archive) = new_archive();
+    let mut node = Node::start(&archive);
+    write_rarely(&mut node, 9);
+    *bucket.is_full.lock() = true;
+    let mut node = node.restart();
+    assert!(node.tick().is_err());
+    assert_eq!(first_revision(&node), 1);
+    node.secs += 2000;
+    assert!(node.tick().is_err());
+    assert!(first_revision(&node) > 1);
+    assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
 }

@@ -96,7 +96,7 @@ async fn find_archiver(client: &Client) -> Result<(String, ArchiveStatusResponse
                 code: Code::Unimplemented | Code::FailedPrecondition,
                 ..
             }) => {}
-            Err(error) => failures.push((name, error)),
+            Err(error) => failures.push((id, name, error)),
         }
     }
     let main = reports
@@ -104,7 +104,7 @@ async fn find_archiver(client: &Client) -> Result<(String, ArchiveStatusResponse
         .min_by_key(|(id, _, _, it)| (it.spans.is_empty(), it.uploader != *id));
     let Some((_, _, endpoint, mut status)) = main.cloned() else {
         return Err(match failures.pop() {
-            Some((_, error)) => error.into(),
+            Some((.., error)) => error.into(),
             None => Failure::new(Status::Error, "no member that responds has an archive")
                 .advice("Start members of Keelson with --archive-url."),
         });
@@ -114,8 +114,15 @@ async fn find_archiver(client: &Client) -> Result<(String, ArchiveStatusResponse
         .map(|(_, name, _, it)| (name.as_str(), it))
         .collect();
     add_others(&mut status, &named);
-    let failures = failures.iter().map(|(name, error)| format!("{name}: {error}"));
-    status.problems.extend(failures);
+    for (id, name, error) in failures {
+        // Any other member may be restarting.
+        let list = if id == status.uploader {
+            &mut status.problems
+        } else {
+            &mut notes
+        };
+        list.push(format!("{name}: {error}"));
+    }
     status.notes.extend(notes);
     Ok((endpoint, status, members))
 }

@@ -1,13 +1,14 @@
 //! `archive restore`.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
-use archive::{Error, Restored, Selection, Target};
+use archive::{Error, Fork, Restored, Selection, Target};
 use bytes::Bytes;
 use cli_output::Format;
 use cli_output::progress::Steps;
@@ -26,7 +27,8 @@ use crate::database::scratch;
 use crate::owner::KeepOwner;
 use crate::{Failure, restore_failure, restore_request};
 
-/// The unit of a bump, as in `recover`: more revisions than the old cluster can have created after the restored one.
+/// The unit of a bump, as in `recover`: more revisions than the old cluster can have created after the
+/// restored one.
 const BUMP_STEP: u64 = 1_000_000_000;
 
 pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
@@ -37,7 +39,8 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     };
     let (source, mut progress) = (&flags.source, Interruptible::new()?);
     if let Some(file) = &flags.output {
-        return create_backup(source, target, file, &mut progress).map(|done| done.report(format));
+        return create_backup(source, (target, flags.last_section), file, &mut progress)
+            .map(|done| done.report(format));
     }
     let lacking = lacking_flag(&flags.member, |name| std::env::var(name).unwrap_or_default());
     let mut request = restore_request(flags.member, PathBuf::new())?;
@@ -67,7 +70,11 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
         return skipped(JOINS);
     }
     let selection = match select(source, target, &progress) {
-        Err(Error::Empty) if flags.if_empty => return skipped("the archive is empty"),
+        Err(Error::Empty) if flags.if_empty => {
+            // An endpoint that is no storage may respond with something that reads as an empty list.
+            source.open()?.probe(RandomState::new().hash_one(&request.name))?;
+            return skipped("the archive is empty");
+        }
         selection => selection?,
     };
     // The other members may have started meanwhile, and the selected history may be theirs.
@@ -75,12 +82,41 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
         return skipped(JOINS);
     }
     let scratch = workspace.scratch()?;
-    let restored = load(&selection, target, &scratch, true, &mut progress)?;
+    let restored = load(
+        &selection,
+        (target, flags.last_section),
+        &scratch,
+        true,
+        &mut progress,
+    )?;
     let revision = restored.reached.revision;
     let least = bump_above(revision, selection.highest_revision);
+    let is_same_place = |fork: &Fork| (fork.parent, fork.revision) == (restored.history, revision);
+    let sibling = selection.restored.iter().rfind(|it| is_same_place(&it.fork));
+    if let (Some(sibling), None) = (sibling, request.bump_revision) {
+        // A cluster may have served some revisions before its history began.
+        let bump = sibling.first_revision.abs_diff(revision);
+        request.bump_revision = Some(if bump < BUMP_STEP {
+            bump
+        } else {
+            bump / BUMP_STEP * BUMP_STEP
+        });
+        let joining = command(source, target, &restored, &request, &request.name);
+        request.bump_revision = None;
+        if peers::have_quorum(&request) {
+            let text = format!(
+                "a cluster that was restored from this place is running; to join it, run:\n  {joining}"
+            );
+            return Err(Failure::new(1, text));
+        }
+        eprintln!(
+            "Note: a cluster has already begun from this place. To join it, remove {} and run:\n  {joining}",
+            dir.path.display()
+        );
+    }
     let bump = *request.bump_revision.get_or_insert(least);
     let first = revision.saturating_add_unsigned(bump);
-    if first < selection.highest_revision && selection.first_revisions.contains(&first) {
+    if first < selection.highest_revision && selection.restored.iter().any(|it| it.first_revision == first) {
         eprintln!(
             "Note: a cluster has already begun after revision {first}, and this member can join it. Only another new \
              cluster needs a higher --bump-revision."
@@ -95,7 +131,13 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
         "Created {}. Revisions continue after {first}, and all before are compacted.\n",
         dir.path.display()
     );
-    let commands = commands_for_others(source, target, &restored, &request);
+    let others = request
+        .initial_cluster
+        .keys()
+        .filter(|name| **name != request.name);
+    let commands: Vec<_> = others
+        .map(|name| command(source, target, &restored, &request, name))
+        .collect();
     if !commands.is_empty() {
         done.text += &format!(
             "To give the other members the same state, run on their machines:\n  {}\n",
@@ -120,8 +162,8 @@ pub fn run(flags: ArchiveRestore, format: Format) -> Result<String, Failure> {
     Ok(done.report(format))
 }
 
-/// An init container often shares the variables of its server. Returns a flag and its variable, if the server would not
-/// find the restored data without that flag, or each member would become a cluster of its own.
+/// An init container often shares the variables of its server. Returns a flag and its variable, if the server
+/// would not find the restored data without that flag, or each member would become a cluster of its own.
 fn lacking_flag(
     member: &NewMember,
     variable: impl Fn(&str) -> String,
@@ -150,8 +192,8 @@ fn lacking_flag(
     }
 }
 
-/// The bump after which no revision of any history comes again. It changes rarely, so members that are restored at
-/// different times get the same. Half a step covers the revisions that `highest` does not show.
+/// The bump after which no revision of any history comes again. It changes rarely, so members that are
+/// restored at different times get the same. Half a step covers the revisions that `highest` does not show.
 fn bump_above(revision: i64, highest: i64) -> u64 {
     let distance = highest.saturating_sub(revision).max(0).unsigned_abs();
     (distance + BUMP_STEP / 2).next_multiple_of(BUMP_STEP)
@@ -159,14 +201,14 @@ fn bump_above(revision: i64, highest: i64) -> u64 {
 
 fn create_backup(
     source: &ArchiveSource,
-    target: Target,
+    (target, last_section): (Target, Option<u64>),
     file: &Path,
     progress: &mut Interruptible,
 ) -> Result<Done, Failure> {
     check_free(file)?;
     let selection = select(source, target, progress)?;
     let scratch = scratch(&file.to_string_lossy())?;
-    let restored = load(&selection, target, &scratch, false, progress)?;
+    let restored = load(&selection, (target, last_section), &scratch, false, progress)?;
     let mut done = Done::new(&restored, target, file);
     let bump = bump_above(restored.reached.revision, selection.highest_revision);
     done.text += &format!(
@@ -190,7 +232,7 @@ fn select(source: &ArchiveSource, target: Target, progress: &Interruptible) -> R
 /// Loads a moment into a temporary store below `scratch`.
 fn load(
     selection: &Selection,
-    target: Target,
+    (target, last_section): (Target, Option<u64>),
     scratch: &NewDir,
     compacts: bool,
     progress: &mut Interruptible,
@@ -199,6 +241,7 @@ fn load(
     disk::create_dir(&RealDisk, &dir).map_err(disk::error_at(&dir))?;
     let restore = archive::Restore {
         target,
+        last_section,
         disk: Arc::new(Unsynced(RealDisk)),
         dir: &dir,
         compacts,
@@ -257,54 +300,54 @@ impl Done {
     }
 }
 
-/// For each other member, the command that restores the same state, whatever is added to the archive meanwhile.
-fn commands_for_others(
+/// The command that restores the same state for a member, whatever is added to the archive meanwhile.
+fn command(
     source: &ArchiveSource,
     target: Target,
     restored: &Restored,
     request: &Restore,
-) -> Vec<String> {
+    name: &str,
+) -> String {
     let path = |flag, path: &Path| format!("--{flag}={}", path.display());
-    let mut shared = vec![source.url.clone()];
-    shared.extend(
+    let mut words = vec![source.url.clone()];
+    words.extend(
         source
             .archive_key_file
             .iter()
             .map(|it| path("archive-key-file", it)),
     );
-    shared.push(format!("--history={}", restored.history));
-    shared.push(match target {
-        Target::Time(secs) => format!("--at={}", moment::format(secs)),
-        _ => format!("--revision={}", restored.reached.revision),
-    });
-    shared.extend(
+    words.push(format!("--history={}", restored.history));
+    if let Target::Time(secs) = target {
+        words.push(format!("--at={}", moment::format(secs)));
+    } else {
+        words.push(format!("--revision={}", restored.reached.revision));
+        words.extend(restored.last_section.map(|it| format!("--last-section={it}")));
+    }
+    words.extend(
         request
             .bump_revision
             .map(|bump| format!("--bump-revision={bump}")),
     );
-    shared.push(format!(
+    words.push(format!(
         "--initial-cluster={}",
         show_cluster(&request.initial_cluster)
     ));
-    shared.push(format!("--initial-cluster-token={}", request.token));
-    let others = request
+    words.push(format!("--initial-cluster-token={}", request.token));
+    let urls: Vec<_> = request
         .initial_cluster
-        .iter()
-        .filter(|(name, _)| **name != request.name);
-    let command = |(name, urls): (&String, &Vec<Url>)| {
-        let urls: Vec<_> = urls.iter().map(Url::as_str).collect();
-        let mut own = vec![
-            format!("--name={name}"),
-            format!("--initial-advertise-peer-urls={}", urls.join(",")),
-        ];
-        if request.data_dir != Path::new(&format!("{}.etcd", request.name)) {
-            own.push(path("data-dir", &request.data_dir));
-        }
-        own.extend(request.wal_dir.iter().map(|it| path("wal-dir", it)));
-        let words: Vec<_> = shared.iter().chain(&own).map(|word| quoted(word)).collect();
-        format!("etcdutl archive restore {}", words.join(" "))
-    };
-    others.map(command).collect()
+        .get(name)
+        .into_iter()
+        .flatten()
+        .map(Url::as_str)
+        .collect();
+    words.push(format!("--name={name}"));
+    words.push(format!("--initial-advertise-peer-urls={}", urls.join(",")));
+    if request.data_dir != Path::new(&format!("{}.etcd", request.name)) {
+        words.push(path("data-dir", &request.data_dir));
+    }
+    words.extend(request.wal_dir.iter().map(|it| path("wal-dir", it)));
+    let words: Vec<_> = words.iter().map(|word| quoted(word)).collect();
+    format!("etcdutl archive restore {}", words.join(" "))
 }
 
 /// A word as a shell reads it.

@@ -72,6 +72,13 @@ pub async fn three_members(tools: &Tools) -> Result<(), String> {
     let late = ["--history=1", "--bump-revision=1000000000", "--data-dir=late"];
     let printed = place.etcdutl("restore", &late).await?;
     expect(!printed.contains("Warning: another history"), &printed)?;
+    let [data_dir, name, _, peer_url] = member_flags(&members[0]);
+    let all = format!("--initial-cluster={cluster}");
+    let typed = place
+        .etcdutl("restore", &[&data_dir, &name, &peer_url, &all, "--revision=2"])
+        .await;
+    expect_error(typed.clone(), "restored from this place is running")?;
+    expect_error(typed, "--bump-revision=1000000000 ")?;
     let skipped = restore(&members[0]).await?;
     expect(skipped.contains("a quorum of the other members runs"), &skipped)?;
     members[0].launch().await?;

@@ -1,0 +1,320 @@
+//! Decides which history a member writes to.
+//!
+//! Names say which histories may be the cluster's ([`Tie`]), and the store says whether it continues them
+//! ([`Fit`]). A copy of a cluster is not told from a restart. The two share a history until one has written
+//! what the other lacks, and the other then begins a new one.
+
+use mvcc::Table;
+use store::{Snapshot, Tables};
+use types::Revision;
+
+use crate::catalog::Catalog;
+use crate::descent::{Descent, ORIGIN_ROW};
+use crate::format::{Kind, LastChange, Position};
+use crate::history_directory::{Head, if_readable};
+use crate::{Error, HistoryDirectory, HistoryName, Member, Recorded};
+
+/// The oldest changes of a base that are looked for in a store. They are the likeliest to be still current.
+const SAMPLED_CHANGES: usize = 100;
+
+/// The reason to take a history for the cluster's, from the weakest to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Tie {
+    None,
+    /// It has the cluster's ID, and the lineage can't tell, because the cluster has run etcd.
+    ClusterId,
+    Lineage,
+    /// A member has written to it, or stood by.
+    Recorded,
+}
+
+/// How a store relates to the end of a history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fit {
+    /// It has the last change, or the history has none.
+    Continues,
+    /// It has compacted that change, or the end can't be read.
+    Unknown,
+    Contradicts,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    name: HistoryName,
+    tie: Tie,
+    fit: Fit,
+    is_replaced: bool,
+}
+
+pub(crate) struct Facts {
+    /// The oldest first.
+    histories: Vec<Candidate>,
+    /// A history that a member has recorded for this URL, and that has no objects.
+    vanished: Option<HistoryName>,
+    /// Whether the cluster was restored from this archive.
+    is_restored: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Choice {
+    Continue(HistoryName),
+    Begin,
+    /// Begin a history, because a copy of the cluster has taken over this one.
+    Leave(HistoryName),
+    /// Write nothing: the volume may not be mounted.
+    Vanished(HistoryName),
+    /// Write nothing: the archive is another cluster's.
+    Foreign(HistoryName),
+}
+
+impl Facts {
+    pub fn choose(&self) -> Choice {
+        let strongest = self.histories.iter().max_by_key(|it| (it.tie, it.name));
+        let own = strongest.filter(|it| it.tie >= Tie::Lineage);
+        let can_continue = |it: &&Candidate| match own {
+            Some(own) if it.tie == own.tie => it.fit != Fit::Contradicts,
+            // Another member may just have begun a newer history.
+            _ => it.fit == Fit::Continues && own.is_none_or(|own| it.name > own.name),
+        };
+        let continued = self.histories.iter().filter(can_continue);
+        let best = continued.max_by_key(|it| (it.tie, !it.is_replaced, it.name));
+        let may_add = self.is_restored || self.histories.iter().any(|it| it.fit == Fit::Unknown);
+        match (self.vanished, best, own, self.histories.last()) {
+            (_, Some(best), ..) if best.tie == Tie::Recorded => Choice::Continue(best.name),
+            (Some(name), ..) => Choice::Vanished(name),
+            (_, Some(best), ..) => Choice::Continue(best.name),
+            (_, _, Some(own), _) => Choice::Leave(own.name),
+            (.., Some(other)) if !may_add => Choice::Foreign(other.name),
+            _ => Choice::Begin,
+        }
+    }
+
+    /// Reads the end of each history that may be the cluster's. Those in `left` have contradicted the store
+    /// before, and could seem to fit once it has compacted their last change.
+    pub fn gather(
+        member: &Member<'_>,
+        records: &[Recorded],
+        descent: &Descent,
+        left: &[HistoryName],
+    ) -> Result<Facts, Error> {
+        let snapshot = member.snapshot()?;
+        let is_listed = |name: &HistoryName| descent.catalog(*name).is_some();
+        let origin = origin(snapshot.tables()).filter(is_listed);
+        let mut histories = Vec::new();
+        for (history, catalog) in descent.histories() {
+            let name = history.name;
+            let is_recorded = records.iter().any(|it| it.history == name);
+            let tie = tie(member, name, is_recorded, origin);
+            let fit = if tie == Tie::None || left.contains(&name) {
+                Fit::Contradicts
+            } else {
+                match history.head_of(catalog) {
+                    Ok(head) => head.unwrap_or_default().fit(member)?,
+                    // A wrong key file is no reason to begin a history.
+                    Err(error @ Error::WrongKey { .. }) if tie == Tie::ClusterId && records.is_empty() => {
+                        return Err(error);
+                    }
+                    Err(error) if error.is_unreadable() => Fit::Unknown,
+                    Err(error) => return Err(error),
+                }
+            };
+            let is_confirmed =
+                (tie, fit) == (Tie::ClusterId, Fit::Unknown) && shares_a_change(&snapshot, history, catalog)?;
+            histories.push(Candidate {
+                name,
+                tie,
+                fit: if is_confirmed { Fit::Continues } else { fit },
+                is_replaced: descent.is_replaced(name),
+            });
+        }
+        let mut here = records.iter().filter(|it| it.is_here).map(|it| it.history);
+        Ok(Facts {
+            histories,
+            vanished: here.find(|name| !is_listed(name)),
+            is_restored: origin.is_some() || descent.restored_from(snapshot.tables()).is_some(),
+        })
+    }
+}
+
+/// The newest history that the archive had when the cluster was restored from it.
+fn origin(tables: &Tables) -> Option<HistoryName> {
+    HistoryName::parse(str::from_utf8(tables.get(&Table::Meta)?.get(ORIGIN_ROW)?).ok()?)
+}
+
+fn tie(member: &Member<'_>, name: HistoryName, is_recorded: bool, origin: Option<HistoryName>) -> Tie {
+    if name.cluster_id != member.cluster_id {
+        Tie::None
+    } else if is_recorded {
+        Tie::Recorded
+    } else if member.history_id == Some(name.id) {
+        Tie::Lineage
+    } else if (name.id == 0 || member.is_migrated) && origin.is_none_or(|it| name > it) {
+        Tie::ClusterId
+    } else {
+        Tie::None
+    }
+}
+
+impl Head {
+    pub fn fit(&self, member: &Member<'_>) -> Result<Fit, Error> {
+        let Position { index, last, .. } = self.position;
+        let has_reached = || {
+            let commit = member.store.appended();
+            commit.applied_index >= index && Revision::new(commit.revision + 1, 0) >= self.position.next()
+        };
+        if !has_reached() && !(member.catch_up)() {
+            return Err(Error::Lagging);
+        }
+        let has_same_rows = || member.store.rows_after(index).is_some_and(|rows| rows.is_empty());
+        if !has_reached() || self.has_other_tables(member)? && has_same_rows() {
+            return Ok(Fit::Contradicts);
+        }
+        let snapshot = member.snapshot()?;
+        Ok(match last {
+            None if self.position.revision <= Revision::FIRST => Fit::Continues,
+            Some(last) if last.is_in(&snapshot)? => Fit::Continues,
+            Some(last) if snapshot.all_changes_from(last.revision()).is_some() => Fit::Contradicts,
+            _ => Fit::Unknown,
+        })
+    }
+}
+
+impl LastChange {
+    fn revision(self) -> Revision {
+        Revision::new(self.main, self.sub)
+    }
+
+    fn is_in(self, snapshot: &Snapshot) -> Result<bool, Error> {
+        let all = snapshot.all_changes_from(self.revision());
+        let mut changes = all.unwrap_or_else(|| snapshot.changes_from(self.revision()));
+        let own = changes.next().transpose()?;
+        Ok(own.as_ref().map(LastChange::from) == Some(self))
+    }
+}
+
+/// Whether the store has one of the first changes of the newest base.
+fn shares_a_change(
+    snapshot: &Snapshot,
+    history: &HistoryDirectory,
+    catalog: &Catalog,
+) -> Result<bool, Error> {
+    let Some(base) = catalog.newest_base() else {
+        return Ok(false);
+    };
+    let part = if_readable(history.read(&base.part(0)))?;
+    let events = part.into_iter().flatten().flat_map(|it| it.events);
+    let changes = events.filter_map(|it| match it.kind? {
+        Kind::Change(it) => Some(LastChange {
+            main: it.main,
+            sub: it.sub,
+            crc: crc32c::crc32c(&it.kv),
+        }),
+        _ => None,
+    });
+    let mut found = changes.take(SAMPLED_CHANGES).map(|it| it.is_in(snapshot));
+    found.find(|it| *it != Ok(false)).unwrap_or(Ok(false))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Choice::{Begin, Continue, Foreign, Leave, Vanished};
+    use super::Fit::{Continues, Contradicts, Unknown};
+    use super::Tie::{ClusterId, Lineage, Recorded};
+    use super::{Candidate, Choice, Facts, Fit, HistoryName, Tie};
+
+    fn name(generation: u32) -> HistoryName {
+        HistoryName {
+            generation,
+            cluster_id: 1,
+            id: 7,
+        }
+    }
+
+    fn facts(histories: &[(Tie, Fit)]) -> Facts {
+        let candidate = |(generation, &(tie, fit))| Candidate {
+            name: name(generation),
+            tie,
+            fit,
+            is_replaced: false,
+        };
+        Facts {
+            histories: (1..).zip(histories).map(candidate).collect(),
+            vanished: None,
+            is_restored: false,
+        }
+    }
+
+    #[test]
+    fn choice_of_a_history_follows_ties_and_fits() {
+        let (first, second, other) = (name(1), name(2), (Tie::None, Contradicts));
+        let table: [(&str, &[(Tie, Fit)], Choice); 15] = [
+            ("an empty archive", &[], Begin),
+            ("a restart", &[(Recorded, Continues)], Continue(first)),
+            (
+                "a new member in an outage",
+                &[(Recorded, Unknown)],
+                Continue(first),
+            ),
+            ("no member has a record", &[(Lineage, Unknown)], Continue(first)),
+            ("a return from etcd", &[(ClusterId, Continues)], Continue(first)),
+            ("nothing confirms it", &[(ClusterId, Unknown)], Begin),
+            ("the same flags", &[(ClusterId, Contradicts)], Foreign(first)),
+            ("another cluster", &[other], Foreign(first)),
+            ("a copy has written", &[(Recorded, Contradicts)], Leave(first)),
+            (
+                "a copy has left",
+                &[(Recorded, Unknown), (Lineage, Continues)],
+                Continue(first),
+            ),
+            (
+                "a member has left",
+                &[(Recorded, Continues), (Recorded, Unknown)],
+                Continue(second),
+            ),
+            (
+                "it is leaving",
+                &[(Recorded, Contradicts), (Lineage, Continues)],
+                Continue(second),
+            ),
+            (
+                "a third copy",
+                &[(Recorded, Contradicts), (Lineage, Unknown)],
+                Leave(first),
+            ),
+            (
+                "no way back",
+                &[(Lineage, Continues), (Recorded, Contradicts)],
+                Leave(second),
+            ),
+            (
+                "a restored cluster",
+                &[other, (Lineage, Unknown)],
+                Continue(second),
+            ),
+        ];
+        for (case, histories, choice) in table {
+            assert_eq!(facts(histories).choose(), choice, "{case}");
+        }
+    }
+
+    #[test]
+    fn choice_of_a_history_respects_restores_replacements_and_losses() {
+        let mut restored = facts(&[(Tie::None, Contradicts)]);
+        restored.is_restored = true;
+        assert_eq!(restored.choose(), Begin);
+
+        let mut chosen = facts(&[(Recorded, Continues); 2]);
+        chosen.histories[1].is_replaced = true;
+        assert_eq!(chosen.choose(), Continue(name(1)));
+
+        for (histories, choice) in [
+            (&[][..], Vanished(name(2))),
+            (&[(Lineage, Continues)], Vanished(name(2))),
+            (&[(Recorded, Continues)], Continue(name(1))),
+        ] {
+            let mut lost = facts(histories);
+            lost.vanished = Some(name(2));
+            assert_eq!(lost.choose(), choice);
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! What the members of a cluster know of each other's archive.
+
+use std::fs;
+use std::path::Path;
+
+use conformance::cluster::Cluster;
+use conformance::cluster::network::Network;
+use conformance::command::etcdctl;
+use testkit::eventually;
+use testkit::tools::Tools;
+
+use super::{Place, expect, text};
+
+/// The directory is missing at a start, as if its volume were not mounted, and a member is added meanwhile.
+pub async fn lose_the_volume(tools: &Tools) -> Result<(), String> {
+    let place = Place::directory(tools)?;
+    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path()], &place.flags()).await?;
+    let address = cluster.address(0);
+    let ctl = async |words: &[&str]| etcdctl(tools, address, words).await;
+    eventually("the archive works", async || ctl(&["archive", "check"]).await).await?;
+    cluster.stop(0).await?;
+    let (directory, volume) = (place.path("archive"), place.path("volume"));
+    fs::rename(&directory, &volume).map_err(text)?;
+    cluster
+        .server_mut(0)
+        .add_flag("--archive-retention=90d".to_owned());
+    cluster.spawn(0).await?;
+    cluster.ready(0).await?;
+    ctl(&["put", "key", "value"]).await?;
+    let has_logged = |cluster: &Cluster, number, words| {
+        let server = cluster.server(number);
+        expect(server.has_logged(words), &server.log_end())
+    };
+    eventually("the cause is logged", async || {
+        has_logged(&cluster, 0, "mount its volume")
+    })
+    .await?;
+    expect(!Path::new(&directory).exists(), "the directory was created")?;
+
+    let new = cluster.add(&tools.ours, true).await?;
+    eventually("the new member writes nothing", async || {
+        has_logged(&cluster, new, "has vanished")
+    })
+    .await?;
+    expect(ctl(&["archive", "status"]).await.is_err(), "the status passes")?;
+
+    // A confined member sees only a directory that was there at its start.
+    cluster.stop(new).await?;
+    cluster.stop(0).await?;
+    fs::rename(&volume, &directory).map_err(text)?;
+    cluster.spawn(0).await?;
+    cluster.spawn(new).await?;
+    let spans = place.wait_for(2).await?;
+    expect(spans.len() == 1, "the archive has a gap")?;
+    eventually("the new member shows the longest retention", async || {
+        let status = etcdctl(tools, cluster.address(new), &["archive", "status"]).await?;
+        expect(
+            status.contains("the retention is 2160h") && status.contains("001-"),
+            &status,
+        )
+    })
+    .await
+}
