@@ -123,10 +123,13 @@ export class HistoryView {
       "strong", {}, texts.differences(count, since, until), ...times.map(([label, time]) => element("small", {}, `${label} ${fullMoment(time)}`)),
     );
     const undo = focusable("undo", button(`${texts.undoTo(since)}…`, () => this.undo.plan({ selection, to: String(since) })));
-    const items = differences.map((found) => element(
-      "li", {}, element("div", { className: "row" }, kindBadge(found.kind), keyLabel(found)),
-      diffLines(found, keyDifference(this.request, found.key, since, until)),
-    ));
+    const items = differences.map((found) => {
+      const row = element("div", { className: "row" }, kindBadge(found.kind), keyLabel(found));
+      const lines = diffLines(found, keyDifference(this.request, found.key, since, until));
+      // All lines of a deleted object differ, which would bury the other changes.
+      const isFolded = found.kind === "deleted" && found.object;
+      return element("li", {}, row, isFolded ? element("details", {}, element("summary", {}, texts.lastValue), lines) : lines);
+    });
     if (count > items.length) items.push(element("li", { className: "muted" }, texts.andMore(count - items.length)));
     return [element("div", { className: "above" }, summary, undo), element("ul", { className: "differences" }, ...items)];
   }

@@ -90,10 +90,13 @@ const TEXTS = {
     kinds: {
       added: "added", changed: "changed", deleted: "deleted", create: "bring back", update: "change", delete: "delete",
     },
+    lastValue: "Last value",
     reasons: {
       lease_ended: "its lease has ended", lock: "it belongs to a lock or an election", held: "a live lease holds it",
       kubernetes_lease: "it says who leads or is alive", volume: "its disk could be destroyed", finalizer: "its finalizers would not run",
       being_deleted: "it was being deleted then", encrypted_pod: "it is encrypted, so its controller is not known",
+      job: "work that has finished since could run again", status: "only its status differs, which its controller owns",
+      shared_lease: "its lease also holds a key that the user may not write",
       changed: "it has changed since the plan", changed_since_undo: "it has changed since the undo", in_doubt: "it is not known whether the undo has written it", too_large: "it is too large for a request",
     },
     allowances: {
@@ -101,9 +104,10 @@ const TEXTS = {
       held: "Write keys that a live lease holds. Two programs may both act as leader then.",
       "kubernetes-leases": "Write Leases. Two controllers may both act as leader then.",
       volumes: "Change or delete claims and volumes, and delete their owners. A provisioner may destroy their disks for good.",
-      finalizers: "Remove namespaces, definitions, and objects that have finalizers or are encrypted. Nothing cleans up after them.",
+      finalizers: "Remove namespaces, definitions, and objects that have finalizers or cannot be read. Nothing cleans up after them.",
       "being-deleted": "Write objects that were being deleted. Kubernetes deletes them again.",
       "encrypted-pods": "Write encrypted pods. That is needed only for those without a controller.",
+      jobs: "Write Jobs and CronJobs with their earlier status. Their work may run twice.",
       changed: "Take back keys that have changed since the undo. Those changes are overwritten.",
     },
     // etcdctl makes these texts in English.
@@ -224,10 +228,13 @@ const TEXTS = {
     kinds: {
       added: "新增", changed: "變更", deleted: "刪除", create: "找回", update: "改回", delete: "刪除",
     },
+    lastValue: "最後的值",
     reasons: {
       lease_ended: "租約已結束", lock: "屬於鎖或選舉", held: "由仍有效的租約持有",
       kubernetes_lease: "記錄誰是領導者或仍在執行", volume: "其磁碟可能被銷毀", finalizer: "其 finalizer 不會執行",
       being_deleted: "當時正在刪除中", encrypted_pod: "已加密，無法得知其控制器",
+      job: "之後已完成的工作可能再次執行", status: "只有狀態不同，而狀態由控制器管理",
+      shared_lease: "其租約還持有使用者無權寫入的鍵",
       changed: "在規劃之後又有變更", changed_since_undo: "在復原之後又有變更", in_doubt: "無法確定復原是否已寫入", too_large: "超過單一請求的大小上限",
     },
     allowances: {
@@ -235,9 +242,10 @@ const TEXTS = {
       held: "寫入由有效租約持有的鍵。可能會有兩個程式同時擔任領導者。",
       "kubernetes-leases": "寫入 Lease。可能會有兩個控制器同時擔任領導者。",
       volumes: "變更或刪除 PVC 與 PV，並刪除其擁有者。佈建器可能永久銷毀其磁碟。",
-      finalizers: "移除命名空間、CRD，以及有 finalizer 或已加密的物件。不會有任何後續清理。",
+      finalizers: "移除命名空間、CRD，以及有 finalizer 或無法讀取的物件。不會有任何後續清理。",
       "being-deleted": "寫入當時正在刪除的物件。Kubernetes 會再次刪除它們。",
       "encrypted-pods": "寫入已加密的 Pod。只有沒有控制器的 Pod 需要這麼做。",
+      jobs: "以先前的狀態寫入 Job 與 CronJob。其工作可能執行兩次。",
       changed: "撤銷復原之後又有變更的鍵。那些變更會被覆寫。",
     },
     statement(plan, { selection, name, again, times: [first, last] }) {

@@ -1,10 +1,12 @@
 //! Reads the objects that Kubernetes stores, and shows them as YAML.
 //!
-//! A built-in object is `k8s\0` and the protobuf message `runtime.Unknown`, and a custom one is JSON. Protobuf does not store
-//! the names of fields. They come from the descriptors of the Kubernetes Authors: see `descriptors/NOTICE`.
+//! A built-in object is `k8s\0` and the protobuf message `runtime.Unknown`, and a custom one is JSON.
+//! Protobuf does not store the names of fields. They come from the descriptors of the Kubernetes Authors: see
+//! `descriptors/NOTICE`.
 //!
 //! Values are untrusted: one that can't be read is no object.
 
+mod edit;
 mod fields;
 mod object;
 mod secrets;
@@ -12,6 +14,7 @@ mod yaml;
 
 use serde_json::Value;
 
+pub use edit::{differ_only_in_status, with_status_of, without_owners};
 pub use fields::fields;
 pub use object::{Object, Owner, is_encrypted};
 pub use secrets::Secrets;
@@ -93,6 +96,32 @@ mod tests {
             .unwrap(),
             format!("apiVersion: apps/v1\nkind: Deployment\n{METADATA}{expected}")
         );
+    }
+
+    #[test]
+    fn status_of_another_version_replaces_only_the_status() {
+        let job = |spec: &[u8], status: &[u8]| built_in("batch/v1", "Job", &[(2, spec), (3, status)]);
+        // The fields are `parallelism`, and `active` or `succeeded`.
+        let (then, now) = (job(b"\x08\x01", b"\x20\x01"), job(b"\x08\x02", b"\x28\x01"));
+        let merged = with_status_of(&then, &now).unwrap();
+        assert_eq!(merged, job(b"\x08\x01", b"\x28\x01"));
+        let others = [&then, &now, &merged];
+        assert_eq!(
+            others.map(|it| differ_only_in_status(b"k", [it, &merged])),
+            [true, false, false]
+        );
+        assert_eq!(with_status_of(&merged, &now), None);
+    }
+
+    #[test]
+    fn object_without_owners_keeps_its_other_fields() {
+        let claim = |owners: &[(u32, &[u8])]| {
+            let metadata = message(&[&[(1, &b"data"[..])], owners, &[(14, b"protection")]].concat());
+            let raw = message(&[(1, &metadata), (2, b"\x1a\x01v")]);
+            let type_meta = message(&[(1, b"v1"), (2, b"PersistentVolumeClaim")]);
+            [&b"k8s\0"[..], &message(&[(1, &type_meta), (2, &raw)])].concat()
+        };
+        assert_eq!(without_owners(&claim(&[(13, b"\x22\x01a")])), Some(claim(&[])));
     }
 
     #[test]

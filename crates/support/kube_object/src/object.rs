@@ -1,10 +1,11 @@
-//! The type and the metadata of an object. They have the same field numbers in all kinds, so reading them needs no descriptors.
+//! The type and the metadata of an object. They have the same field numbers in all kinds, so reading them
+//! needs no descriptors.
 
 use bytes::Bytes;
 use prost::Message;
 use serde::Deserialize;
 
-const PROTOBUF: &[u8] = b"k8s\0";
+pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 
 pub struct Object {
@@ -77,8 +78,8 @@ fn text_as_bytes<'de, D: serde::Deserializer<'de>>(json: D) -> Result<Option<Vec
 }
 
 impl Object {
-    /// Returns `None` for an encrypted object, and for anything else. Other programs store manifests too, so JSON counts
-    /// only under the key that the API server would give it.
+    /// Returns `None` for an encrypted object, and for anything else. Other programs store manifests too, so
+    /// JSON counts only under the key that the API server would give it.
     pub fn stored(key: &[u8], value: &[u8]) -> Option<Object> {
         let Resource { kind, metadata } = match envelope(value) {
             Some(unknown) => Resource {

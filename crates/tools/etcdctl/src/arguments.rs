@@ -528,7 +528,7 @@ fn with_undo_help(arg: clap::Arg) -> clap::Arg {
 fn allowance() -> impl clap::builder::TypedValueParser<Value = past::Allow> {
     use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
     let explained = |allow: past::Allow| PossibleValue::new(allow.name()).help(allow.text());
-    let names = PossibleValuesParser::new(past::Allow::ALL.map(explained));
+    let names = PossibleValuesParser::new(past::Allow::all().map(explained));
     names.try_map(|name| past::Allow::parse(&name).ok_or("unknown kind"))
 }
 

@@ -1,6 +1,5 @@
 //! The changes of a selection in an archive, read directly or through a member.
 
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use client::Client;
@@ -8,22 +7,24 @@ use proto::keelson::v1::{ArchiveReadRequest, ArchiveReadResponse};
 use tokio::sync::mpsc;
 
 use crate::cluster::ArchiveStream;
+use crate::provenance::SourceIds;
 use crate::{ArchiveLocation, Error, Moment, Selection};
 
 /// Messages that are read ahead of their consumer.
 pub const QUEUED_MAX: usize = 2;
 
-/// A revision that was compacted a moment ago may not be uploaded yet. By default that takes a second and one request.
+/// A revision that was compacted a moment ago may not be uploaded yet. By default that takes a second and one
+/// request.
 const LAG_RETRY_INTERVAL: Duration = Duration::from_millis(750);
 const LAG_RETRIES_MAX: u32 = 4;
 
 pub struct Archived {
     messages: Messages,
     is_complete: bool,
-    /// The ID of the cluster that has written an archive which is read directly. It is set before the first message.
-    pub cluster_id: Arc<OnceLock<u64>>,
-    /// The revision of the moment. It is set before the first message, unless the moment is a time.
-    pub revision: Arc<OnceLock<i64>>,
+    /// Empty unless the archive is read directly.
+    pub source: SourceIds,
+    /// The revision of the moment, unless that is a time.
+    pub revision: Option<i64>,
 }
 
 enum Messages {
@@ -31,7 +32,8 @@ enum Messages {
     Bucket(mpsc::Receiver<Result<ArchiveReadResponse, Error>>),
 }
 
-/// The request for the changes up to a moment. With `since_revision` 0, only the state at the moment is complete.
+/// The request for the changes up to a moment. With `since_revision` 0, only the state at the moment is
+/// complete.
 pub fn request(selection: &Selection, until: Moment, since_revision: i64) -> ArchiveReadRequest {
     let (revision, secs) = match until {
         Moment::Latest => (0, 0),
@@ -59,38 +61,50 @@ impl Archived {
             }
             retries -= 1;
         };
-        let archived = stream.map(|stream| Archived::new(Messages::Member(Box::new(stream))));
-        if let Some(archived) = archived.as_ref().filter(|_| request.revision > 0) {
-            archived.revision.get_or_init(|| request.revision);
-        }
-        Ok(archived)
+        Ok(stream.map(|stream| Archived {
+            messages: Messages::Member(Box::new(stream)),
+            is_complete: false,
+            source: SourceIds::default(),
+            revision: Some(request.revision).filter(|it| *it > 0),
+        }))
     }
 
-    pub fn at(location: &ArchiveLocation, request: ArchiveReadRequest) -> Self {
+    pub async fn at(location: &ArchiveLocation, request: ArchiveReadRequest) -> Result<Self, Error> {
+        let location = location.clone();
+        tasks::run_blocking(move || Archived::start(location, request)).await?
+    }
+
+    fn start(location: ArchiveLocation, mut request: ArchiveReadRequest) -> Result<Self, Error> {
+        let archive = archive::Archive::new(bucket::open(&location.url)?, location.key_file);
+        let target = archive::Target::of(&request);
+        let selection = archive.select(location.history.as_deref(), target)?;
+        let (history, mut children) = (selection.history, selection.restored);
+        children.retain(|it| it.fork.parent == history.name);
+        let source = SourceIds {
+            cluster_id: Some(history.name.cluster_id),
+            children,
+            ..SourceIds::default()
+        };
+        // The archive may grow meanwhile.
+        let revision = history.revision_of(target)?;
+        request.revision = revision.unwrap_or(0);
         let (sender, receiver) = mpsc::channel(QUEUED_MAX);
-        let archived = Archived::new(Messages::Bucket(receiver));
-        let (location, cluster_id) = (location.clone(), archived.cluster_id.clone());
-        let revision = archived.revision.clone();
         drop(tasks::run_blocking(move || {
-            let mut send = |message| sender.blocking_send(Ok(message)).is_ok();
-            if let Err(error) = read(location, request, &cluster_id, &revision, &mut send) {
+            if let Err(error) = history.send_changes(&request, &mut |it| sender.blocking_send(Ok(it)).is_ok())
+            {
                 let _ = sender.blocking_send(Err(error.into()));
             }
         }));
-        archived
-    }
-
-    fn new(messages: Messages) -> Self {
-        Archived {
-            messages,
+        Ok(Archived {
+            messages: Messages::Bucket(receiver),
             is_complete: false,
-            cluster_id: Arc::default(),
-            revision: Arc::default(),
-        }
+            source,
+            revision,
+        })
     }
 
-    /// Returns `None` only after the message that has the revision of the moment. A part of the changes would look like a
-    /// state in which the other keys don't exist.
+    /// Returns `None` only after the message that has the revision of the moment. A part of the changes would
+    /// look like a state in which the other keys don't exist.
     pub async fn next(&mut self) -> Result<Option<ArchiveReadResponse>, Error> {
         let message = match &mut self.messages {
             Messages::Member(stream) => stream.next().await?,
@@ -103,22 +117,4 @@ impl Archived {
         }
         Ok(message)
     }
-}
-
-fn read(
-    location: ArchiveLocation,
-    mut request: ArchiveReadRequest,
-    cluster_id: &OnceLock<u64>,
-    revision: &OnceLock<i64>,
-    send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
-) -> Result<(), archive::Error> {
-    let archive = archive::Archive::new(bucket::open(&location.url)?, location.key_file);
-    let target = archive::Target::of(&request);
-    let history = archive.select(location.history.as_deref(), target)?.history;
-    cluster_id.get_or_init(|| history.name.cluster_id);
-    if let Some(known) = history.revision_of(target)? {
-        // The archive may grow meanwhile.
-        request.revision = *revision.get_or_init(|| known);
-    }
-    history.send_changes(&request, send)
 }

@@ -1,5 +1,5 @@
-//! Calls to a cluster. Members may differ in the times that they know, and only some may have an archive, so these calls
-//! are tried at one member after the other.
+//! Calls to a cluster. Members may differ in the times that they know, and only some may have an archive, so
+//! these calls are tried at one member after the other.
 
 use std::collections::VecDeque;
 
@@ -13,9 +13,10 @@ use tonic::Code;
 use types::ErrorKind;
 
 use crate::error::is_kind;
-use crate::{Error, Selection};
+use crate::{Error, Moment, Selection, Source, State};
 
-/// Reads nothing, to check that a revision can be read; 0 is the current one. Returns the header of the response.
+/// Reads nothing, to check that a revision can be read; 0 is the current one. Returns the header of the
+/// response.
 pub async fn probe(client: &Client, selection: &Selection, revision: i64) -> Result<ResponseHeader, Error> {
     let request = RangeRequest {
         key: selection.key.clone(),
@@ -32,6 +33,21 @@ pub async fn probe(client: &Client, selection: &Selection, revision: i64) -> Res
 /// The key as it is now.
 pub async fn current(client: &Client, key: Bytes) -> Result<Option<KeyValue>, Error> {
     Ok(client.range(Selection::range(key, "").request()).await?.kvs.pop())
+}
+
+/// Passes each selected key, as it is now, to `take`.
+pub async fn each_key(
+    client: &Client,
+    selection: &Selection,
+    mut take: impl FnMut(KeyValue),
+) -> Result<(), Error> {
+    let mut pages = State::open(&Source::Cluster(client.clone()), selection, Moment::Latest)
+        .await?
+        .pages(false);
+    while let Some(page) = pages.next().await? {
+        page.kvs.into_iter().for_each(&mut take);
+    }
+    Ok(())
 }
 
 pub fn mark(mark: &v1::Mark) -> Mark {
@@ -106,8 +122,8 @@ fn has_code(error: &client::Error, wanted: Code) -> bool {
     matches!(error, client::Error::Server { code, .. } if *code == wanted)
 }
 
-/// Clients for single members: the configured endpoints, then the client URLs of the remaining members. The first item
-/// is the client itself, which costs no further call.
+/// Clients for single members: the configured endpoints, then the client URLs of the remaining members. The
+/// first item is the client itself, which costs no further call.
 struct Members<'a> {
     client: &'a Client,
     has_begun: bool,
@@ -151,8 +167,8 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Returns a client if the endpoint leads to a member that was not tried yet. On this machine, a URL that a member
-    /// advertises may belong to another cluster.
+    /// Returns a client if the endpoint leads to a member that was not tried yet. On this machine, a URL that
+    /// a member advertises may belong to another cluster.
     async fn connect(&mut self, endpoint: &str) -> Option<Client> {
         let member = self.client.at(endpoint).ok()?;
         member.reached().await.ok()?;

@@ -1,8 +1,9 @@
 //! Carries out a plan, one transaction at a time.
 //!
-//! A transaction compares the revision of each of its keys with that in the plan. If one differs, it writes nothing and
-//! reads the revisions instead; the keys that have changed are left out, and the others are tried again. A transaction with
-//! an unknown outcome is not repeated, because its keys may have been written and deleted since.
+//! A transaction compares the revision of each of its keys with that in the plan. If one differs, it writes
+//! nothing and reads the revisions instead; the keys that have changed are left out, and the others are tried
+//! again. A transaction with an unknown outcome is not repeated, because its keys may have been written and
+//! deleted since.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -75,30 +76,34 @@ pub struct Execution {
     progress: Progress,
 }
 
-impl Execution {
-    pub(crate) fn new(client: &Client, plan: &Plan, file: PlanFile) -> Self {
+impl Plan {
+    /// `file` is that of [`save`](Self::save). Nothing is written before [`Execution::next`] is called.
+    pub fn execute(&self, client: &Client, file: PlanFile) -> Execution {
         let is_left_out = |step: &Step| step.reason.is_some();
         Execution {
             client: client.clone(),
             file,
             steps: Box::new(
-                plan.steps()
+                self.steps()
                     .filter(move |step| !step.as_ref().is_ok_and(is_left_out)),
             ),
             pending: VecDeque::new(),
             round: None,
             limits: Limits::DEFAULT,
-            allows_unguarded: plan.header.allows(Allow::Unguarded),
+            allows_unguarded: self.header.allows(Allow::Unguarded),
             progress: Progress::default(),
         }
     }
+}
 
+impl Execution {
     pub fn progress(&self) -> Progress {
         self.progress
     }
 
-    /// Sends one transaction. Returns the writes that turned out to be impossible, each with its reason, or `None` at the end
-    /// of the plan. After an error, or if the future is dropped, [`PlanFile::continued`] has what remains to be done.
+    /// Sends one transaction. Returns the writes that turned out to be impossible, each with its reason, or
+    /// `None` at the end of the plan. After an error, or if the future is dropped, [`PlanFile::continued`]
+    /// has what remains to be done.
     pub async fn next(&mut self) -> Result<Option<Vec<Step>>, Error> {
         let (count, bytes) = self.fill()?;
         let batch = &self.pending.make_contiguous()[..count];
@@ -150,7 +155,10 @@ impl Execution {
                 return Ok(Some(Vec::new()));
             }
             Err(error) if is_kind(&error, ErrorKind::PermissionDenied) => {
-                return Err(first_denied(client, batch).await.unwrap_or(error.into()));
+                let reasons = shared_leases(client, batch).await?;
+                Some(reasons)
+                    .filter(|it| it.iter().any(Option::is_some))
+                    .ok_or(error)?
             }
             Err(error) => return Err(explained(error)),
         };
@@ -283,8 +291,8 @@ async fn has_no_effect(client: &Client, error: &client::Error, steps: &[Step]) -
         || (is_kind(error, ErrorKind::NoSpace) && !may_have_filled_store(client, steps).await)
 }
 
-/// etcd applies the transaction whose puts fill its store, and then returns the error of a full one. A transaction is atomic,
-/// so one key without its write shows that it was refused.
+/// etcd applies the transaction whose puts fill its store, and then returns the error of a full one. A
+/// transaction is atomic, so one key without its write shows that it was refused.
 async fn may_have_filled_store(client: &Client, steps: &[Step]) -> bool {
     for step in steps {
         let now = cluster::current(client, step.key.clone()).await;
@@ -304,27 +312,28 @@ fn explained(error: client::Error) -> Error {
     }
 }
 
-/// Permissions are checked for both branches of a transaction, so one whose comparison can't hold finds the key.
-async fn first_denied(client: &Client, steps: &[Step]) -> Option<Error> {
-    for step in steps {
-        let wanted = step.wanted.clone().map(|it| Content {
-            value: "".into(),
-            ..it
-        });
+/// Finds the steps that are denied only for their leases, and fails for any other that is denied. Permissions
+/// are checked for both branches of a transaction, so one whose comparison can't hold shows that.
+async fn shared_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Reason>>, Error> {
+    let is_denied = async |step: &Step, lease| {
+        let value = "".into();
         let probe = Step {
             guard: -1,
-            wanted,
+            wanted: step.wanted.as_ref().map(|_| Content { value, lease }),
             ..step.clone()
         };
-        if client
-            .txn(transaction(&[probe]))
-            .await
-            .is_err_and(|it| is_kind(&it, ErrorKind::PermissionDenied))
-        {
-            return Some(Error::Denied(step.key.clone()));
+        let result = client.txn(transaction(&[probe])).await;
+        result.is_err_and(|it| is_kind(&it, ErrorKind::PermissionDenied))
+    };
+    let mut reasons = Vec::new();
+    for step in steps {
+        if is_denied(step, 0).await {
+            return Err(Error::Denied(step.key.clone()));
         }
+        reasons
+            .push((step.lease() != 0 && is_denied(step, step.lease()).await).then_some(Reason::SharedLease));
     }
-    None
+    Ok(reasons)
 }
 
 fn changed_keys(steps: &[Step], reads: &[ResponseOp]) -> Vec<Option<Reason>> {

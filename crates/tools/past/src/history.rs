@@ -44,14 +44,16 @@ pub struct Period {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// As in a watch event: `mod_revision` is the revision of the change, and a deletion has only that and the key.
+    /// As in a watch event: `mod_revision` is the revision of the change, and a deletion has only that and
+    /// the key.
     pub kv: KeyValue,
     pub is_deletion: bool,
     /// The seconds since 1970 in which the change was made, if they are known.
     pub time: Option<RangeInclusive<i64>>,
     /// Kind and name, if the key has an object of Kubernetes.
     pub object: Option<String>,
-    /// The same as [`Coverage::header`], or empty while that is not known: an archive finds the revision of a time only at its end.
+    /// The same as [`Coverage::header`], or empty while that is not known: an archive finds the revision of a
+    /// time only at its end.
     pub header: ResponseHeader,
 }
 
@@ -60,8 +62,8 @@ pub struct Change {
 pub struct Coverage {
     /// The header of the cluster's response. Other sources have only a revision.
     pub header: ResponseHeader,
-    /// Set if changes up to this revision are missing because they are compacted. The last put of each key that existed at
-    /// that revision is not missing.
+    /// Set if changes up to this revision are missing because they are compacted. The last put of each key
+    /// that existed at that revision is not missing.
     pub compacted: Option<i64>,
     /// A warning about the source, or about an archive that could not be used.
     pub warning: Option<String>,
@@ -99,7 +101,8 @@ pub async fn each_change(
     read(source, selection, period, Compacted::Archived, sink).await
 }
 
-/// Returns the newest `limit` changes of those for which `keep` returns something. An archive is read only if it has to be.
+/// Returns the newest `limit` changes of those for which `keep` returns something. An archive is read only if
+/// it has to be.
 pub async fn newest_changes<T>(
     source: &Source,
     selection: &Selection,
@@ -167,7 +170,9 @@ pub(crate) async fn read(
         Source::Cluster(client) => reader.read_cluster(client, period.until).await?,
         Source::Archive(location) => {
             let request = archived::request(selection, period.until, reader.start());
-            reader.read_archive(Archived::at(location, request)).await?;
+            reader
+                .read_archive(Archived::at(location, request).await?)
+                .await?;
         }
         Source::Path(path) => {
             reader.times = match (local::times(path), period.since) {
@@ -198,8 +203,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The revision after which changes are still wanted. If the start of the period is a time that is not known, this is an
-    /// earlier one.
+    /// The revision after which changes are still wanted. If the start of the period is a time that is not
+    /// known, this is an earlier one.
     fn start(&self) -> i64 {
         let since = match self.since {
             Some(Moment::Revision(revision)) => Some(revision),
@@ -285,7 +290,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// A member knows the time of a change only after the end of its second. One wait is enough for all up to `until`.
+    /// A member knows the time of a change only after the end of its second. One wait is enough for all up to
+    /// `until`.
     async fn wait_for_times(&mut self, client: &Client, kv: &KeyValue, until: i64) {
         let lacks = |times: &Timeline, revision| {
             times
@@ -309,8 +315,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Passes on the events up to `until`. A progress notification or a later event shows that there are no more. If neither
-    /// arrives, all keys are watched, because then each revision has an event.
+    /// Passes on the events up to `until`. A progress notification or a later event shows that there are no
+    /// more. If neither arrives, all keys are watched, because then each revision has an event.
     async fn watch(&mut self, client: &Client, until: i64) -> Result<(), Error> {
         let timeout = client.timeout().unwrap_or(SILENCE_MAX);
         self.reached = self.start();
@@ -392,8 +398,7 @@ impl Reader<'_> {
         let (mut backlog, mut first) = (Backlog::default(), 0);
         while let Some(message) = archived.next().await? {
             if self.coverage.header.revision == 0 {
-                let revision = archived.revision.get().copied();
-                self.coverage.header = local::header(revision.unwrap_or(message.revision));
+                self.coverage.header = local::header(archived.revision.unwrap_or(message.revision));
             }
             for change in message.changes {
                 let kv = stored(change.main, change.kv)?;

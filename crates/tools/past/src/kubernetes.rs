@@ -1,5 +1,5 @@
-//! The keys and objects of Kubernetes: which belong to a namespace, what they are called, and in which order they are put
-//! back.
+//! The keys and objects of Kubernetes: which belong to a namespace, what they are called, and in which order
+//! they are put back.
 //!
 //! | key below the prefix | object |
 //! |---|---|
@@ -23,7 +23,7 @@ pub(crate) use order::Order;
 pub(crate) use review::Review;
 pub(crate) use versions::Versions;
 
-use crate::{Error, Note, State};
+use crate::{Content, Error, Note, State};
 pub use namespace::Namespace;
 
 /// The default of the API server's `--etcd-prefix`.
@@ -51,9 +51,11 @@ pub(crate) fn with_slashes(prefix: &str) -> String {
     format!("/{}/", prefix.trim_matches('/')).replace("//", "/")
 }
 
-/// Whether this is the key of an event, or of a lease that is renewed every few seconds.
+/// Whether this is the key of an event, of a lease that is renewed every few seconds, or of the API servers'
+/// compactions.
 pub fn is_routine(prefix: &str, key: &[u8]) -> bool {
-    Path::parse(&with_slashes(prefix), key).is_some_and(|path| ROUTINE.contains(&path.resource))
+    key == b"compact_rev_key"
+        || Path::parse(&with_slashes(prefix), key).is_some_and(|path| ROUTINE.contains(&path.resource))
 }
 
 /// Whether the deletion of this key is most likely a controller's ordinary work.
@@ -83,12 +85,20 @@ pub fn is_being_deleted(key: &[u8], value: &[u8]) -> bool {
     Object::stored(key, value).is_some_and(|object| object.is_being_deleted)
 }
 
+/// A value that can't be read is recognized by its key.
 pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
-    Object::stored(key, value).is_some_and(|object| object.kind == "Secret")
+    let has_key = || !value.is_empty() && key.starts_with(b"/registry/secrets/");
+    Object::stored(key, value).map_or_else(has_key, |object| object.kind == "Secret")
 }
 
-/// Returns kind and name, such as `Deployment shop/web`, if this is an object of Kubernetes. The value of a deleted key is
-/// empty. The result is as untrusted as the key.
+/// Whether a controller has updated the status of an object, which is no conflict.
+pub(crate) fn has_only_new_status(key: &[u8], before: &Option<Content>, now: &Option<Content>) -> bool {
+    let both = before.as_ref().zip(now.as_ref());
+    both.is_some_and(|(before, now)| kube_object::differ_only_in_status(key, [&before.value, &now.value]))
+}
+
+/// Returns kind and name, such as `Deployment shop/web`, if this is an object of Kubernetes. The value of a
+/// deleted key is empty. The result is as untrusted as the key.
 pub fn object_name(key: &[u8], value: &[u8]) -> Option<String> {
     let path = Path::parse("/registry/", key);
     let (kind, namespace, name) = match (Object::stored(key, value), &path) {

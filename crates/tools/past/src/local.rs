@@ -1,7 +1,8 @@
-//! Keys that are read on this machine, with the server's own rules for ranges: those of a backup, of a data directory, or
-//! of a temporary store with the changes from an archive.
+//! Keys that are read on this machine, with the server's own rules for ranges: those of a backup, of a data
+//! directory, or of a temporary store with the changes from an archive.
 //!
-//! Temporary directories are removed as soon as their files are open, so that no values stay behind if the process is killed.
+//! Temporary directories are removed as soon as their files are open, so that no values stay behind if the
+//! process is killed.
 
 use std::fs::Permissions;
 use std::io;
@@ -13,9 +14,9 @@ use std::time::SystemTime;
 use data_dir::source::{Source, SourceError};
 use disk::RealDisk;
 use moment::timeline::{Mark, Timeline};
-use mvcc::{Batch, KvFields, Mvcc, RangeOptions, SortOrder, SortTarget, Wait};
+use mvcc::{Batch, KvFields, Mvcc, Wait};
 use prost::Message;
-use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, range_request};
+use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use proto::keelson::v1::ArchiveReadResponse;
 use proto::mvccpb::KeyValue;
 use proto::storepb::Commit;
@@ -23,18 +24,17 @@ use snapshot_db::ImportError;
 use store::Store;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
-use types::{KeyRange, Revision};
+use types::Revision;
 
 use crate::archived::{Archived, QUEUED_MAX};
+use crate::provenance::SourceIds;
 use crate::{Error, Moment, Selection, cluster, temporary};
 
 /// A backup or a data directory at one of its revisions.
 pub struct Copy {
     pub mvcc: Arc<Mvcc>,
     pub revision: i64,
-    /// `None` unless the path is a data directory with its log.
-    pub cluster_id: Option<u64>,
-    pub voters: Vec<u64>,
+    pub ids: SourceIds,
     /// Says which writes may be missing, or that damage would go unnoticed.
     pub warning: Option<String>,
 }
@@ -108,8 +108,11 @@ fn read_path(path: &Path, scratch: &Path) -> Result<Copy, Error> {
     Ok(Copy {
         revision: mvcc.current(),
         mvcc,
-        cluster_id: backup.copy.owner.map(|(cluster_id, _)| cluster_id),
-        voters: backup.copy.voters.into_iter().collect(),
+        ids: SourceIds {
+            cluster_id: backup.copy.owner.map(|(cluster_id, _)| cluster_id),
+            voters: backup.copy.voters.into_iter().collect(),
+            children: Vec::new(),
+        },
         warning: missing
             .or(backup.log_error)
             .map(warning)
@@ -127,7 +130,8 @@ fn unreadable(path: &Path, error: ImportError) -> Error {
     })
 }
 
-/// Returns the selected keys as they are after the last of the archived changes, and the last mark before that.
+/// Returns the selected keys as they are after the last of the archived changes, and the last mark before
+/// that.
 pub async fn load(
     archived: &mut Archived,
     selection: &Selection,
@@ -193,30 +197,7 @@ fn private_directory() -> io::Result<TempDir> {
 
 /// Responds to a request as a server would.
 pub fn range(mvcc: &Arc<Mvcc>, request: RangeRequest) -> Result<RangeResponse, Error> {
-    let options = RangeOptions {
-        revision: request.revision,
-        limit: request.limit,
-        order: match request.sort_order() {
-            range_request::SortOrder::None => SortOrder::None,
-            range_request::SortOrder::Ascend => SortOrder::Ascend,
-            range_request::SortOrder::Descend => SortOrder::Descend,
-        },
-        target: match request.sort_target() {
-            range_request::SortTarget::Key => SortTarget::Key,
-            range_request::SortTarget::Version => SortTarget::Version,
-            range_request::SortTarget::Create => SortTarget::Create,
-            range_request::SortTarget::Mod => SortTarget::Mod,
-            range_request::SortTarget::Value => SortTarget::Value,
-        },
-        keys_only: request.keys_only,
-        count_only: request.count_only,
-        min_mod: request.min_mod_revision,
-        max_mod: request.max_mod_revision,
-        min_create: request.min_create_revision,
-        max_create: request.max_create_revision,
-        ..RangeOptions::new(KeyRange::from_wire(request.key, request.range_end))
-    };
-    let result = mvcc.range(&options, Wait::Yes)?;
+    let result = mvcc.range(&state_machine::range_options(&request), Wait::Yes)?;
     Ok(RangeResponse {
         header: Some(header(result.revision)),
         kvs: result

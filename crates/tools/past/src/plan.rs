@@ -12,8 +12,7 @@ use crate::kubernetes::{self, ClaimOwners, Order, Review};
 use crate::plan_file::SavedFile;
 use crate::spool::{Spool, Writer};
 use crate::{
-    Action, Allow, Content, Error, Execution, Note, PlanFile, Reason, Scope, Selection, Statement, Step,
-    cluster, harm,
+    Action, Allow, Content, Error, Note, PlanFile, Reason, Scope, Selection, Statement, Step, cluster, harm,
 };
 
 /// Leases whose state is remembered. With more, some are looked up again.
@@ -57,7 +56,8 @@ impl Summary {
         self.reasons.values().sum()
     }
 
-    /// The steps from the file of a plan that are left out because their keys have changed since, or may have.
+    /// The steps from the file of a plan that are left out because their keys have changed since, or may
+    /// have.
     pub fn conflicts(&self) -> u64 {
         let reasons = [
             Reason::ChangedSincePlan,
@@ -127,6 +127,9 @@ pub struct Plan {
     /// Whether all writes fit into one transaction, if the cluster has the default limits.
     pub is_atomic: bool,
     pub is_from_archive: bool,
+    /// Set for a take-back with conflicts, which must not be executed: its writes may need the keys that are
+    /// left out.
+    pub is_refused: bool,
     pub(crate) header: Header,
     /// The steps, in the order of their execution.
     pub(crate) steps: Spool,
@@ -149,17 +152,13 @@ impl Plan {
         self.steps.clone().into_steps().map(|step| Ok(step?))
     }
 
-    /// Writes the plan to a new file, by default in the user's directory for state. The rest of a plan keeps its file.
+    /// Writes the plan to a new file, by default in the user's directory for state. The rest of a plan keeps
+    /// its file.
     pub fn save(&self, path: Option<&Path>) -> Result<PlanFile, Error> {
         match &self.continues {
             Some(file) => file.reopen(),
             None => PlanFile::create(self, path),
         }
-    }
-
-    /// `file` is that of [`save`](Self::save). Nothing is written before [`Execution::next`] is called.
-    pub fn execute(&self, client: &Client, file: PlanFile) -> Execution {
-        Execution::new(client, self, file)
     }
 }
 
@@ -192,8 +191,8 @@ impl<'a> Builder<'a> {
         })
     }
 
-    /// Adds a step, unless its key has the wanted content already. A reason that the caller has set takes precedence over
-    /// those found here.
+    /// Adds a step, unless its key has the wanted content already. A reason that the caller has set takes
+    /// precedence over those found here.
     pub async fn add(&mut self, step: Step) -> Result<(), Error> {
         let number = self.steps.len();
         self.add_numbered(step, number, None).await
@@ -209,35 +208,36 @@ impl<'a> Builder<'a> {
         let has_lease_ended = self
             .has_ended(step.wanted.as_ref().map_or(0, |it| it.lease))
             .await?;
-        let wanted_now = step.wanted.clone().map(|it| Content {
-            lease: if has_lease_ended { 0 } else { it.lease },
-            ..it
-        });
-        if wanted_now == step.found {
+        let lease = if has_lease_ended { 0 } else { step.lease() };
+        let wanted_now = |step: &Step| step.wanted.clone().map(|it| Content { lease, ..it });
+        if wanted_now(&step) == step.found {
             return Ok(());
         }
         let prefix = &self.header.kubernetes_prefix;
         let mut objects = kubernetes::Versions::of(prefix, &step);
-        if let Some(objects) = &mut objects
-            && let Some(removed) = objects.removed().or(objects.adopted())
-        {
-            objects.releases_claim = self.claim_owners.contains(self.client, prefix, removed).await?;
-        }
-        if let Some(objects) = &mut objects
-            && let Some(pod) = objects.surplus_pod(prefix, &step)
-        {
-            // The user may lack the permission for pods.
-            objects.drops_claims = matches!(cluster::current(self.client, pod.into()).await, Ok(Some(_)));
+        if let Some(objects) = &mut objects {
+            objects.leave_to_controllers(&mut step);
+            if let Some(removed) = objects.removed().or(objects.adopted()) {
+                objects.releases_claim = self.claim_owners.contains(self.client, prefix, removed).await?;
+            }
+            if let Some(pod) = objects.surplus_pod(prefix, &step) {
+                // The user may lack the permission for pods.
+                objects.drops_claims = matches!(cluster::current(self.client, pod.into()).await, Ok(Some(_)));
+            }
         }
         step.reason = step
             .reason
             .into_iter()
             .chain(harm::of_leases(&step, has_lease_ended))
-            .chain(objects.iter().flat_map(|it| it.harm(self.header.is_namespace)))
+            .chain(
+                objects
+                    .iter()
+                    .flat_map(|it| it.harm(&step, self.header.is_namespace)),
+            )
             .chain(last_reason)
             .find(|reason| !self.header.overrides(*reason));
         if step.reason.is_none() {
-            step.wanted = wanted_now;
+            step.wanted = wanted_now(&step);
         }
         step.number = number;
         *match step.action() {
@@ -296,6 +296,7 @@ impl<'a> Builder<'a> {
             notes: self.review.about_writes(self.client).await,
             warning: None,
             is_from_archive: false,
+            is_refused: false,
             header: self.header,
             steps,
             continues: None,

@@ -1,8 +1,9 @@
-//! The file of a plan: the old and the new values, and a journal of the transactions. With it, an undo can be continued or
-//! taken back although the cluster has compacted those values. `docs/formats/undo-plan.md` describes it.
+//! The file of a plan: the old and the new values, and a journal of the transactions. With it, an undo can be
+//! continued or taken back although the cluster has compacted those values. `docs/formats/undo-plan.md`
+//! describes it.
 //!
-//! A transaction is in the journal before it is sent. If its outcome is missing, it is taken back only on request: a key with
-//! the wanted value does not show who has written it.
+//! A transaction is in the journal before it is sent. If its outcome is missing, it is taken back only on
+//! request: a key with the wanted value does not show who has written it.
 
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
@@ -15,11 +16,13 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use client::Client;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use prost::Message;
 use proto::etcdserverpb::ResponseHeader;
 use proto::mvccpb::KeyValue;
 
 use crate::history::{self, Compacted};
+use crate::kubernetes::has_only_new_status;
 use crate::plan::{Builder, Header};
 use crate::spool::{self, Position, Spool};
 use crate::{
@@ -73,14 +76,15 @@ impl PlanFile {
         &self.path
     }
 
-    pub(crate) fn create(plan: &Plan, chosen: Option<&Path>) -> Result<PlanFile, Error> {
-        let write = |path: PathBuf| match write_new(&path, plan) {
-            Ok(file) => Ok(PlanFile {
-                path,
-                file: Arc::new(file),
-            }),
+    fn new(opened: io::Result<File>, path: PathBuf) -> Result<PlanFile, Error> {
+        match opened.map(Arc::new) {
+            Ok(file) => Ok(PlanFile { path, file }),
             Err(error) => Err(Error::WritePlan { path, error }),
-        };
+        }
+    }
+
+    pub(crate) fn create(plan: &Plan, chosen: Option<&Path>) -> Result<PlanFile, Error> {
+        let write = |path: PathBuf| PlanFile::new(write_new(&path, plan), path);
         if let Some(path) = chosen {
             return write(std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
         }
@@ -127,12 +131,14 @@ impl PlanFile {
             .allowed
             .extend(allowed.iter().map(|it| it.name().to_owned()));
         let mut builder = Builder::new(client, header.clone())?;
-        let mut steps = saved.with_present(|outcome| outcome.revision == 0);
+        let mut steps = saved.with_present(client, |outcome| outcome.revision == 0);
         let mut deletions = None;
-        while let Some((step, outcome, now)) = steps.next(client).await? {
+        while let Some((step, outcome, now)) = steps.try_next().await? {
             let mut rest = Step::new(step.key, step.wanted, now);
             let mut last_reason = None;
-            if (rest.guard, &rest.found) == (step.guard, &step.found) {
+            if (rest.guard, &rest.found) == (step.guard, &step.found)
+                || has_only_new_status(&rest.key, &step.found, &rest.found)
+            {
                 // The other reasons are found again if they still hold.
                 rest.reason = step
                     .reason
@@ -143,7 +149,8 @@ impl PlanFile {
             } else {
                 rest.reason = Some(Reason::ChangedSincePlan);
             }
-            // A key that is still missing may have been created and deleted since, by this undo or by a client.
+            // A key that is still missing may have been created and deleted since, by this undo or by a
+            // client.
             if rest.reason.or(last_reason).is_none() && rest.found.is_none() {
                 let deletions = saved.deletions(client, &mut deletions).await?;
                 if deletions.last.contains_key(&rest.key) {
@@ -183,18 +190,19 @@ impl PlanFile {
             ..saved.header.clone()
         };
         let mut builder = Builder::new(client, header)?;
-        let mut steps = saved.with_present(|outcome| outcome.attempts > 0);
+        let mut steps = saved.with_present(client, |outcome| outcome.attempts > 0);
         let mut deletions = None;
-        while let Some((step, outcome, now)) = steps.next(client).await? {
+        while let Some((step, outcome, now)) = steps.try_next().await? {
             // After a restore, another write may have the revision of the undo.
             let has_wanted_value = has_wanted_value(&step, now.as_ref());
             let mut back = Step::new(step.key, step.found, now);
-            back.reason = if !has_wanted_value {
+            let has_new_status = has_only_new_status(&back.key, &step.wanted, &back.found);
+            back.reason = if !has_wanted_value && !has_new_status {
                 Some(Reason::ChangedSinceUndo)
             } else if outcome.revision == 0 {
                 Some(Reason::InDoubt)
             } else if back.found.is_some() {
-                (back.guard != outcome.revision).then_some(Reason::ChangedSinceUndo)
+                (back.guard != outcome.revision && !has_new_status).then_some(Reason::ChangedSinceUndo)
             } else {
                 // The key may have been created and deleted since. After a compaction, nothing shows that.
                 let deletions = saved.deletions(client, &mut deletions).await?;
@@ -206,6 +214,7 @@ impl PlanFile {
         }
         let (mut plan, _) = builder.finish().await?;
         plan.warning = saved.file.warning();
+        plan.is_refused = plan.summary.conflicts() > 0;
         Ok(plan)
     }
 }
@@ -234,14 +243,7 @@ impl SavedFile {
             }
             Ok(file)
         };
-        let path = self.path.clone();
-        match open() {
-            Ok(file) => Ok(PlanFile {
-                path,
-                file: Arc::new(file),
-            }),
-            Err(error) => Err(Error::WritePlan { path, error }),
-        }
+        PlanFile::new(open(), self.path.clone())
     }
 
     fn warning(&self) -> Option<String> {
@@ -395,8 +397,8 @@ impl Saved {
 
     /// A note if keys that the undo has written have other values now.
     async fn changed_writes(&self, client: &Client) -> Result<Option<Note>, Error> {
-        let (mut steps, mut changed) = (self.with_present(|outcome| outcome.revision > 0), 0_u64);
-        while let Some((step, _, now)) = steps.next(client).await? {
+        let (mut steps, mut changed) = (self.with_present(client, |outcome| outcome.revision > 0), 0_u64);
+        while let Some((step, _, now)) = steps.try_next().await? {
             changed += u64::from(!has_wanted_value(&step, now.as_ref()));
         }
         let text = "Keys that this undo has written, and that have changed since, as by a take-back or a restore: {}. \
@@ -445,39 +447,20 @@ impl Saved {
         })
     }
 
-    /// The steps with an outcome that `is_wanted` accepts.
-    fn with_present(&self, is_wanted: fn(Outcome) -> bool) -> WithPresent<'_> {
-        let steps = self.steps.clone().into_steps().map(|step| {
+    /// The steps with an outcome that `is_wanted` accepts, each with its key as the cluster has it now.
+    fn with_present(
+        &self,
+        client: &Client,
+        is_wanted: fn(Outcome) -> bool,
+    ) -> impl Stream<Item = Result<(Step, Outcome, Option<KeyValue>), Error>> {
+        let outcome = |step: &Step| self.outcomes.get(&step.number).copied().unwrap_or_default();
+        let steps = self.steps.clone().into_steps();
+        let steps = steps.filter(move |it| it.as_ref().ok().is_none_or(|step| is_wanted(outcome(step))));
+        let read = move |step: io::Result<Step>| async move {
             let step = step?;
-            Ok((self.outcomes.get(&step.number).copied().unwrap_or_default(), step))
-        });
-        WithPresent {
-            steps: Box::new(
-                steps.filter(move |it| it.as_ref().ok().is_none_or(|(outcome, _)| is_wanted(*outcome))),
-            ),
-            read: Vec::new().into_iter(),
-        }
-    }
-}
-
-/// Steps, each with its key as the cluster has it now.
-struct WithPresent<'a> {
-    steps: Box<dyn Iterator<Item = io::Result<(Outcome, Step)>> + 'a>,
-    read: std::vec::IntoIter<(Step, Outcome, Option<KeyValue>)>,
-}
-
-impl WithPresent<'_> {
-    async fn next(&mut self, client: &Client) -> Result<Option<(Step, Outcome, Option<KeyValue>)>, Error> {
-        if self.read.len() == 0 {
-            let steps: Vec<_> = self.steps.by_ref().take(READS_MAX).collect::<io::Result<_>>()?;
-            let reads = steps.into_iter().map(|(outcome, step)| async move {
-                let now = cluster::current(client, step.key.clone()).await?;
-                Ok((step, outcome, now))
-            });
-            let read: Result<Vec<_>, Error> =
-                futures_util::future::join_all(reads).await.into_iter().collect();
-            self.read = read?.into_iter();
-        }
-        Ok(self.read.next())
+            let (outcome, now) = (outcome(&step), cluster::current(client, step.key.clone()).await?);
+            Ok((step, outcome, now))
+        };
+        stream::iter(steps).map(read).buffered(READS_MAX)
     }
 }

@@ -1,6 +1,7 @@
 //! Makes the plan for what a person has asked for, unless that may be a slip.
 
 use client::Client;
+use types::Revision;
 
 use crate::kubernetes::{self, Deletions};
 use crate::plan::{Builder, Header};
@@ -10,8 +11,9 @@ use crate::{
     Statement, Step, cluster, range_slip, statement,
 };
 
-/// Compares the selected keys of `source` at a moment with those that the cluster has now. Nothing is written. Without a
-/// moment, a namespace goes back to before its deletion, and other keys to the end of the source.
+/// Compares the selected keys of `source` at a moment with those that the cluster has now. Nothing is
+/// written. Without a moment, a namespace goes back to before its deletion, and other keys to the end of the
+/// source.
 pub async fn propose(
     client: &Client,
     source: &Source,
@@ -28,11 +30,14 @@ pub async fn propose(
         .unwrap_or_default();
     let target = State::open(source, selection, moment).await?;
     let name = statement::name_of(&target, source);
+    let present = cluster::probe(client, selection, 0).await?;
     let provenance = match source {
         Source::Cluster(_) => Provenance::ThisCluster,
-        _ => Provenance::of(&target, client).await?,
+        _ => Provenance::of(&target, client, &present).await?,
     };
+    // A cluster that was never written to has nothing to lose.
     if let Some(refusal) = provenance.refusal(&name)
+        && present.revision > Revision::FIRST
         && !options.allows(Allow::OtherCluster)
     {
         return Err(refusal);
@@ -42,7 +47,6 @@ pub async fn propose(
         (statement.earliest, statement.latest) = (Some(*time.start()), Some(*time.end()));
     }
 
-    let present = cluster::probe(client, selection, 0).await?;
     let cluster = Source::Cluster(client.clone());
     let now = State::open(&cluster, selection, Moment::Revision(present.revision)).await?;
     let mut builder = Builder::new(client, Header::new(statement, &present, selection, options))?;

@@ -1,12 +1,14 @@
 //! Whether a backup, a data directory or an archive is of the cluster that an undo writes to.
 //!
-//! Only the keys can confirm that, and only if the cluster or its archive still has the source's revision. IDs cannot: a copy
-//! of a data directory and a cluster with the same flags have the same IDs, and a restore may change them. After a compaction,
-//! a key that the cluster has not changed since can still contradict the source, but a copy has the same old keys.
+//! Only the keys can confirm that, and only if the cluster or its archive still has the source's revision.
+//! IDs cannot: a copy of a data directory and a cluster with the same flags have the same IDs, and a restore
+//! may change them. After a compaction, a key that the cluster has not changed since can still contradict the
+//! source, but a copy has the same old keys.
 
+use archive::RestoredHistory;
 use bytes::Bytes;
 use client::Client;
-use proto::etcdserverpb::MemberListRequest;
+use proto::etcdserverpb::{MemberListRequest, ResponseHeader};
 use types::print::quoted;
 
 use crate::{Diff, Error, Moment, Selection, Source, State, cluster};
@@ -14,9 +16,23 @@ use crate::{Diff, Error, Moment, Selection, Source, State, cluster};
 /// Pages of the cluster that are compared with the source: up to some 2,000 keys.
 const CLUSTER_PAGES_MAX: usize = 6;
 
+/// The IDs in a source.
+#[derive(Clone, Default)]
+pub struct SourceIds {
+    /// That of a data directory with its log, or of an archive that is read directly.
+    pub cluster_id: Option<u64>,
+    /// The voters in a backup or a data directory.
+    pub voters: Vec<u64>,
+    /// The histories that were restored from that of an archive.
+    pub children: Vec<RestoredHistory>,
+}
+
 pub enum Provenance {
     /// The cluster had the same keys at the source's revision.
     ThisCluster,
+    /// The archive records that this cluster was restored from the source's history, which may have gone on
+    /// since.
+    Parent,
     /// The keys prove nothing, and the IDs do not differ.
     Unconfirmed,
     /// The keys prove nothing, and the IDs differ. The text says how.
@@ -26,9 +42,15 @@ pub enum Provenance {
 }
 
 impl Provenance {
-    pub async fn of(source: &State, client: &Client) -> Result<Provenance, Error> {
+    /// `header` is that of a response of the cluster.
+    pub async fn of(source: &State, client: &Client, header: &ResponseHeader) -> Result<Provenance, Error> {
+        let is_this = |it: &RestoredHistory| {
+            it.history.cluster_id == header.cluster_id && it.first_revision <= header.revision
+        };
+        if source.ids.children.iter().any(is_this) {
+            return Ok(Provenance::Parent);
+        }
         let (selection, revision) = (source.selection(), source.revision);
-        let header = cluster::probe(client, selection, 0).await?;
         if revision > header.revision {
             let why = format!(
                 "it is at revision {revision}, and the cluster only at {}",
@@ -63,14 +85,14 @@ impl Provenance {
         if evidence.has_common_key && cluster.revision == revision {
             return Ok(Provenance::ThisCluster);
         }
-        let difference = id_difference(source, client, header.cluster_id).await;
+        let difference = id_difference(&source.ids, client, header.cluster_id).await;
         Ok(difference.map_or(Provenance::Unconfirmed, Provenance::OtherIds))
     }
 
     /// The error for a source with this name, unless it can be used without a flag.
     pub fn refusal(&self, name: &str) -> Option<Error> {
         Some(Error::OtherCluster(match self {
-            Provenance::ThisCluster | Provenance::Unconfirmed => return None,
+            Provenance::ThisCluster | Provenance::Parent | Provenance::Unconfirmed => return None,
             Provenance::OtherIds(why) => format!("{name} may be of another cluster: {why}"),
             Provenance::OtherCluster(why) => format!("{name} is not from the past of this cluster: {why}"),
         }))
@@ -79,6 +101,7 @@ impl Provenance {
     pub fn text(&self) -> String {
         match self {
             Provenance::ThisCluster => "which is of this cluster".into(),
+            Provenance::Parent => "from which this cluster was restored".into(),
             Provenance::Unconfirmed => {
                 "which may be of this cluster or of a copy: the keys cannot confirm it".into()
             }
@@ -89,7 +112,7 @@ impl Provenance {
 }
 
 /// A backup has no cluster ID, so the IDs of its members are compared.
-async fn id_difference(source: &State, client: &Client, cluster_id: u64) -> Option<String> {
+async fn id_difference(source: &SourceIds, client: &Client, cluster_id: u64) -> Option<String> {
     if let Some(id) = source.cluster_id {
         return (id != cluster_id).then(|| format!("its cluster ID is {id:x}, not {cluster_id:x}"));
     }

@@ -57,8 +57,8 @@ impl Selection {
         Selection::range(key.to_vec(), client::prefix_end(prefix))
     }
 
-    /// The keys that match a pattern as a whole. `*` stands for any text, also with `/`, and `?` for one character. After
-    /// `\`, a character stands for itself.
+    /// The keys that match a pattern as a whole. `*` stands for any text, also with `/`, and `?` for one
+    /// character. After `\`, a character stands for itself.
     pub fn matching(pattern: &[u8]) -> Self {
         let tokens = tokens(pattern);
         let literal = |token: &Token| match token {
@@ -86,7 +86,7 @@ impl Selection {
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.key_range().contains(key)
+        KeyRange::from_wire(self.key.clone(), self.range_end.clone()).contains(key)
             && match &self.filter {
                 None => true,
                 Some(Filter::Pattern(_, tokens)) => matches(tokens, key),
@@ -128,10 +128,6 @@ impl Selection {
 
     pub(crate) fn is_whole_range(&self) -> bool {
         self.filter.is_none()
-    }
-
-    pub(crate) fn key_range(&self) -> KeyRange {
-        KeyRange::from_wire(self.key.clone(), self.range_end.clone())
     }
 
     pub(crate) fn request(&self) -> RangeRequest {
@@ -179,7 +175,8 @@ fn tokens(pattern: &[u8]) -> Vec<Token> {
     tokens
 }
 
-/// After a mismatch, only the last `*` takes more of the key, so the time is at most the product of both lengths.
+/// After a mismatch, only the last `*` takes more of the key, so the time is at most the product of both
+/// lengths.
 fn matches(mut tokens: &[Token], mut key: &[u8]) -> bool {
     let mut after_star: Option<(&[Token], &[u8])> = None;
     loop {

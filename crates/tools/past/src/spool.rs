@@ -1,4 +1,5 @@
-//! A list of steps in a file, and the records of which that consists. `docs/formats/undo-plan.md` describes them.
+//! A list of steps in a file, and the records of which that consists. `docs/formats/undo-plan.md` describes
+//! them.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -80,12 +81,7 @@ impl Spool {
 
 pub fn read_step(reader: &mut impl Read) -> io::Result<Step> {
     let record: StepRecord = read_record(reader)?;
-    let reason = |name: String| {
-        Reason::ALL
-            .into_iter()
-            .find(|it| it.name() == name)
-            .ok_or_else(damaged)
-    };
+    let reason = |name: String| Reason::parse(&name).ok_or_else(damaged);
     Ok(Step {
         number: record.number,
         round: record.round,
@@ -123,8 +119,9 @@ pub fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M
     M::decode(Bytes::from(body)).map_err(|_| damaged())
 }
 
-/// Whether a crash can have left these last bytes of a file: nothing, zeros, or the start of one record. A record with a
-/// damaged length also reaches beyond the end, but its checksum fits a shorter body, or whole records follow it.
+/// Whether a crash can have left these last bytes of a file: nothing, zeros, or the start of one record. A
+/// record with a damaged length also reaches beyond the end, but its checksum fits a shorter body, or whole
+/// records follow it.
 pub fn is_torn(tail: &[u8], body_bytes_max: usize) -> bool {
     let Some((length, crc, rest)) = split_record(tail) else {
         return true;

@@ -10,6 +10,7 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
 
 use crate::archived::{self, Archived};
+use crate::provenance::SourceIds;
 use crate::{Error, Moment, Selection, Source, cluster, local};
 
 /// The size that pages should have. The number of keys follows from the page before.
@@ -18,7 +19,8 @@ const FIRST_PAGE_KEYS: usize = 32;
 /// A server counts the rest of the range for each page, so small pages make a large range slow.
 const PAGE_KEYS_MAX: usize = 4096;
 
-/// If the selected keys of a page are scattered over more runs than this, the values between them are read too.
+/// If the selected keys of a page are scattered over more runs than this, the values between them are read
+/// too.
 const RUNS_MAX: usize = 32;
 
 /// The place where a state was found.
@@ -38,10 +40,7 @@ pub struct State {
     pub origin: Origin,
     /// A warning about a backup or a data directory.
     pub warning: Option<String>,
-    /// The cluster ID in a data directory or in an archive that is read directly.
-    pub(crate) cluster_id: Option<u64>,
-    /// The IDs of the voters in a backup or a data directory.
-    pub(crate) voters: Vec<u64>,
+    pub(crate) ids: SourceIds,
     /// The last mark that was read from an archive.
     pub(crate) mark: Option<Mark>,
 }
@@ -60,8 +59,7 @@ impl State {
             revision,
             origin,
             warning: None,
-            cluster_id: None,
-            voters: Vec::new(),
+            ids: SourceIds::default(),
             mark: None,
         };
         let mut archived = match source {
@@ -69,7 +67,9 @@ impl State {
                 let copy = local::open_path(path, moment).await?;
                 return Ok(State::of_copy(&copy, selection, copy.revision));
             }
-            Source::Archive(location) => Archived::at(location, archived::request(selection, moment, 0)),
+            Source::Archive(location) => {
+                Archived::at(location, archived::request(selection, moment, 0)).await?
+            }
             Source::Cluster(client) => match locate(client, selection, moment, 0).await? {
                 Located::Cluster(revision) => {
                     return Ok(state(Keys::Cluster(client.clone()), revision, Origin::Cluster));
@@ -80,7 +80,7 @@ impl State {
         let (mvcc, mark) = local::load(&mut archived, selection).await?;
         let revision = mvcc.current();
         Ok(State {
-            cluster_id: archived.cluster_id.get().copied(),
+            ids: archived.source,
             mark,
             ..state(Keys::Local(mvcc), revision, Origin::Archive)
         })
@@ -93,8 +93,7 @@ impl State {
             revision,
             origin: Origin::Path,
             warning: copy.warning.clone(),
-            cluster_id: copy.cluster_id,
-            voters: copy.voters.clone(),
+            ids: copy.ids.clone(),
             mark: None,
         }
     }

@@ -6,19 +6,23 @@ use kube_object::Secrets;
 use similar::TextDiff;
 use types::print::size;
 
+use crate::kubernetes::is_secret;
 use crate::note::is_obeyed;
 
 /// After this time, a longer difference is good enough.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the hunks of a unified diff, or one line about values that have none. It is empty if the values are equal. Control
-/// characters other than tabs and line ends are escaped. An object of Kubernetes is compared as YAML.
+/// Returns the hunks of a unified diff, or one line about values that have none. It is empty if the values
+/// are equal. Control characters other than tabs and line ends are escaped. An object of Kubernetes is
+/// compared as YAML.
 pub fn unified_diff(key: &[u8], before: &[u8], after: &[u8], secrets: Secrets) -> String {
     if before == after {
         return String::new();
     }
     let as_text = |value: &[u8]| {
-        let is_text = |text: &&str| !text.contains('\0') && !kube_object::is_encrypted(value);
+        let is_hidden =
+            kube_object::is_encrypted(value) || secrets == Secrets::Masked && is_secret(key, value);
+        let is_text = |text: &&str| !text.contains('\0') && !is_hidden;
         str::from_utf8(value).ok().filter(is_text).map(str::to_owned)
     };
     let [old, new] = kube_object::both_as_yaml(key, [before, after], secrets);

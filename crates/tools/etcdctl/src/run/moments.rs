@@ -86,7 +86,11 @@ pub async fn source(context: &Context, place: Option<&str>, past: &Past) -> Resu
         Some("") => return Err(Failure::arguments("the source is empty").advice(OTHER_SOURCES)),
         Some(url) if is_url(url) => Source::Archive(ArchiveLocation {
             url: url.to_owned(),
-            key_file: past.archive_key_file.clone(),
+            key_file: past.archive_key_file.clone().or_else(|| {
+                std::env::var_os("ETCD_ARCHIVE_KEY_FILE")
+                    .filter(|it| !it.is_empty())
+                    .map(Into::into)
+            }),
             history: past.history.clone(),
         }),
         Some(path) => Source::Path(path.into()),

@@ -26,7 +26,7 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
         prepared => prepared?,
     };
     let (writes, selection) = (plan.summary.writes(), selection.as_ref());
-    if undo.dry_run || writes == 0 {
+    if undo.dry_run || writes == 0 || plan.is_refused {
         let file = undo
             .plan_file
             .as_deref()
@@ -34,8 +34,10 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
             .transpose()?;
         report.finish(&plan, selection, past::Progress::default(), file.as_ref())?;
         return match plan.summary.conflicts() {
-            conflicts if conflicts > 0 && !undo.dry_run => Err(not_written(conflicts)),
-            _ => Ok(()),
+            _ if undo.dry_run => Ok(()),
+            0 => Ok(()),
+            _ if plan.is_refused => Err(refused_take_back()),
+            conflicts => Err(not_written(conflicts)),
         };
     }
     let file = plan.save(undo.plan_file.as_deref())?;
@@ -90,6 +92,12 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
     })
 }
 
+pub fn refused_take_back() -> Failure {
+    Failure::new(Status::Interrupted, "nothing was written, because keys have or may have changed since the undo").advice(
+        "--allow=changed overwrites them. To write only the others, add --plan-file=FILE, and then run undo --continue=FILE.",
+    )
+}
+
 fn not_written(keys: u64) -> Failure {
     let text = format!("{} of the plan could not be written", count(keys, "key"));
     Failure::new(Status::Interrupted, text)
@@ -128,7 +136,8 @@ async fn prepare(
     };
     moments::warn(plan.warning.as_deref());
     report.plan(&plan, undo.dry_run)?;
-    if !(undo.yes || undo.dry_run || plan.summary.writes() == 0 || is_confirmed().await?) {
+    let writes_nothing = undo.dry_run || plan.summary.writes() == 0 || plan.is_refused;
+    if !(undo.yes || writes_nothing || is_confirmed().await?) {
         return Err(
             Failure::new(Status::Interrupted, "nothing was changed").advice("--yes skips the question.")
         );

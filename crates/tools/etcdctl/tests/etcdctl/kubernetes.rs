@@ -177,7 +177,8 @@ fn kubernetes_objects_are_named_in_history_and_compared_by_field() {
     );
 }
 
-/// Writes an object as JSON, and returns the revision. `path` is its key below the prefix, and `more` has further fields.
+/// Writes an object as JSON, and returns the revision. `path` is its key below the prefix, and `more` has
+/// further fields.
 fn put(cluster: &Cluster, kind: &str, path: &str, metadata: Value, mut more: Value) -> i64 {
     let (rest, name) = path.rsplit_once('/').unwrap();
     (more["kind"], more["metadata"]) = (kind.into(), metadata);
@@ -522,7 +523,8 @@ fn kubernetes_objects_are_yaml_and_secrets_are_masked() {
         );
         assert!(run(&[secret, "--show-secrets"]).contains("+  pw: aHVudGVyMw=="));
     }
-    // A plan has no values in any format. The other formats of `history` are for scripts, which need the stored bytes.
+    // A plan has no values in any format. The other formats of `history` are for scripts, which need the
+    // stored bytes.
     for format in ["-w=simple", "-w=json", "-w=yaml"] {
         let plan = cluster.stdout(&["undo", secret, "--rev=4", "--dry-run", format]);
         assert!(
@@ -539,5 +541,148 @@ fn kubernetes_objects_are_yaml_and_secrets_are_masked() {
         let output =
             crate::servers::etcdctl(&cluster.endpoint, &[command, secret, "--rev=4", "-w=table"]).output();
         assert!(output.unwrap().stdout.is_empty());
+    }
+}
+
+fn stored(cluster: &Cluster, path: &str) -> Value {
+    let text = cluster.stdout(&["get", &format!("/registry/{path}"), "--print-value-only"]);
+    serde_json::from_str(&text).unwrap_or_default()
+}
+
+#[test]
+fn kubernetes_status_stays_so_that_no_job_runs_again() {
+    let cluster = Cluster::start(&[]);
+    let write = |kind: &str, name: &str, spec: &str, status: Value| {
+        let path = format!("{}s/shop/{name}", kind.to_lowercase());
+        put(
+            &cluster,
+            kind,
+            &path,
+            json!({"uid": name}),
+            json!({"spec": spec, "status": status}),
+        )
+    };
+    let (active, complete) = (
+        json!({"active": 1}),
+        json!({"conditions": [{"type": "Complete", "status": "True"}]}),
+    );
+    write("Job", "finished", "", active.clone());
+    write("Job", "gone", "", active);
+    write("Job", "old", "", complete.clone());
+    let revision = write(
+        "CronJob",
+        "nightly",
+        "good",
+        json!({"lastScheduleTime": "monday"}),
+    );
+    write("Job", "finished", "", complete);
+    write(
+        "CronJob",
+        "nightly",
+        "bad",
+        json!({"lastScheduleTime": "tuesday"}),
+    );
+    cluster.delete("/registry/jobs/shop/gone");
+    cluster.delete("/registry/jobs/shop/old");
+    assert_eq!(
+        steps(&cluster.stdout(&[&SHOP[..], &[&format!("--rev={revision}")]].concat())),
+        [
+            "update  CronJob shop/nightly",
+            "skip    Job shop/finished (only its status differs, which its controller owns)",
+            "skip    Job shop/gone (work that has finished since could run again)",
+            "create  Job shop/old",
+        ]
+    );
+    let nightly = stored(&cluster, "cronjobs/shop/nightly");
+    assert_eq!(
+        [&nightly["spec"], &nightly["status"]["lastScheduleTime"]],
+        ["good", "tuesday"]
+    );
+}
+
+#[test]
+fn kubernetes_claim_is_written_before_its_set_and_without_that_owner() {
+    let cluster = Cluster::start(&[]);
+    let owned_by = |uid, kind, owner| json!({"uid": uid, "ownerReferences": [{"apiVersion": "apps/v1", "kind": kind, "uid": owner}]});
+    put_plain(&cluster, "Database", "example.com/databases/shop/db", "operator");
+    put(
+        &cluster,
+        "StatefulSet",
+        "statefulsets/shop/db",
+        owned_by("set", "Database", "operator"),
+        json!({}),
+    );
+    let claim = "persistentvolumeclaims/shop/data-db-0";
+    let revision = put(
+        &cluster,
+        "PersistentVolumeClaim",
+        claim,
+        owned_by("claim", "StatefulSet", "set"),
+        json!({}),
+    );
+    cluster.stdout(&["del", "/registry/", "--prefix"]);
+    assert_eq!(
+        steps(&cluster.stdout(&[&SHOP[..], &[&format!("--rev={revision}")]].concat())),
+        [
+            "create  PersistentVolumeClaim shop/data-db-0",
+            "create  Database shop/db",
+            "create  StatefulSet shop/db"
+        ]
+    );
+    assert_eq!(
+        stored(&cluster, claim)["metadata"],
+        json!({"name": "data-db-0", "namespace": "shop", "uid": "claim"})
+    );
+}
+
+#[test]
+fn kubernetes_take_back_ignores_a_new_status_and_writes_nothing_after_a_conflict() {
+    let cluster = Cluster::start(&[]);
+    let deploy = |spec: &str, status: i64| {
+        put(
+            &cluster,
+            "Deployment",
+            "deployments/shop/web",
+            json!({}),
+            json!({"spec": spec, "status": status}),
+        )
+    };
+    let revision = format!("--rev={}", deploy("first", 1));
+    deploy("second", 2);
+    put_plain(&cluster, "ConfigMap", "configmaps/shop/second", "");
+    let path = cluster.server.directory().join("plan");
+    let flag = |name| format!("--{name}={}", path.display());
+    cluster.stdout(&[&SHOP[..], &[&revision, &flag("plan-file")]].concat());
+    let taken_back = ["undo", "--yes", &flag("take-back")];
+
+    deploy("third", 3);
+    assert!(cluster.failure(5, &taken_back).contains("nothing was written"));
+    assert_eq!(stored(&cluster, "configmaps/shop/second"), Value::Null);
+
+    deploy("first", 4);
+    cluster.stdout(&taken_back);
+    let web = stored(&cluster, "deployments/shop/web");
+    assert_eq!((&web["spec"], &web["status"]), (&json!("second"), &json!(4)));
+    assert_eq!(stored(&cluster, "configmaps/shop/second")["kind"], "ConfigMap");
+}
+
+#[test]
+fn kubernetes_value_in_an_unknown_encoding_counts_as_encrypted() {
+    let cluster = Cluster::start(&[]);
+    let revision = cluster.put("other", "");
+    cluster.put("/registry/example.com/widgets/shop/cbor", b"\xd9\xd9\xf7\xa0");
+    cluster.put(
+        "/registry/secrets/shop/yaml",
+        "kind: Secret\ndata:\n  pw: hunter2\n",
+    );
+    let plan = cluster.stdout(&[&SHOP[..], &[&format!("--rev={revision}")]].concat());
+    assert_eq!(
+        plan.matches("(its finalizers would not run)").count(),
+        2,
+        "{plan}"
+    );
+    for command in [&["history"][..], &["history", "--diff"], &["diff", "--rev=2"]] {
+        let text = cluster.stdout(&[command, &["/registry/secrets/", "--prefix"]].concat());
+        assert!(text.contains("yaml") && !text.contains("hunter2"), "{text}");
     }
 }

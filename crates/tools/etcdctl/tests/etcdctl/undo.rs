@@ -766,6 +766,54 @@ fn undo_needs_only_permissions_for_its_keys() {
 }
 
 #[test]
+fn undo_skips_a_key_whose_lease_holds_one_that_the_user_may_not_write() {
+    let cluster = Cluster::start(&["--bcrypt-cost=4"]);
+    let lease = LeaseGrantRequest { id: 0xabc, ttl: 3600 };
+    cluster
+        .runtime
+        .block_on(cluster.client.lease_grant(lease))
+        .unwrap();
+    for line in [
+        "put a/leased v --lease=abc",
+        "put outside v --lease=abc",
+        "put a/plain v",
+        "del a/ --prefix",
+        "user add root:pw",
+        "user add app:secret",
+        "role add app",
+        "role grant-permission app readwrite a/ --prefix",
+        "user grant-role app app",
+        "auth enable",
+    ] {
+        cluster.stdout(&Vec::from_iter(line.split(' ')));
+    }
+    let undo = ["--user=app:secret", "undo", "a/", "--prefix", "--rev=4", "--yes"];
+    let output = etcdctl(&cluster.endpoint, &undo).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(5));
+    assert!(
+        text.contains("that the user may not write; lease abc)") && text.contains("Wrote 1 key"),
+        "{text}"
+    );
+}
+
+#[test]
+fn undo_fills_a_cluster_that_was_never_written_to_from_any_backup() {
+    let (origin, cluster) = (Cluster::start(&[]), Cluster::start(&[]));
+    origin.write_example();
+    let backup = origin.server.directory().join("backup.db").display().to_string();
+    origin.stdout(&["snapshot", "save", &backup]);
+    let undo = |selection| ["undo", selection, "--yes", "--from", &backup];
+    cluster.stdout(&undo("--match=*"));
+    assert_eq!(cluster.values(), origin.values());
+    assert!(
+        cluster
+            .failure(1, &undo("a/1"))
+            .contains("not from the past of this cluster")
+    );
+}
+
+#[test]
 fn undo_from_a_backup_splits_transactions_to_fit_the_server() {
     let (origin, cluster) = (
         Cluster::start(&[]),
@@ -813,8 +861,8 @@ fn undo_from_a_backup_splits_transactions_to_fit_the_server() {
     assert_eq!((output.status.code(), cluster.values()), (Some(5), expected));
 }
 
-/// Between any two transactions, another client may write, the history may be compacted, the store may be full, and the
-/// undo may be interrupted. `KEELSON_UNDO_SEEDS` sets the number of histories.
+/// Between any two transactions, another client may write, the history may be compacted, the store may be
+/// full, and the undo may be interrupted. `KEELSON_UNDO_SEEDS` sets the number of histories.
 #[test]
 fn undo_restores_random_histories_and_takes_back_only_its_own_writes() {
     let cluster = Cluster::start(&["--max-txn-ops=4", "--unsafe-no-fsync"]);

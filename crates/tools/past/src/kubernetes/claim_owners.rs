@@ -8,7 +8,7 @@ use types::ErrorKind;
 
 use super::Namespace;
 use crate::error::is_kind;
-use crate::{Error, Moment, Selection, Source, State};
+use crate::{Error, Selection, cluster};
 
 /// The UIDs of these objects, for each namespace that was read. The empty name stands for the whole cluster.
 #[derive(Default)]
@@ -47,27 +47,14 @@ async fn read(client: &Client, prefix: &str, name: &str) -> Result<HashSet<Strin
     Ok(found)
 }
 
-/// Maps the UID of each selected object to the UIDs of its owners. The map is empty if the user may not read the selection.
+/// Maps the UID of each selected object to the UIDs of its owners. The map is empty if the user may not read
+/// the selection.
 async fn owners(client: &Client, selection: Selection) -> Result<HashMap<String, Vec<String>>, Error> {
     let mut owners = HashMap::new();
-    let read = async {
-        let mut pages = State::open(&Source::Cluster(client.clone()), &selection, Moment::Latest)
-            .await?
-            .pages(false);
-        while let Some(page) = pages.next().await? {
-            for object in page
-                .kvs
-                .iter()
-                .filter_map(|kv| Object::stored(&kv.key, &kv.value))
-            {
-                owners.insert(
-                    object.uid,
-                    object.owners.into_iter().map(|owner| owner.uid).collect(),
-                );
-            }
-        }
-        Ok(())
-    };
+    let read = cluster::each_key(client, &selection, |kv| {
+        let object = Object::stored(&kv.key, &kv.value);
+        owners.extend(object.map(|it| (it.uid, it.owners.into_iter().map(|owner| owner.uid).collect())));
+    });
     match read.await {
         Err(Error::Client(error)) if is_kind(&error, ErrorKind::PermissionDenied) => Ok(owners),
         read => read.map(|()| owners),

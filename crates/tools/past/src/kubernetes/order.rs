@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::{DEFINITION, NAMESPACE, Versions};
+use super::{CLAIM, DEFINITION, NAMESPACE, Versions};
 use crate::Step;
 
 /// Owners are followed up to this depth, which also ends a cycle.
@@ -13,17 +13,19 @@ const OWNER_DEPTH_MAX: u32 = 8;
 pub enum Stage {
     /// Namespaces and definitions, which other objects need.
     Container,
-    /// The objects that controllers would add to an empty namespace.
+    /// The objects that controllers would create if they were missing, such as the claims of a StatefulSet.
     Defaults,
     #[default]
     Ordinary,
-    /// Objects with this many owners above them. The garbage collector deletes a dependent that precedes its owner.
+    /// Objects with this many owners above them. The garbage collector deletes a dependent that precedes its
+    /// owner.
     Dependent(u32),
 }
 
 impl Stage {
-    /// Whether the garbage collector must have seen the earlier stages. It watches each kind separately. If it sees a
-    /// dependent first, it examines the owner, and deletes it if that has an owner itself which it remembers as deleted.
+    /// Whether the garbage collector must have seen the earlier stages. It watches each kind separately. If
+    /// it sees a dependent first, it examines the owner, and deletes it if that has an owner itself which it
+    /// remembers as deleted.
     pub fn needs_pause(self) -> bool {
         self >= Stage::Dependent(2)
     }
@@ -50,6 +52,7 @@ impl Order {
             NAMESPACE | DEFINITION => Some(Stage::Container),
             "ServiceAccount" if step.key.ends_with(b"/default") => Some(Stage::Defaults),
             "ConfigMap" if step.key.ends_with(b"/kube-root-ca.crt") => Some(Stage::Defaults),
+            CLAIM if versions.wanted.as_ref().is_none_or(|it| it.owners.is_empty()) => Some(Stage::Defaults),
             _ => None,
         };
         self.stages.extend(stage.map(|stage| (step.number, stage)));

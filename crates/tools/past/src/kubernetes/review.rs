@@ -1,10 +1,11 @@
-//! Finds what a plan leaves undone in Kubernetes. The checks read other keys than the selected ones, and one for which the user
-//! lacks the permission is left out.
+//! Finds what a plan leaves undone in Kubernetes. The checks read other keys than the selected ones, and one
+//! for which the user lacks the permission is left out.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use bytes::Bytes;
 use client::Client;
+use proto::mvccpb::KeyValue;
 use serde_json::Value;
 
 use super::deletions::revision_before_deletion;
@@ -195,21 +196,18 @@ impl Review {
             return Ok(notes);
         }
         let services = Selection::prefix(format!("{}services/specs/", self.prefix).as_bytes());
-        let mut pages = State::open(&Source::Cluster(client.clone()), &services, Moment::Latest)
-            .await?
-            .pages(false);
-        while let Some(page) = pages.next().await? {
-            for kv in page.kvs.iter().filter(|kv| !self.written.contains(&kv.key)) {
-                let other = object_name(&kv.key, &kv.value).unwrap_or_default();
-                for address in addresses(&kube_object::fields(&kv.value).unwrap_or_default()) {
-                    let text = "{} gets {} back, which {} has now. Create one of them again.";
-                    let service = self.addresses.get(&address);
-                    notes.extend(
-                        service.map(|service| Note::new("address_taken", text, &[service, &address, &other])),
-                    );
-                }
+        let check = |kv: KeyValue| {
+            let other = object_name(&kv.key, &kv.value).unwrap_or_default();
+            for address in addresses(&kube_object::fields(&kv.value).unwrap_or_default()) {
+                let text = "{} gets {} back, which {} has now. Create one of them again.";
+                let service = self
+                    .addresses
+                    .get(&address)
+                    .filter(|_| !self.written.contains(&kv.key));
+                notes.extend(service.map(|it| Note::new("address_taken", text, &[it, &address, &other])));
             }
-        }
+        };
+        cluster::each_key(client, &services, check).await?;
         Ok(notes)
     }
 }

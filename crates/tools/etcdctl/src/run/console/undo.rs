@@ -133,6 +133,9 @@ impl Undo {
         let plan = last
             .take_if(|_| *id == query.number("plan"))
             .ok_or_else(outdated)?;
+        if plan.is_refused {
+            return Err(crate::run::undo::refused_take_back());
+        }
         let file = plan.save(None)?;
         self.report.replace(Report {
             plan: *id,

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use moment::Zone;
-use past::{Action, Note, Plan, PlanFile, Selection, Step, Summary};
+use past::{Action, Note, Plan, PlanFile, Reason, Selection, Step, Summary};
 
 use super::command_line::{self, Commands};
 use crate::failure::Failure;
@@ -76,6 +76,9 @@ impl<'a> Report<'a> {
         };
         let Some(document) = &mut self.document else {
             let remark = match step.reason {
+                Some(reason @ Reason::SharedLease) => {
+                    format!(" ({}; lease {:x})", reason.text(), step.lease())
+                }
                 Some(reason) => format!(" ({})", reason.text()),
                 None if step.lease() != 0 => format!(" (lease {:x})", step.lease()),
                 None => String::new(),
