@@ -202,7 +202,7 @@ impl PeerReport {
             }
             (Some(_), _) => Ok(true),
             // A report lists all founders, unless the reporting member has just started and not read its log yet.
-            (None, _) if !is_same_cluster || !self.members.iter().any(has_published) => Ok(false),
+            (None, _) if !is_same_cluster || !self.has_served() => Ok(false),
             (None, Some(here)) if self.has_taken_part(here) => lost(here.id),
             (None, here) => Err(Reason::Removed(here.map(|member| member.id))),
         }
@@ -234,7 +234,7 @@ impl PeerReport {
 }
 
 /// Whether a member has published its client URLs. It does so as soon as it takes part in raft.
-pub(crate) fn has_published(member: &Member) -> bool {
+fn has_published(member: &Member) -> bool {
     !member.client_urls.is_empty()
 }
 
@@ -254,10 +254,10 @@ impl fmt::Display for Refusal {
             cluster_id,
             ..
         } = &self.member;
+        let own_urls = peer_urls.join(",");
         let add = format!(
-            "`etcdctl member add {name} --peer-urls={}`, move its data directory away if it has one, and start it \
-             with --initial-cluster-state=existing",
-            peer_urls.join(",")
+            "`etcdctl member add {name} --peer-urls={own_urls}`, move its data directory away if it has one, and \
+             start it with --initial-cluster-state=existing"
         );
         match &self.reason {
             Reason::DataLost(id) => write!(
@@ -275,20 +275,12 @@ impl fmt::Display for Refusal {
             ),
             Reason::Removed(Some(now)) => write!(
                 f,
-                "cluster {cluster_id} is already running, and the member at {} now has the ID {now} instead \
-                 of {id}: move its data directory away if it has one, and start it with --initial-cluster-state=existing",
-                peer_urls.join(",")
+                "cluster {cluster_id} is already running, and the member at {own_urls} now has the ID {now} instead \
+                 of {id}: move its data directory away if it has one, and start it with --initial-cluster-state=existing"
             ),
             Reason::Removed(None) => write!(
                 f,
                 "cluster {cluster_id} is already running and has removed member {id}. To add it again: {add}"
-            ),
-            Reason::RunsAlready(urls, Some(owner)) => write!(
-                f,
-                "the data directory belongs to member {id}, which is already running at {}. Two processes \
-                 with the data of one member would lose acknowledged writes. Replace the member of this \
-                 machine: `etcdctl member remove {owner}`, {add}",
-                urls.join(",")
             ),
             Reason::IdIsAlive(id) => write!(
                 f,
@@ -297,15 +289,23 @@ impl fmt::Display for Refusal {
                  own and add it with `etcdctl member add`. If it is to take the place of that member, stop the member \
                  first"
             ),
-            Reason::RunsAlready(urls, None) => write!(
-                f,
-                "the data directory belongs to member {id}, which is already running at {}. Two processes \
-                 with the data of one member would lose acknowledged writes. If the member has moved here, \
-                 stop the other process and update the URL: `etcdctl member update {id} --peer-urls={}`; \
-                 otherwise add this server as a new member: {add}",
-                urls.join(","),
-                peer_urls.join(",")
-            ),
+            Reason::RunsAlready(urls, owner) => {
+                let cure = match owner {
+                    Some(owner) => {
+                        format!("Replace the member of this machine: `etcdctl member remove {owner}`,")
+                    }
+                    None => format!(
+                        "If the member has moved here, stop the other process and update the URL: `etcdctl \
+                         member update {id} --peer-urls={own_urls}`; otherwise add this server as a new member:"
+                    ),
+                };
+                write!(
+                    f,
+                    "the data directory belongs to member {id}, which is already running at {}. Two processes \
+                     with the data of one member would lose acknowledged writes. {cure} {add}",
+                    urls.join(",")
+                )
+            }
         }
     }
 }

@@ -10,7 +10,7 @@
 
 use types::{ClusterId, MemberId};
 
-use crate::id_check::{PeerReport, has_published};
+use crate::id_check::PeerReport;
 use crate::lineage::LineageIdentity;
 use crate::replacement::Stamp;
 
@@ -63,7 +63,7 @@ impl Called<'_> {
             return if halts { Reaction::Halt } else { Reaction::Report };
         }
         // Bootstrap members whose lists differ would otherwise yield to each other.
-        let exists = is_written || report.members.iter().any(has_published);
+        let exists = is_written || report.has_served();
         // With another token, several members bootstrap on purpose, unless an operator has added one elsewhere.
         let is_added = !report.has_taken_part(listed) && Stamp::of(listed).is_none();
         let counts_on_this = is_same_token || report.is_current && (self.is_sole_voter || is_added);

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use state_machine::Member;
 use types::{ClusterId, MemberId};
 
-use crate::id_check::{PeerReport, has_published, most_current};
+use crate::id_check::{PeerReport, most_current};
 use crate::replacement::Replacement;
 
 /// The knowledge of a member without data about its cluster. Release 0.3.0 stored this only with a replacement.
@@ -51,8 +51,7 @@ impl Affiliation {
 
     /// `without_data` are the URLs of the members that have responded that they wait too.
     pub fn standing(&self, reports: &[PeerReport], without_data: &BTreeSet<String>) -> Standing {
-        let has_served =
-            |it: &PeerReport| it.has_replayed == Some(false) || it.members.iter().any(has_published);
+        let has_served = |it: &PeerReport| it.has_replayed == Some(false) || it.has_served();
         let is_blank = |url: &String| without_data.contains(url) || reports.iter().any(|it| it.url == *url);
         if !reports.iter().any(has_served) && !self.urls.is_empty() && self.urls.iter().all(is_blank) {
             return Standing::ClusterIsGone;

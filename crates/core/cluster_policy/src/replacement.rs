@@ -21,7 +21,6 @@
 //! do no harm: members refuse a change that was already made.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -266,21 +265,6 @@ impl Observation {
 
 fn quorum(voters: usize) -> usize {
     voters / 2 + 1
-}
-
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Obstacle::Delay => "an operator may replace the member first (--auto-replace-delay)",
-            Obstacle::LostIdIsUsed => "the other members still have connections of the lost member ID",
-            Obstacle::ReplacedRecently => "another member was replaced recently; an operator has to decide",
-            Obstacle::OtherFlags => "the flags have another name or cluster; an operator has to decide",
-            Obstacle::TwoLineages => "the other members have two histories",
-            Obstacle::NoQuorum => "the other voters have no quorum",
-            Obstacle::TooManyLearners => "the cluster has another learner (--max-learners)",
-            Obstacle::CatchingUp => "the member is catching up",
-        })
-    }
 }
 
 #[cfg(test)]

@@ -17,18 +17,18 @@
 //!
 //! A member that has data takes its IDs from its log, whatever the flags say.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal, confirm, most_current};
-use cluster_policy::lineage::{self, LineageIdentity};
+use cluster_policy::lineage;
 use cluster_policy::rejoin::Affiliation;
 use cluster_policy::replacement::Stamp;
 use dialer::Dns;
 use discovery::srv::{self, SrvError};
 use futures_util::future::LocalBoxFuture;
-use initial_cluster::{Bootstrap, has_duplicate_url, same_addresses};
+use initial_cluster::{Bootstrap, has_duplicate_url, peer_urls, same_addresses};
 use replica::{Replica, StartError, unconfirmed_member};
 use settings::{
     ClusterState, Config, Discovery, InitialCluster, InitialClusterError, Scheme, Url, UrlError, VERSION,
@@ -43,7 +43,7 @@ use crate::member_client::MemberClient;
 use crate::rejoin::rejoin;
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
 use crate::waiting::Reminder;
-use crate::{Context, affiliation, versions};
+use crate::{Context, affiliation, list, versions};
 
 pub use discovery::service::JoinError;
 
@@ -63,7 +63,7 @@ pub enum BootstrapError {
     Refused(Box<Refusal>),
     #[error(
         "the members report different IDs for this one ({}); start it again when all members are running and \
-         up to date", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+         up to date", list(.0, ", ")
     )]
     IdsDiffer(Vec<MemberId>),
     #[error("incompatible with current running cluster: etcd {VERSION} does not support its cluster version")]
@@ -193,36 +193,29 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
     })
 }
 
-fn affiliate(
-    cluster_id: ClusterId,
-    urls: impl IntoIterator<Item = String>,
-    lost: Option<MemberId>,
-) -> Affiliation {
-    Affiliation {
-        cluster_id: cluster_id.0,
-        urls: urls.into_iter().collect(),
-        lost: lost.map(|id| id.0),
-        ..Affiliation::default()
-    }
-}
-
 /// The affiliation of a member that the members at `urls` have refused.
 pub fn affiliate_refused(refusal: &Refusal, urls: Vec<String>) -> Affiliation {
     let lost = match refusal.reason {
         Reason::DataLost(id) => id,
         _ => refusal.member.id,
     };
-    affiliate(refusal.member.cluster_id, urls, Some(lost))
+    Affiliation {
+        cluster_id: refusal.member.cluster_id.0,
+        urls: BTreeSet::from_iter(urls),
+        lost: Some(lost.0),
+        ..Affiliation::default()
+    }
 }
 
 /// The affiliation of a member that yields to the cluster of this report.
 pub fn affiliate_reported(report: &PeerReport) -> Affiliation {
     let lost = report.at_own_urls().filter(|own| report.has_taken_part(own));
-    affiliate(
-        report.cluster_id,
-        report.other_urls().cloned(),
-        lost.map(|own| own.id),
-    )
+    Affiliation {
+        cluster_id: report.cluster_id.0,
+        urls: report.other_urls().cloned().collect(),
+        lost: lost.map(|own| own.id.0),
+        ..Affiliation::default()
+    }
 }
 
 /// Warns if the data is of a cluster of one, and the flags describe another cluster. No other member could report that.
@@ -369,7 +362,7 @@ async fn found_cluster(context: &Context, founder: Bootstrap) -> Result<Contact,
     let received = ReportQuery::before_start(context, STARTING_TIMEOUT, false)
         .send(&urls)
         .await;
-    if let Err(refusal) = confirm_id(config, &founder, &received.reports) {
+    if let Err(refusal) = confirm_id(config, founder.id, founder.cluster_id, &received.reports) {
         return Ok(Contact::Rejoin(affiliate_refused(&refusal, urls)));
     }
     Ok(Contact::Start(match &config.discovery {
@@ -385,9 +378,14 @@ async fn found_cluster(context: &Context, founder: Bootstrap) -> Result<Contact,
     }))
 }
 
-fn confirm_id(config: &Config, bootstrap: &Bootstrap, reports: &[PeerReport]) -> Result<bool, Refusal> {
+fn confirm_id(
+    config: &Config,
+    id: MemberId,
+    cluster: ClusterId,
+    reports: &[PeerReport],
+) -> Result<bool, Refusal> {
     confirm(
-        &unconfirmed_member(config, bootstrap.id, bootstrap.cluster_id, LocalData::Empty),
+        &unconfirmed_member(config, id, cluster, LocalData::Empty),
         reports,
     )
 }
@@ -432,7 +430,7 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
     let wants_current = config.initial_cluster.len() > 2;
     let query = ReportQuery::before_start(context, RUNNING_TIMEOUT, wants_current);
     let began = Instant::now();
-    let (mut logged_failures, mut logged_reasons) = (BTreeSet::new(), BTreeSet::new());
+    let mut logged_failures = BTreeSet::new();
     loop {
         let Reports { reports, failures } = query.send(&urls).await;
         for (url, error) in failures {
@@ -454,10 +452,9 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
         let Some(reason) = error.reason_to_wait().filter(|_| may_wait) else {
             return Err(error);
         };
-        if logged_reasons.insert(reason) {
+        if context.waiting.set(reason) {
             tracing::info!(reason, "waiting to join the cluster, until --join-timeout");
         }
-        context.waiting.set(reason);
         tokio::time::sleep(JOIN_PAUSE).await;
     }
 }
@@ -466,7 +463,7 @@ async fn join_cluster(context: &Context) -> Result<Contact, BootstrapError> {
 fn join_by_reports(
     config: &Config,
     urls: &[String],
-    reports: Vec<PeerReport>,
+    mut reports: Vec<PeerReport>,
 ) -> Result<Contact, BootstrapError> {
     if reports.is_empty() {
         return Err(BootstrapError::NoResponse(urls.join(",")));
@@ -474,37 +471,33 @@ fn join_by_reports(
     // The flags of a member that has lost its data list the members as they were when it joined. It has not published
     // itself in a restored cluster, or under the ID of an interrupted replacement.
     let is_returning = |member: &Member| member.name == config.name || Stamp::of(member).is_some();
-    let has_lost_data = |listed: &Bootstrap| {
-        let own = listed.members.iter().find(|member| member.id == listed.id);
-        own.is_some_and(is_returning) || confirm_id(config, listed, &reports).is_err()
+    let has_lost_data = |report: &PeerReport, own: &Member| {
+        is_returning(own) || confirm_id(config, own.id, report.cluster_id, &reports).is_err()
     };
-    // The flags of a member that may wait were written before it was added, when the other members were not known.
-    let may_list_others = |listed: &Bootstrap| config.join_timeout.is_some() || has_lost_data(listed);
-    let mut bootstrap = find_added_member(config, &most_current(&reports))
-        .or_else(|error| find_by_own_urls(&reports).filter(may_list_others).ok_or(error))?;
-    let knows = |report: &PeerReport| report.members.iter().any(|member| member.id == bootstrap.id);
-    let reports: Vec<PeerReport> = reports.into_iter().filter(knows).collect();
-    if let Err(refusal) = confirm_id(config, &bootstrap, &reports) {
-        return Ok(Contact::Rejoin(affiliate_refused(&refusal, urls.to_vec())));
-    }
-    let own = reports
-        .iter()
-        .filter(|report| report.cluster_id == bootstrap.cluster_id);
-    bootstrap.lineage = lineage::inherited(own.filter_map(|report| report.lineage));
-    Ok(Contact::Start(bootstrap))
+    let current = most_current(&reports);
+    let (id, report) = find_added_member(config, &current).or_else(|error| {
+        let listed = current.iter().find_map(|it| Some((it.at_own_urls()?, it)));
+        // The flags of a member that may wait were written before the others were known.
+        let listed = listed.filter(|(own, it)| config.join_timeout.is_some() || has_lost_data(it, own));
+        listed.map(|(own, it)| (own.id, it)).ok_or(error)
+    })?;
+    reports.retain(|it| it.members.iter().any(|member| member.id == id));
+    Ok(match confirm_id(config, id, report.cluster_id, &reports) {
+        Ok(_) => Contact::Start(joining(id, report, &reports)),
+        Err(refusal) => Contact::Rejoin(affiliate_refused(&refusal, urls.to_vec())),
+    })
 }
 
-/// The bootstrap of the member that has this one's peer URLs.
-fn find_by_own_urls(reports: &[PeerReport]) -> Option<Bootstrap> {
-    most_current(reports).into_iter().find_map(|report| {
-        Some(Bootstrap {
-            id: report.owner_of_urls?,
-            cluster_id: report.cluster_id,
-            members: report.members,
-            is_new_cluster: false,
-            lineage: LineageIdentity::Unknown,
-        })
-    })
+/// The bootstrap of the member that has this ID in the cluster of `report`.
+pub(crate) fn joining(id: MemberId, report: &PeerReport, reports: &[PeerReport]) -> Bootstrap {
+    let of_cluster = reports.iter().filter(|it| it.cluster_id == report.cluster_id);
+    Bootstrap {
+        id,
+        cluster_id: report.cluster_id,
+        members: report.members.clone(),
+        is_new_cluster: false,
+        lineage: lineage::inherited(of_cluster.filter_map(|it| it.lineage)),
+    }
 }
 
 /// Checks that this member can join a running cluster.
@@ -518,27 +511,24 @@ async fn check_versions(context: &Context, bootstrap: &Bootstrap) -> Result<(), 
 
 /// Finds this member in the reports. Reports that lack it are ignored if others have it, because they may be
 /// outdated.
-fn find_added_member(config: &Config, reports: &[PeerReport]) -> Result<Bootstrap, BootstrapError> {
+fn find_added_member<'a>(
+    config: &Config,
+    reports: &'a [PeerReport],
+) -> Result<(MemberId, &'a PeerReport), BootstrapError> {
     let matches = reports
         .iter()
-        .map(|report| match_members(config, report.cluster_id, report.members.clone()));
+        .map(|it| Ok((match_members(config, &it.members)?, it)));
     let (found, mut failures): (Vec<_>, Vec<_>) = matches.partition(Result::is_ok);
-    let mut found: Vec<Bootstrap> = found.into_iter().flatten().collect();
-    let ids: BTreeSet<MemberId> = found.iter().map(|bootstrap| bootstrap.id).collect();
-    match found.pop() {
-        Some(_) if ids.len() > 1 => Err(BootstrapError::IdsDiffer(ids.into_iter().collect())),
-        Some(bootstrap) => Ok(bootstrap),
-        None => failures.swap_remove(0),
+    let mut found: BTreeMap<_, _> = found.into_iter().flatten().collect();
+    if found.len() > 1 {
+        return Err(BootstrapError::IdsDiffer(found.into_keys().collect()));
     }
+    found.pop_last().map_or_else(|| failures.swap_remove(0), Ok)
 }
 
 /// Matches the listed members with those of the running cluster by their peer URLs, which yields this
 /// member's ID.
-fn match_members(
-    config: &Config,
-    cluster_id: ClusterId,
-    members: Vec<Member>,
-) -> Result<Bootstrap, BootstrapError> {
+fn match_members(config: &Config, members: &[Member]) -> Result<MemberId, BootstrapError> {
     let listed = &config.initial_cluster;
     if members.len() != listed.len() {
         return Err(BootstrapError::UnequalCount {
@@ -547,12 +537,8 @@ fn match_members(
         });
     }
     let mut own = None;
-    for member in &members {
-        let urls: Vec<Url> = member
-            .peer_urls
-            .iter()
-            .filter_map(|url| Url::parse(url).ok())
-            .collect();
+    for member in members {
+        let urls = peer_urls(member);
         let found = listed.iter().find(|(_, listed)| same_addresses(listed, &urls));
         match found {
             Some((name, _)) if *name == config.name => own = Some(member.id),
@@ -560,13 +546,7 @@ fn match_members(
             None => return Err(BootstrapError::NoMatch(member.peer_urls.join(","))),
         }
     }
-    Ok(Bootstrap {
-        id: own.ok_or_else(|| InitialClusterError::LocalNameMissing(config.name.clone()))?,
-        cluster_id,
-        members,
-        is_new_cluster: false,
-        lineage: LineageIdentity::Unknown,
-    })
+    own.ok_or_else(|| InitialClusterError::LocalNameMissing(config.name.clone()).into())
 }
 
 #[cfg(test)]
@@ -650,12 +630,10 @@ mod tests {
     #[test]
     fn bootstrap_finds_the_joining_member_by_its_peer_urls() {
         let config = config_of("m1=http://127.0.0.1:1,m2=http://127.0.0.1:2");
-        let running = vec![member(7, "http://127.0.0.1:2"), member(9, "http://127.0.0.1:1")];
-        let bootstrap = match_members(&config, ClusterId(5), running.clone()).unwrap();
-        assert_eq!((bootstrap.id, bootstrap.cluster_id), (MemberId(9), ClusterId(5)));
-        assert!(!bootstrap.is_new_cluster);
+        let running = [member(7, "http://127.0.0.1:2"), member(9, "http://127.0.0.1:1")];
+        assert_eq!(match_members(&config, &running).unwrap(), MemberId(9));
 
-        let unequal = match_members(&config, ClusterId(5), running[..1].to_vec());
+        let unequal = match_members(&config, &running[..1]);
         assert!(matches!(
             unequal,
             Err(BootstrapError::UnequalCount {
@@ -663,8 +641,8 @@ mod tests {
                 running: 1
             })
         ));
-        let strangers = vec![member(7, "http://127.0.0.1:2"), member(9, "http://127.0.0.1:3")];
-        let unknown = match_members(&config, ClusterId(5), strangers);
+        let strangers = [member(7, "http://127.0.0.1:2"), member(9, "http://127.0.0.1:3")];
+        let unknown = match_members(&config, &strangers);
         assert!(matches!(unknown, Err(BootstrapError::NoMatch(_))));
     }
 
@@ -683,7 +661,7 @@ mod tests {
             ])
         };
         let behind = report(vec![member(7, "http://127.0.0.1:2")]);
-        let id = |reports: &[PeerReport]| find_added_member(&config, reports).map(|bootstrap| bootstrap.id);
+        let id = |reports: &[PeerReport]| find_added_member(&config, reports).map(|(id, _)| id);
         assert_eq!(id(&[behind.clone(), added(9)]).unwrap(), MemberId(9));
         let differing = id(&[added(8), added(9)]);
         assert!(

@@ -194,12 +194,11 @@ fn describe(index: Index, verdicts: &[(Part, Verdict)]) -> Option<String> {
         let Verdict::Differs(others) = verdict else {
             return None;
         };
-        let others: Vec<String> = others.iter().map(ToString::to_string).collect();
         let part = match part {
             Part::Keys => "keys",
             Part::Tables => "leases, alarms, users or roles",
         };
-        Some(format!("other {part} than {}", others.join(" and ")))
+        Some(format!("other {part} than {}", crate::list(others, " and ")))
     };
     let parts: Vec<String> = verdicts.iter().filter_map(describe_part).collect();
     (!parts.is_empty()).then(|| {

@@ -7,13 +7,13 @@
 //! | compaction | every `--compact-hash-check-time`, on the leader, with gate `CompactHashCheck` | the hashes that members computed at compactions |
 //! | rolling | every two seconds, on the leader | hashes of the changes that entries made, see [`cluster_policy::state_hash`] |
 //!
-//! The first three are etcd's, and include members in Go. The last one only works between Keelson members,
-//! and costs next to nothing. It stops no cluster that etcd would run: unless the periodic or the compaction
-//! check is on, it only reports, through a [comparison of contents](crate::comparison).
+//! The first three are etcd's, and include members in Go. A mismatch raises alarm CORRUPT for the members
+//! that differ from a quorum, which may include the leader. If no quorum agrees, the alarm has member ID 0,
+//! which stands for the whole cluster. The members' IDs come from the membership, not from their responses.
 //!
-//! Otherwise a mismatch raises alarm CORRUPT for the members that differ from a quorum, which may include the leader.
-//! If no quorum agrees, the alarm has member ID 0, which stands for the whole cluster. The members' IDs come
-//! from the membership, not from their responses.
+//! The last one only works between Keelson members, costs next to nothing, and judges no member. It starts a
+//! [comparison of contents](crate::comparison), which reports. It starts etcd's check too, if the periodic
+//! or the compaction check is on.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,12 +30,11 @@ use proto::etcdserverpb::{AlarmMember, AlarmType};
 use replica::{Replica, alarm_request};
 use serde::{Deserialize, Serialize};
 use settings::Gate;
-use state_machine::Member;
 use tasks::join_all;
 use types::{ErrorKind, Index, MemberId};
 
-use crate::member_client::{MemberClient, Unanswered};
-use crate::response;
+use crate::member_client::MemberClient;
+use crate::{list, response};
 
 /// Returns marks of the rolling hash. Members in Go respond with 404.
 pub const STATE_HASH_PATH: &str = "/keelson/statehash";
@@ -45,13 +44,10 @@ pub const HASH_KV_PATH: &str = "/members/hashkv";
 const ROLLING_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two reports of the rolling check, because members that differ once differ at most entries.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3600);
-/// Rounds in which a member without [`STATE_HASH_PATH`] is skipped. It may be replaced by a Keelson member
-/// later.
-const SKIPPED_ROUNDS: u32 = 30;
 /// Rounds in which a mismatch without a quorum is checked again before the alarm is raised. Members that did
 /// not respond or that lag may still complete a quorum.
 const UNDECIDED_ROUNDS_MAX: u32 = 3;
-/// Pause between these rounds in the periodic check, whose own interval is long.
+/// Pause between these rounds.
 const UNDECIDED_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -163,22 +159,22 @@ async fn peer_hashes(
 }
 
 /// The hashes that cover the same history as this member's. An equivalent hash is replaced by this member's
-/// own.
+/// own. `None` stands for a member that is ahead of its leader, which is a mismatch too.
 fn comparable_hashes(
-    own: (MemberId, HashKv),
+    (id, own): (MemberId, HashKv),
     peers: &[(MemberId, Option<HashResponse>)],
-) -> Vec<(MemberId, u32)> {
-    let (id, own) = own;
-    let same = peers.iter().filter_map(|(id, response)| {
-        let response = response.as_ref()?;
-        let hash = if own.agrees_with(response.hash) {
-            own.hash
-        } else {
-            response.hash
+    is_ahead: impl Fn(&HashResponse) -> bool,
+) -> Vec<(MemberId, Option<u32>)> {
+    let theirs = peers.iter().filter_map(|(id, response)| {
+        let hash = match response.as_ref()? {
+            it if is_ahead(it) => None,
+            it if it.compact_revision != own.compact_revision => return None,
+            it if own.agrees_with(it.hash) => Some(own.hash),
+            it => Some(it.hash),
         };
-        (response.compact_revision == own.compact_revision).then_some((*id, hash))
+        Some((*id, hash))
     });
-    [(id, own.hash)].into_iter().chain(same).collect()
+    theirs.chain([(id, Some(own.hash))]).collect()
 }
 
 /// Runs the initial check of a restarted member. Fails if its data differs from that of others, unless a
@@ -193,13 +189,17 @@ pub fn check_at_start<'a>(
         let own = own.map_err(|error| format!("{} failed to fetch hash ({error})", replica.id))?;
         let peers = peer_hashes(replica, client, own.revision).await;
         let inconsistent = match compare_members(
-            &comparable_hashes((replica.id, own), &peers),
+            &comparable_hashes((replica.id, own), &peers, |_| false),
             peers.len() + 1,
         ) {
             Verdict::Equal => false,
             Verdict::Undecided => true,
             Verdict::Wrong(wrong) => {
-                tracing::warn!(members = %list(&wrong), revision = own.revision, "found different hash values");
+                tracing::warn!(
+                    members = list(&wrong, ","),
+                    revision = own.revision,
+                    "found different hash values"
+                );
                 wrong.contains(&replica.id)
             }
         };
@@ -222,20 +222,17 @@ pub async fn check_periodically(replica: Arc<Replica>, client: MemberClient) {
     };
     loop {
         tokio::time::sleep(interval).await;
-        let mut undecided = 0;
-        while replica.status.raft().leads {
-            match compare_with_peers(&replica, &client, undecided).await {
-                Ok(true) => break,
-                Ok(false) => {
-                    undecided += 1;
-                    tokio::time::sleep(UNDECIDED_PAUSE).await;
-                }
-                Err(error) => {
-                    tracing::warn!(error, "failed to check hash KV");
-                    break;
-                }
-            }
+        if replica.status.raft().leads {
+            check_now(&replica, &client).await;
         }
+    }
+}
+
+/// Compares the hashes at this member's revision.
+async fn check_now(replica: &Replica, client: &MemberClient) {
+    match own_hash(replica, 0).await {
+        Ok(own) => _ = compare_with_peers(replica, client, own, "found hash mismatch").await,
+        Err(error) => tracing::warn!(%error, "failed to check hash KV"),
     }
 }
 
@@ -245,41 +242,35 @@ fn is_undecided(verdict: &Verdict, known: usize, members: usize, undecided: u32)
     *verdict == Verdict::Undecided && known < members && undecided < UNDECIDED_ROUNDS_MAX
 }
 
-/// Runs one round of the periodic check. Returns false if the result is not clear yet and another round is
-/// needed. `undecided` is the number of such rounds before this one.
-async fn compare_with_peers(
-    replica: &Replica,
-    client: &MemberClient,
-    undecided: u32,
-) -> Result<bool, String> {
-    let own = own_hash(replica, 0).await.map_err(|error| error.to_string())?;
-    let peers = peer_hashes(replica, client, own.revision).await;
-    // After this barrier, this member has applied everything that the others had when they responded.
-    replica.read_barrier().await.map_err(|error| error.to_string())?;
-    let (revision, compacted) = (replica.mvcc.current(), replica.mvcc.compacted());
-    let is_ahead = |it: &HashResponse| it.header.revision > revision || it.compact_revision > compacted;
-    let theirs = peers
-        .iter()
-        .filter_map(|(id, it)| Some((*id, is_ahead(it.as_ref()?))));
-    let positions: Vec<_> = theirs.chain([(replica.id, false)]).collect();
-    let hashes = comparable_hashes((replica.id, own), &peers);
-    let members = peers.len() + 1;
-    let (ahead, differ) = (
-        compare_members(&positions, members),
-        compare_members(&hashes, members),
-    );
-    if is_undecided(&ahead, positions.len(), members, undecided)
-        || is_undecided(&differ, hashes.len(), members, undecided)
-    {
-        return Ok(false);
+/// Compares a hash with those of the other members, and raises the alarm for those that are wrong.
+/// Returns whether that is final, because a mismatch was found or all members agree.
+async fn compare_with_peers(replica: &Replica, client: &MemberClient, own: HashKv, mismatch: &str) -> bool {
+    for round in 0.. {
+        let peers = peer_hashes(replica, client, own.revision).await;
+        // After this barrier, this member has applied everything that the others had when they responded.
+        if let Err(error) = replica.read_barrier().await {
+            tracing::warn!(%error, "failed to check hash KV");
+            break;
+        }
+        let (revision, compacted) = (replica.mvcc.current(), replica.mvcc.compacted());
+        let is_ahead = |it: &HashResponse| it.header.revision > revision || it.compact_revision > compacted;
+        let (hashes, members) = (
+            comparable_hashes((replica.id, own), &peers, is_ahead),
+            peers.len() + 1,
+        );
+        let verdict = compare_members(&hashes, members);
+        if !is_undecided(&verdict, hashes.len(), members, round) {
+            let is_final = verdict != Verdict::Equal || hashes.len() == members;
+            raise_alarm(replica, mismatch, verdict).await;
+            tracing::info!(
+                "number-of-peers-checked" = hashes.len() - 1,
+                "finished peer corruption check"
+            );
+            return is_final;
+        }
+        tokio::time::sleep(UNDECIDED_PAUSE).await;
     }
-    raise_alarm(replica, "a member is ahead of its leader", ahead).await;
-    raise_alarm(replica, "found hash mismatch", differ).await;
-    tracing::info!(
-        "number-of-peers-checked" = hashes.len() - 1,
-        "finished peer corruption check"
-    );
-    Ok(true)
+    false
 }
 
 /// Runs the compaction check, if its gate is enabled.
@@ -287,7 +278,7 @@ pub async fn check_compactions(replica: Arc<Replica>, client: MemberClient) {
     if !replica.config.feature_gates.enabled(Gate::CompactHashCheck) {
         return;
     }
-    let (mut checked, mut undecided) = (0, 0);
+    let mut checked = 0;
     loop {
         tokio::time::sleep(replica.config.compact_hash_check_time).await;
         if !replica.status.raft().leads {
@@ -297,17 +288,7 @@ pub async fn check_compactions(replica: Arc<Replica>, client: MemberClient) {
         let mut compared = 0;
         for own in hashes.into_iter().take_while(|hash| hash.revision > checked) {
             compared += 1;
-            let peers = peer_hashes(&replica, &client, own.revision).await;
-            let hashes = comparable_hashes((replica.id, own), &peers);
-            let verdict = compare_members(&hashes, peers.len() + 1);
-            if is_undecided(&verdict, hashes.len(), peers.len() + 1, undecided) {
-                undecided += 1;
-                break;
-            }
-            undecided = 0;
-            let differs = verdict != Verdict::Equal;
-            raise_alarm(&replica, "Detected compaction hash mismatch", verdict).await;
-            if differs || hashes.len() == peers.len() + 1 {
+            if compare_with_peers(&replica, &client, own, "Detected compaction hash mismatch").await {
                 checked = own.revision;
                 break;
             }
@@ -354,14 +335,6 @@ async fn raise_alarm(replica: &Replica, what: &str, verdict: Verdict) {
     }
 }
 
-fn list(members: &[MemberId]) -> String {
-    members
-        .iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(",")
-}
-
 /// Serves [`STATE_HASH_PATH`]. The body is the first index to return, as decimal text.
 pub fn state_hash(replica: &Replica, body: &[u8]) -> Response<Bytes> {
     let Ok(from) = serde_json::from_slice(body) else {
@@ -371,143 +344,35 @@ pub fn state_hash(replica: &Replica, body: &[u8]) -> Response<Bytes> {
     response::json(replica, &marks)
 }
 
-/// The leader's state of the rolling check of another member.
-#[derive(Default)]
-struct Peer {
-    /// The last index up to which the hashes have been compared.
-    compared: Index,
-    /// Rounds in which the member is still skipped.
-    skip_rounds: u32,
-}
-
 /// Runs the rolling check.
 pub async fn check_state_hashes(replica: Arc<Replica>, client: MemberClient) {
-    let mut peers: HashMap<MemberId, Peer> = HashMap::new();
-    let (mut undecided, mut report_at) = (0, Instant::now());
-    let raises_alarm =
+    let may_raise_alarm =
         periodic_interval(&replica).is_some() || replica.config.feature_gates.enabled(Gate::CompactHashCheck);
+    // The last index up to which each member's sums have been compared.
+    let (mut compared, mut report_at) = (HashMap::<MemberId, Index>::new(), Instant::now());
     loop {
         tokio::time::sleep(ROLLING_INTERVAL).await;
         if !replica.status.raft().leads {
-            peers.clear();
+            compared.clear();
             continue;
         }
-        let marks = peer_marks(&replica, &client, &mut peers).await;
-        let Some(window) = first_difference(&replica, &marks) else {
-            undecided = 0;
-            record_compared(&replica, &mut peers, &marks);
-            continue;
-        };
-        if !raises_alarm {
-            if report_at <= Instant::now() {
+        let members = replica.other_members();
+        let requests = members.iter().map(async |member| {
+            let from = compared.get(&member.id).unwrap_or(&0).to_string();
+            let marks: Vec<PartialSum> = client.get_json(member, STATE_HASH_PATH, from.into()).await.ok()?;
+            Some((member.id, replica.state_hashes.lock().compare(&marks)?))
+        });
+        let results = join_all(requests).await;
+        for (id, (last, difference)) in results.into_iter().flatten() {
+            compared.insert(id, last);
+            if let Some(Window { after, upto }) = difference.filter(|_| report_at <= Instant::now()) {
                 report_at = Instant::now() + REPORT_INTERVAL;
-                log_difference(window);
+                tracing::error!(after, upto, "members applied these entries differently");
                 replica.comparisons.make_due();
+                if may_raise_alarm {
+                    check_now(&replica, &client).await;
+                }
             }
-            record_compared(&replica, &mut peers, &marks);
-            continue;
-        }
-        let members = replica.status.replicated().members.len();
-        let sums = window_sums(&replica, &client, window).await;
-        let verdict = match compare_members(&sums, members) {
-            // The member that differs no longer has the marks of this window.
-            Verdict::Equal => Verdict::Undecided,
-            verdict => verdict,
-        };
-        // Members that lag may still complete a quorum.
-        if is_undecided(&verdict, sums.len(), members, undecided) {
-            undecided += 1;
-            continue;
-        }
-        log_difference(window);
-        raise_alarm(&replica, "the state hashes of members differ", verdict).await;
-        undecided = 0;
-        // If the proposal has failed, the next round finds the difference again.
-        if replica.alarms().iter().any(|it| it.alarm() == AlarmType::Corrupt) {
-            record_compared(&replica, &mut peers, &marks);
-        }
-    }
-}
-
-fn log_difference(Window { after, upto }: Window) {
-    tracing::error!(after, upto, "members applied these entries differently");
-}
-
-type Marks = Vec<(MemberId, Vec<PartialSum>)>;
-
-async fn peer_marks(replica: &Replica, client: &MemberClient, peers: &mut HashMap<MemberId, Peer>) -> Marks {
-    let members = replica.other_members();
-    peers.retain(|id, _| members.iter().any(|member| member.id == *id));
-    let mut due = Vec::new();
-    for member in &members {
-        let peer = peers.entry(member.id).or_default();
-        match peer.skip_rounds {
-            0 => due.push((member, peer.compared)),
-            _ => peer.skip_rounds -= 1,
-        }
-    }
-    let requests = due
-        .into_iter()
-        .map(async |(member, from)| (member.id, fetch_marks(client, member, from).await));
-    let mut marks = Vec::new();
-    for (id, response) in join_all(requests).await {
-        match response {
-            Ok(theirs) => marks.push((id, theirs)),
-            Err(Unanswered::NoSuchPath) => peers.entry(id).or_default().skip_rounds = SKIPPED_ROUNDS,
-            Err(Unanswered::Failed | Unanswered::Unreachable) => {}
-        }
-    }
-    marks
-}
-
-async fn fetch_marks(
-    client: &MemberClient,
-    member: &Member,
-    from: Index,
-) -> Result<Vec<PartialSum>, Unanswered> {
-    client
-        .get_json(member, STATE_HASH_PATH, from.to_string().into())
-        .await
-}
-
-fn first_difference(replica: &Replica, marks: &Marks) -> Option<Window> {
-    let state_hashes = replica.state_hashes.lock();
-    let windows = marks
-        .iter()
-        .filter_map(|(_, theirs)| state_hashes.compare(theirs)?.1);
-    windows.min_by_key(|window| window.upto)
-}
-
-/// The hashes of the entries in a window, from all members that still have the marks at both ends. The marks
-/// are requested again, because the responses in `peer_marks` may contain marks at different indexes.
-async fn window_sums(replica: &Replica, client: &MemberClient, window: Window) -> Vec<(MemberId, u64)> {
-    let members = replica.other_members();
-    let requests = members.iter().map(async |member| {
-        let at = async |index| {
-            let marks = fetch_marks(client, member, index).await.ok()?;
-            marks.into_iter().find(|mark| mark.index == index)
-        };
-        let sum = sum_between(at(window.after).await, at(window.upto).await)?;
-        Some((member.id, sum))
-    });
-    let theirs = join_all(requests).await;
-    let own = {
-        let state_hashes = replica.state_hashes.lock();
-        sum_between(state_hashes.mark(window.after), state_hashes.mark(window.upto))
-    };
-    let own = own.map(|sum| (replica.id, sum));
-    own.into_iter().chain(theirs.into_iter().flatten()).collect()
-}
-
-fn sum_between(after: Option<PartialSum>, upto: Option<PartialSum>) -> Option<u64> {
-    Some(upto?.sum.wrapping_sub(after?.sum))
-}
-
-fn record_compared(replica: &Replica, peers: &mut HashMap<MemberId, Peer>, marks: &Marks) {
-    let state_hashes = replica.state_hashes.lock();
-    for (id, theirs) in marks {
-        if let Some((last, _)) = state_hashes.compare(theirs) {
-            peers.entry(*id).or_default().compared = last;
         }
     }
 }
@@ -584,15 +449,10 @@ mod tests {
             (MemberId(4), None),
             (MemberId(5), response(7, 5)),
             (MemberId(6), response(8, 5)),
+            (MemberId(7), response(1, 6)),
         ];
-        assert_eq!(
-            comparable_hashes((MemberId(1), own), &peers),
-            [
-                (MemberId(1), 1),
-                (MemberId(2), 2),
-                (MemberId(5), 1),
-                (MemberId(6), 1)
-            ]
-        );
+        let hashes = comparable_hashes((MemberId(1), own), &peers, |it| it.compact_revision > 5);
+        let expected = [(2, Some(2)), (5, Some(1)), (6, Some(1)), (7, None), (1, Some(1))];
+        assert_eq!(hashes, expected.map(|(id, hash)| (MemberId(id), hash)));
     }
 }

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{Method, Request, StatusCode};
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{Request, StatusCode};
 use lease::RenewError;
 use prost::Message;
 use proto::etcdserverpb::{
@@ -21,6 +22,8 @@ use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use replica::background::lease_checkpoints;
 use replica::{Proposer, Replica};
 use types::{ErrorKind, LeaseId, MemberId};
+
+use crate::member_client::MemberClient;
 
 /// Pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -266,27 +269,22 @@ async fn post_to_leader(
     let leader = node.leader().ok_or(AttemptError::Temporary)?;
     let replicated = node.status.replicated();
     let leader = replicated.membership.get(leader).ok_or(AttemptError::Temporary)?;
-    for url in &leader.peer_urls {
-        let mut request = Request::builder()
-            .method(Method::POST)
-            .uri(path)
-            .header(http::header::CONTENT_TYPE, "application/protobuf");
-        if let Some(token) = token {
-            request = request.header(http::header::AUTHORIZATION, token);
-        }
-        let mut request = request.body(body.clone()).map_err(|_| AttemptError::Temporary)?;
-        super::member_client::identify(node.id, node.lineages.summary(), request.headers_mut());
-        let client = node.peers.client();
-        match client
-            .call(url, request, node.request_timeout(), RESPONSE_BYTES_MAX)
-            .await
-        {
-            Ok(response) if response.body().starts_with(peer::LINEAGE_MISMATCH.as_bytes()) => {}
-            Ok(response) => return Ok((response.status(), response.into_body())),
-            Err(error) => tracing::debug!(url, error = %error, "the leader did not respond"),
-        }
+    let mut request = Request::post(path).header(CONTENT_TYPE, "application/protobuf");
+    if let Some(token) = token {
+        request = request.header(AUTHORIZATION, token);
     }
-    Err(AttemptError::Temporary)
+    let (summary, client) = (node.lineages.summary(), node.peers.client().clone());
+    let response = MemberClient::with_summary(node.cluster_id, node.id, summary, client)
+        .call(
+            &leader.peer_urls,
+            request,
+            body,
+            node.request_timeout(),
+            RESPONSE_BYTES_MAX,
+        )
+        .await
+        .map_err(|_| AttemptError::Temporary)?;
+    Ok((response.status(), response.into_body()))
 }
 
 #[cfg(test)]

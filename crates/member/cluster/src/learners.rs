@@ -61,9 +61,7 @@ pub async fn promote_when_ready(replica: Arc<Replica>, client: MemberClient, con
 /// As the leader, promotes a learner that has caught up.
 async fn promote_next(replica: &Replica) -> Result<Option<MemberId>, ErrorKind> {
     let progress = replica.progress().await?;
-    let Some(own) = progress.get(&replica.id) else {
-        return Err(ErrorKind::NotLeader);
-    };
+    let own = progress.get(&replica.id).ok_or(ErrorKind::NotLeader)?;
     let matched = |id| {
         let progress = progress.get(&id).filter(|progress| progress.recently_active)?;
         Some(progress.matched)
@@ -119,9 +117,7 @@ async fn promote(replica: &Replica, id: MemberId) -> Result<Vec<etcdserverpb::Me
 
 async fn may_promote(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
     let progress = replica.progress().await?;
-    let Some(own) = progress.get(&replica.id) else {
-        return Err(ErrorKind::NotLeader);
-    };
+    let own = progress.get(&replica.id).ok_or(ErrorKind::NotLeader)?;
     if replica.status.replicated().membership.get(id).is_none() {
         // A follower can acknowledge the addition of a member before the leader has applied it.
         replica.read_barrier().await?;

@@ -92,3 +92,7 @@ pub fn notices(replica: &Replica) -> Vec<String> {
     ];
     texts.into_iter().flatten().collect()
 }
+
+fn list(members: &[types::MemberId], separator: &str) -> String {
+    Vec::from_iter(members.iter().map(ToString::to_string)).join(separator)
+}

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_policy::lineage::{Lineage, LineageIdentity, Summary};
+use http::header::CONTENT_TYPE;
+use http::request::Builder;
 use http::{HeaderMap, Request, Response, StatusCode};
 use peer::{Client, LINEAGE_HEADER, LINEAGE_MISMATCH, SERVER_FROM};
 use replica::Replica;
@@ -15,7 +17,7 @@ use types::{ClusterId, MemberId};
 use crate::response::CLUSTER_ID;
 
 /// Maximum size of a response. The largest one is the list of members.
-pub const RESPONSE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum size of a response with data. The end of a state takes two bytes for each change, and all small tables.
 const DATA_BYTES_MAX: usize = 1 << 30;
@@ -44,7 +46,7 @@ pub enum Unanswered {
 enum Sender {
     WithoutData,
     Running(Arc<Replica>),
-    Stopped(MemberId, Summary),
+    Fixed(MemberId, Summary),
 }
 
 impl MemberClient {
@@ -73,9 +75,20 @@ impl MemberClient {
             keys: 0,
             is_written: true,
         };
+        Self::with_summary(cluster_id, id, summary, client)
+    }
+
+    /// The client of a member that shows this summary of its lineage in every request.
+    pub(crate) fn with_summary(
+        cluster_id: ClusterId,
+        id: MemberId,
+        summary: Summary,
+        client: Client,
+    ) -> Self {
         MemberClient {
-            sender: Sender::Stopped(id, summary),
-            ..MemberClient::new(cluster_id, client)
+            cluster_id,
+            client,
+            sender: Sender::Fixed(id, summary),
         }
     }
 
@@ -85,7 +98,13 @@ impl MemberClient {
     /// Responses of another cluster count as failures. A server has a member's URL but not its data if an
     /// operator has confused their directories, and the corruption checks would raise an alarm.
     pub async fn get(&self, urls: &[String], path: &str, body: Bytes) -> Result<(StatusCode, Bytes), String> {
-        let response = self.call(urls, path, body, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX);
+        let response = self.call(
+            urls,
+            json_request(path),
+            body,
+            RESPONSE_TIMEOUT,
+            RESPONSE_BYTES_MAX,
+        );
         response
             .await
             .map(|response| (response.status(), response.into_body()))
@@ -114,30 +133,36 @@ impl MemberClient {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
-        self.call(urls, path, body, timeout, DATA_BYTES_MAX).await
+        self.call(urls, json_request(path), body, timeout, DATA_BYTES_MAX)
+            .await
     }
 
-    async fn call(
+    /// Like [`get`](Self::get), for any request.
+    pub(crate) async fn call(
         &self,
         urls: &[String],
-        path: &str,
+        request: Builder,
         body: Bytes,
         timeout: Duration,
         bytes_max: usize,
     ) -> Result<Response<Bytes>, String> {
+        let mut request = request.header(CLUSTER_ID, self.cluster_id.to_string());
+        // By these headers, a member recognizes a request from another lineage.
+        let sender = match &self.sender {
+            Sender::WithoutData => None,
+            Sender::Running(own) => Some((own.id, own.lineages.summary())),
+            Sender::Fixed(id, summary) => Some((*id, *summary)),
+        };
+        if let Some((id, summary)) = sender {
+            let summary = serde_json::to_string(&summary).unwrap_or_default();
+            request = request
+                .header(LINEAGE_HEADER, summary)
+                .header(SERVER_FROM, id.to_string());
+        }
+        let request = request.body(body).map_err(|error| error.to_string())?;
         let mut failure = "the member has no peer URL".to_owned();
         for url in urls {
-            let mut request = Request::get(path)
-                .header("content-type", "application/json")
-                .header(CLUSTER_ID, self.cluster_id.to_string())
-                .body(body.clone())
-                .map_err(|error| error.to_string())?;
-            match &self.sender {
-                Sender::WithoutData => {}
-                Sender::Running(own) => identify(own.id, own.lineages.summary(), request.headers_mut()),
-                Sender::Stopped(id, summary) => identify(*id, *summary, request.headers_mut()),
-            }
-            match self.client.call(url, request, timeout, bytes_max).await {
+            match self.client.call(url, request.clone(), timeout, bytes_max).await {
                 Ok(response) if self.is_of_other_cluster(&response) => {
                     failure = format!("the server at {url} belongs to another cluster");
                 }
@@ -158,13 +183,8 @@ impl MemberClient {
     }
 }
 
-/// Adds the headers by which a member recognizes a request from another lineage.
-pub fn identify(sender: MemberId, summary: Summary, headers: &mut HeaderMap) {
-    let summary = serde_json::to_string(&summary).unwrap_or_default();
-    if let (Ok(lineage), Ok(id)) = (summary.try_into(), sender.to_string().try_into()) {
-        headers.insert(LINEAGE_HEADER, lineage);
-        headers.insert(SERVER_FROM, id);
-    }
+fn json_request(path: &str) -> Builder {
+    Request::get(path).header(CONTENT_TYPE, "application/json")
 }
 
 /// Whether a request comes from another lineage. That can have the same identity: after `--force-new-cluster`, the removed

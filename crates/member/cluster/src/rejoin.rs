@@ -10,7 +10,6 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal};
-use cluster_policy::lineage;
 use cluster_policy::rejoin::{Affiliation, Standing, may_replace};
 use cluster_policy::replacement::{Limits, Observation, Obstacle, Replacement, Stamp, Step};
 use futures_util::future::LocalBoxFuture;
@@ -21,7 +20,7 @@ use settings::{Config, VERSION};
 use state_machine::{Member, MemberChange};
 use types::{ClusterId, ErrorKind, MemberId};
 
-use crate::bootstrap::{BootstrapError, founder, other_peer_urls};
+use crate::bootstrap::{BootstrapError, founder, joining, other_peer_urls};
 use crate::reports::{ReportQuery, Reports};
 use crate::waiting::Reminder;
 use crate::{Context, affiliation, empty_data_dir};
@@ -64,7 +63,6 @@ pub async fn rejoin(
         removed_since: None,
         probe_at: Instant::now(),
         additions: 0,
-        logged: None,
     };
     let mut reminder = Reminder::new(Instant::now());
     let exit_after = context.config.join_timeout.unwrap_or_default().max(EXIT_AFTER);
@@ -80,34 +78,35 @@ pub async fn rejoin(
                 tracing::info!("no member has the data of this member's former cluster any more");
                 return Ok(None);
             }
-            Standing::Added(report, id) => return Ok(Some(driver.join(report, id, reports))),
+            Standing::Added(report, id) => return Ok(Some(driver.join(&report, id, reports))),
             Standing::Lost(report, lost) => driver.remove(&report, &lost, reports).await?,
             Standing::Removed(report) => driver.add(&report, reports).await?,
             Standing::TwoLineages => Step::Wait(Obstacle::TwoLineages),
             Standing::Unknown => Step::Wait(Obstacle::NoQuorum),
         };
-        driver.log(&step);
         if let Step::Wait(obstacle) = step {
             let cure = match obstacle {
                 _ if reports.is_empty() => NO_RESPONSE.to_owned(),
                 Obstacle::Delay if is_second => ANOTHER_WAITS.to_owned(),
                 _ => advice(obstacle, driver.lost_id()),
             };
-            context.waiting.set(&cure);
+            if context.waiting.set(&cure) {
+                tracing::info!(reason = cure, "waiting before this member is replaced");
+            }
             if obstacle != Obstacle::NoQuorum && !is_second {
                 replaceable_at = Instant::now();
-            } else if replaceable_at.elapsed() > exit_after {
-                let error = received.describe_failures();
-                tracing::warn!(error, "this member has lost its data, and cannot be replaced yet");
-                return Err(BootstrapError::CannotBeReplaced(cure));
             }
-            if obstacle != Obstacle::Delay && reminder.is_due(Instant::now()) {
+            let exits = replaceable_at.elapsed() > exit_after;
+            if exits || obstacle != Obstacle::Delay && reminder.is_due(Instant::now()) {
                 let error = received.describe_failures();
                 tracing::warn!(
                     error,
                     cure,
                     "this member has lost its data, and cannot be replaced yet"
                 );
+            }
+            if exits {
+                return Err(BootstrapError::CannotBeReplaced(cure));
             }
         }
         tokio::time::sleep(STEP_PAUSE).await;
@@ -131,8 +130,6 @@ struct Driver<'a> {
     probe_at: Instant,
     /// The number of times that this process has proposed to add the new ID.
     additions: u32,
-    /// The step that was logged last.
-    logged: Option<Step>,
 }
 
 impl Driver<'_> {
@@ -143,7 +140,7 @@ impl Driver<'_> {
         query.send(&Vec::from_iter(urls)).await
     }
 
-    fn join(&self, report: PeerReport, id: MemberId, reports: &[PeerReport]) -> Bootstrap {
+    fn join(&self, report: &PeerReport, id: MemberId, reports: &[PeerReport]) -> Bootstrap {
         match self.affiliation.proposed().filter(|it| it.new.id == id) {
             Some(replacement) => (self.context.audit)(&MemberChange::Add(Member {
                 is_learner: true,
@@ -151,14 +148,7 @@ impl Driver<'_> {
             })),
             None => tracing::info!("new-member-id" = %id, "this member was already added with a new ID"),
         }
-        let of_cluster = reports.iter().filter(|it| it.cluster_id == report.cluster_id);
-        Bootstrap {
-            id,
-            cluster_id: report.cluster_id,
-            lineage: lineage::inherited(of_cluster.filter_map(|it| it.lineage)),
-            members: report.members,
-            is_new_cluster: false,
-        }
+        joining(id, report, reports)
     }
 
     /// Has the lost ID removed, if nothing speaks against that.
@@ -196,16 +186,20 @@ impl Driver<'_> {
             _ if !is_permitted => Step::Wait(Obstacle::OtherFlags),
             step => step,
         };
-        if matches!(step, Step::Change(_)) || self.probe_at <= Instant::now() {
+        let is_change = matches!(step, Step::Change(_));
+        if is_change || self.probe_at <= Instant::now() {
             self.check_no_other_process(&replacement).await?;
         }
         let is_held = step == Step::Wait(Obstacle::ReplacedRecently);
-        if matches!(step, Step::Change(_)) || is_held && self.affiliation.replacement.is_none() {
+        if is_change || is_held && self.affiliation.replacement.is_none() {
             self.save(Affiliation {
                 replacement: Some(replacement.clone()),
                 is_held,
                 ..self.affiliation.clone()
             })?;
+        }
+        if is_change {
+            tracing::info!("lost-member-id" = %lost.id, "removing the ID of this member, whose data is lost");
         }
         self.propose(&step, &replacement, report, reports).await;
         Ok(step)
@@ -231,6 +225,10 @@ impl Driver<'_> {
                 (self.context.audit)(&MemberChange::Remove(replacement.lost));
             }
             self.additions += 1;
+            tracing::info!(
+                "new-member-id" = %replacement.new.id,
+                "adding this member as a learner with a new ID"
+            );
         }
         self.propose(&step, &replacement, report, reports).await;
         Ok(step)
@@ -340,29 +338,6 @@ impl Driver<'_> {
             }
         }
     }
-
-    /// Logs a step, unless it repeats the previous one.
-    fn log(&mut self, step: &Step) {
-        if self.logged.replace(step.clone()).as_ref() == Some(step) {
-            return;
-        }
-        match step {
-            Step::Wait(reason) => {
-                let lost = self
-                    .affiliation
-                    .lost
-                    .map(|id| tracing::field::display(MemberId(id)));
-                tracing::info!("lost-member-id" = lost, %reason, "waiting before this member is replaced");
-            }
-            Step::Change(MemberChange::Remove(lost)) => {
-                tracing::info!("lost-member-id" = %lost, "removing the ID of this member, whose data is lost");
-            }
-            Step::Change(change) => {
-                tracing::info!("new-member-id" = %change.id(), "adding this member as a learner with a new ID");
-            }
-            Step::AddedByOther(_) | Step::IdIsAlive | Step::Done => {}
-        }
-    }
 }
 
 /// The reason for a member's wait, and its cure.
@@ -432,7 +407,6 @@ pub fn promote<'a>(replica: &'a Replica, context: &'a Context) -> LocalBoxFuture
 }
 
 async fn become_voter(replica: &Replica, context: &Context, replacement: &Replacement) {
-    let mut obstacle = None;
     loop {
         // After a read barrier, this member has applied all changes of the membership, and can decide by it.
         let has_caught_up = replica.read_barrier().await.is_ok();
@@ -444,10 +418,10 @@ async fn become_voter(replica: &Replica, context: &Context, replacement: &Replac
                     Err(ErrorKind::MemberNotLearner) => {}
                     Err(error) => tracing::warn!(%error, "this member was not promoted yet"),
                 },
-                Step::Wait(reason) => {
-                    if obstacle.replace(reason) != Some(reason) {
-                        context.waiting.set(&advice(reason, replacement.lost));
-                        tracing::info!(%reason, "waiting before this member may vote and serve clients");
+                Step::Wait(obstacle) => {
+                    let reason = advice(obstacle, replacement.lost);
+                    if context.waiting.set(&reason) {
+                        tracing::info!(reason, "waiting before this member may vote and serve clients");
                     }
                 }
                 Step::Done | Step::AddedByOther(_) | Step::IdIsAlive => break,

@@ -23,6 +23,7 @@ use state_machine::Member;
 use types::{ClusterId, MemberId};
 
 use crate::Context;
+use crate::member_client::RESPONSE_BYTES_MAX;
 use crate::response::{self, CLUSTER_ID};
 use crate::versions::DOWNGRADE_ENABLED;
 
@@ -41,8 +42,6 @@ const OTHERS_TIMEOUT: Duration = Duration::from_millis(500);
 pub const STARTING_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout for members that should be running.
 pub const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
-/// Enough for some thousand members.
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// The other members that a member has heard from.
 #[derive(Debug, Default, Serialize, Deserialize)]

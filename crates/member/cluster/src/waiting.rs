@@ -25,11 +25,12 @@ impl Default for Waiting {
 }
 
 impl Waiting {
-    /// Has no effect after [`end`](Self::end).
-    pub fn set(&self, reason: &str) {
-        if let Some(current) = &mut *self.0.lock() {
-            reason.clone_into(current);
-        }
+    /// Returns whether the reason is new. Has no effect after [`end`](Self::end).
+    pub fn set(&self, reason: &str) -> bool {
+        let mut current = self.0.lock();
+        current
+            .as_mut()
+            .is_some_and(|current| std::mem::replace(current, reason.to_owned()) != reason)
     }
 
     pub fn end(&self) {

@@ -186,15 +186,19 @@ impl Store {
 
     /// Bytes of the segments that begin up to this revision, and still wait for their compression.
     pub fn uncompressed_bytes(&self, revision: i64) -> u64 {
-        let (waiting, state) = (
-            self.examined_before.load(Ordering::Relaxed)..=revision,
-            self.state.read(),
-        );
-        let segments = state
-            .sealed
-            .iter()
-            .filter(|it| waiting.contains(&it.first) && it.file.dictionary.is_empty());
-        segments.map(|segment| segment.len).sum()
+        let (first, state) = (self.examined_before.load(Ordering::Relaxed), self.state.read());
+        let (mut waiting, mut unsealed) = (0, self.size());
+        for segment in state.sealed.iter() {
+            unsealed = unsealed.saturating_sub(segment.len);
+            if (first..=revision).contains(&segment.first) && segment.file.dictionary.is_empty() {
+                waiting += segment.len;
+            }
+        }
+        // A sync may lag, and a busy one seals late.
+        if state.open.first <= revision && unsealed > self.segment_target() {
+            waiting += unsealed;
+        }
+        waiting
     }
 
     /// Number of snapshots in use. Each keeps the files that it was taken from, even if they were rewritten
