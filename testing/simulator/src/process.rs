@@ -72,8 +72,9 @@ impl ProcessError {
         self.mentions("StorageFull") || self.mentions(&ErrorKind::StorageFull.to_string())
     }
 
+    /// Whether a sync has failed, now or in an earlier step of the store.
     pub fn is_failed_sync(&self) -> bool {
-        self.mentions("Input/output error")
+        self.mentions("Input/output error") || self.mentions("Poisoned")
     }
 
     pub fn is_damage(&self) -> bool {
@@ -84,7 +85,8 @@ impl ProcessError {
 /// Ignores the error of background work that the server would try again later: the disk is full, or the sync
 /// of a new file has failed. After a `SyncError::Disk`, the store accepts no more writes.
 pub fn unless_retried(result: Result<(), ProcessError>) -> Result<(), ProcessError> {
-    let is_fatal = |error: &ProcessError| error.mentions("Sync(Disk") || error.mentions("the store: Disk");
+    let fatal = ["Sync(Disk", "the store: Disk", "Poisoned"];
+    let is_fatal = |error: &ProcessError| fatal.iter().any(|text| error.mentions(text));
     match result {
         Err(error) if error.is_full() || error.is_failed_sync() && !is_fatal(&error) => Ok(()),
         result => result,

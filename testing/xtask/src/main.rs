@@ -23,6 +23,7 @@ cargo xtask mutants [SEED]       checks that tests fail for 150 small changes of
 cargo xtask deploy [FOLDER] [PART...]  deploy/ in real Docker and Kubernetes, and packages (installs their tools, as root)
 cargo xtask kubernetes [FOLDER]  what three members cost under a real Kubernetes (the etcd of target/dist; needs micromamba)
 cargo xtask undo [FOLDER]        undo under real Patroni and Kubernetes (the programs of target/debug; installs both, as root)
+cargo xtask power-cuts [NAME]    power cuts and disk errors below real file systems (as root); see --help
 cargo xtask nightly [ROUNDS]     the long form of the crash and fault tests (10 rounds of every fault)";
 
 fn main() -> ExitCode {
@@ -41,6 +42,14 @@ fn main() -> ExitCode {
         Some("deploy") => deploy(words.collect()),
         Some("kubernetes") => kubernetes(words.next().map(PathBuf::from)),
         Some("undo") => run_script("undo", "undo/run", words.next().as_deref().as_slice()),
+        Some("power-cuts") => {
+            let words: Vec<String> = words.collect();
+            run_script(
+                "power-cuts",
+                "power-cuts/run",
+                &Vec::from_iter(words.iter().map(String::as_str)),
+            )
+        }
         Some("nightly") => nightly(&words.next().unwrap_or_else(|| "10".to_owned())),
         _ => {
             eprintln!("{USAGE}");
