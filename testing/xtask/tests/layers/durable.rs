@@ -8,20 +8,21 @@ use std::path::Path;
 use crate::circles::read_modules;
 
 /// Calls that create a file. They are right in a module that also calls `disk::publish`.
-const CREATING: [&str; 5] = [
-    "isk.create(",
+const CREATING: [&str; 6] = [
+    "disk.create(",
+    "RealDisk.create(",
     "create_new(",
     "create(true)",
     "File::create",
-    "isk::create(",
+    "Disk::create(",
 ];
 
 /// Calls that give a name without a sync.
 const NAMING: [&str; 10] = [
     "rename(",
     "renameat",
-    ".persist(",
-    ".persist_noclobber(",
+    "persist(",
+    "persist_noclobber(",
     "hard_link(",
     "fs::write(",
     "fs::copy(",
@@ -31,7 +32,7 @@ const NAMING: [&str; 10] = [
 ];
 
 /// The modules that may do so, each with the reason.
-const EXCEPTIONS: [(&str, &str); 15] = [
+const EXCEPTIONS: [(&str, &str); 17] = [
     ("archiver::times", "a crash may lose the last times"),
     (
         "bucket",
@@ -45,8 +46,10 @@ const EXCEPTIONS: [(&str, &str); 15] = [
     ("data_dir::source", "the copies are temporary"),
     ("demo", "a demonstration's data is temporary"),
     ("disk", "it has these functions"),
+    ("etcd::flags::page", "it is a test that updates the manual"),
     ("etcdctl::run::doctor::bundle", "a report can be made again"),
     ("etcdctl::run::shell", "manual pages can be made again"),
+    ("etcdutl::database", "the copy of standard input is temporary"),
     ("etcdutl", "its root only writes manual pages"),
     ("logging", "the log of messages is not synced"),
     (
@@ -100,7 +103,8 @@ fn durable_files_are_named_only_by_functions_that_sync() {
 #[test]
 fn unsynced_calls_are_found_outside_comments_and_tests() {
     for (source, expected) in [
-        ("self.disk\n    .create(&path)", Some("isk.create(")),
+        ("self.disk\n    .create(&path)", Some("disk.create(")),
+        ("PlanFile::create(plan)", None),
         ("disk.create(&tmp); disk::publish(", None),
         ("disk::publish(); std::fs::rename(a, b)", Some("rename(")),
         ("disk::rename(a, b); disk::create_dir(c)", None),
@@ -120,5 +124,8 @@ fn unsynced_call(source: &str) -> Option<&'static str> {
     let code: String = lines.collect();
     let code = code.replace("disk::rename(", "").replace("disk::create_dir(", "");
     let creating = CREATING.into_iter().filter(|_| !code.contains("disk::publish("));
-    creating.chain(NAMING).find(|call| code.contains(call))
+    let begins_word = |(at, _): (usize, &str)| !code[..at].ends_with(char::is_alphanumeric);
+    creating
+        .chain(NAMING)
+        .find(|call| code.match_indices(call).any(begins_word))
 }

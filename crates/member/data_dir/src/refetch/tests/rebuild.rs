@@ -26,7 +26,7 @@ fn dir() -> DataDir {
 
 fn open(disk: &SimDisk, bootstrap: Option<&Bootstrap>) -> Result<Storage, StorageError> {
     let options = Options {
-        wal_files_max: Some(1),
+        wal_files_max: Some(3),
         ..Options::default()
     };
     Storage::open(Arc::new(disk.clone()), &dir(), options, bootstrap, UNIX_EPOCH)
