@@ -23,6 +23,7 @@
 //! Reports of other members may be outdated, and those of Go members have less information. The reasons to
 //! refuse an ID stay true: a member that has published its client URLs has taken part in raft.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::lineage::LineageIdentity;
@@ -141,14 +142,25 @@ pub fn confirm(member: &UnconfirmedMember, reports: &[PeerReport]) -> Result<boo
 }
 
 /// Whether every other founder confirms a member, or one member of a cluster that has served. Fewer may be a majority
-/// that has lost its data, while the member that still has it is away.
-pub fn is_confirmed_by_all(member: &UnconfirmedMember, reports: &[PeerReport]) -> bool {
+/// that has lost its data, while the member that still has it is away. Restored members do not wait for
+/// those at the URLs `without_data`, which join them later.
+pub fn is_confirmed_by_all(
+    member: &UnconfirmedMember,
+    reports: &[PeerReport],
+    without_data: &BTreeSet<String>,
+) -> bool {
     let confirms = |report: &&PeerReport| report.confirm_first_start(member) == Ok(true);
     let confirming: Vec<_> = reports.iter().filter(confirms).collect();
-    let has_confirmed = |id| confirming.iter().any(|report| report.reporter() == Some(id));
+    let has_confirmed = |other: &Member| {
+        confirming
+            .iter()
+            .any(|report| report.reporter() == Some(other.id))
+            || member.data == LocalData::Restored
+                && other.peer_urls.iter().any(|url| without_data.contains(url))
+    };
     let mut listed = confirming.iter().flat_map(|report| &report.members);
     let has_served = listed.clone().any(has_published);
-    !confirming.is_empty() && (has_served || listed.all(|it| it.id == member.id || has_confirmed(it.id)))
+    !confirming.is_empty() && (has_served || listed.all(|it| it.id == member.id || has_confirmed(it)))
 }
 
 impl PeerReport {
@@ -394,8 +406,9 @@ mod tests {
             url: url.into(),
             ..report(members)
         };
-        let is_confirmed =
-            |reports: &[PeerReport]| is_confirmed_by_all(&unconfirmed(LocalData::New), reports);
+        let is_confirmed = |reports: &[PeerReport]| {
+            is_confirmed_by_all(&unconfirmed(LocalData::New), reports, &BTreeSet::new())
+        };
         let first = from("http://a", founders(false));
         assert!(!is_confirmed(&[]));
         assert!(!is_confirmed(&[first.clone(), first.clone()]));

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal, confirm, most_current};
-use cluster_policy::lineage;
+use cluster_policy::lineage::{self, LineageIdentity, Origin};
 use cluster_policy::rejoin::Affiliation;
 use cluster_policy::replacement::Stamp;
 use dialer::Dns;
@@ -38,7 +38,7 @@ use state_machine::Member;
 use thiserror::Error;
 use types::{ClusterId, MemberId};
 
-use crate::id_check::MISSING_FOUNDER;
+use crate::id_check::{MISSING_FOUNDER, OTHER_ORIGIN};
 use crate::member_client::MemberClient;
 use crate::rejoin::rejoin;
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
@@ -48,7 +48,7 @@ use crate::{Context, affiliation, list, versions};
 pub use discovery::service::JoinError;
 
 /// Pause between two requests of a member that waits to be added.
-const JOIN_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const JOIN_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why a member without data can't start.
 #[derive(Debug, Error)]
@@ -311,7 +311,7 @@ fn parse_registrations(members: &[String]) -> Result<InitialCluster, BootstrapEr
     }
 }
 
-/// Whether a member with `--join-timeout` finds a cluster that has served without the ID from its flags. All
+/// Whether a member with `--join-timeout` finds a cluster that was restored, or lacks the ID from its flags. All
 /// pods of a StatefulSet have the same flags, and those do not describe a cluster that has grown or shrunk.
 async fn finds_cluster(context: &Context, id: MemberId) -> bool {
     let config = &*context.config;
@@ -331,22 +331,32 @@ async fn finds_cluster(context: &Context, id: MemberId) -> bool {
                 .iter()
                 .filter(|it| it.has_replayed != Some(false))
         };
+        let is_restored = |it: &PeerReport| {
+            matches!(
+                it.lineage.and_then(LineageIdentity::origin),
+                Some(Origin::Backup { .. })
+            )
+        };
         if let Some(report) = reports().find(|it| it.has_served()) {
-            return report.members.iter().all(|member| member.id != id);
+            return is_restored(report) || report.members.iter().all(|member| member.id != id);
         }
         let mut responding = received.without_data();
         responding.extend(reports().map(|it| it.url.clone()));
         let responds = |(name, urls): (&String, &Vec<Url>)| {
             *name == config.name || urls.iter().any(|url| responding.contains(url.as_str()))
         };
-        if !config.wait_for_all_bootstrap_members || config.initial_cluster.iter().all(responds) {
+        let cure = if config.wait_for_all_bootstrap_members && !config.initial_cluster.iter().all(responds) {
+            MISSING_FOUNDER
+        } else if reports().any(is_restored) {
+            OTHER_ORIGIN
+        } else {
             return false;
-        }
-        context.waiting.set(MISSING_FOUNDER);
+        };
+        context.waiting.set(cure);
         if reminder.is_due(Instant::now()) {
             tracing::warn!(
                 error = received.describe_failures(),
-                cure = MISSING_FOUNDER,
+                cure,
                 "waiting for another member to confirm this member's ID"
             );
         }

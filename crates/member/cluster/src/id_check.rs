@@ -31,7 +31,7 @@ pub(crate) const MISSING_FOUNDER: &str = "with --wait-for-all-bootstrap-members,
 const UNCONFIRMED_URLS: &str = "the peer URLs of this member have changed, and no other member has confirmed its ID; \
     start the others and run `etcdctl member update`. If all members have new addresses, stop them and run \
     `etcdutl recover DIRECTORY... --data-dir=NEW`. The log has each address and error";
-const OTHER_ORIGIN: &str = "another member bootstraps this cluster from other data, and none has served yet; stop all \
+pub(crate) const OTHER_ORIGIN: &str = "another member bootstraps this cluster from other data, and none has served yet; stop all \
     members. Then restore the same backup on each, or remove their data and set --initial-cluster-state=new to begin \
     with an empty cluster";
 
@@ -100,7 +100,8 @@ impl<'a> IdCheck<'a> {
     /// Requests reports once. This member takes part in raft as soon as one of them confirms it.
     pub async fn run_once(&mut self, timeout: Duration) -> Result<(), Refusal> {
         let senders = self.replica.lineages.confirmers().senders();
-        let mut reports = self.request_reports(timeout).await.reports;
+        let received = self.request_reports(timeout).await;
+        let (without_data, mut reports) = (received.without_data(), received.reports);
         let (replica, member) = (self.replica, &self.member);
         if member.progress != Progress::None && !replica.lineages.identity().is_founding() {
             // Its own log has given it an identity, which keeps other lineages out from now on.
@@ -137,7 +138,7 @@ impl<'a> IdCheck<'a> {
             }
         }
         let is_confirmed = if self.waits_for_all() {
-            is_confirmed_by_all(member, &reports)
+            is_confirmed_by_all(member, &reports, &without_data)
         } else {
             confirms(&reports)
         };

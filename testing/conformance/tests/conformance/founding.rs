@@ -68,6 +68,9 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("join_timeout_joins_a_cluster_of_another_size", |tools| {
             trial::runtime()?.block_on(scale_like_a_stateful_set(tools))
         }),
+        Trial::new("join_timeout_joins_members_that_were_restored", |tools| {
+            trial::runtime()?.block_on(restore_two_of_three(tools))
+        }),
         Trial::new("join_timeout_ends_with_the_usual_error", |tools| {
             trial::runtime()?.block_on(start_without_an_addition(tools))
         }),
@@ -163,14 +166,30 @@ async fn scale_like_a_stateful_set(tools: &Tools) -> Result<(), String> {
             .count()
     };
     members.0[2].spawn()?;
-    members.0[2].wait_for_exit().await?;
+    wait_for_reason(&members.0[2], "was removed, and waits").await?;
     expect(stores_aside(&members.0[2]) == 0, "the data was moved early")?;
-    add_learner(tools, &members.0[0], &members.0[2].peer_url()).await?;
-    members.0[2].spawn()?;
     set(&format!("{one},m3={}", members.0[2].peer_url())).await?;
     members.0[2].ready().await?;
     has_keys(tools, &members, 2, "before\nkept\n").await?;
     expect(stores_aside(&members.0[2]) == 1, "the old data is not kept")
+}
+
+/// `archive restore --if-empty` skips the last pod if the others already wait for it.
+async fn restore_two_of_three(tools: &Tools) -> Result<(), String> {
+    let tools = &tools.with_our_tools();
+    let source = Server::start(&tools.ours, &[]).await?;
+    let backup = source.directory().join("backup.db").display().to_string();
+    etcdctl(tools, source.address(), &["put", "saved", "kept"]).await?;
+    etcdctl(tools, source.address(), &["snapshot", "save", &backup]).await?;
+    let flags = [WAIT_TO_JOIN, WAIT_FOR_ALL].map(String::from);
+    let mut members = Members::new([tools.ours.as_path(); 3], &flags)?;
+    for number in 0..LAST {
+        members.restore(tools, number, &backup, &[])?;
+        members.0[number].spawn()?;
+        wait_for_reason(&members.0[number], "a new cluster begins only when all").await?;
+    }
+    members.0[LAST].launch().await?;
+    has_keys(tools, &members, LAST, "saved\nkept\n").await
 }
 
 /// A member that is not started yet, whose flags list `first` and itself.
