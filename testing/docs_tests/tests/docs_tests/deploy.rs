@@ -438,8 +438,9 @@ fn packages() -> Told {
     assert!(
         settings
             .lines()
-            .all(|line| line.is_empty() || line.starts_with('#')),
-        "a setting in the file overrides the same one in a drop-in"
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+            .eq(["ETCD_AUTO_REPLACE_DELAY=0s"]),
+        "a setting in the file overrides the same one in a drop-in, so it may have none that etcd knows"
     );
     let spec = read("deploy/rpm/etcd.spec")?;
     let sources = Regex::new(r"%\{_sourcedir\}/(deploy/[^\s}]+)").expect("a pattern");
