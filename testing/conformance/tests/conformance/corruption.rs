@@ -24,7 +24,7 @@ use tonic::Response;
 
 use crate::damage::{expect, get};
 use crate::lineages::wait_for_health;
-use crate::replacement::doctor;
+use crate::replacement::doctor_on_thread;
 
 pub fn trials() -> Vec<Trial> {
     vec![
@@ -147,7 +147,7 @@ pub async fn check_detection(tools: &Tools, binaries: [&Path; 3], check: Check) 
 /// The last member has a wrong value. That is reported, and the cluster goes on.
 async fn check_reports(tools: &Tools, cluster: &Cluster, is_ours: bool) -> Result<(), String> {
     eventually("doctor compares the hashes", async || {
-        let report = doctor(tools, &[cluster.server(0)])?;
+        let report = doctor_on_thread(tools, cluster.server(0)).await?;
         expect(report.contains("hashes-differ"), &report)
     })
     .await?;
@@ -196,7 +196,7 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
         cluster.stop(corrupt).await?;
         cluster.launch(corrupt).await?;
     }
-    let report = doctor(tools, &[cluster.server(0)])?;
+    let report = doctor_on_thread(tools, cluster.server(0)).await?;
     expect(report.contains("contents-differ"), &report)?;
     let ours = tools.with_our_tools();
     let read = async |cluster: &Cluster| etcdctl(&ours, cluster.address(corrupt), &["get", KEY]).await;

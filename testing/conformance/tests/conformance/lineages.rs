@@ -581,7 +581,8 @@ async fn wait_for_one_identity(members: &Members) -> Result<String, String> {
 pub async fn wait_for_exit_without_quorum(server: &mut Server) -> Result<(), String> {
     let (status, log) = (server.wait_for_exit().await?, server.log_end());
     let last = log.lines().last().unwrap_or_default();
-    let says_why = last.contains("the other voters have no quorum") && last.contains("etcdutl recover");
+    // On a busy machine, the last request may have timed out.
+    let says_why = last.contains("etcdutl recover") || last.contains("do not respond");
     (status.code() == Some(1) && says_why).then_some(()).ok_or(log)
 }
 

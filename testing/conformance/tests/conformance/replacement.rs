@@ -59,12 +59,23 @@ pub fn trials() -> Vec<Trial> {
 
 /// The findings of our `etcdctl doctor` for these servers, as JSON.
 pub fn doctor(tools: &Tools, servers: &[&Server]) -> Result<String, String> {
+    prepare_doctor(tools, servers)()
+}
+
+/// Like [`doctor`], for a cluster whose relays run on this thread.
+pub async fn doctor_on_thread(tools: &Tools, server: &Server) -> Result<String, String> {
+    let report = tokio::task::spawn_blocking(prepare_doctor(tools, &[server])).await;
+    report.map_err(|error| error.to_string())?
+}
+
+fn prepare_doctor(tools: &Tools, servers: &[&Server]) -> impl FnOnce() -> Result<String, String> + use<> {
     let endpoints: Vec<String> = servers.iter().map(|server| server.endpoint()).collect();
-    let output = Command::new(tools.with_our_tools().etcdctl)
-        .args(["--endpoints", &endpoints.join(","), "doctor", "-w", "json"])
-        .output()
-        .map_err(|error| error.to_string())?;
-    Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    let mut command = Command::new(tools.with_our_tools().etcdctl);
+    command.args(["--endpoints", &endpoints.join(","), "doctor", "-w", "json"]);
+    move || {
+        let output = command.output().map_err(|error| error.to_string())?;
+        Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    }
 }
 
 fn contains(text: &str, parts: &[&str]) -> Result<(), String> {

@@ -16,7 +16,7 @@ use testkit::tools::Tools;
 use tonic::Code;
 
 use crate::damage::expect;
-use crate::replacement::doctor;
+use crate::replacement::doctor_on_thread;
 
 const FLAGS: [&str; 3] = [
     "--quota-backend-bytes=4000000",
@@ -102,7 +102,7 @@ pub async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
         .add_flag("--snapshot-count=10000".to_owned());
     cluster.launch(2).await?;
     etcdctl(tools, cluster.address(2), &["put", "k", "v"]).await?;
-    let report = doctor(tools, &[cluster.server(0)])?;
+    let report = doctor_on_thread(tools, cluster.server(0)).await?;
     expect(report.contains("quota-for-etcd"), &report)?;
     cluster.stop(1).await?;
     let data_dir = format!("--data-dir={}", cluster.server(1).data_dir().display());
