@@ -49,7 +49,6 @@ counts! {
     flipped_bits: "bits flipped",
     repaired: "damaged segments replaced",
     refetched: "damaged stores replaced",
-    rebuilt: "damaged stores rebuilt from the log",
     damaged_logs: "damaged logs given up",
     elections: "leaders elected",
     entries: "log entries committed",

@@ -145,7 +145,7 @@ impl Cluster {
             let rebuilt = read()?.rebuild(state_options(&self.plan), "damaged", now);
             // The server is refused then, and tries to fetch the state again at its next start.
             if !matches!(rebuilt, Err(StorageError::TooManyAside(..))) {
-                self.counts.rebuilt += u64::from(rebuilt.map_err(failed("rebuilding the store"))?);
+                self.counts.refetched += u64::from(rebuilt.map_err(failed("rebuilding the store"))?);
             }
             return Ok(());
         };
