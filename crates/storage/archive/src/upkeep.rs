@@ -20,6 +20,9 @@ const CHECK_PERIOD_SECS: u64 = 24 * 3600;
 /// A member that stands by, or has uploaded nothing, does a round once in this many periods. A removal that
 /// has failed is repeated as rarely.
 const IDLE_PERIODS: u32 = 10;
+/// The size of a history leaves out its older objects beyond this number, because all other upkeep waits
+/// while they are listed.
+const COUNTED_MAX: u64 = 100_000;
 /// The number of intervals after which a failed round is repeated.
 const RETRY_INTERVALS: u32 = 5;
 
@@ -162,7 +165,7 @@ impl Upkeep {
                     if Changes::of(&it).is_some_and(|it| it.first < catalog.listed_from) {
                         (bytes, objects) = (bytes + it.bytes, objects + 1);
                     }
-                    true
+                    objects < COUNTED_MAX
                 })?;
             }
             (end.findings.lock().unlisted, self.counted) = ((bytes, objects), now);
