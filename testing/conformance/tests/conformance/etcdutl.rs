@@ -107,7 +107,7 @@ async fn store_is_read_alone_if_its_log_is_unusable(tools: &Tools) -> Result<(),
 async fn restored_member_refuses_the_old_log_in_its_wal_dir(tools: &Tools) -> Result<(), String> {
     let mut server = Server::start(&tools.ours, &[]).await?;
     let (member, scratch) = (server.data_dir().join("member"), server.directory().to_owned());
-    let [wal, backup, restored] = ["log", "backup.db", "restored"].map(|name| scratch.join(name));
+    let [wal, backup, restored] = ["wal", "backup.db", "restored"].map(|name| scratch.join(name));
     // The log that stays behind after this move is no obstacle.
     server.stop().await?;
     copy(&member.join("wal"), &wal)?;
