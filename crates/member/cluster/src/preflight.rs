@@ -1,7 +1,8 @@
 //! Asks the other members before a start changes a data directory in a way that is hard to undo.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use cluster_policy::id_check::{LocalData, PeerReport, confirm};
 use data_dir::{LoggedCluster, Storage, removal};
@@ -10,7 +11,7 @@ use futures_util::future::LocalBoxFuture;
 use initial_cluster::has_peer_urls;
 use replica::{StartError, data_dir_of, unconfirmed_member};
 
-use crate::bootstrap::other_peer_urls;
+use crate::bootstrap::{JOIN_PAUSE, other_peer_urls};
 use crate::member_client::MemberClient;
 use crate::reports::{ReportQuery, STARTING_TIMEOUT};
 use crate::{Context, versions};
@@ -35,27 +36,41 @@ pub fn check(context: &Context) -> LocalBoxFuture<'_, Result<(), String>> {
     })
 }
 
-/// With `--join-timeout`, moves the data of a removed member aside, once its cluster has added a new member at the
-/// same peer URLs. A StatefulSet that shrinks and grows again gives its new pods the old volumes.
+/// With `--join-timeout`, a removed member waits until its cluster has added a new member at the same peer URLs,
+/// and then moves its data aside. A StatefulSet that shrinks and grows again gives its new pods the old volumes.
 pub async fn make_room_for_successor(context: &Context) -> Result<(), StartError> {
     let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), data_dir_of(&context.config));
-    if context.config.join_timeout.is_none() || !Storage::is_initialized(&*disk, &dir)? {
+    let (Some(timeout), true) = (
+        context.config.join_timeout,
+        Storage::is_initialized(&*disk, &dir)?,
+    ) else {
         return Ok(());
-    }
-    // The first round is quick even without a quorum. The second rules out outdated reports.
-    for wants_current in [false, true] {
+    };
+    let (began, logged) = (Instant::now(), LazyCell::new(|| LoggedCluster::read(&disk, &dir)));
+    let has_removed = |report: &PeerReport| {
+        report.at_own_urls().is_none_or(|it| !report.has_taken_part(it))
+            && logged.as_ref().is_ok_and(|logged| {
+                logged.cluster_id == report.cluster_id && report.members.iter().all(|it| it.id != logged.id)
+            })
+    };
+    // The first round is quick even without a quorum. Only the later ones rule out outdated reports.
+    let mut wants_current = false;
+    loop {
         let query = ReportQuery::before_start(context, SUCCESSOR_TIMEOUT, wants_current);
         let reports = query.send(&other_peer_urls(&context.config)).await.reports;
-        let has_replaced = |report: &PeerReport| {
-            let is_removed = |logged: LoggedCluster| {
-                logged.cluster_id == report.cluster_id && report.members.iter().all(|it| it.id != logged.id)
-            };
-            report.is_current == wants_current
-                && report.at_own_urls().is_some_and(|it| !report.has_taken_part(it))
-                && LoggedCluster::read(&disk, &dir).is_ok_and(is_removed)
-        };
-        if !reports.iter().any(has_replaced) {
-            return Ok(());
+        match reports
+            .iter()
+            .find(|it| it.is_current == wants_current && has_removed(it))
+        {
+            Some(_) if !wants_current => wants_current = true,
+            Some(report) if report.at_own_urls().is_some() => break,
+            Some(_) if began.elapsed() < timeout => {
+                context
+                    .waiting
+                    .set("this member was removed, and waits for its peer URLs to be added again");
+                tokio::time::sleep(JOIN_PAUSE).await;
+            }
+            _ => return Ok(()),
         }
     }
     const REASON: &str = "this member was removed, and the cluster has added a new one at its peer URLs";

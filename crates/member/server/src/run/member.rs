@@ -128,7 +128,10 @@ async fn run_phases(
     shell: &Shell,
     fetch: Option<FetchStore>,
 ) -> Result<Next, RunError> {
-    preflight::make_room_for_successor(&shell.context).await?;
+    tokio::select! {
+        made = preflight::make_room_for_successor(&shell.context) => made?,
+        () = &mut process.stop => return Ok(Next::Exit),
+    }
     let had_data = has_data(&process.config)?;
     let waiting_ports = shell.ports(&shell.peer_runtimes);
     let bootstrap = tokio::select! {
