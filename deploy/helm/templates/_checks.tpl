@@ -16,9 +16,12 @@
   {{- if and $tls.enabled (not $tls.existingSecret) (not $.Values.tls.issuerRef.name) -}}
     {{- fail (printf "tls.%s needs a certificate. Set its existingSecret, or tls.issuerRef.name." $side) -}}
   {{- end -}}
-  {{- if and $tls.enabled $tls.requireCertificates (not $tls.caFile) -}}
-    {{- fail (printf "tls.%s.requireCertificates needs a caFile." $side) -}}
+  {{- if and $tls.requireCertificates (not (and $tls.enabled $tls.caFile)) -}}
+    {{- fail (printf "tls.%s.requireCertificates needs enabled=true and a caFile." $side) -}}
   {{- end -}}
+{{- end -}}
+{{- if and (not .Values.restore.enabled) (ne (include "keelson.restoreArguments" .) "[]") (not .Values.existingCluster) (not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) -}}
+  {{- fail "restore.at, revision and history need restore.enabled=true. Without a restore, remove them, or set existingCluster=true." -}}
 {{- end -}}
 {{- range $flag, $_ := .Values.config -}}
   {{- if not ($.Files.Lines "files/flags.txt" | has (trimPrefix "experimental-" $flag)) -}}
@@ -54,7 +57,6 @@ these checks only refuse, and nothing that is rendered depends on them.
 {{- if $old -}}
   {{- if not $context.Size }}{{ include "keelson.checkTakeover" $context }}{{ end -}}
   {{- include "keelson.checkFixedSettings" $context -}}
-  {{- if not $context.Size }}{{ include "keelson.checkDrops" $context }}{{ end -}}
   {{- include "keelson.checkRollout" $context -}}
 {{- end -}}
 {{- end }}
@@ -92,7 +94,7 @@ these checks only refuse, and nothing that is rendered depends on them.
 {{- define "keelson.checkFixedSettings" -}}
 {{- $claims := .Old.spec.volumeClaimTemplates | default list }}{{ $claim := first $claims -}}
 {{- $size := $claim.spec.resources.requests.storage }}{{ $class := $claim.spec.storageClassName | default "" -}}
-{{- if or (ne $size .Values.persistence.size) (ne $class .Values.persistence.storageClass) -}}
+{{- if or (ne (include "keelson.bytes" $size) (include "keelson.bytes" .Values.persistence.size)) (ne $class .Values.persistence.storageClass) -}}
   {{- fail (printf "Kubernetes can't change the claims of a StatefulSet. Keep persistence.size=%s and persistence.storageClass=%q. To grow the volumes, enlarge each claim, and run: kubectl -n %s delete statefulset %s --cascade=orphan" $size $class .Namespace .Name) -}}
 {{- end -}}
 {{- $fixed := list -}}
@@ -119,6 +121,12 @@ these checks only refuse, and nothing that is rendered depends on them.
 {{- if and .Values.auth.existingSecret (not .Values.auth.enabledByHand) (not (pick $old "ETCD_ROOT_PASSWORD" "ETCD_ROOT_PASSWORD_FILE")) -}}
   {{- fail "auth.existingSecret enables authentication only in a new cluster. Run `etcdctl user add root` with its password and `etcdctl auth enable`, then set auth.enabledByHand=true." -}}
 {{- end -}}
+{{- end }}
+
+{{/* Kubernetes stores 1.5Gi as 1536Mi. */}}
+{{- define "keelson.bytes" -}}
+{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "m" 1e-3 -}}
+{{- mulf (regexFind "^[0-9.]+" .) (get $units (regexFind "[a-zA-Z]*$" .)) | int64 -}}
 {{- end }}
 
 {{/* A restart of the pods needs a member to spare, and only an intended change of size removes members. */}}

@@ -35,12 +35,12 @@ def template_among(objects: dict[str, Any], values: str) -> subprocess.Completed
     """Renders a copy of the chart whose `lookup` finds these objects, which are given by kind and name."""
     absent = ["StatefulSet/etcd", "Secret/sh.helm.release.v1.etcd.v0", "PersistentVolumeClaim/data-etcd-0"]
     absent += ["Job/", "CronJob/", "Pod/", "Pod/etcd-2", "Service/etcd", "NetworkPolicy/etcd", "ServiceAccount/default"]
-    absent += ["ConfigMap/etcd-members"]
+    absent += ["ConfigMap/etcd-members", "Service/etcd-headless", "PodDisruptionBudget/etcd"]
     kinds: dict[str, Any] = {}
     for key, item in ({key: {} for key in absent} | objects).items():
         kind, name = key.split("/")
         kinds.setdefault(kind, {"default": {}})["default"][name] = item
-    groups = json.dumps(dict.fromkeys(["v1", "apps/v1", "batch/v1", "networking.k8s.io/v1"], kinds))
+    groups = json.dumps(dict.fromkeys(["v1", "apps/v1", "batch/v1", "networking.k8s.io/v1", "policy/v1"], kinds))
     with tempfile.TemporaryDirectory() as folder:
         chart = shutil.copytree(CHART, Path(folder) / "chart")
         for file in (chart / "templates").iterdir():
@@ -108,6 +108,8 @@ class Chart(unittest.TestCase):
             ("auth.rbac.create=true", "rbac"),
             ("config.data-dir=/data", "data-dir"),
             ("config.quota-backend-byte=1", "config.quota-backend-byte is no flag"),
+            ("restore.revision=5", "need restore.enabled=true"),
+            ("tls.client.requireCertificates=true", "needs enabled=true"),
             ("maintenance=etcd-3", "has to name a pod"),
             ("persistence.directory=other", "needs existingCluster=true"),
             ("persistence.directory=..,existingCluster=true", "directory"),
@@ -147,6 +149,11 @@ class Chart(unittest.TestCase):
             for values in ["replicaCount=1", "replicaCount=5", "existingCluster=true"]:
                 self.assertEqual(template_among(objects, values).stdout, template(values).stdout)
 
+    def test_size_of_claims_is_compared_as_a_quantity(self) -> None:
+        running = {"StatefulSet/etcd": render("persistence.size=1536Mi")["StatefulSet/etcd"]}
+        self.assertEqual(template_among(running, "persistence.size=1.5Gi").stderr, "")
+        self.assertIn("Keep persistence.size=1536Mi", template_among(running, "persistence.size=1.5G").stderr)
+
     def test_the_only_hook_is_the_test(self) -> None:
         self.assertEqual(re.findall(r"helm.sh/hook.*", template(EVERYTHING).stdout), ["helm.sh/hook: test"])
 
@@ -184,7 +191,9 @@ class Chart(unittest.TestCase):
             self.assertEqual(
                 [item["metadata"]["labels"]["team"], item["metadata"]["annotations"]["owner"]], ["db"] * 2, name
             )
-        self.assertEqual({it for path, it in fields(objects).items() if path.endswith("/image")}, {"mirror:5000/a/b:v1"})
+        self.assertEqual(
+            {it for path, it in fields(objects).items() if path.endswith("/image")}, {"mirror:5000/a/b:v1"}
+        )
         pod = objects["StatefulSet/etcd"]["spec"]["template"]
         self.assertEqual(pod["metadata"]["labels"]["team"], "db")
         self.assertEqual(pod["spec"]["topologySpreadConstraints"], [{"topologyKey": "rack"}])

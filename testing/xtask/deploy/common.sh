@@ -13,13 +13,15 @@ writes=$(mktemp "$STATE/writes.XXXX")
 printed=$(mktemp "$STATE/printed.XXXX")
 
 report_failure() {
-    echo "FAILED in line $1 of $2: $3"
     cat "$printed"
+    echo "FAILED in line $1 of $2: $3"
     if [ -n "$namespace" ]; then
         kubectl get pods,jobs,pvc
         kubectl logs --prefix --tail=4 --ignore-errors -l app.kubernetes.io/name=etcd | cut -c-300
     fi
-} >&2
+} >&3 2>&3
+# A failure within the manual's commands must not be reported to their output file.
+exec 3>&2
 trap '[ $BASH_SUBSHELL != 0 ] || report_failure $LINENO "${BASH_SOURCE[0]}" "$BASH_COMMAND"' ERR
 
 step() { printf -- '-- %4d s  %s\n' $SECONDS "$*"; }

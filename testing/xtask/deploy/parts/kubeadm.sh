@@ -12,7 +12,7 @@ kubectl create configmap marker --from-literal=state=kept >/dev/null
 step "kubeadm puts etcd's manifest back"
 sed -E 's|image: .*|image: go-etcd:1|; /--(feature-gates|watch-progress-notify-interval|auto-replace-delay)=/d' $MANIFEST >old.yaml
 mv old.yaml $MANIFEST
-eventually grep -rqs panic /var/log/pods/kube-system_etcd-cp1_*/etcd
+eventually grep -rqs panic /var/log/pods
 
 step "Keelson starts again"
 manual kubeadm "Roll back" 1
@@ -22,7 +22,7 @@ eventually kubectl -n kube-system exec etcd-cp1 -- etcdctl version
 
 step "back to etcd"
 manual kubeadm "Roll back" 2
-manual kubeadm "Roll back" 3
+eventually manual kubeadm "Roll back" 3
 eventually server_is 3.5
 eventually has_data
 

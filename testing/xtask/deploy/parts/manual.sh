@@ -81,6 +81,13 @@ step "replace a lost volume"
 old_id=$(member_id etcd-2)
 page "Replace a lost volume"
 eventually has_other_id etcd-2 "$old_id"
+check_cluster 3
+old_id=$(member_id etcd-1)
+kubectl delete pvc data-etcd-1 --wait=false >/dev/null
+kubectl delete pod etcd-1 >/dev/null
+eventually prints 'waits for an operator' kubectl logs etcd-1
+page "Replace a lost volume" 2
+has_other_id etcd-1 "$old_id"
 stop_writer
 check_cluster 3
 

@@ -53,6 +53,7 @@ check_cluster 1
 step "up to five, of which two have the volumes of removed members"
 upgrade --set replicaCount=5
 check_cluster 5
+equal "$(restarts etcd-{1,2,3,4})" "0 0 0 0"
 prints 'this member was removed' kubectl logs etcd-1
 
 step "down to three, with the leader among those that go"

@@ -30,8 +30,6 @@ refuses 'has to be a copy' compare --set auth.existingSecret=etcd
 page "Take over" 2
 refuses replicaCount=3 compare --set replicaCount=1
 refuses 'existingCluster=true' compare --set existingCluster=false
-refuses 'addresses like http://etcd-0.etcd-headless.takeover' compare --set clusterDomain=other.local
-refuses 'Keep persistence.size=8Gi' compare --set persistence.size=7Gi
 refuses env.ETCD_ROOT_PASSWORD_FILE compare --set auth.existingSecret=
 refuses env.ETCD_LISTEN_CLIENT_URLS compare --set tls.client.enabled=true,tls.client.existingSecret=tls
 refuses 'resources.limits.memory: "384Mi"' compare --set resources.limits=null
@@ -49,6 +47,8 @@ nodeSelector: {kubernetes.io/os: linux}
 tolerations: [{key: dedicated, operator: Exists}]
 service: {type: NodePort, nodePort: 32379}
 END
+refuses 'addresses like http://etcd-0.etcd-headless.takeover' compare --set clusterDomain=other.local
+refuses 'Keep persistence.size=8Gi' compare --set persistence.size=7Gi
 
 step "the takeover, under writes"
 page "Take over" 4
