@@ -90,12 +90,10 @@ maintenance: ""
 # Settings of another chart that a takeover may drop, by the names in its error.
 takeoverDrops: []
 
+# Kubernetes does not permit a change of these in an existing StatefulSet.
 persistence:
-  # Kubernetes does not permit a change of these two in an existing StatefulSet.
   size: 8Gi
   storageClass: ""
-  # The data directory on each volume. A recovery creates a new one.
-  directory: data
 
 service:
   type: ClusterIP

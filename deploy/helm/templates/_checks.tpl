@@ -38,8 +38,8 @@
 {{- if and .Values.maintenance (not (contains (print "," .Values.maintenance "=") (print "," (include "keelson.members" (list . .Values.replicaCount))))) -}}
   {{- fail (printf "maintenance has to name a pod, such as %s-0." $name) -}}
 {{- end -}}
-{{- if and (ne (include "keelson.dataDir" .) "/var/lib/etcd/data") (not .Values.existingCluster) -}}
-  {{- fail "persistence.directory needs existingCluster=true. Otherwise a misspelled directory would give an empty cluster." -}}
+{{- if and (gt (int .Values.replicaCount) 1) (has (get .Values.config "force-new-cluster" | toString | lower) (list "true" "t" "1")) -}}
+  {{- fail "config.force-new-cluster would make each pod a cluster of its own. Recover with the value maintenance instead." -}}
 {{- end -}}
 {{- end }}
 
@@ -85,8 +85,9 @@ these checks only refuse, and nothing that is rendered depends on them.
   {{- if eq .name "restore" }}{{ $moment = regexFindAll `--(at|revision|history)=\S+` (join " " .command) -1 | default list | toJson }}{{ end -}}
 {{- end -}}
 {{- $hasClaims := or .Old (lookup "v1" "PersistentVolumeClaim" .Namespace (print "data-" .Name "-0")) -}}
-{{- if and .Values.restore.enabled (or $hasClaims .Values.existingCluster) (ne $moment (include "keelson.restoreArguments" .Top)) -}}
-  {{- fail "A restore needs a new release without claims, and existingCluster=false. To keep the data, set restore.enabled=false. To restore again, uninstall, delete the claims, and install." -}}
+{{- $isSame := and (eq $moment (include "keelson.restoreArguments" .Top)) (eq .Size (int .Values.replicaCount)) -}}
+{{- if and .Values.restore.enabled (or $hasClaims .Values.existingCluster) (not $isSame) -}}
+  {{- fail "A restore needs a new release without claims, and existingCluster=false. To keep the data or to scale, set restore.enabled=false. To restore again, uninstall, delete the claims, and install." -}}
 {{- end -}}
 {{- end }}
 
@@ -113,10 +114,6 @@ these checks only refuse, and nothing that is rendered depends on them.
 {{- $peerUrl := include "keelson.url" (list .Top "peer" (print .Name "-0")) -}}
 {{- if ne $oldUrl $peerUrl -}}
   {{- fail (printf "The members have addresses like %s, not %s. Keep tls.peer.enabled and clusterDomain as they were." $oldUrl $peerUrl) -}}
-{{- end -}}
-{{- $directory := get $old "ETCD_DATA_DIR" | base -}}
-{{- if and .Old.spec.replicas (ne $directory (include "keelson.dataDir" .Top | base)) -}}
-  {{- fail (printf "The members use persistence.directory=%s. It can change only when maintenance ends." $directory) -}}
 {{- end -}}
 {{- if and .Values.auth.existingSecret (not .Values.auth.enabledByHand) (not (pick $old "ETCD_ROOT_PASSWORD" "ETCD_ROOT_PASSWORD_FILE")) -}}
   {{- fail "auth.existingSecret enables authentication only in a new cluster. Run `etcdctl user add root` with its password and `etcdctl auth enable`, then set auth.enabledByHand=true." -}}

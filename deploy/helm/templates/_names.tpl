@@ -23,10 +23,6 @@
 {{- print $repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote -}}
 {{- end }}
 
-{{- define "keelson.dataDir" -}}
-/var/lib/etcd/{{ .Values.persistence.directory | default "data" }}
-{{- end }}
-
 {{/* The domain of the services. */}}
 {{- define "keelson.domain" -}}
 {{- .Release.Namespace }}.svc.{{ .Values.clusterDomain -}}

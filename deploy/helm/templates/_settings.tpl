@@ -2,7 +2,7 @@
 {{- define "keelson.settings" -}}
 {{- $flags := dict
   "name" "$(POD_NAME)"
-  "data-dir" (include "keelson.dataDir" .)
+  "data-dir" "/var/lib/etcd/data"
   "advertise-client-urls" (include "keelson.url" (list . "client" "$(POD_NAME)"))
   "initial-advertise-peer-urls" (include "keelson.url" (list . "peer" "$(POD_NAME)"))
   "listen-client-urls" (print (ternary "https" "http" .Values.tls.client.enabled) "://0.0.0.0:2379")

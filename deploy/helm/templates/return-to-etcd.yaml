@@ -14,7 +14,7 @@ spec:
         - name: etcdutl
           {{- include "keelson.container" $ | nindent 10 }}
           resources: {{ toJson $.Values.resources }}
-          command: [/usr/local/bin/etcdutl, convert, --data-dir={{ include "keelson.dataDir" $ }}, --to=bolt, --target-version={{ $.Values.returnToEtcd }}]
+          command: [/usr/local/bin/etcdutl, convert, --data-dir=/var/lib/etcd/data, --to=bolt, --target-version={{ $.Values.returnToEtcd }}]
           {{- include "keelson.mounts" dict | nindent 10 }}
             - {name: data, mountPath: /var/lib/etcd}
       {{- include "keelson.volumes" dict | nindent 6 }}

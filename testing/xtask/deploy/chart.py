@@ -111,8 +111,7 @@ class Chart(unittest.TestCase):
             ("restore.revision=5", "need restore.enabled=true"),
             ("tls.client.requireCertificates=true", "needs enabled=true"),
             ("maintenance=etcd-3", "has to name a pod"),
-            ("persistence.directory=other", "needs existingCluster=true"),
-            ("persistence.directory=..,existingCluster=true", "directory"),
+            ("config.force-new-cluster=true", "a cluster of its own"),
             ("patches.statefulset.spec.replicas=1", "statefulset"),
             ("service.port=2380", "port"),
             ("archive.url=bucket", "url"),
@@ -160,7 +159,7 @@ class Chart(unittest.TestCase):
     def test_restore_of_another_moment_is_refused(self) -> None:
         restored = {"StatefulSet/etcd": render(EVERYTHING)["StatefulSet/etcd"]}
         self.assertEqual(template_among(restored, EVERYTHING).stderr, "")
-        for change in ["restore.revision=7", "restore.revision=0", "restore.history=2"]:
+        for change in ["restore.revision=7", "restore.revision=0", "restore.history=2", "replicaCount=5"]:
             self.assertIn("To restore again", template_among(restored, f"{EVERYTHING},{change}").stderr)
 
     def test_two_copies_in_a_parent_need_different_labels(self) -> None:

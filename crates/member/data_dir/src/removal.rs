@@ -91,6 +91,15 @@ pub(crate) fn set_aside(
     Ok(aside)
 }
 
+/// Moves the whole directory of a stopped member aside. Returns its new path.
+pub fn set_data_dir_aside(dir: &DataDir, now: SystemTime) -> Result<PathBuf, StorageError> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    match crate::LoggedCluster::read(&disk, dir) {
+        Err(error) if error.is_locked() => Err(error),
+        _ => set_aside(&*disk, &dir.path, "an operator has ordered it", now),
+    }
+}
+
 /// Moves files of the store into a new directory beside it.
 pub(crate) fn set_segments_aside(
     disk: &dyn Disk,

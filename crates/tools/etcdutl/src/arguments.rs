@@ -87,6 +87,12 @@ pub enum Command {
     },
     /// Creates a new cluster from the data of one that has lost its quorum (Keelson)
     Recover(Recover),
+    /// Renames the data directory of a stopped member, and prints its new path (Keelson)
+    SetAside {
+        /// The data directory.
+        #[arg(long)]
+        data_dir: PathBuf,
+    },
     /// Deprecated: copies the data of a stopped member into a new data directory
     Backup(Backup),
     /// Prints a completion script for a shell

@@ -16,7 +16,7 @@ mod owner;
 mod recover;
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -310,6 +310,7 @@ fn run(arguments: Arguments) -> Result<String, Failure> {
         }
         Command::Archive { command } => archive::run(command, format),
         Command::Recover(flags) => recover::recover(flags, format),
+        Command::SetAside { data_dir } => set_aside(&data_dir),
         Command::Completion { shell } => {
             let script = cli::completion::script(shell, Arguments::command(), "etcdutl");
             Ok(String::from_utf8_lossy(&script).into_owned())
@@ -388,6 +389,17 @@ fn restore_backup(Restore { file, member: flags }: Restore) -> Result<String, Fa
     let database = Database::at(&backup, "open", &data_dir_of(&flags))?;
     create_data_dir(&restore_request(flags, database.file.clone())?)?;
     Ok(String::new())
+}
+
+/// The image has no `mv`, and a restore overwrites nothing.
+fn set_aside(path: &Path) -> Result<String, Failure> {
+    let dir = DataDir::new(&path.components().collect::<PathBuf>(), None);
+    if !dir.member().exists() {
+        eprintln!("Nothing was moved: {} has no data.", path.display());
+        return Ok(String::new());
+    }
+    let aside = data_dir::removal::set_data_dir_aside(&dir, SystemTime::now())?;
+    Ok(format!("{}\n", aside.display()))
 }
 
 fn data_dir_of(flags: &NewMember) -> String {

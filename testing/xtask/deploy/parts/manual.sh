@@ -11,10 +11,7 @@ set_value() { # a line for values.yaml, which replaces that of the same key
     sed -i "/^${1%%:*}:/d" values.yaml
     echo "$1" >>values.yaml
 }
-use_directory() { # the data directory, which is also the archive's prefix
-    set_value "persistence: {directory: $1}"
-    sed -i "s|s3://backups/[^\"]*|s3://backups/$namespace-$1|" values.yaml
-}
+use_archive() { sed -i "s|s3://backups/[^\"]*|s3://backups/$namespace-$1|" values.yaml; }
 presents_new_certificate() {
     equal "$(openssl s_client -connect "etcd-$1.etcd-headless.$namespace.svc.cluster.local:$2" </dev/null 2>/dev/null | openssl x509)" \
         "$(kubectl get secret "etcd-$3" -o 'jsonpath={.data.tls\.crt}' | base64 -d)"
@@ -58,8 +55,10 @@ for pod in 0 1 2; do
 done
 
 step "scale"
+set_value "replicaCount: 5"
 page "Upgrade and scale"
 check_cluster 5
+set_value "replicaCount: 3"
 upgrade -f values.yaml
 wait_for_deletion etcd-{3,4}
 kubectl delete pvc data-etcd-{3,4} >/dev/null
@@ -100,8 +99,7 @@ kubectl delete pod etcd-{0,2} >/dev/null
 eventually prints 'etcdutl recover' kubectl logs etcd-0
 page "Recover from a lost majority" 1
 page "Recover from a lost majority" 2
-use_directory data-2
-sed -i 's/^persistence: {/&size: 16Gi, /' values.yaml
+use_archive recovered
 page "Recover from a lost majority" 3
 check_cluster 3
 
@@ -109,7 +107,7 @@ step "restore a backup"
 admin put /app/mode wrong >/dev/null
 page "Recover from a lost majority" 1
 page "Restore a backup"
-sed -i 's/data-2/data-3/' values.yaml
+use_archive restored
 page "Recover from a lost majority" 3
 write
 check_cluster 3
@@ -122,7 +120,7 @@ kubectl delete pvc --all >/dev/null
 
 if ! is_rendered; then
     step "a restore from a wrong URL starts no member"
-    helm install etcd "$CHART" -f values.yaml --set restore.enabled=true,existingCluster=false,persistence.directory=data \
+    helm install etcd "$CHART" -f values.yaml --set restore.enabled=true,existingCluster=false \
         --set archive.url=s3://backups/wrong >/dev/null
     eventually prints 'there is no archive at this URL' kubectl logs etcd-0 -c check-archive
     helm uninstall etcd >/dev/null
@@ -133,7 +131,6 @@ step "restore from the archive"
 page "Restore from the archive"
 check_cluster 3
 is_rendered || refuses 'To restore again' helm upgrade etcd "$CHART" --reuse-values --set restore.revision=2
-set_value "persistence: {size: 16Gi}"
 write
 upgrade -f values.yaml
 stop_writer

@@ -77,7 +77,6 @@ check_cluster 3
 stop_writer
 refuses 'Keep persistence.size=8Gi' upgrade --set persistence.size=7Gi
 refuses 'Keep tls.peer.enabled' upgrade --set tls.peer.enabled=true,tls.peer.existingSecret=peer
-refuses 'only when maintenance ends' upgrade --set existingCluster=true,persistence.directory=other
 refuses 'while they are stopped' upgrade --set replicaCount=1,maintenance=etcd-0
 refuses 'new release without claims' upgrade --set restore.enabled=true,archive.url=s3://a/b,archive.keySecret=key
 

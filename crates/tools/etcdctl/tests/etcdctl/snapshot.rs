@@ -94,6 +94,26 @@ fn snapshot_restore_reads_standard_input_and_checks_its_hash() {
 }
 
 #[test]
+fn set_aside_renames_only_the_directory_of_a_stopped_member() {
+    let (_runtime, mut server, _) = server();
+    let data_dir = server.data_dir().to_owned();
+    let set_aside = || {
+        let mut etcdutl = Command::new(tools::ours().with_file_name("etcdutl"));
+        etcdutl
+            .args(["set-aside", "--data-dir"])
+            .arg(&data_dir)
+            .output()
+            .unwrap()
+    };
+    assert!(String::from_utf8_lossy(&set_aside().stderr).contains("another process is using"));
+    server.kill();
+    let aside = String::from_utf8(set_aside().stdout).unwrap();
+    assert!(std::path::Path::new(aside.trim()).join("member/wal").exists() && !data_dir.exists());
+    let again = set_aside();
+    assert!(again.status.success() && again.stdout.is_empty());
+}
+
+#[test]
 fn commands_of_3_5_that_have_moved_run_with_a_warning() {
     let (runtime, mut server, endpoint) = server();
     let directory = server.directory().to_owned();
