@@ -6,10 +6,12 @@
 //! |---|---|
 //! | no linearizable read lacks an acknowledged write while a member that has it can be reached | `ledger` |
 //! | no member removes an acknowledged write from its disk | `checks` |
-//! | every member serves, or says why not | `checks` |
+//! | every member serves, or says why not, and none serves once it knows of its removal | `checks` |
+//! | beside a healthy quorum, puts and watches work at every member that clients would choose | `checks` |
 //! | where Go's etcd alone serves with all acknowledged writes, so does Keelson | `yardstick` |
 //! | following the printed advice ends in a healthy cluster | `repair` |
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -41,16 +43,22 @@ mod yardstick;
 /// The number of log lines of each member in the report of a failure.
 const REPORTED_LINES: usize = 12;
 
+/// How much was checked, and how often each excuse has applied.
+type Counts = BTreeMap<String, usize>;
+
 /// Runs the sequences of these seeds, `parallel` at a time. Prints the report of each one that fails.
 pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Result<(), String> {
     let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    let compared = AtomicUsize::new(0);
+    let counts = Mutex::new(Counts::new());
     let work = || {
         // The sequences of a thread use the same ports, because tests have too few for all.
         let ports: SitePorts = std::array::from_fn(|_| Ports::free());
         while let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
             let result = run_sequence(tools, &Plan::new(*seed, with_go), with_go, ports);
-            compared.fetch_add(*result.as_ref().unwrap_or(&0), Ordering::Relaxed);
+            for (name, count) in result.iter().flatten() {
+                let mut counts = counts.lock().expect("no thread panics with the lock");
+                *counts.entry(name.clone()).or_default() += count;
+            }
             if let Err(report) = result {
                 let report = format!("seed {seed}{}: {report}", if with_go { " with Go" } else { "" });
                 println!("\n{report}");
@@ -66,8 +74,8 @@ pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Resu
             scope.spawn(work);
         }
     });
-    if with_go {
-        println!("\n{} observations were compared with etcd", compared.into_inner());
+    for (name, count) in counts.into_inner().expect("no thread panics with the lock") {
+        println!("{count:7} {name}");
     }
     let mut failed = failed.into_inner().expect("no thread panics with the lock");
     failed.sort_unstable();
@@ -84,8 +92,7 @@ pub fn run(tools: &Tools, seeds: &[u64], with_go: bool, parallel: usize) -> Resu
     ))
 }
 
-/// Returns the number of observations that were compared with etcd.
-fn run_sequence(tools: &Tools, plan: &Plan, with_go: bool, ports: SitePorts) -> Result<usize, String> {
+fn run_sequence(tools: &Tools, plan: &Plan, with_go: bool, ports: SitePorts) -> Result<Counts, String> {
     LocalSet::new().block_on(&trial::runtime()?, async {
         let mut served = Served::new();
         if with_go {
@@ -94,17 +101,39 @@ fn run_sequence(tools: &Tools, plan: &Plan, with_go: bool, ports: SitePorts) -> 
         let mut site = Site::new(tools, plan, ports, false)?;
         let ended = make_mistakes_and_repair(&mut site, plan, &served).await;
         site.faults.extend(ended.err());
-        if site.faults.is_empty() {
-            Ok(served.len())
-        } else {
-            Err(report(plan, &site))
+        let ledger = site.ledger.borrow();
+        if ledger.checked_reads == 0 {
+            site.faults
+                .push("no read after the first mistake had an earlier write".into());
         }
+        if !site.faults.is_empty() {
+            return Err(report(plan, &site));
+        }
+        let checked = [
+            ("sequences passed", 1),
+            ("reads had earlier writes", ledger.checked_reads),
+            (
+                "endpoints were checked beside a healthy quorum",
+                site.client_checks,
+            ),
+            ("observations were compared with etcd", served.len()),
+        ];
+        let mut counts = Counts::from(checked.map(|(name, count)| (name.to_owned(), count)));
+        for excuse in ledger.excuses() {
+            *counts
+                .entry(format!("reads lacked writes, with the excuse {excuse:?}"))
+                .or_default() += 1;
+        }
+        Ok(counts)
     })
 }
 
 async fn make_mistakes_and_repair(site: &mut Site, plan: &Plan, served: &Served) -> Result<(), String> {
     let mut yardstick = Yardstick::new(plan.size);
     for (number, step) in plan.steps.iter().enumerate() {
+        if number == plan.first_mistake {
+            site.ledger.borrow_mut().checked_reads = 0;
+        }
         yardstick.follow(site, step);
         site.carry_out(step).await?;
         site.ledger.borrow().check_reads()?;

@@ -1,8 +1,12 @@
-//! Checks disks and members. The [ledger](super::ledger) checks reads, and [repair](super::repair) the advice.
+//! Checks disks, members and endpoints. The [ledger](super::ledger) checks reads, and [repair](super::repair) the advice.
 
 use std::time::Instant;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use grpc::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use serde_json::Value;
 use testkit::http;
 use tokio::time::{sleep, timeout};
@@ -11,6 +15,7 @@ use super::ledger::Writes;
 use super::logs;
 use super::machine::Machine;
 use super::site::{POLL_INTERVAL, Site, TIMEOUT};
+use crate::grpc_client::{channel, is_ready_for_grpc};
 
 /// A search can miss a file that a member renames, so a write is lost only if this many searches miss it.
 const SEARCHES: usize = 3;
@@ -64,6 +69,11 @@ pub async fn check_members(site: &mut Site) {
 
 async fn serves_or_explains(machine: &mut Machine) -> Result<(), String> {
     let (member, deadline) = (machine.member, Instant::now() + TIMEOUT / 4);
+    if machine.has_served_after_removal() {
+        return Err(format!(
+            "{member} has acknowledged writes after it had learned of its removal"
+        ));
+    }
     loop {
         if let Some(status) = machine.exit_status() {
             return if status.code().is_some() && logs::explains_exit(&machine.log()) {
@@ -82,6 +92,67 @@ async fn serves_or_explains(machine: &mut Machine) -> Result<(), String> {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Checks that a client with all endpoints can write and watch, if most members serve as one cluster. It sends
+/// its calls to any member that accepts its connection, and passes over only those that report no leader.
+pub async fn check_endpoints(site: &mut Site) {
+    let has_quorum = |site: &Site| {
+        let branches: Vec<_> = site.machines.iter().filter_map(Machine::serving).collect();
+        let count = |branch| branches.iter().filter(|it| *it == branch).count();
+        branches
+            .iter()
+            .any(|branch| count(branch) > site.machines.len() / 2)
+    };
+    if !has_quorum(site) {
+        return;
+    }
+    let check = async |machine: &Machine| {
+        let deadline = Instant::now() + TIMEOUT / 4;
+        while is_ready_for_grpc(machine.ports.at(machine.ports.client)).await && has_quorum(site) {
+            let problem = match timeout(TIMEOUT / 20, watch_a_write(machine)).await {
+                Ok(Ok(())) if machine.serving().is_some() => break,
+                Ok(Err(status)) if status.message() == "etcdserver: no leader" => break,
+                Ok(Ok(())) => "puts fail".to_owned(),
+                Ok(Err(status)) => format!("a watch fails with {status}"),
+                Err(_) => "a watch gets neither an event nor an error".to_owned(),
+            };
+            if Instant::now() > deadline {
+                return Some(format!(
+                    "{} accepts clients beside a healthy quorum, but {problem}",
+                    machine.member
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        None
+    };
+    let faults = join_all(site.machines.iter().filter(|it| !it.settings.is_go).map(check)).await;
+    site.client_checks += faults.len();
+    site.faults.extend(faults.into_iter().flatten());
+}
+
+/// Waits for the next write, with a watch that requires a leader.
+async fn watch_a_write(machine: &Machine) -> Result<(), tonic::Status> {
+    let create = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            ..WatchCreateRequest::default()
+        })),
+    };
+    let mut request = tonic::Request::new(stream::iter([create]).chain(stream::pending()));
+    request
+        .metadata_mut()
+        .insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
+    let mut watches = WatchClient::new(channel(machine.ports.at(machine.ports.client)));
+    let mut responses = watches.watch(request).await?.into_inner();
+    while let Some(response) = responses.message().await? {
+        if !response.events.is_empty() {
+            return Ok(());
+        }
+    }
+    Err(tonic::Status::unavailable("the stream has ended"))
 }
 
 /// The reason that `/health` gives on the metrics port. `None` if the member is healthy, or does not respond.

@@ -3,15 +3,8 @@
 //! Mistakes make lineages branch. The ledger does not ask the members which branch they are on: clients leave
 //! *marks* in the store, and each response has those of its [`Branch`].
 //!
-//! A read must have an earlier write if a *witness* can be reached: a running member that has the write. The
-//! exceptions are these:
-//!
-//! * The operator has ordered a new beginning from data that lacks the write.
-//! * The write is of another branch, and the read is not of an accidental lineage that was founded later.
-//! * That lineage has several voters, and the witness was not running when the reader started. Nothing stops such a cluster.
-//! * The flags of the members name another cluster than that of the write, or the witness was restored for other founders.
-//! * Old copies of data directories may have formed a quorum without the write, or without a write that the reader has.
-//!   No member can be sure to detect that.
+//! A read must have an earlier write if a *witness* can be reached: a running member that has the write.
+//! [`Excuse`] lists all exceptions, and a run counts how often each applies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -70,6 +63,8 @@ struct Process {
     shown: BTreeMap<Number, Duration>,
     /// The first and the last time at which its peer port responded.
     reachable: Option<(Duration, Duration)>,
+    /// The time of its first acknowledged write.
+    first_write: Option<Duration>,
     /// The branch and the time of its last acknowledged write.
     last_write: Option<(Branch, Duration)>,
 }
@@ -91,8 +86,30 @@ pub struct Read {
     pub writes: Writes,
 }
 
+/// A reason for which a read may lack an acknowledged write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Excuse {
+    /// The operator has ordered a new beginning from data that lacks the write.
+    Ordered,
+    /// Old copies of data directories may have formed a quorum without the write, or without a write that the
+    /// reader has. No member can be sure to detect that.
+    OldQuorum,
+    /// No member with the write had been running for [`MEETING_TIME`], except on a copy or as a cluster of one.
+    NoWitness,
+    /// The write is of another branch, and the read is not of an accidental lineage that was founded later.
+    OtherBranch,
+    /// The flags of the members name another cluster than that of the write, or the witness was restored for
+    /// other founders.
+    OtherCluster,
+    /// The witness was not running when the reader started, and the reader's cluster is not one that may be
+    /// stopped: it has several voters, or it has data and the witness has no quorum.
+    NotStopped,
+}
+
 #[derive(Debug, Default)]
 pub struct Ledger {
+    /// The reads that have had an earlier write.
+    pub checked_reads: usize,
     last_number: Number,
     writes: BTreeMap<Number, Write>,
     /// The marks of new beginnings that the operator ordered, each with the writes that it must keep.
@@ -120,6 +137,7 @@ impl Ledger {
             last_read: Writes::new(),
             shown: BTreeMap::new(),
             reachable: None,
+            first_write: None,
             last_write: None,
         });
         ProcessId(self.processes.len() - 1)
@@ -211,6 +229,7 @@ impl Ledger {
     pub fn record_write(&mut self, process: ProcessId, number: Number, branch: Branch, now: Duration) {
         let process = &mut self.processes[process.0];
         process.shown.entry(number).or_insert(now);
+        process.first_write.get_or_insert(now);
         process.last_write = Some((branch.clone(), now));
         let write = Write {
             acknowledged: now,
@@ -226,6 +245,7 @@ impl Ledger {
             .writes
             .iter()
             .filter(|(_, write)| write.acknowledged < read.begin);
+        self.checked_reads += usize::from(earlier.clone().any(|(number, _)| writes.contains(number)));
         let missing: Writes = earlier
             .map(|(number, _)| *number)
             .filter(|it| !writes.contains(it))
@@ -280,7 +300,7 @@ impl Ledger {
     /// Describes the first read that lacks a write which it must have.
     pub fn check_reads(&self) -> Result<(), String> {
         for (read, missing) in &self.incomplete {
-            let witnessed = |number: &Number| Some((*number, self.witness(read, *number)?));
+            let witnessed = |number: &Number| Some((*number, self.witness(read, *number).ok()?));
             let mut lacking = missing.iter().filter_map(witnessed);
             if let Some((number, witness)) = lacking.next() {
                 let write = &self.writes[&number];
@@ -302,8 +322,20 @@ impl Ledger {
         Ok(())
     }
 
+    /// The excuses of the reads that lack writes. Each is listed once for a read.
+    pub fn excuses(&self) -> Vec<Excuse> {
+        let of_read = |(read, missing): &(Read, Writes)| {
+            BTreeSet::from_iter(
+                missing
+                    .iter()
+                    .filter_map(|number| self.witness(read, *number).err()),
+            )
+        };
+        self.incomplete.iter().flat_map(of_read).collect()
+    }
+
     /// A process because of which the read must have this write.
-    fn witness(&self, read: &Read, number: Number) -> Option<&Process> {
+    fn witness(&self, read: &Read, number: Number) -> Result<&Process, Excuse> {
         let write = &self.writes[&number].branch;
         let mut orders = read
             .branch
@@ -311,28 +343,49 @@ impl Ledger {
             .difference(&write.marks)
             .filter_map(|it| self.orders.get(it));
         let is_same_founding = read.branch.founding == write.founding;
-        if orders.any(|kept| !kept.contains(&number)) || is_same_founding && self.outvoted.contains(&number) {
-            return None;
+        if orders.any(|kept| !kept.contains(&number)) {
+            return Err(Excuse::Ordered);
+        }
+        if is_same_founding && self.outvoted.contains(&number) {
+            return Err(Excuse::OldQuorum);
         }
         let reader = &self.processes[read.process.0];
-        let prevails = |witness: &Process| {
+        let excuse = |witness: &Process| {
+            let is_reader = std::ptr::eq(witness, reader);
+            let has_no_quorum = !is_reader && !witness.has_served_beside(reader, read);
             if is_same_founding {
-                let is_of_other_cluster =
-                    witness.data.has_other_founders && !witness.data.marks.is_subset(&read.branch.marks);
-                return write.marks.is_subset(&read.branch.marks) && !is_of_other_cluster;
+                // A quorum of old copies can repeat a term. Then raft does not see that the reader has other entries.
+                let mut outvoted = reader.data.writes.intersection(&self.outvoted);
+                let is_cluster_of_one = reader.data.is_isolated && !reader.start.lists_others;
+                return match () {
+                    () if !write.marks.is_subset(&read.branch.marks) => Some(Excuse::OtherBranch),
+                    () if witness.data.has_other_founders
+                        && !witness.data.marks.is_subset(&read.branch.marks) =>
+                    {
+                        Some(Excuse::OtherCluster)
+                    }
+                    () if outvoted.any(|it| !witness.had(*it, Duration::MAX)) => Some(Excuse::OldQuorum),
+                    () => (is_cluster_of_one && has_no_quorum).then_some(Excuse::NotStopped),
+                };
             }
             let marks = write.marks.union(&witness.data.marks);
             let orders = marks.filter(|it| self.orders.contains_key(*it));
             let began = orders.copied().chain(write.founding).max();
-            let is_later = read.branch.founding.is_none() || read.branch.founding > began;
             let was_asked = reader.data.writes.is_empty()
                 && witness
                     .reachable
                     .is_some_and(|(first, _)| first + MEETING_TIME <= reader.start.time);
-            let is_named = write.founding >= Some(self.disowned_before)
-                && !witness.data.has_other_founders
-                && (was_asked || !reader.start.lists_others);
-            is_later && (is_named || std::ptr::eq(witness, reader))
+            let goes_on = reader.start.lists_others || read.branch.founding.is_some() && has_no_quorum;
+            match () {
+                () if read.branch.founding.is_some() && read.branch.founding <= began => {
+                    Some(Excuse::OtherBranch)
+                }
+                () if is_reader => None,
+                () if write.founding < Some(self.disowned_before) || witness.data.has_other_founders => {
+                    Some(Excuse::OtherCluster)
+                }
+                () => (goes_on && !was_asked).then_some(Excuse::NotStopped),
+            }
         };
         // Only a member without data listens for others before it serves.
         let has_met = |other: &Process| {
@@ -340,21 +393,30 @@ impl Ledger {
                 && other.was_reachable(read)
                 && (reader.data.writes.is_empty() || reader.was_reachable(read))
         };
-        let processes = self.processes.iter().enumerate();
-        let reached = processes.filter(|(id, process)| *id == read.process.0 || has_met(process));
-        let mut reached = reached.map(|(_, process)| process);
-        // A quorum of old copies can repeat a term. Then raft does not see that the reader has other entries.
-        let has_outvoted_reader = |witness: &Process| {
-            let mut outvoted = reader.data.writes.intersection(&self.outvoted);
-            is_same_founding && outvoted.any(|it| !witness.had(*it, Duration::MAX))
-        };
-        reached.find(|it| it.had(number, read.begin) && prevails(it) && !has_outvoted_reader(it))
+        let processes = self.processes.iter();
+        let reached = processes.filter(|it| std::ptr::eq(*it, reader) || has_met(it));
+        let mut found = Excuse::NoWitness;
+        for witness in reached.filter(|it| it.had(number, read.begin)) {
+            match excuse(witness) {
+                None => return Ok(witness),
+                Some(excuse) => found = excuse,
+            }
+        }
+        Err(found)
     }
 }
 
 impl Process {
     fn had(&self, number: Number, time: Duration) -> bool {
         self.data.writes.contains(&number) || self.shown.get(&number).is_some_and(|shown| *shown < time)
+    }
+
+    /// Whether it has acknowledged writes for `MEETING_TIME` while the reader ran, and before the read.
+    fn has_served_beside(&self, reader: &Process, read: &Read) -> bool {
+        let (Some(first), Some((_, last))) = (self.first_write, &self.last_write) else {
+            return false;
+        };
+        first.max(reader.start.time) + MEETING_TIME <= read.begin.min(*last)
     }
 
     /// Whether it could be reached during the read, and for `MEETING_TIME` before.
@@ -436,7 +498,11 @@ mod tests {
         ledger.record_write(b, 2, founded(2), secs(11));
         assert!(read(&mut ledger, a, 15, founded(1), &[1]));
         assert!(ledger.must_be_kept(2));
-        assert!(!read(&mut ledger, b, 15, founded(2), &[2]));
+        assert!(read(&mut ledger, b, 15, founded(2), &[2]));
+        assert_eq!(ledger.excuses(), [Excuse::OtherBranch, Excuse::NotStopped]);
+        assert_eq!(ledger.checked_reads, 2);
+        ledger.record_write(a, 3, founded(1), secs(16));
+        assert!(ledger.check_reads().is_err(), "the older one has a quorum");
     }
 
     #[test]

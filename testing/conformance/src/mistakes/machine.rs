@@ -31,7 +31,7 @@ const FLAGS: [&str; 3] = [
     "--election-timeout=500",
     "--strict-reconfig-check=false",
 ];
-const KEELSON_FLAGS: [&str; 1] = ["--auto-replace-delay=500ms"];
+const REPLACE_SOON: &str = "--auto-replace-delay=500ms";
 const SHORT_LOG_FLAGS: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
 
 /// The names of directories on the disk.
@@ -54,6 +54,8 @@ pub struct Settings {
     pub state: ClusterState,
     pub data_dir: &'static str,
     pub forces_new_cluster: bool,
+    /// Whether it has the default of `--auto-replace-delay`.
+    pub is_replaced_late: bool,
     /// The ports in its advertised URLs. Only a twin listens on others.
     pub advertised: Ports,
 }
@@ -134,7 +136,7 @@ impl Machine {
             time: self.epoch.elapsed(),
             lists_others: settings.initial_cluster.contains(','),
         };
-        self.settings.forces_new_cluster = false;
+        (self.settings.forces_new_cluster, self.settings.is_replaced_late) = (false, false);
         let data = self.saved_data()?;
         server.spawn()?;
         let id = self.ledger.borrow_mut().start(self.member, data, start);
@@ -162,8 +164,8 @@ impl Machine {
     fn flags(&self) -> Vec<String> {
         let settings = &self.settings;
         let mut flags = FLAGS.to_vec();
-        if !settings.is_go {
-            flags.extend(KEELSON_FLAGS);
+        if !settings.is_go && !settings.is_replaced_late {
+            flags.push(REPLACE_SOON);
         }
         if settings.has_short_log {
             // The second flag is newer than the reference.
@@ -242,6 +244,16 @@ impl Machine {
         let process = self.process.as_ref().filter(|it| it.directory.is_some())?;
         let (branch, time) = self.ledger.borrow().last_write(process.id)?.clone();
         (self.epoch.elapsed() < time + SERVING_TIME).then_some(branch)
+    }
+
+    /// Whether the last process has begun to serve after it had learned of its removal, and has acknowledged a write.
+    pub fn has_served_after_removal(&self) -> bool {
+        let has_written = |process: &Process| self.ledger.borrow().last_write(process.id).is_some();
+        let mut after = self
+            .log()
+            .into_iter()
+            .skip_while(|line| !line.contains("permanently removed"));
+        self.process.as_ref().is_some_and(has_written) && after.any(|line| line.contains("ready to serve"))
     }
 
     /// Whether this member serves, and its last read had these writes.

@@ -22,6 +22,8 @@ pub struct Plan {
     /// Whether members have a JWT key and a Unix socket, which a confined process can't open again.
     pub has_outside_files: bool,
     pub steps: Vec<Step>,
+    /// The number of the first step after those that build the cluster.
+    pub first_mistake: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,10 +40,13 @@ enum Mistake {
     GoInBetween,
     DamagedLog,
     FoundAgain,
+    RemovedReturn,
+    FirstBootsEmpty,
+    Rollout,
 }
 
 /// The mistakes that have more variants are listed twice.
-const MISTAKES: [Mistake; 16] = [
+const MISTAKES: [Mistake; 19] = [
     Mistake::Wipe,
     Mistake::Wipe,
     Mistake::CopyToAnother,
@@ -58,6 +63,9 @@ const MISTAKES: [Mistake; 16] = [
     Mistake::DamagedLog,
     Mistake::FoundAgain,
     Mistake::FoundAgain,
+    Mistake::RemovedReturn,
+    Mistake::FirstBootsEmpty,
+    Mistake::Rollout,
 ];
 
 const SIZES: [usize; 8] = [1, 2, 3, 3, 3, 3, 4, 5];
@@ -70,19 +78,25 @@ impl Plan {
         let has_short_log = planner.random.random_bool(0.4);
         let has_outside_files = planner.random.random_bool(0.3);
         let is_migrated = !in_go.is_empty() && planner.exposed == planner.all && planner.all.len() > 1;
-        if is_migrated {
-            planner.migrate_all();
+        let mut mistakes = Vec::new();
+        if is_migrated && planner.all.len() > 2 && planner.random.random_bool(0.25) {
+            planner.migrate_members_that_differ();
+        } else {
+            if is_migrated {
+                planner.migrate_all();
+            }
+            for number in 0..planner.random.random_range(2..=3) {
+                planner.add_mistake(number == 0);
+            }
+            mistakes = std::mem::take(&mut planner.steps);
+            planner.set_up(&mistakes, &in_go);
         }
-        for _ in 0..planner.random.random_range(2..=3) {
-            planner.add_mistake();
-        }
-        let mistakes = std::mem::take(&mut planner.steps);
-        planner.set_up(&mistakes, &in_go);
         Plan {
             size: planner.all.len(),
             in_go,
             has_short_log,
             has_outside_files,
+            first_mistake: planner.steps.len(),
             steps: [planner.steps, mistakes].concat(),
         }
     }
@@ -186,18 +200,46 @@ impl Planner {
         self.steps.push(Step::Observe);
     }
 
-    fn add_mistake(&mut self) {
+    /// No mistake follows, because what a member copies from another one would then depend on chance.
+    fn migrate_members_that_differ(&mut self) {
+        let (all, differing) = (self.all.clone(), self.pick(&self.all.clone(), 1)[0]);
+        let how = Restore {
+            is_by_go: true,
+            has_new_token: false,
+            updates_flags: true,
+        };
+        self.steps.extend([
+            Step::Found(all.clone()),
+            Step::SaveBackup,
+            Step::Pause,
+            Step::SaveLaterBackup,
+            Step::Kill(all.clone()),
+            Step::RestoreAll(how),
+            Step::RestoreLater(differing),
+            Step::Start(all.clone()),
+            Step::AwaitServing(all),
+        ]);
+        self.migrate_all();
+        self.steps.extend([Step::Observe, Step::Observe]);
+    }
+
+    fn add_mistake(&mut self, is_first: bool) {
+        let may_hit_all = self.exposed == self.all && self.in_go.is_empty();
         let mistake = loop {
             match MISTAKES[self.random.random_range(0..MISTAKES.len())] {
                 Mistake::GoInBetween if !self.with_go => {}
                 Mistake::CopyToAnother if self.all.len() == 1 => {}
                 Mistake::DamagedLog if self.all.len() < 3 => {}
-                Mistake::FoundAgain if self.exposed != self.all || !self.in_go.is_empty() => {}
+                Mistake::FoundAgain if !may_hit_all => {}
+                Mistake::RemovedReturn | Mistake::FirstBootsEmpty if !may_hit_all || self.all.len() < 3 => {}
+                // Only a healthy cluster is known to stop it.
+                Mistake::Rollout if !may_hit_all || !is_first || self.all.len() == 1 => {}
                 mistake => break mistake,
             }
         };
         let count = match mistake {
             Mistake::CopyToAnother | Mistake::Twin | Mistake::ForceNewCluster | Mistake::DamagedLog => 1,
+            Mistake::Rollout => self.all.len(),
             _ if self.random.random_bool(0.4) => 1,
             _ => self.random.random_range(1..=self.exposed.len()),
         };
@@ -243,11 +285,26 @@ impl Planner {
             }
             Mistake::DamagedLog => self.restart(&victims, Step::DamageLog),
             Mistake::FoundAgain => self.found_again(),
+            Mistake::RemovedReturn => self.start_alone(victims[0], Step::ForceNewCluster),
+            Mistake::FirstBootsEmpty => self.start_alone(Member(0), Step::Wipe),
+            Mistake::Rollout => self
+                .steps
+                .extend([Step::RollOutWithoutVolumes, Step::Stop(victims)]),
         }
         self.steps.extend([Step::Start(self.all.clone()), Step::Observe]);
         if mistake == Mistake::Twin {
             self.steps.push(Step::StopTwin);
         }
+    }
+
+    /// After a power failure, one member is changed and starts first. The others return together.
+    fn start_alone(&mut self, member: Member, change: impl Fn(Member) -> Step) {
+        self.steps.extend([
+            Step::Kill(self.all.clone()),
+            change(member),
+            Step::Start(vec![member]),
+        ]);
+        self.steps.extend([Step::Pause, Step::Pause, Step::Pause]);
     }
 
     fn copy_to_another(&mut self, to: Member, others: &[Member]) {
@@ -398,7 +455,7 @@ mod tests {
         let steps = plans.iter().flat_map(|plan| &plan.steps);
         assert_eq!(
             steps.map(std::mem::discriminant).collect::<HashSet<_>>().len(),
-            31
+            34
         );
         let sizes: BTreeSet<_> = plans.iter().map(|plan| plan.size).collect();
         assert_eq!(sizes, (1..=5).collect());

@@ -30,11 +30,17 @@ use crate::grpc_client::{channel, with_timeout};
 /// The ports of the largest cluster, and those of a twin.
 pub type SitePorts = [Ports; 6];
 
+/// The suffix of the second backup.
+const LATER: &str = ".later";
+
 const PAUSE: Duration = Duration::from_millis(600);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time for what must succeed. It takes a second or two, but more on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(40);
+
+/// The time for which a process has to live before a rollout goes on.
+const ROLLOUT_TIME: Duration = Duration::from_secs(10);
 
 pub struct Site {
     pub tools: Tools,
@@ -45,6 +51,8 @@ pub struct Site {
     pub journal: Vec<String>,
     /// The checks that have failed without ending the sequence.
     pub faults: Vec<String>,
+    /// The number of times that the endpoints were checked beside a healthy quorum.
+    pub client_checks: usize,
     /// Whether all members run Go's etcd, whatever the plan says. Then nothing is checked.
     is_go_only: bool,
     go_etcdutl: PathBuf,
@@ -82,6 +90,7 @@ impl Site {
                 state: ClusterState::New,
                 data_dir: DATA,
                 forces_new_cluster: false,
+                is_replaced_late: false,
                 advertised: ports[member.0],
             };
             let disk = directory.path().join(member.to_string());
@@ -94,6 +103,7 @@ impl Site {
             ledger,
             journal: Vec::new(),
             faults: Vec::new(),
+            client_checks: 0,
             is_go_only,
             go_etcdutl: tools.etcdutl.clone(),
             token,
@@ -153,6 +163,7 @@ impl Site {
                 sleep(MEETING_TIME + PAUSE).await;
                 self.check_disks()?;
                 checks::check_members(self).await;
+                checks::check_endpoints(self).await;
             }
             Step::SetState(member, state) => self[member].settings.state = state,
             Step::UseKeelson(member) => self[member].settings.is_go = self.is_go_only,
@@ -199,6 +210,17 @@ impl Site {
             Step::Linger(millis) => sleep(Duration::from_millis(millis)).await,
             Step::AwaitServing(ref members) => self.wait_until_serving(members).await?,
             Step::RestoreAll(how) => self.restore_all(how).await?,
+            Step::SaveLaterBackup => {
+                let (ports, path) = (self[Member(0)].ports, self.backup_path() + LATER);
+                etcdctl(&self.tools, ports.at(ports.client), &["snapshot", "save", &path]).await?;
+            }
+            Step::RestoreLater(member) => {
+                disks::remove(&self[member].data_dir())?;
+                let command = ["snapshot", "restore", &(self.backup_path() + LATER)];
+                self.create_data(true, &command, member, &self.members()).await?;
+                checks::accept_disk(&mut self[member])?;
+            }
+            Step::RollOutWithoutVolumes => self.roll_out_without_volumes().await?,
             Step::GiveUp { has_new_token } => {
                 self.token += if has_new_token { "-again" } else { "" };
                 self.new_beginning = Data::default();
@@ -212,6 +234,29 @@ impl Site {
             }
         }
         Ok(())
+    }
+
+    async fn roll_out_without_volumes(&mut self) -> Result<(), String> {
+        for member in self.members().into_iter().rev() {
+            self.stop(&[member]).await;
+            self.wipe(member)?;
+            self[member].settings.is_replaced_late = true;
+            self.start(&[member])?;
+            // The sequence is judged only by the last member, so a busy machine may take longer before that.
+            let is_last_with_data = member == Member(1);
+            let deadline = Instant::now() + if is_last_with_data { TIMEOUT } else { ROLLOUT_TIME };
+            while self[member].is_running() && Instant::now() < deadline {
+                sleep(POLL_INTERVAL).await;
+            }
+            if !self[member].is_running() {
+                self.note(format_args!("{member} has ended, so the rollout stops"));
+                return Ok(());
+            }
+            if is_last_with_data {
+                break;
+            }
+        }
+        Err("the rollout would empty the last member that has data".into())
     }
 
     /// Whether a member is a cluster of one by accident. Then it calls nobody, and never meets a copy of itself.

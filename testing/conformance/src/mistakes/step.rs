@@ -71,6 +71,12 @@ pub enum Step {
     AwaitServing(Vec<Member>),
     /// Restores the backup on all members, as etcd's manual says.
     RestoreAll(Restore),
+    /// Saves a second backup, which has more writes than the first.
+    SaveLaterBackup,
+    /// Restores that one on a member instead, so that its data differs from that of the others.
+    RestoreLater(Member),
+    /// Empties one member after the other, and goes on unless the new process ends, as without readiness probes.
+    RollOutWithoutVolumes,
     /// Decides to found the cluster again, without its data.
     GiveUp {
         has_new_token: bool,
@@ -172,6 +178,9 @@ impl fmt::Display for Step {
             Step::Linger(millis) => write!(f, "wait for {millis} ms"),
             Step::AwaitServing(members) => write!(f, "wait until {} serve", names(members)),
             Step::RestoreAll(how) => write!(f, "restore the backup on all members: {how:?}"),
+            Step::SaveLaterBackup => write!(f, "save a later backup"),
+            Step::RestoreLater(member) => write!(f, "restore the later backup on {member} instead"),
+            Step::RollOutWithoutVolumes => write!(f, "roll out members without volumes"),
             Step::GiveUp { has_new_token: true } => write!(f, "give up the cluster, and choose a new token"),
             Step::GiveUp { has_new_token: false } => write!(f, "give up the cluster"),
             Step::Refound(member, founders) => {

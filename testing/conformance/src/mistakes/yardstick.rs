@@ -42,7 +42,9 @@ impl Yardstick {
 
     fn note_step(&mut self, step: &Step) {
         match step {
-            Step::GiveUp { .. } => (self.intact, self.kept) = Default::default(),
+            Step::GiveUp { .. } | Step::RollOutWithoutVolumes => {
+                (self.intact, self.kept) = Default::default()
+            }
             Step::Refound(member, _) => drop(self.intact.insert(*member)),
             Step::RestoreAll(_) => self.kept.clear(),
             _ => self.intact.retain(|member| Some(*member) != step.victim()),

@@ -5,11 +5,12 @@
 use conformance::mistakes;
 use conformance::trial::{Trial, number};
 
-/// The seeds of an ordinary test run. They have a restored cluster, wiped members, a damaged log, a late mount, a partial
-/// restore, a new token, and a member that returns during a founding. None needs `faketime`.
-const SEEDS: &str = "1,10,13,16,122";
-/// These have a forced start beside Go's etcd, a forgotten member, and a restore by Go's `etcdutl` with more members.
-const SEEDS_WITH_GO: &str = "8,27,69";
+/// The seeds of an ordinary test run. They have a restored cluster, wiped members, a damaged log, a late mount,
+/// a partial restore, a new token, removed members that return together, a rollout without volumes, and a
+/// cluster of one with a member's address. None needs `faketime`.
+const SEEDS: &str = "75,116,170,304,331,361";
+/// These have a forgotten member, Go members that differ, and a forced start after a restore by Go's `etcdutl`.
+const SEEDS_WITH_GO: &str = "38,41,230";
 
 pub fn trials() -> Vec<Trial> {
     let trial = |name: &str, with_go: bool, usual: &'static str| {
