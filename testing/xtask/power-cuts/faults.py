@@ -72,12 +72,15 @@ class Faults:
 
     def expect_exit(self) -> None:
         if not self.member.has_exited(30):
-            raise Wrong("the member goes on after an error of its disk")
+            raise Wrong(f"the member goes on after an error of its disk: {self.member.last_words()}")
 
     def fail_write(self, disk: int) -> None:
         prefix = f"marked{self.round}"
         self.rig.ask("fail", disk, "w", 1, prefix + "/")
-        self.load.writes(self.member, 6, size=30_000, prefix=prefix, clients=1, may_fail=True)
+        failed = self.rig.ask("failed")
+        # On a busy machine, writes may time out before they reach the disk.
+        while self.rig.ask("failed") == failed and not self.member.has_exited(0.2):
+            self.load.writes(self.member, 6, size=30_000, prefix=prefix, clients=1, may_fail=True)
         self.expect_exit()
         self.go_on()
 
