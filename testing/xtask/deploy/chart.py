@@ -320,6 +320,7 @@ class Chart(unittest.TestCase):
         # The manifest keeps the names, labels and token that its released versions gave to objects and members.
         text = (REPOSITORY / "deploy/kubernetes/statefulset.yaml").read_text()
         text = re.sub(r"etcd-peers(\.\$\(POD_NAMESPACE\)\.svc)?:", "etcd-headless.default.svc.cluster.local:", text)
+        text = text.replace("WAIT_FOR_ALL_BOOTSTRAP_MEMBERS", "WAIT_FOR_ALL_FOUNDERS")
         plain = by_kind_and_name(text.replace("etcd-peers", "etcd-headless").replace("keelson-kubernetes", "etcd"))
         chart = render(f"{ARCHIVE},image.tag=latest")
         labels = r"/app\.kubernetes\.io/(instance|component)$"
