@@ -23,6 +23,7 @@
 {{- if and (not .Values.restore.enabled) (ne (include "keelson.restoreArguments" .) "[]") (not .Values.existingCluster) (not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) -}}
   {{- fail "restore.at, revision and history need restore.enabled=true. Without a restore, remove them, or set existingCluster=true." -}}
 {{- end -}}
+{{- if and .Values.service.nodePort (eq .Values.service.type "ClusterIP") }}{{ fail "service.nodePort needs another service.type." }}{{ end -}}
 {{- range $flag, $_ := .Values.config -}}
   {{- if not ($.Files.Lines "files/flags.txt" | has (trimPrefix "experimental-" $flag)) -}}
     {{- fail (printf "config.%s is no flag of the server. See `etcd --help`." $flag) -}}

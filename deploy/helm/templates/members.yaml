@@ -6,6 +6,7 @@ metadata: {name: {{ include "keelson.name" . }}-members}
 data:
   ETCD_INITIAL_CLUSTER_STATE: {{ ternary "existing" "new" .Values.existingCluster }}
   ETCD_INITIAL_CLUSTER: {{ include "keelson.members" (list . (ternary 5 .Values.replicaCount .Values.existingCluster)) }}
+  KEELSON_POSSIBLE_MEMBERS: {{ include "keelson.members" (list . 5) }}
   # A rollback to chart 0.4.0 reads these in a hook, as the last argument of `etcdctl member set`.
   {{- range list 1 3 }}
   shrink-to-{{ . }}: {{ gt (int $.Values.replicaCount) . | ternary "--timeout=80s" "--help" }}

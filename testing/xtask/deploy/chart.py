@@ -143,7 +143,7 @@ class Chart(unittest.TestCase):
 
     def test_objects_do_not_depend_on_the_cluster(self) -> None:
         running = {"StatefulSet/etcd": render("replicaCount=3")["StatefulSet/etcd"]}
-        claim = {"PersistentVolumeClaim/data-etcd-0": {"metadata": {}}}
+        claim: dict[str, Any] = {"PersistentVolumeClaim/data-etcd-0": {"metadata": {}}}
         for objects in [claim, claim | running]:
             for values in ["replicaCount=1", "replicaCount=5", "existingCluster=true"]:
                 self.assertEqual(template_among(objects, values).stdout, template(values).stdout)

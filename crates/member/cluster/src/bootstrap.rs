@@ -166,14 +166,14 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
         }
         let (context, config) = (&context, &*context.config);
         config.check_initial_cluster()?;
-        let mut stored = affiliation::load(config)?;
+        let (mut stored, seeking) = (affiliation::load(config)?, with_possible_members(context));
         let bootstrap = loop {
             let contact = match (stored.take(), founder(config)) {
                 (Some(affiliation), _) => Contact::Rejoin(affiliation),
-                (None, Some(founder)) if !finds_cluster(context, founder.id).await => {
+                (None, Some(founder)) if !finds_cluster(&seeking, config, founder.id).await => {
                     found_cluster(context, founder).await?
                 }
-                (None, _) => join_cluster(context).await?,
+                (None, _) => join_cluster(&seeking).await?,
             };
             match contact {
                 Contact::Start(bootstrap) => break bootstrap,
@@ -311,10 +311,20 @@ fn parse_registrations(members: &[String]) -> Result<InitialCluster, BootstrapEr
     }
 }
 
+/// Replaces `--initial-cluster` by the list in `KEELSON_POSSIBLE_MEMBERS`, if there is one. While a chart scales down,
+/// the cluster lives in pods that the flag no longer lists.
+fn with_possible_members(context: &Context) -> Context {
+    let list = std::env::var("KEELSON_POSSIBLE_MEMBERS").ok();
+    let mut context = context.clone();
+    if let Some(members) = list.and_then(|list| parse_initial_cluster(&list).ok()) {
+        context.config = Arc::new(with_members(&context.config, members));
+    }
+    context
+}
+
 /// Whether a member with `--join-timeout` finds a cluster that was restored, or lacks the ID from its flags. All
 /// pods of a StatefulSet have the same flags, and those do not describe a cluster that has grown or shrunk.
-async fn finds_cluster(context: &Context, id: MemberId) -> bool {
-    let config = &*context.config;
+async fn finds_cluster(context: &Context, config: &Config, id: MemberId) -> bool {
     if config.join_timeout.is_none() {
         return false;
     }
@@ -322,7 +332,7 @@ async fn finds_cluster(context: &Context, id: MemberId) -> bool {
         wants_all: true,
         ..ReportQuery::before_start(context, RUNNING_TIMEOUT, false)
     };
-    let (urls, mut reminder) = (other_peer_urls(config), Reminder::new(Instant::now()));
+    let (urls, mut reminder) = (other_peer_urls(&context.config), Reminder::new(Instant::now()));
     loop {
         let received = query.send(&urls).await;
         let reports = || {

@@ -71,6 +71,21 @@ prints '^etcd_server_quota_backend_bytes 3(e\+09|0{9})$' curl -fsS "http://etcd-
 stop_writer
 equal "$(kubectl get events --field-selector reason=FailedPreStopHook -o name | grep -c etcd-0 || true)" 0
 
+step "down to one, while that one is away and loses its volume"
+start_writer "http://etcd.$namespace.svc.cluster.local:2379"
+take_away etcd-0
+kubectl delete pvc data-etcd-0 --wait=false >/dev/null
+begin_upgrade --set replicaCount=1
+bring_back etcd-0
+eventually prints 'has lost its data' kubectl logs etcd-0
+upgrade
+wait_for_deletion etcd-{1,2}
+check_cluster 1
+equal "$(kubectl logs etcd-0 | grep -c 'gives up the empty' || true)" 0
+upgrade --set replicaCount=3
+stop_writer
+check_cluster 3
+
 step "two volumes are lost while the third pod is away"
 # All stop first, because a new pod would learn of the cluster from an old one.
 take_away etcd-{0,1,2}
