@@ -246,6 +246,5 @@ fn store_options(rng: &mut Rng) -> store::Options {
         tail_bytes: rng.pick(&[0, 1, 8]) * segment_bytes,
         // Half of the most that a full disk has left.
         disk_reserve: 8 << 10,
-        ..store::Options::default()
     }
 }

@@ -110,7 +110,7 @@ pub enum Reason {
     /// The cluster is running, and has removed the member. It may have added it again under another ID.
     Removed(Option<MemberId>),
     /// It has the data of a member that is running at these URLs. Its own URLs may belong to another member.
-    RunsAlready(Vec<String>, Option<MemberId>),
+    RunsAlready(Box<[String]>, Option<MemberId>),
     /// It has no data, and the flags of the member with this ID, which is running.
     IdIsAlive(MemberId),
 }
@@ -241,7 +241,7 @@ impl PeerReport {
         let is_own_process =
             self.is_at_recorded_url && self.id.or(self.reporter()).is_none_or(|id| id == own.id);
         let owner = self.owner_of_urls.filter(|owner| *owner != own.id);
-        is_own_process.then(|| Reason::RunsAlready(own.peer_urls.clone(), owner))
+        is_own_process.then(|| Reason::RunsAlready(own.peer_urls.clone().into(), owner))
     }
 }
 
@@ -518,8 +518,14 @@ mod tests {
         let exchanged = report(vec![member(3, "http://old", true), member(4, "http://c", true)]);
         for (id, expected) in [
             (Some(MemberId(4)), Ok(true)),
-            (Some(C), Err(Reason::RunsAlready(old.clone(), Some(MemberId(4))))),
-            (None, Err(Reason::RunsAlready(old.clone(), Some(MemberId(4))))),
+            (
+                Some(C),
+                Err(Reason::RunsAlready(old.clone().into(), Some(MemberId(4)))),
+            ),
+            (
+                None,
+                Err(Reason::RunsAlready(old.clone().into(), Some(MemberId(4)))),
+            ),
         ] {
             let at_old_url = PeerReport {
                 id,
@@ -540,7 +546,7 @@ mod tests {
         };
         assert_eq!(
             verdict(LocalData::UrlsChanged, &[current, at_recorded_url]),
-            Err(Reason::RunsAlready(old, None)),
+            Err(Reason::RunsAlready(old.into(), None)),
             "even if it is not connected to the others"
         );
     }
@@ -557,7 +563,7 @@ mod tests {
         let own = at_old_url(vec![member(1, "http://a", true), member(3, "http://old", true)]);
         assert_eq!(
             verdict(LocalData::UrlsChanged, &[own]),
-            Err(Reason::RunsAlready(vec!["http://old".into()], None))
+            Err(Reason::RunsAlready(["http://old".into()].into(), None))
         );
     }
 
@@ -586,7 +592,7 @@ mod tests {
         for text in [
             refusal(Reason::DataLost(C)),
             refusal(Reason::FoundedAgain(C)),
-            refusal(Reason::RunsAlready(url(), Some(MemberId(4)))),
+            refusal(Reason::RunsAlready(url().into(), Some(MemberId(4)))),
         ] {
             assert!(text.contains("`etcdctl member remove "), "{text}");
             assert!(

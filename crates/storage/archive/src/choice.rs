@@ -247,7 +247,8 @@ mod tests {
     #[test]
     fn choice_of_a_history_follows_ties_and_fits() {
         let (first, second, other) = (name(1), name(2), (Tie::None, Contradicts));
-        let table: [(&str, &[(Tie, Fit)], Choice); 15] = [
+        type Histories<'a> = &'a [(Tie, Fit)];
+        let table: [(&str, Histories, Choice); 15] = [
             ("an empty archive", &[], Begin),
             ("a restart", &[(Recorded, Continues)], Continue(first)),
             (

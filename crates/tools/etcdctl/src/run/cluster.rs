@@ -9,6 +9,7 @@ use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::*;
 use proto::keelson::v1::progress_request::Job;
 
+use super::connection::is_not_ready;
 use super::context::{self, Context, no_arguments, one_argument, text};
 use super::keys::is_serializable;
 use super::{ids, moved, progress, replace_member, set_members};
@@ -41,27 +42,6 @@ async fn promote_when_ready(client: &Client, id: u64) -> Result<(), Failure> {
             Err(error) if is_not_ready(&error) => tokio::time::sleep(PROMOTE_PAUSE).await,
             Err(error) => return Err(error.into()),
         }
-    }
-}
-
-/// Whether a promotion failed because of the state of the learner or of the cluster, which may change.
-pub fn is_not_ready(error: &client::Error) -> bool {
-    use ErrorKind::*;
-    let temporary = [
-        LearnerNotReady,
-        NotEnoughStarted,
-        Unhealthy,
-        NoLeader,
-        Timeout,
-        TimeoutDueToLeaderFail,
-        TimeoutDueToConnectionLost,
-        TimeoutWaitAppliedIndex,
-        LeaderTransferTimeout,
-    ];
-    match error {
-        client::Error::Server { .. } => error.kind().is_some_and(|kind| temporary.contains(&kind)),
-        client::Error::Lost { .. } | client::Error::Unreachable(_) | client::Error::Deadline(_) => true,
-        _ => false,
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use client::{Cause, Client, Config, Error, HttpProxy, Unreachable};
 use tokio::time::{Instant, sleep, timeout};
+use types::ErrorKind;
 
 use super::context::print_log_line;
 use crate::advice::{connection_failure, with_creation_status};
@@ -43,10 +44,31 @@ pub async fn wait_for_login(config: &Config, limit: Duration) {
     let proxy = || HttpProxy::from_variables(|name| std::env::var(name).ok());
     while began.elapsed() < limit
         && let Err(error) = Client::connect_through(proxy(), config.clone()).await
-        && super::cluster::is_not_ready(&error)
+        && is_not_ready(&error)
     {
         eprintln!("etcdctl: {error}; still trying");
         sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Whether a promotion failed because of the state of the learner or of the cluster, which may change.
+pub fn is_not_ready(error: &Error) -> bool {
+    use ErrorKind::*;
+    let temporary = [
+        LearnerNotReady,
+        NotEnoughStarted,
+        Unhealthy,
+        NoLeader,
+        Timeout,
+        TimeoutDueToLeaderFail,
+        TimeoutDueToConnectionLost,
+        TimeoutWaitAppliedIndex,
+        LeaderTransferTimeout,
+    ];
+    match error {
+        Error::Server { .. } => error.kind().is_some_and(|kind| temporary.contains(&kind)),
+        Error::Lost { .. } | Error::Unreachable(_) | Error::Deadline(_) => true,
+        _ => false,
     }
 }
 

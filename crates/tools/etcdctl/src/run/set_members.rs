@@ -16,7 +16,7 @@ use proto::etcdserverpb::{
 };
 use types::ErrorKind;
 
-use super::cluster::is_not_ready;
+use super::connection::is_not_ready;
 use super::context::{Context, print, text};
 use super::members::{self, Responding};
 use crate::failure::{Failure, Status};
