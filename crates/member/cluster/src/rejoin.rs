@@ -84,6 +84,10 @@ pub async fn rejoin(
             Standing::TwoLineages => Step::Wait(Obstacle::TwoLineages),
             Standing::Unknown => Step::Wait(Obstacle::NoQuorum),
         };
+        // A replacement that has begun is finished, however slowly the others respond.
+        if driver.affiliation.proposed().is_some() || !is_second && step != Step::Wait(Obstacle::NoQuorum) {
+            replaceable_at = Instant::now();
+        }
         if let Step::Wait(obstacle) = step {
             let cure = match obstacle {
                 _ if reports.is_empty() => NO_RESPONSE.to_owned(),
@@ -92,9 +96,6 @@ pub async fn rejoin(
             };
             if context.waiting.set(&cure) {
                 tracing::info!(reason = cure, "waiting before this member is replaced");
-            }
-            if obstacle != Obstacle::NoQuorum && !is_second {
-                replaceable_at = Instant::now();
             }
             let exits = replaceable_at.elapsed() > exit_after;
             if exits || obstacle != Obstacle::Delay && reminder.is_due(Instant::now()) {

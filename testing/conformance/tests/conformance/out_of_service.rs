@@ -183,10 +183,12 @@ async fn exchange_addresses(tools: &Tools) -> Result<(), String> {
         server.ports = ports;
         server.set_member(MemberConfig::discovered(server.name(), ports));
     }
-    members.launch().await?;
-    for number in 0..=LAST {
-        let read = async || has_keys(tools, &members, number, "before\nkept\n").await;
-        eventually("each member serves", read).await?;
+    members.0.iter_mut().try_for_each(Server::spawn)?;
+    // The two can't reach each other until `member update`. So if one of them leads, the other has no leader.
+    let read = async || has_keys(tools, &members, LAST, "before\nkept\n").await;
+    eventually("the cluster serves", read).await?;
+    for server in &mut members.0 {
+        expect(server.try_exit_status()?.is_none(), &server.log_end())?;
     }
     Ok(())
 }
