@@ -114,6 +114,7 @@ fn limits() -> impl Strategy<Value = Limits> {
                 catch_up_revisions: revisions,
                 catch_up_watchers: watchers,
                 memory_bytes: memory,
+                revision_bytes: memory,
                 ..Limits::default()
             },
         )
