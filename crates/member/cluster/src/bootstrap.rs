@@ -170,7 +170,7 @@ pub fn begin(context: &Context) -> LocalBoxFuture<'_, Result<Bootstrap, Bootstra
         let bootstrap = loop {
             let contact = match (stored.take(), founder(config)) {
                 (Some(affiliation), _) => Contact::Rejoin(affiliation),
-                (None, Some(founder)) if !finds_cluster(&seeking, config, founder.id).await => {
+                (None, Some(founder)) if !finds_cluster(&seeking, config, &founder).await => {
                     found_cluster(context, founder).await?
                 }
                 (None, _) => join_cluster(&seeking).await?,
@@ -322,9 +322,9 @@ fn with_possible_members(context: &Context) -> Context {
     context
 }
 
-/// Whether a member with `--join-timeout` finds a cluster that was restored, or lacks the ID from its flags. All
+/// Whether a member with `--join-timeout` finds a cluster that was restored, or has other IDs than its flags give. All
 /// pods of a StatefulSet have the same flags, and those do not describe a cluster that has grown or shrunk.
-async fn finds_cluster(context: &Context, config: &Config, id: MemberId) -> bool {
+async fn finds_cluster(context: &Context, config: &Config, founder: &Bootstrap) -> bool {
     if config.join_timeout.is_none() {
         return false;
     }
@@ -348,7 +348,8 @@ async fn finds_cluster(context: &Context, config: &Config, id: MemberId) -> bool
             )
         };
         if let Some(report) = reports().find(|it| it.has_served()) {
-            return is_restored(report) || report.members.iter().all(|member| member.id != id);
+            let lacks_id = report.members.iter().all(|member| member.id != founder.id);
+            return is_restored(report) || lacks_id || report.cluster_id != founder.cluster_id;
         }
         let mut responding = received.without_data();
         responding.extend(reports().map(|it| it.url.clone()));
