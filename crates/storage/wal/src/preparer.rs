@@ -24,7 +24,7 @@ pub(crate) fn zeros(room: u64) -> &'static [u8] {
 }
 
 /// Creates the file of the next segment ahead of time, so that no append has to wait for it. All clones share
-/// the prepared file. Usable from any thread, but only by one at a time.
+/// the prepared file. Only one thread at a time may [prepare](Self::prepare) it.
 #[derive(Clone)]
 pub struct Preparer(Arc<PreparerState>);
 
@@ -33,6 +33,8 @@ struct PreparerState {
     dir: PathBuf,
     segment_bytes: u64,
     ready: Mutex<Option<Prepared>>,
+    /// Held while the file is created, filled a step further, or taken. It is locked before `ready`.
+    turn: Mutex<()>,
     /// Number of files created so far, which is part of the name of the next one.
     files_created: AtomicU64,
     /// Moving average of the size of synced writes.
@@ -55,6 +57,7 @@ impl Preparer {
             dir: dir.to_owned(),
             segment_bytes,
             ready: Mutex::new(None),
+            turn: Mutex::new(()),
             files_created: AtomicU64::new(0),
             write_bytes: AtomicU64::new(0),
             reserved_bytes: AtomicU64::new(0),
@@ -105,55 +108,68 @@ impl Preparer {
     ///
     /// # Errors
     /// Not fatal: the log creates the file itself when it needs one.
-    pub fn prepare(&self, next_step: impl FnMut() -> u64) -> io::Result<()> {
+    pub fn prepare(&self, mut next_step: impl FnMut() -> u64) -> io::Result<()> {
+        let turn = self.0.turn.lock();
         if self.is_ready() {
             return Ok(());
         }
-        let prepared = self.make(|file| self.fill_with_zeros(file, next_step))?;
+        // The log may take the file at once, because a full disk has no room for a second one.
+        let prepared = self.make()?;
+        let (path, file, mut filled) = (prepared.path.clone(), prepared.file.clone(), 0);
         *self.0.ready.lock() = Some(prepared);
+        drop(turn);
+        while filled < self.0.segment_bytes && self.needs_zeros() {
+            let zeros = zeros(next_step().clamp(1, self.0.segment_bytes - filled));
+            let _turn = self.0.turn.lock();
+            if !self.is_ready() {
+                break;
+            }
+            let written = file.write_at(&[IoSlice::new(zeros)], filled);
+            if let Err(error) = written.and_then(|()| file.sync_data()) {
+                *self.0.ready.lock() = None;
+                self.discard(&path);
+                return Err(error);
+            }
+            filled += zeros.len() as u64;
+            if let Some(ready) = &mut *self.0.ready.lock() {
+                ready.filled = filled;
+            }
+        }
         Ok(())
     }
 
-    /// Syncs each write. Returns the number of zeros.
-    fn fill_with_zeros(&self, file: &dyn File, mut next_step: impl FnMut() -> u64) -> io::Result<u64> {
-        let mut filled = 0;
-        while filled < self.0.segment_bytes && self.needs_zeros() {
-            let zeros = zeros(next_step().clamp(1, self.0.segment_bytes - filled));
-            file.write_at(&[IoSlice::new(zeros)], filled)?;
-            file.sync_data()?;
-            filled += zeros.len() as u64;
-        }
-        Ok(filled)
+    /// If the removal fails, the next start removes the file.
+    fn discard(&self, path: &Path) {
+        self.use_reserved(self.0.segment_bytes);
+        let _ = self.0.disk.remove(path);
     }
 
     /// Creates a file with reserved space. Removes it again if that fails.
-    fn make(&self, fill: impl FnOnce(&dyn File) -> io::Result<u64>) -> io::Result<Prepared> {
+    fn make(&self) -> io::Result<Prepared> {
         let number = self.0.files_created.fetch_add(1, Ordering::Relaxed);
         let path = self.0.dir.join(format!("next-{number}.tmp"));
         let file = self.0.disk.create(&path)?;
         // Counted first, so that the space never seems to be gone while it is being allocated.
         self.add_reserved(self.0.segment_bytes);
-        match file.allocate(self.0.segment_bytes).and_then(|()| fill(&*file)) {
-            Ok(filled) => Ok(Prepared { path, file, filled }),
-            Err(e) => {
-                self.use_reserved(self.0.segment_bytes);
-                // The file takes up space that is short now. If the removal fails too, the next start removes
-                // it.
-                let _ = self.0.disk.remove(&path);
-                Err(e)
-            }
-        }
+        file.allocate(self.0.segment_bytes)
+            .inspect_err(|_| self.discard(&path))?;
+        Ok(Prepared {
+            path,
+            file,
+            filled: 0,
+        })
     }
 
     /// Writes `content` to the prepared file, or to a new one, and makes it the segment at `path`. The file
     /// gets this name only when its content is durable. Also returns how many bytes were filled with zeros.
     pub(crate) fn finish(&self, path: &Path, content: &[IoSlice<'_>]) -> io::Result<(Arc<dyn File>, u64)> {
+        let _turn = self.0.turn.lock();
         let ready = self.0.ready.lock().take();
         let Prepared {
             path: tmp,
             file,
             filled,
-        } = ready.map_or_else(|| self.make(|_| Ok(0)), Ok)?;
+        } = ready.map_or_else(|| self.make(), Ok)?;
         if !file.try_lock()? {
             return Err(io::ErrorKind::ResourceBusy.into());
         }

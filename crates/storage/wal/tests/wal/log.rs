@@ -727,6 +727,29 @@ fn wal_writes_no_zeros_while_its_appends_are_large() {
 }
 
 #[test]
+fn log_takes_a_segment_that_is_still_being_filled_on_a_full_disk() {
+    let disk = disk();
+    let mut wal = create(&disk, OPTIONS);
+    let entries = [entry(1, 1, OPTIONS.segment_bytes as usize), entry(1, 2, 1000)];
+    let (preparer, mut pauses) = (wal.preparer(), 0);
+    let append_in_second_pause = || {
+        pauses += 1;
+        if pauses == 2 {
+            disk.set_capacity(Some(disk.used() + OPTIONS.segment_bytes / 2));
+            for entry in entries.chunks(1) {
+                wal.append(entry, None);
+                wal.sync().unwrap();
+            }
+        }
+        100
+    };
+    preparer.prepare(append_in_second_pause).unwrap();
+    assert_eq!(disk.list(dir()).unwrap().len(), 2);
+    drop(wal);
+    assert_eq!(open(&disk, OPTIONS).unwrap().1.entries, entries);
+}
+
+#[test]
 fn next_segment_is_prepared_in_the_steps_that_the_caller_chooses() {
     let options = Options {
         segment_bytes: 500_000,
