@@ -40,13 +40,10 @@ const SCENARIOS: [Scenario; 8] = [
     ("zeabur_templates_serve_the_ports_guide", templates_serve),
     ("zeabur_service_of_the_ports_pages_forms_a_cluster", ports_pages),
     ("zeabur_member_with_a_lost_volume_rejoins", lost_volume),
-    (
-        "zeabur_majority_with_lost_volumes_serves_no_empty_cluster",
-        lost_majority,
-    ),
+    ("zeabur_lost_majority_waits_and_is_recovered", lost_majority),
     ("zeabur_member_refuses_an_empty_password", empty_password),
     ("zeabur_outside_clients_reach_only_the_client_port", outside),
-    ("zeabur_members_fill_an_archive", archive),
+    ("zeabur_members_fill_an_archive_and_are_restored", archive),
 ];
 
 /// `lacks` says why the servers can't run on this machine, if so.
@@ -294,7 +291,25 @@ fn lost_volume(programs: &Programs) -> Outcome {
     play(programs, &project, &commands)
 }
 
+/// The README's command that begins with these words, for three members.
+fn command_of_readme(beginning: &str) -> Result<String, Failed> {
+    let readme = read("deploy/zeabur/README.md")?;
+    let found = Regex::new(&format!("{beginning}[^`]+"))?.find(&readme);
+    let command = found.ok_or(format!("the README lacks `{beginning}`"))?.as_str();
+    let members = &template("3")?["spec"]["services"][0]["spec"]["env"]["ETCD_INITIAL_CLUSTER"];
+    Ok(command.trim().replace("MEMBERS", &text(&members["default"])))
+}
+
 fn lost_majority(programs: &Programs) -> Outcome {
+    let with = |name, value| Ok::<_, Failed>(project("3")?.with_variable(name, value).settings()?);
+    let (forced, joining) = (
+        with("ETCD_FORCE_NEW_CLUSTER", "true")?,
+        with("ETCD_JOIN_TIMEOUT", "1h")?,
+    );
+    let (usual, add) = (
+        project("3")?.settings()?,
+        command_of_readme("etcdctl --endpoints")?,
+    );
     let commands = format!(
         "{THREE_MEMBERS}
         halt KILL etcd1 etcd2 etcd3
@@ -304,7 +319,21 @@ fn lost_majority(programs: &Programs) -> Outcome {
             await $name prints 'only when all members' curl http://$name:2381/health
             fails etcdctl --endpoints=$name:2379 --dial-timeout=1s --command-timeout=1s get key
         done
-        grep -r acknowledged volumes/etcd3
+
+        halt KILL etcd1 etcd2
+        {forced}
+        deploy etcd3
+        ready_members etcd3
+        halt TERM etcd3
+        {usual}
+        deploy etcd3
+        {joining}
+        deploy etcd1 etcd2
+        unset ETCDCTL_USER
+        {add} --password=\"${{root#root:}}\"
+        ready_members etcd1 etcd2
+        halt KILL etcd3
+        eventually prints acknowledged etcdctl --endpoints=etcd1:2379 --user=\"$root\" get key
         "
     );
     play(programs, &project("3")?, &commands)
@@ -363,9 +392,14 @@ fn archive(programs: &Programs) -> Outcome {
     let keys = fs::read_to_string(&key_file)?;
     let key = keys.lines().find(|line| line.starts_with("AGE-SECRET-KEY-"));
     let (key_file, bucket) = (key_file.display(), bucket.display());
-    let project = project("3")?
-        .with_variable("KEELSON_ARCHIVE_KEY", key.ok_or("no key")?)
-        .with_variable("ETCD_ARCHIVE_URL", &format!("file://{bucket}"));
+    let url = format!("file://{bucket}");
+    let archiving = || -> Result<Project, Failed> {
+        let project = project("3")?.with_variable("KEELSON_ARCHIVE_KEY", key.ok_or("no key")?);
+        Ok(project.with_variable("ETCD_ARCHIVE_URL", &url))
+    };
+    let restore = command_of_readme("etcdutl archive restore")?.replace("s3://BUCKET/PREFIX", &url);
+    let (project, restoring) = (archiving()?, archiving()?.with_command(&restore).settings()?);
+    let usual = project.settings()?;
     let commands = format!(
         "{THREE_MEMBERS}
         is_archived() {{
@@ -375,6 +409,22 @@ fn archive(programs: &Programs) -> Outcome {
         }}
         eventually is_archived
         fails grep -r acknowledged {bucket}
+
+        halt KILL etcd1 etcd2 etcd3
+        rm -r volumes/etcd?
+        {restoring}
+        for name in etcd1 etcd2 etcd3; do
+            launch $name
+            wait $(cat $name.pid)
+            grep Created $name.log
+            # The platform restarts a container that has ended.
+            launch $name
+            wait $(cat $name.pid)
+        done
+        {usual}
+        deploy etcd1 etcd2 etcd3
+        ready_members etcd1 etcd2 etcd3
+        eventually prints acknowledged etcdctl --endpoints=etcd1:2379 get key
         "
     );
     play(programs, &project, &commands)

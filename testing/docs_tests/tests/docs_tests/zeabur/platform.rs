@@ -64,6 +64,18 @@ impl Project {
         self
     }
 
+    /// Sets the start command of all services. Each has its own name in place of `etcd1`, except in lists.
+    pub fn with_command(mut self, command: &str) -> Self {
+        for service in &mut self.services {
+            let own = |word: &str| match word.contains(',') {
+                true => word.to_owned(),
+                false => word.replace("etcd1", &service.name),
+            };
+            service.spec["source"]["command"] = command.split_whitespace().map(own).collect();
+        }
+        self
+    }
+
     /// The ports that are reachable from the Internet, as `service:port`.
     pub fn forwarded_ports(&self) -> Vec<String> {
         let of_service = |service: &Service| -> Vec<String> {
@@ -87,7 +99,12 @@ impl Project {
 
     /// The beginning of a script that runs this project.
     pub fn script(&self) -> Result<String, String> {
-        let mut script = include_str!("platform.sh").to_owned();
+        Ok(include_str!("platform.sh").to_owned() + &self.settings()?)
+    }
+
+    /// The part of the script that describes the services. Repeating it changes their next containers.
+    pub fn settings(&self) -> Result<String, String> {
+        let mut script = String::new();
         for service in &self.services {
             let Service { name, address, .. } = service;
             let ports: Vec<_> = service.ports().map(|port| text(&port["port"])).collect();
