@@ -65,7 +65,7 @@ these checks only refuse, and nothing that is rendered depends on them.
 {{- define "keelson.checkLeftovers" -}}
 {{- range (lookup "v1" "Pod" .Namespace "").items -}}
   {{- $command := dig "lifecycle" "preStop" "exec" "command" list (first .spec.containers) -}}
-  {{- if and (regexMatch (printf "^%s-[0-9]$" $.Name) .metadata.name) (not $.Size) $command (not (has "pre-stop" $command)) -}}
+  {{- if and (regexMatch (printf "^%s-[0-9]$" $.Name) .metadata.name) (not $.Size) $command -}}
     {{- fail (printf "Pod %s has a preStop command, which may remove its member. Upgrade the old release with removeMemberOnContainerTermination=false first." .metadata.name) -}}
   {{- end -}}
 {{- end -}}

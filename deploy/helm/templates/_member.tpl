@@ -7,7 +7,7 @@ metadata:
   annotations: {{ mergeOverwrite $annotations .Values.podAnnotations | toJson }}
 spec:
   {{- include "keelson.pod" . | nindent 2 }}
-  # A pod that is scaled away waits this long for the removal of its member.
+  # The member of a pod that is scaled away has this long to leave the cluster. Others stop after five seconds.
   terminationGracePeriodSeconds: 600
   {{- $selector := dict "matchLabels" (include "keelson.selector" . | fromJson) }}
   {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
@@ -51,9 +51,6 @@ spec:
         - {name: client, containerPort: 2379}
         - {name: peer, containerPort: 2380}
         - {name: metrics, containerPort: 2381}
-      # The member serves until the service has forgotten it, and while it is held (services.yaml).
-      lifecycle:
-        preStop: {exec: {command: [/usr/local/bin/etcd, pre-stop]}}
       # A restart does not help a learner, or a member without a quorum, so only readiness depends on these.
       startupProbe:
         httpGet: {path: /livez, port: metrics}

@@ -27,7 +27,7 @@ spec:
 
 {{- /*
 Kubernetes stops the pods beyond replicaCount at once, but the cluster needs their votes to remove their members. So a stopping
-pod keeps running while its port of this service responds: 2390 plus its number. A service is the only object whose change a
+member removes itself first if its port of this service responds: 2390 plus its number. A service is the only object whose change a
 stopping pod sees. No pod has a port named "closed".
 */ -}}
 {{- define "keelson.holdService" -}}

@@ -203,8 +203,13 @@ impl Server {
 
     /// Ends the process with SIGTERM, as a service manager does, and waits for it.
     pub async fn stop(&mut self) -> Result<ExitStatus, String> {
-        self.signal(Signal::TERM)?;
+        self.terminate()?;
         self.wait_for_exit().await
+    }
+
+    /// Sends SIGTERM, and does not wait.
+    pub fn terminate(&self) -> Result<(), String> {
+        self.signal(Signal::TERM)
     }
 
     /// Ends the process with SIGKILL. Writes that it has not passed to the kernel are lost.

@@ -18,6 +18,7 @@
 //! | [`corruption`], [`comparison`] | compares hashes and whole contents with the others |
 //! | [`damage`], [`repair`], [`donor`] | reports and repairs damaged records, and provides them to others |
 //! | [`full_disk`], [`nospace`] | raises and clears alarm NOSPACE |
+//! | [`scale_down`] | removes a member whose pod was scaled away |
 //!
 //! `docs/formats/peer.md` lists the requests. `PeerEndpoints` in crate `ports` routes them to these modules.
 
@@ -46,6 +47,7 @@ pub mod rejoin;
 pub mod repair;
 pub mod reports;
 pub mod response;
+pub mod scale_down;
 #[cfg(test)]
 mod test_member;
 pub mod versions;

@@ -15,7 +15,7 @@ mod process;
 use std::io::{Write, stderr, stdout};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use thiserror::Error;
 
@@ -59,34 +59,6 @@ pub fn run(args: &[String], env: &[(String, String)]) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// `etcd pre-stop`: lets a pod's member serve until its service has forgotten it. It continues while
-/// `/readyz` succeeds both at the member and at `KEELSON_HOLD_URL`, because the cluster needs a member's
-/// vote to remove it.
-pub fn pre_stop(env: &[(String, String)]) -> ExitCode {
-    /// Kubernetes takes a moment to update the rules of a service on every node.
-    const DRAIN: Duration = Duration::from_secs(5);
-    /// A member that is held stays through an election, and through requests that reach a stopped pod.
-    const HOLD: Duration = Duration::from_secs(20);
-    const PAUSE: Duration = Duration::from_millis(250);
-
-    let is_ready = |url: &str| {
-        let Some(mut server) = server_at(url) else {
-            return false;
-        };
-        server.connect_timeout = Duration::from_secs(1);
-        wait_for(&server, server.get("/readyz", None)).is_ok_and(|response| response.status() == 200)
-    };
-    let hold = env.iter().find(|(name, _)| name == "KEELSON_HOLD_URL");
-    let mut until = Instant::now() + DRAIN;
-    while Instant::now() < until {
-        if hold.is_some_and(|(_, url)| is_ready(url)) && listener(&[], env).is_ok_and(|url| is_ready(&url)) {
-            until = Instant::now() + HOLD;
-        }
-        std::thread::sleep(PAUSE);
-    }
-    ExitCode::SUCCESS
 }
 
 fn check_process(server: &Process) -> Result<String, HealthError> {

@@ -75,7 +75,6 @@ fn main() -> ExitCode {
     let mut args = args;
     match args.get(1).map(String::as_str) {
         Some("healthcheck") => return healthcheck::run(&args[2..], &env),
-        Some("pre-stop") => return healthcheck::pre_stop(&env),
         Some("demo") => return demo::run(&args[2..]),
         Some(server::PROBE_COMMAND) => return server::probe_landlock(),
         Some(demo::MEMBER_COMMAND) => {

@@ -38,6 +38,7 @@ mod raft_group;
 mod raft_snapshots;
 mod random_requests;
 mod replacement;
+mod scale_down;
 mod security;
 mod shared_connection;
 mod tls;
@@ -83,6 +84,7 @@ fn main() -> ExitCode {
         ("damage", damage::trials()),
         ("random_requests", random_requests::trials()),
         ("replacement", replacement::trials()),
+        ("scale_down", scale_down::trials()),
         ("scripts", script::trials::of_directory("")),
         ("security", security::trials()),
         ("shared_connection", shared_connection::trials()),

@@ -40,14 +40,12 @@ lose_volume etcd-1
 check_cluster 3
 first=$(pod_ids etcd-0)
 
-step "down to one, with an admin pod that starts a minute late"
+step "down to one, with an admin pod that does not start"
 begin_upgrade --set replicaCount=1 --set patches.admin.spec.template.spec.nodeSelector.kubernetes\\.io/os=none
-sleep 60
-equal "$(kubectl get pod etcd-{1,2} | grep -c Terminating)" 2
-has_voters 3
+wait_for_deletion etcd-{1,2}
+has_voters 1
 ctl put key value >/dev/null
 upgrade --set patches.admin.spec.template.spec.nodeSelector.kubernetes\\.io/os=linux
-wait_for_deletion etcd-{1,2}
 check_cluster 1
 
 step "up to five, of which two have the volumes of removed members"
@@ -69,7 +67,6 @@ upgrade --set config.quota-backend-bytes=3000000000
 check_cluster 3
 prints '^etcd_server_quota_backend_bytes 3(e\+09|0{9})$' curl -fsS "http://etcd-0.etcd-headless.$namespace.svc.cluster.local:2381/metrics"
 stop_writer
-equal "$(kubectl get events --field-selector reason=FailedPreStopHook -o name | grep -c etcd-0 || true)" 0
 
 step "down to one, while that one is away and loses its volume"
 start_writer "http://etcd.$namespace.svc.cluster.local:2379"

@@ -18,7 +18,8 @@ use cluster::refetch::{self, FetchStore};
 use cluster::reports::{NO_DATA, STARTING_TIMEOUT};
 use cluster::waiting::{CATCHING_UP, OPENING, Waiting};
 use cluster::{
-    Context, bootstrap, corruption, empty_data_dir, lineage, meetings, preflight, rejoin, versions,
+    Context, bootstrap, corruption, empty_data_dir, lineage, meetings, preflight, rejoin, scale_down,
+    versions,
 };
 use cluster_policy::id_check::{LocalData, PeerReport, Refusal};
 use connections::{ClientLoads, ConnectionRuntimes, Port};
@@ -307,10 +308,16 @@ async fn serve(
             std::mem::replace(&mut client_ports, new_ports()).stop().await;
         }
     };
+    let stopped = async {
+        (&mut process.stop).await;
+        // The signal has to hold if the member ends for another reason meanwhile, and would start again.
+        process.stop = Box::pin(async {});
+        scale_down::linger(&parts.replica, &shell.context).await;
+    };
     let end = tokio::select! {
         never = get_ready(shell, parts, &is_ready, &mut process.ready) => match never {},
         never = serve_clients => never,
-        () = &mut process.stop => End::Stopped,
+        () = stopped => End::Stopped,
         end = wait_for_end(running, parts, id_check) => end,
     };
     if matches!(end, End::Stopped | End::Ordered(_)) && !parts.replica.status.is_removed() {

@@ -23,9 +23,6 @@ Usage:
   etcd healthcheck [http://HOST:PORT]
     Check the local server's health; the exit code is 0 if it is healthy. (Keelson)
 
-  etcd pre-stop
-    Delay the stop of a Kubernetes pod, as the Helm chart's preStop hook. (Keelson)
-
   etcd demo [--members N] [--tls]
     Run a demo cluster in this terminal, and make its members fail. (Keelson)
 

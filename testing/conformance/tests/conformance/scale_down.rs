@@ -1,0 +1,66 @@
+//! Members that get the signal to stop in a pod of the Helm chart, with `KEELSON_HOLD_URL`.
+
+use conformance::trial::{self, Trial};
+use testkit::eventually;
+use testkit::ports::Ports;
+use testkit::server::Server;
+use testkit::tools::Tools;
+
+use crate::damage::expect;
+use crate::lineages::has_keys;
+use crate::lost_data::Members;
+
+pub fn trials() -> Vec<Trial> {
+    vec![
+        Trial::new("members_that_are_scaled_away_remove_themselves", |tools| {
+            trial::runtime()?.block_on(scale_to_one(tools))
+        }),
+        Trial::new("member_that_restarts_stays_in_the_cluster", |tools| {
+            trial::runtime()?.block_on(restart(tools))
+        }),
+    ]
+}
+
+fn metrics_url(ports: Ports) -> String {
+    format!("http://{}", ports.at(ports.metrics))
+}
+
+async fn has_members(tools: &Tools, members: &Members, asked: usize, count: usize) -> Result<(), String> {
+    eventually("the cluster has the expected members", async || {
+        let list = members.etcdctl(tools, asked, &["member", "list"]).await?;
+        expect(list.lines().count() == count, &list)
+    })
+    .await
+}
+
+/// The member that stays is away when the others get their signal.
+async fn scale_to_one(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::new([tools.ours.as_path(); 3], &[])?;
+    for server in &mut members.0[1..] {
+        server.set_variable("KEELSON_HOLD_URL", &metrics_url(server.ports));
+    }
+    members.launch().await?;
+    members.0[0].kill();
+    let put = async || members.etcdctl(tools, 1, &["put", "before", "kept"]).await;
+    eventually("two members write", put).await?;
+    members.0[1..].iter().try_for_each(Server::terminate)?;
+    // A member that left now would leave the others without a quorum.
+    for _ in 0..10 {
+        has_members(tools, &members, 1, 3).await?;
+    }
+
+    members.0[0].launch().await?;
+    has_members(tools, &members, 0, 1).await?;
+    for server in &mut members.0[1..] {
+        server.wait_for_exit().await?;
+    }
+    has_keys(tools, &members, 0, "before\nkept\n").await
+}
+
+async fn restart(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::new([tools.ours.as_path(); 3], &[])?;
+    members.0[2].set_variable("KEELSON_HOLD_URL", &metrics_url(Ports::free()));
+    members.launch().await?;
+    members.0[2].stop().await?;
+    has_members(tools, &members, 0, 3).await
+}
