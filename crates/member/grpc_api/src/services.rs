@@ -265,14 +265,21 @@ impl Services {
 
     fn call_kv(&self, mut request: Request<CallRequest>) -> GrpcFuture {
         let admission = self.handlers.kv.admission.clone();
+        if request.uri().path().ends_with("/Txn") {
+            let ops_max = self.handlers.kv.replica.config.max_txn_ops;
+            let check =
+                move |txn: &[u8]| state_machine::check::encoded_txn(txn, ops_max).map_err(caller::status);
+            request.extensions_mut().insert(grpc::Precheck(Arc::new(check)));
+        }
         // The gateway has reserved the memory of its requests.
         let memory = self.request_memory.as_ref();
         let Some(memory) = memory.filter(|_| request.extensions().get::<AsJson>().is_none()) else {
             return Box::pin(encode_elsewhere(admission, call(&self.kv, request)));
         };
         let share = Share::new(memory, Decoder::Tonic);
-        let reserve: Reserve =
-            Arc::new(move |context: &mut Context<'_>, size: usize| share.poll_reserve(context, size));
+        let reserve: Reserve = Arc::new(move |context: &mut Context<'_>, arrived, size| {
+            share.poll_reserve(context, arrived, size)
+        });
         let message_bytes_max = self.handlers.message_bytes_max;
         request
             .body_mut()

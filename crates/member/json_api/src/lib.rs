@@ -142,7 +142,7 @@ impl Gateway {
         if let Some(share) = &share {
             chunks = wait_for_memory(chunks, share.clone(), &head.headers, self.json_bytes_max);
         }
-        self.call(method, &Caller::of(&head), chunks).await
+        self.call(method, &Caller::of(&head), chunks, share.clone()).await
     }
 
     /// Makes a call with the requests in the body.
@@ -151,6 +151,7 @@ impl Gateway {
         method: Option<&'static Method>,
         caller: &Caller,
         chunks: BodyChunks,
+        share: Option<Arc<Share>>,
     ) -> Response<ResponseBody> {
         let Some(method) = method else {
             return error_response(&Refusal::new(5, "Not Found"));
@@ -170,6 +171,7 @@ impl Gateway {
         let reader = RequestReader {
             method,
             chunks,
+            share,
             values: Values::new(self.json_bytes_max),
             ended: false,
         };
@@ -211,7 +213,7 @@ fn wait_for_memory(
     let mut received = 0;
     Box::pin(stream::poll_fn(move |context| {
         if (large_length.is_some() || received > UNCOUNTED_BYTES_MAX)
-            && let Err(refusal) = ready!(share.poll_reserve(context, size))
+            && let Err(refusal) = ready!(share.poll_reserve(context, received, size))
         {
             return Poll::Ready(Some(Err(to_refusal(refusal))));
         }
@@ -310,6 +312,7 @@ fn metadata(headers: &HeaderMap) -> MetadataMap {
 struct RequestReader {
     method: &'static Method,
     chunks: BodyChunks,
+    share: Option<Arc<Share>>,
     values: Values,
     ended: bool,
 }
@@ -327,6 +330,9 @@ impl RequestReader {
     async fn read(&mut self) -> Result<Option<Bytes>, Refusal> {
         loop {
             if let Some(json) = self.values.next(self.ended)? {
+                if let Some(share) = self.share.as_ref().filter(|_| json.len() > UNCOUNTED_BYTES_MAX) {
+                    share.reserve_whole(json.len()).await.map_err(to_refusal)?;
+                }
                 let method = self.method;
                 return convert(json, move |json| method.read(&json)).await.map(Some);
             }

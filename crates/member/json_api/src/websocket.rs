@@ -95,7 +95,7 @@ pub fn open(
             let connection = TokioIo::new(connection);
             let socket = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
             let call = |chunks| async move {
-                let response = gateway.call(method, &caller, chunks).await;
+                let response = gateway.call(method, &caller, chunks, None).await;
                 if let Some(record) = &caller.record {
                     record.end_if_refused(response.status());
                 }

@@ -26,7 +26,7 @@ use monitoring::{EarlyEndpoints, HttpEndpoints, ReceivedValue, Route};
 use crate::clean_path;
 use crate::peer_endpoints::PeerEndpoints;
 
-/// The calls with which an operator ends a halt. A member that is out of service takes them over HTTP/1.
+/// The calls with which an operator ends a halt. A member that is out of service takes no others.
 const OPERATOR_CALLS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/keelson.v1.Repair/Keep"];
 
 /// Routes requests to everything that a listener serves.
@@ -108,7 +108,7 @@ impl Router {
         }
     }
 
-    /// Refuses HTTP/2 and all calls of clients, if the member is out of service.
+    /// Refuses the connections and calls of clients, if the member is out of service.
     pub(crate) fn out_of_service(self, is_out_of_service: bool) -> Self {
         Router {
             is_out_of_service,
@@ -140,8 +140,8 @@ impl Service for Router {
         }
     }
 
-    fn accepts_http2(&self) -> bool {
-        !self.is_out_of_service
+    fn is_out_of_service(&self) -> bool {
+        self.is_out_of_service
     }
 
     /// Calls with a stream of requests may pause. Other limits apply to them.
@@ -151,7 +151,10 @@ impl Service for Router {
     }
 
     fn direct_calls(&self) -> Option<&dyn DirectCalls> {
-        self.grpc.as_ref()?.direct_calls()
+        self.grpc
+            .as_ref()
+            .filter(|_| !self.is_out_of_service)?
+            .direct_calls()
     }
 
     fn request_memory(&self) -> Option<&Arc<RequestMemory>> {

@@ -137,9 +137,9 @@ calls! {
     archive_check(ArchiveCheckRequest) -> ArchiveCheck = "keelson.v1.Archive/Check", call IfUnsent;
     /// Has a member replace its store by the state of another one; [`Client::at`] selects it.
     refetch(RefetchRequest) -> RefetchResponse = "keelson.v1.Repair/Refetch", call IfUnsent;
-    /// Has a member ignore the other lineages that it meets now; [`Client::at`] selects it. A member that
-    /// has halted accepts this call only over HTTP/1.1, as `etcdctl endpoint keep` sends it.
-    keep(KeepRequest) -> KeepResponse = "keelson.v1.Repair/Keep", call Always;
+    /// Has a member ignore the other lineages that it meets now; [`Client::at`] selects it. This call
+    /// also reaches a member that has halted, and that refuses the client's other connections.
+    keep(KeepRequest) -> KeepResponse = "keelson.v1.Repair/Keep", call_as_operator Always;
 }
 
 /// The metadata of a response to `Status` that has a notice.
@@ -171,6 +171,16 @@ impl Client {
         let mut response: A = self.call(path, request, retry).await?;
         response.remove_prefix(namespace);
         Ok(response)
+    }
+
+    async fn call_as_operator(
+        &self,
+        path: &'static str,
+        request: KeepRequest,
+        retry: Retry,
+    ) -> Result<KeepResponse, Error> {
+        let client = self.with_channel(self.core.channel.for_operator());
+        client.call(path, request, retry).await
     }
 
     /// Grants a lease. A request with an ID is not repeated, because it would be refused as a duplicate of

@@ -66,6 +66,17 @@ impl Channel {
         }))
     }
 
+    /// A channel to the same endpoints, whose connections a member accepts even while it is out of service.
+    pub fn for_operator(&self) -> Self {
+        let dialer = Dialer {
+            is_operator: true,
+            ..Dialer::clone(&self.0.dialer)
+        };
+        let subchannels = self.0.subchannels.borrow();
+        let endpoints = subchannels.iter().map(|it| it.endpoint.clone());
+        Channel::new(endpoints.collect(), Arc::new(dialer))
+    }
+
     pub fn endpoints(&self) -> Vec<String> {
         self.0
             .subchannels

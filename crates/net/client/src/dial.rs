@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use dialer::NameError;
+use grpc_encoding::OPERATOR_MARK;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
@@ -27,6 +28,7 @@ use crate::error::{Cause, PROXY_FAILURE, SILENT_SERVER};
 pub type SendRequest = http2::SendRequest<Body>;
 
 /// Opens connections with these settings.
+#[derive(Clone)]
 pub struct Dialer {
     /// `None` stands for the default settings, which are loaded only when they are needed: reading the
     /// authorities of the system takes longer than a whole command without TLS.
@@ -41,6 +43,8 @@ pub struct Dialer {
     pub keep_alive_interval: Option<Duration>,
     pub keep_alive_timeout: Duration,
     pub keep_alive_while_idle: bool,
+    /// Whether connections carry the [`OPERATOR_MARK`].
+    pub is_operator: bool,
 }
 
 /// An open connection. It closes when it breaks, or when its last sender is dropped.
@@ -135,6 +139,7 @@ impl Dialer {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
+            .max_concurrent_streams(self.is_operator.then_some(OPERATOR_MARK))
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .keep_alive_interval(

@@ -146,7 +146,14 @@ impl Client {
         if !self.core.login.has_password() {
             return Ok(());
         }
-        let work = self.renew_token(self.token_generation());
+        let work = async {
+            // A member that has halted takes logins, so that its operator can call `keep`.
+            let client = match self.reached().await {
+                Ok(()) => self.clone(),
+                Err(_) => self.with_channel(self.core.channel.for_operator()),
+            };
+            client.renew_token(self.token_generation()).await
+        };
         let signed_in = dial::within(self.core.config.dial_timeout, work).await;
         signed_in.unwrap_or_else(|| Err(Error::Deadline(self.core.channel.last_failure())))
     }
@@ -155,19 +162,23 @@ impl Client {
     /// [`Client::status`].
     pub fn at(&self, endpoint: &str) -> Result<Self, Error> {
         let endpoints = endpoints([endpoint], self.core.config.tls.is_some())?;
+        Ok(self.with_channel(self.core.channel.only(endpoints)))
+    }
+
+    fn with_channel(&self, channel: Channel) -> Self {
         let core = Core {
             config: self.core.config.clone(),
             login: self.core.login.clone(),
-            channel: self.core.channel.only(endpoints),
+            channel,
             namespace: self.core.namespace.clone(),
             watch_hubs: Workers::default(),
             lease_keepers: Workers::default(),
             watchers: AtomicU64::new(0),
         };
-        Ok(Client {
+        Client {
             core: Arc::new(core),
             ..self.clone()
-        })
+        }
     }
 
     /// The same client, with a timeout for each call.
@@ -309,6 +320,7 @@ fn dialer(http_proxy: HttpProxy, config: &Config, endpoints: &[Endpoint]) -> Res
         keep_alive_interval: config.keep_alive_interval,
         keep_alive_timeout: config.keep_alive_timeout,
         keep_alive_while_idle: config.keep_alive_while_idle,
+        is_operator: false,
     })
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use grpc_encoding::OPERATOR_MARK;
 use http2::PREFACE;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
@@ -20,6 +21,19 @@ pub async fn detect_http2(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<(
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
+}
+
+/// Reads the settings that follow the preface, and returns whether they have the [`OPERATOR_MARK`].
+pub async fn detect_operator(socket: &mut (impl AsyncRead + Unpin), read: &mut Vec<u8>) -> io::Result<bool> {
+    const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
+    let mut head = [0; 9];
+    socket.read_exact(&mut head).await?;
+    // The last byte of the frame's length suffices for the few settings of an operator's client.
+    let mut settings = vec![0; head[2].into()];
+    socket.read_exact(&mut settings).await?;
+    read.extend(head.iter().chain(&settings));
+    let mark = [&MAX_CONCURRENT_STREAMS[..], &OPERATOR_MARK.to_be_bytes()].concat();
+    Ok(settings.chunks(mark.len()).any(|setting| setting == mark))
 }
 
 /// A socket whose first bytes were read before, and are returned again.

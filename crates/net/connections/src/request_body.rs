@@ -18,13 +18,11 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 
 use crate::network_body::NetworkBody;
-use crate::request_memory::RequestMemory;
 
 /// The requests of a connection whose rest the server waits for.
 #[derive(Clone)]
 pub struct Uploads {
     timeout: Duration,
-    memory: Option<Arc<RequestMemory>>,
     progress: Arc<Mutex<Progress>>,
 }
 
@@ -34,14 +32,13 @@ struct Progress {
 }
 
 impl Uploads {
-    pub fn new(timeout: Duration, memory: Option<Arc<RequestMemory>>) -> Self {
+    pub fn new(timeout: Duration) -> Self {
         let progress = Progress {
             latest: Instant::now(),
             bytes_since: 0,
         };
         Uploads {
             timeout,
-            memory,
             progress: Arc::new(Mutex::new(progress)),
         }
     }
@@ -55,15 +52,9 @@ impl Uploads {
         }
     }
 
-    /// When to look again at a request for which the server waits since `began`. If that has passed, it has stalled.
+    /// When a request for which the server waits since `began` has stalled, unless more data arrives.
     pub fn deadline(&self, began: Instant) -> Instant {
-        let since = began.max(self.progress.lock().latest);
-        match &self.memory {
-            None => since + self.timeout,
-            Some(memory) if memory.is_awaited() => since + memory.stall_timeout.min(self.timeout),
-            // Another request may begin to wait at any time.
-            Some(memory) => (since + self.timeout).min(Instant::now() + memory.stall_timeout),
-        }
+        began.max(self.progress.lock().latest) + self.timeout
     }
 }
 

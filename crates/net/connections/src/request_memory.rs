@@ -1,13 +1,14 @@
 //! Bounds the memory of large requests, from their first bytes to their response.
 //!
-//! A request reserves its whole size at once, before the rest of it is read, and waits in order of arrival if that is
-//! not free. A request that has memory never waits for more, so partly read ones can't block each other.
-//! While a request waits, one whose client has stopped sending is ended early.
+//! While a request arrives, only its bytes so far count, in a budget of their own. So a slow or silent client delays no
+//! other. When it is complete, or that budget is used up, it reserves its whole size at once, and waits in order of
+//! arrival if that is not free. Then it never waits for more, so partly read requests can't block each other.
 //!
 //! Flow control stops the client of a waiting request: TCP's, or the window of its HTTP/2 stream, which is as small as
 //! [`UNCOUNTED_BYTES_MAX`] on ports with this bound. The bytes that arrive until then have a bound of their own. A request
 //! is refused if it exceeds that, or waits too long.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -28,9 +29,6 @@ pub(crate) const WAITING_BYTES_MAX: u32 = 32 << 20;
 /// The longest wait. A request whose client has stopped sending loses its memory earlier.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Shorter than the usual timeouts of clients, and longer than TCP needs to repeat a packet.
-const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The bytes that one permit stands for.
 const UNIT_BYTES: u64 = 1 << 10;
 
@@ -38,31 +36,31 @@ pub struct RequestMemory {
     bytes: u64,
     pub(crate) waiting_bytes: u64,
     free: Arc<Semaphore>,
+    free_for_arriving: Arc<Semaphore>,
     free_for_waiting: Semaphore,
     refusal: Status,
-    /// The time for which a client may stop sending while requests wait.
-    pub stall_timeout: Duration,
 }
 
 impl RequestMemory {
-    /// Requests in progress may take `bytes`, and those that wait `waiting_bytes`.
+    /// Complete requests may take `bytes`, those that arrive as much again, and those that wait `waiting_bytes`.
     pub fn new(bytes: u64, waiting_bytes: u64, refusal: Status) -> Self {
         RequestMemory {
             bytes,
             waiting_bytes,
             free: Arc::new(Semaphore::new(units(bytes) as usize)),
-            free_for_waiting: Semaphore::new(waiting_units(waiting_bytes)),
+            free_for_arriving: Arc::new(Semaphore::new(units(bytes) as usize)),
+            free_for_waiting: Semaphore::new(units(waiting_bytes.min(WAITING_BYTES_MAX.into())) as usize),
             refusal,
-            stall_timeout: STALL_TIMEOUT,
         }
     }
 
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.free_for_waiting.available_permits() < waiting_units(self.waiting_bytes)
-    }
-
-    /// A request that is larger than the memory takes all of it.
-    async fn reserve(self: Arc<Self>, decoder: Decoder, size: usize) -> Result<OwnedSemaphorePermit, Status> {
+    /// A request that is larger than the memory takes all of it. Its bytes so far count until then.
+    async fn reserve(
+        self: Arc<Self>,
+        decoder: Decoder,
+        size: usize,
+        _arrived: Option<OwnedSemaphorePermit>,
+    ) -> Result<OwnedSemaphorePermit, Status> {
         let needed = units((size as u64).saturating_mul(decoder.copies()).min(self.bytes));
         if let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(needed) {
             return Ok(permit);
@@ -82,10 +80,6 @@ impl RequestMemory {
         REQUEST_MEMORY.reached(None);
         self.refusal.clone()
     }
-}
-
-fn waiting_units(bytes: u64) -> usize {
-    units(bytes.min(WAITING_BYTES_MAX.into())) as usize
 }
 
 fn units(bytes: u64) -> u32 {
@@ -127,7 +121,8 @@ pub struct Share {
 }
 
 enum State {
-    Unused,
+    /// The permit is for the bytes that have arrived, and for those that the client may send next.
+    Arriving(Option<OwnedSemaphorePermit>),
     Waiting(BoxFuture<OwnedSemaphorePermit>),
     Decided(Result<OwnedSemaphorePermit, Status>),
 }
@@ -137,17 +132,35 @@ impl Share {
         Share {
             memory: Arc::clone(memory),
             decoder,
-            state: Mutex::new(State::Unused),
+            state: Mutex::new(State::Arriving(None)),
         }
     }
 
-    /// Waits for the memory of a request of this size. Only the size in the first call counts.
-    pub fn poll_reserve(&self, context: &mut Context<'_>, size: usize) -> Poll<Result<(), Status>> {
+    /// Waits until more may be read of a request of at most `size` bytes, of which `arrived` take memory so far.
+    pub fn poll_reserve(
+        &self,
+        context: &mut Context<'_>,
+        arrived: usize,
+        size: usize,
+    ) -> Poll<Result<(), Status>> {
         let mut state = self.state.lock();
         loop {
             let next = match &mut *state {
-                State::Unused => {
-                    State::Waiting(Box::pin(Arc::clone(&self.memory).reserve(self.decoder, size)))
+                State::Arriving(held) => {
+                    let (memory, needed) = (Arc::clone(&self.memory), arrived + self.decoder.waiting_bytes());
+                    let held_units = held.as_ref().map_or(0, |it| it.num_permits() as u32);
+                    let missing = units(needed as u64).saturating_sub(held_units);
+                    match Arc::clone(&memory.free_for_arriving).try_acquire_many_owned(missing) {
+                        Ok(mut permit) if arrived < size => {
+                            held.take().into_iter().for_each(|it| permit.merge(it));
+                            *held = Some(permit);
+                            return Poll::Ready(Ok(()));
+                        }
+                        _ => {
+                            let reserving = memory.reserve(self.decoder, size, held.take());
+                            State::Waiting(Box::pin(reserving))
+                        }
+                    }
                 }
                 State::Waiting(reserving) => State::Decided(ready!(reserving.as_mut().poll(context))),
                 State::Decided(Ok(_)) => return Poll::Ready(Ok(())),
@@ -156,11 +169,15 @@ impl Share {
             *state = next;
         }
     }
+
+    /// Waits for the memory of a request that has arrived whole.
+    pub async fn reserve_whole(&self, size: usize) -> Result<(), Status> {
+        poll_fn(|context| self.poll_reserve(context, size, size)).await
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
     use std::task::Waker;
 
     use super::*;
@@ -177,9 +194,13 @@ mod tests {
         std::array::from_fn(|_| Share::new(&memory, Decoder::Direct))
     }
 
-    /// Whether the request gets its memory. Pending while it waits.
+    /// Whether a complete request gets its memory. Pending while it waits.
     fn poll(share: &Share, size: usize) -> Poll<bool> {
-        let reserved = share.poll_reserve(&mut Context::from_waker(Waker::noop()), size);
+        poll_part(share, size, size)
+    }
+
+    fn poll_part(share: &Share, arrived: usize, size: usize) -> Poll<bool> {
+        let reserved = share.poll_reserve(&mut Context::from_waker(Waker::noop()), arrived, size);
         reserved.map(|reserved| reserved.is_ok())
     }
 
@@ -198,19 +219,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stalled_request_ends_early_only_while_another_waits_for_memory() {
-        let [holder, waiter] = shares();
-        let uploads = crate::request_body::Uploads::new(TIMEOUT, Some(Arc::clone(&holder.memory)));
-        let (began, now) = (tokio::time::Instant::now(), tokio::time::Instant::now);
-        assert_eq!(poll(&holder, BYTES), Poll::Ready(true));
-        tokio::time::advance(2 * STALL_TIMEOUT).await;
-        assert!(uploads.deadline(began) > now());
-        assert_eq!(poll(&waiter, BYTES), Poll::Pending);
-        assert!(uploads.deadline(began) <= now() && uploads.deadline(now()) > now());
-        drop(waiter);
-        assert!(uploads.deadline(began) > now());
+    async fn stalled_request_takes_only_the_memory_of_its_bytes_and_goes_on_later() {
+        let [stalled, complete, next] = shares();
+        assert_eq!(poll_part(&stalled, 1000, BYTES), Poll::Ready(true));
+        assert_eq!(poll(&complete, BYTES), Poll::Ready(true));
+        assert_eq!(poll_part(&next, 1000, BYTES), Poll::Pending, "no budget has room");
+        drop(next);
         tokio::time::advance(TIMEOUT).await;
-        assert!(uploads.deadline(began) <= now());
+        assert_eq!(poll_part(&stalled, BYTES / 2, BYTES), Poll::Ready(true));
+        assert_eq!(poll_part(&stalled, BYTES - 1, BYTES), Poll::Pending);
+        drop(complete);
+        assert_eq!(poll_part(&stalled, BYTES - 1, BYTES), Poll::Ready(true));
+        assert_eq!(stalled.memory.free_for_arriving.available_permits(), BYTES >> 10);
     }
 
     #[tokio::test(start_paused = true)]
@@ -221,7 +241,7 @@ mod tests {
         assert_eq!(poll(&excess, BYTES), Poll::Ready(false));
         drop(canceled);
         assert_eq!(poll(&late, BYTES), Poll::Pending);
-        let waited = poll_fn(|context| late.poll_reserve(context, BYTES)).await;
+        let waited = late.reserve_whole(BYTES).await;
         assert_eq!(waited.unwrap_err().message(), "full");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::client::{Client, ClientAddress};
 use crate::client_load::CountedSocket;
-use crate::detect::{ReadAgain, detect_http2};
+use crate::detect::{ReadAgain, detect_http2, detect_operator};
 use crate::guard::{CloseReason, ConnectionGuard};
 use crate::half_close::HalfClose;
 use crate::http1_socket::Http1Socket;
@@ -62,18 +63,26 @@ async fn serve(
         socket,
         load: client.load.clone(),
     };
-    let uploads = Uploads::new(limits.stall_timeout, service.request_memory().cloned());
+    let uploads = Uploads::new(limits.stall_timeout);
 
+    let is_out_of_service = service.is_out_of_service();
+    let detect = async {
+        let (is_http2, mut read) = detect_http2(&mut socket).await?;
+        if is_http2 && is_out_of_service && !detect_operator(&mut socket, &mut read).await? {
+            return Err(io::Error::from(io::ErrorKind::ConnectionRefused));
+        }
+        Ok((is_http2, read))
+    };
     let detected = tokio::select! {
-        detected = timeout_at(deadline, detect_http2(&mut socket)) => detected,
+        detected = timeout_at(deadline, detect) => detected,
         _ = guard.must_close() => return,
     };
     let (is_http2, read) = match detected {
         Ok(Ok(detected)) => detected,
-        Ok(Err(_disconnected)) => return,
+        Ok(Err(_disconnected_or_refused)) => return,
         Err(_) => return log_unused(client.address),
     };
-    if is_http2 && service.accepts_http2() {
+    if is_http2 {
         // gRPC clients connect before they have a call, and may keep spare connections.
         let deadline = Some(deadline).filter(|_| !may_stay_unused);
         let (address, has_request) = (client.address, Arc::default());
@@ -88,7 +97,7 @@ async fn serve(
         );
         return serve_http2(&mut connection, address, &has_request, limits, guard, deadline).await;
     }
-    if is_http2 || client.tls.as_ref().is_some_and(|tls| tls.selected_http2) {
+    if client.tls.as_ref().is_some_and(|tls| tls.selected_http2) {
         // The client closes its side too, so there is nothing to do about an error.
         let _closed = socket.shutdown().await;
         return;

@@ -24,9 +24,10 @@ pub trait Service: Send {
     /// Receives the address to which the client has connected. `None` for Unix sockets.
     fn set_local_address(&mut self, _address: Option<SocketAddr>) {}
 
-    /// If not, an HTTP/2 connection is closed without a byte, so that no gRPC client counts it as ready.
-    fn accepts_http2(&self) -> bool {
-        true
+    /// If so, an HTTP/2 connection is closed without a byte, so that no gRPC client counts it as ready. Only
+    /// one with the [mark of an operator](grpc_encoding::OPERATOR_MARK) is served.
+    fn is_out_of_service(&self) -> bool {
+        false
     }
 
     /// Whether the client of a call at this path may be silent, and may leave responses unread, for any time.

@@ -4,6 +4,8 @@
 
 mod unary;
 
+pub use unary::Precheck;
+
 include!("generated/all/services.rs");
 
 /// Server stubs of KV and Watch for responses that are mostly encoded already.

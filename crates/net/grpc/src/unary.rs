@@ -6,6 +6,7 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use grpc_encoding::EncodedCodec;
@@ -30,6 +31,12 @@ impl<M: Message> Encode for M {
 
 type AnyFuture = Pin<Box<dyn Future<Output = Result<Response<AnyResponse>, Status>> + Send>>;
 
+/// As an extension of a request, checks its message before it is decoded.
+#[derive(Clone)]
+pub struct Precheck(pub Arc<dyn Fn(&[u8]) -> Check + Send + Sync>);
+
+type Check = Result<(), Status>;
+
 /// A unary method of any type.
 pub struct AnyMethod(Box<dyn FnMut(Request<Bytes>) -> AnyFuture + Send>);
 
@@ -41,14 +48,17 @@ impl AnyMethod {
     {
         AnyMethod(Box::new(move |request| {
             let (metadata, extensions, message) = request.into_parts();
-            match M::decode(message) {
+            let checked = extensions.get().map_or(Ok(()), |Precheck(check)| check(&message));
+            match checked
+                .and_then(|()| M::decode(message).map_err(|error| Status::internal(error.to_string())))
+            {
                 Ok(message) => {
                     let response = method.call(Request::from_parts(metadata, extensions, message));
                     Box::pin(
                         async move { Ok(response.await?.map(|message| Box::new(message) as AnyResponse)) },
                     )
                 }
-                Err(error) => Box::pin(std::future::ready(Err(Status::internal(error.to_string())))),
+                Err(refusal) => Box::pin(std::future::ready(Err(refusal))),
             }
         }))
     }

@@ -73,7 +73,7 @@ impl Messages {
             if let Some(message) = self.large.clone() {
                 let direction = self.direction;
                 if let (Some(reserve), Direction::Decompress { bytes_max }) = (&self.reserve, direction) {
-                    ready!(reserve(context, bytes_max))?;
+                    ready!(reserve(context, bytes_max, bytes_max))?;
                 }
                 self.large = None;
                 self.job = Some(tokio::task::spawn_blocking(move || convert(direction, &message)));

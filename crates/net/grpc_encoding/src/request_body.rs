@@ -12,8 +12,8 @@ use tonic::Status;
 use crate::deadline::{Deadline, exceeded};
 use crate::messages::{INLINE_BYTES_MAX, Messages, PREFIX_BYTES};
 
-/// Waits for the memory of a message of this size. Once it has succeeded, it does not wait again.
-pub type Reserve = Arc<dyn Fn(&mut Context<'_>, usize) -> Poll<Result<(), Status>> + Send + Sync>;
+/// Waits for the memory of a message, given the bytes that have arrived and its size.
+pub type Reserve = Arc<dyn Fn(&mut Context<'_>, usize, usize) -> Poll<Result<(), Status>> + Send + Sync>;
 
 /// A request body with its messages decompressed. When the deadline passes, it ends with an error, so that a
 /// handler that reads a stream of requests stops waiting for more.
@@ -103,7 +103,7 @@ where
             if let Some(memory) = &this.memory
                 && let Some(size) = memory.needed
             {
-                ready!((memory.reserve)(context, size))?;
+                ready!((memory.reserve)(context, memory.received_bytes, size))?;
             }
             let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) else {
                 let has_passed = this
@@ -173,8 +173,9 @@ mod tests {
         let frames: Vec<_> = framed.chunks(frame_bytes).map(Bytes::copy_from_slice).collect();
         let decompression = (flag == 1).then(|| Messages::decompressing(MESSAGE_BYTES_MAX));
         let mut body = RequestBody::new(Frames(frames.into_iter()), None, decompression);
-        let refuse: Reserve =
-            Arc::new(|_: &mut Context<'_>, size: usize| Poll::Ready(Err(Status::unknown(size.to_string()))));
+        let refuse: Reserve = Arc::new(|_: &mut Context<'_>, _, size: usize| {
+            Poll::Ready(Err(Status::unknown(size.to_string())))
+        });
         body.wait_for_memory(refuse, MESSAGE_BYTES_MAX);
         loop {
             if let Err(error) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await? {

@@ -668,7 +668,7 @@ impl Connection {
         self.release(CONNECTION, bytes);
     }
 
-    /// Lets the client send this many more bytes on a stream than its window allows. Call it at most once for a stream.
+    /// Lets the client send this many more bytes on a stream than its window allows.
     pub fn widen(&mut self, id: StreamId, bytes: usize) {
         let increment = bytes.min(WINDOW_MAX as usize - self.settings.stream_window as usize) as u32;
         if let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_receiving)

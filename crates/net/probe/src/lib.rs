@@ -1,4 +1,4 @@
-//! Single requests to a server, each on a connection of its own: an HTTP request, or a look at its certificates.
+//! Single requests to a server, each on a connection of its own: an HTTP GET, or a look at its certificates.
 //!
 //! Only connecting has a timeout here. The caller limits the whole request.
 
@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper::header::{AUTHORIZATION, HOST};
-use hyper::http::request::Builder;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use thiserror::Error;
@@ -69,26 +68,11 @@ impl Server {
         path: &str,
         authorization: Option<&str>,
     ) -> BoxFuture<'_, Result<Response<String>, Error>> {
-        let response = self.send(Request::get(path), authorization, Bytes::new());
-        Box::pin(async move {
-            Ok(response
-                .await?
-                .map(|body| String::from_utf8_lossy(&body).into_owned()))
-        })
-    }
-
-    /// Sends any request by HTTP/1.1.
-    pub fn send(
-        &self,
-        request: Builder,
-        authorization: Option<&str>,
-        body: Bytes,
-    ) -> BoxFuture<'_, Result<Response<Bytes>, Error>> {
-        let mut request = request.header(HOST, self.authority());
+        let mut request = Request::get(path).header(HOST, self.authority());
         if let Some(authorization) = authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        let request = request.body(Full::new(body)).map_err(other);
+        let request = request.body(Empty::new()).map_err(other);
         Box::pin(async move {
             let socket = self.connect().await?;
             let socket: Box<dyn Socket> = match &self.tls {
@@ -137,7 +121,10 @@ trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
-async fn exchange(socket: Box<dyn Socket>, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, Error> {
+async fn exchange(
+    socket: Box<dyn Socket>,
+    request: Request<Empty<Bytes>>,
+) -> Result<Response<String>, Error> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await.map_err(other)?;
     // The connection's errors also reach the sender. It is closed when the sender and the body are dropped.
     tasks::spawn(async move { drop(connection.await) });
@@ -146,7 +133,10 @@ async fn exchange(socket: Box<dyn Socket>, request: Request<Full<Bytes>>) -> Res
         .collect()
         .await
         .map_err(other)?;
-    Ok(Response::from_parts(head, body.to_bytes()))
+    Ok(Response::from_parts(
+        head,
+        String::from_utf8_lossy(&body.to_bytes()).into_owned(),
+    ))
 }
 
 fn other(error: impl ToString) -> Error {

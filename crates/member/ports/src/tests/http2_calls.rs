@@ -441,33 +441,39 @@ impl GrpcService for BoundedServices {
 }
 
 #[test]
-fn large_request_waits_for_the_memory_of_a_silent_one_while_small_ones_pass() {
-    let mut memory = RequestMemory::new(LARGE_BYTES as u64, 1 << 20, tonic::Status::unknown("full"));
-    memory.stall_timeout = std::time::Duration::from_secs(3600);
+fn large_request_passes_a_silent_one_and_waits_only_for_memory_that_is_filled() {
+    let memory = RequestMemory::new(LARGE_BYTES as u64, 1 << 20, tonic::Status::unknown("full"));
     let (_server, mut client) = serve_with(BoundedServices(Arc::new(memory)));
-    let next_of_a_call = |client: &mut RawClient| frames(client).find(|(_, stream)| *stream != 0);
     let large = framed(&vec![b'x'; LARGE_BYTES]);
     let parts: Vec<_> = large.chunks(FRAME.len()).collect();
-    let (window, rest) = parts.split_at(4);
+    let send = |client: &mut RawClient, stream, parts: &[&[u8]]| {
+        for part in parts {
+            client.send(&frame(DATA, 0, stream, part));
+        }
+    };
+    let finish = |client: &mut RawClient, stream, rest| {
+        send(client, stream, rest);
+        client.send(&frame(DATA, END_STREAM, stream, &[]));
+        assert!(frames(client).any(|frame| frame == (DATA, stream)));
+    };
     client.send(&direct_request(1, PUT, "9H"));
-    client.send(&frame(DATA, 0, 1, window[0]));
-    assert_eq!(next_of_a_call(&mut client), Some((WINDOW_UPDATE, 1)));
-
+    send(&mut client, 1, &parts[..1]);
     client.send(&direct_request(3, PUT, "9H"));
-    for part in window {
-        client.send(&frame(DATA, 0, 3, part));
-    }
-    client.send(&direct_request(5, PUT, "9H"));
-    client.send(&frame(DATA, END_STREAM, 5, &framed(b"small")));
-    for kind in [HEADERS, DATA, HEADERS] {
-        assert_eq!(next_of_a_call(&mut client), Some((kind, 5)));
-    }
+    finish(&mut client, 3, &parts);
 
-    client.send(&frame(RST_STREAM, 0, 1, &NO_ERROR));
-    assert_eq!(next_of_a_call(&mut client), Some((WINDOW_UPDATE, 3)));
-    for part in rest {
-        client.send(&frame(DATA, 0, 3, part));
-    }
-    client.send(&frame(DATA, END_STREAM, 3, &[]));
-    assert!(frames(&mut client).any(|frame| frame == (DATA, 3)));
+    // Stream 1 has filled the memory for arriving requests, so stream 5 takes the other, and stream 7 waits.
+    client.send(&direct_request(5, PUT, "9H"));
+    send(&mut client, 5, &parts[..1]);
+    client.send(&direct_request(7, PUT, "9H"));
+    send(&mut client, 7, &parts[..2]);
+    client.send(&direct_request(9, PUT, "9H"));
+    client.send(&frame(DATA, END_STREAM, 9, &framed(b"small")));
+    let before: Vec<_> = frames(&mut client).take_while(|it| *it != (DATA, 9)).collect();
+    assert!(before.contains(&(WINDOW_UPDATE, 5)));
+    assert!(!before.contains(&(WINDOW_UPDATE, 7)));
+
+    client.send(&frame(RST_STREAM, 0, 5, &NO_ERROR));
+    assert!(frames(&mut client).any(|frame| frame == (WINDOW_UPDATE, 7)));
+    finish(&mut client, 7, &parts[2..]);
+    finish(&mut client, 1, &parts[1..]);
 }

@@ -88,8 +88,8 @@ struct Slot {
     progress: Option<Box<dyn CallProgress>>,
     /// The memory of a large request of a direct call.
     memory: Option<Box<Share>>,
-    /// Whether the request waits for that memory. Meanwhile, the window of its stream stays as it is.
-    waits_for_memory: bool,
+    /// The bytes of that request that wait for memory. Meanwhile, the window of its stream does not grow.
+    uncredited: usize,
     /// The entry in [`Calls::deadlines`].
     deadline: Option<Instant>,
     /// The entry in [`Calls::uploading`].
@@ -123,7 +123,7 @@ impl Slot {
             body: None,
             progress: None,
             memory: None,
-            waits_for_memory: false,
+            uncredited: 0,
             deadline: None,
             uploading_since: None,
         }
@@ -175,7 +175,7 @@ impl Calls {
         // Most messages arrive together with their headers, and need no timeout.
         while let Some(call) = self.begun.pop() {
             let slot = &self.slots[call];
-            if matches!(slot.state, State::Receiving(..)) && !slot.waits_for_memory {
+            if matches!(slot.state, State::Receiving(..)) && slot.uncredited == 0 {
                 self.begin_upload(call);
             }
         }
@@ -312,7 +312,7 @@ impl Calls {
     /// Receives a part of the message of a direct call. Calls the handler when the request is complete.
     fn receive_message(&mut self, stream: StreamId, call: usize, data: &[u8], is_end: bool) {
         let slot = &mut self.slots[call];
-        if slot.waits_for_memory {
+        if slot.memory.is_some() {
             self.http2.release_connection(data.len());
         } else {
             self.http2.release(stream, data.len());
@@ -334,11 +334,11 @@ impl Calls {
         };
         let Some(message) = find_message(body, is_end, bytes_max) else {
             if framed_size(body) > UNCOUNTED_BYTES_MAX
-                && slot.memory.is_none()
                 && let Some(memory) = self.service.request_memory()
             {
-                slot.memory = Some(Box::new(Share::new(memory, Decoder::Direct)));
-                slot.waits_for_memory = true;
+                slot.memory
+                    .get_or_insert_with(|| Box::new(Share::new(memory, Decoder::Direct)));
+                slot.uncredited += data.len();
                 self.poll_call(call);
             }
             return;
@@ -364,25 +364,36 @@ impl Calls {
                     progress.received(message.len());
                 }
                 let client = self.client.load.as_ref();
-                let handler = handlers.call(method, head, message, client);
-                slot.state = State::Direct(handler);
+                let size = message.len();
+                slot.state = State::Direct(
+                    match (handlers.call(method, head, message, client), slot.memory.take()) {
+                        (DirectCall::Unary(handler), Some(share)) => {
+                            DirectCall::Unary(Box::pin(async move {
+                                share.reserve_whole(size).await?;
+                                handler.await
+                            }))
+                        }
+                        (handler, _) => handler,
+                    },
+                );
                 self.poll_call(call);
             }
             Err(status) => self.end_with_error(call, &status),
         }
     }
 
-    /// Lets the client send the rest of a large request, once there is memory for it.
+    /// Lets the client send more of a large request, once there is memory for it. The window doubles in each
+    /// round trip, so a client can hold at most twice the memory that it has filled.
     fn poll_memory(&mut self, call: usize, context: &mut Context<'_>) {
         let slot = &mut self.slots[call];
-        let (true, Some(share), State::Receiving(_, _, received)) =
-            (slot.waits_for_memory, &slot.memory, &mut slot.state)
+        let (1.., Some(share), State::Receiving(_, _, received)) =
+            (slot.uncredited, &slot.memory, &mut slot.state)
         else {
             return;
         };
         let size = framed_size(received);
-        // The buffer gets its full size at once, because the allocator would keep each smaller one for a while.
-        match share.poll_reserve(context, size) {
+        // What the client may send counts too, but the request is not complete yet.
+        match share.poll_reserve(context, (2 * received.len()).min(size - 1), size) {
             Poll::Pending => {
                 received.reserve_exact(UNCOUNTED_BYTES_MAX.saturating_sub(received.len()));
                 // A client that may not send has not stalled.
@@ -391,9 +402,10 @@ impl Calls {
                 }
             }
             Poll::Ready(Ok(())) => {
+                // The buffer gets its full size at once, because the allocator would keep each smaller one for a while.
                 received.reserve_exact(size.saturating_sub(received.len()));
-                slot.waits_for_memory = false;
-                self.http2.widen(slot.stream, size);
+                self.http2
+                    .widen(slot.stream, 2 * std::mem::take(&mut slot.uncredited));
                 self.begin_upload(call);
             }
             Poll::Ready(Err(refusal)) => self.end_with_error(call, &refusal),
@@ -730,7 +742,7 @@ impl Calls {
         slot.state = State::Free;
         slot.progress = None;
         slot.memory = None;
-        slot.waits_for_memory = false;
+        slot.uncredited = 0;
         if let Some(since) = slot.uploading_since.take() {
             self.uploading.remove(&(since, call));
         }

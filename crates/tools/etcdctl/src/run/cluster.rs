@@ -203,7 +203,11 @@ pub async fn endpoint(context: &Context, Endpoints { cluster, command }: Endpoin
         Endpoint::Refetch { from } => {
             super::repair::refetch(context, endpoints(context, cluster).await?, from).await
         }
-        Endpoint::Keep => super::repair::keep(context, endpoints(context, cluster).await?).await,
+        Endpoint::Keep => {
+            // A member that has halted lists no members, and is the only voter of its cluster.
+            let listed = endpoints(context, cluster).await;
+            super::repair::keep(context, listed.or(endpoints(context, false).await)?).await
+        }
     }
 }
 

@@ -28,14 +28,19 @@ pub struct Wait {
 
 /// Creates a client, and waits until one of its endpoints is connected.
 pub async fn open(config: Config, wait: Wait) -> Result<Client, Failure> {
+    let client = create(config).await?;
+    wait_for(&client, wait).await?;
+    Ok(client)
+}
+
+/// Creates a client, which connects in the background unless it has to log in.
+pub async fn create(config: Config) -> Result<Client, Failure> {
     let proxy = HttpProxy::from_variables(|name| std::env::var(name).ok());
     let created = Client::connect_through(proxy, config).await;
     if let Err(Error::Deadline(Some(why))) = &created {
         log_refusal(why);
     }
-    let client = with_creation_status(created)?;
-    wait_for(&client, wait).await?;
-    Ok(client)
+    with_creation_status(created)
 }
 
 /// Repeats the login of a client with a password while its cluster is down, for at most `limit`.

@@ -264,7 +264,7 @@ impl Context {
         self.credentials().user()
     }
 
-    fn credentials(&self) -> Credentials<'_> {
+    pub fn credentials(&self) -> Credentials<'_> {
         Credentials {
             cert: &self.global.cert,
             key: &self.global.key,
@@ -281,7 +281,7 @@ impl Context {
     }
 
     /// The configuration of a client. With `has_timeout`, its calls end after `--command-timeout`.
-    fn config(
+    pub fn config(
         &self,
         endpoints: Vec<String>,
         has_timeout: bool,

@@ -7,9 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use client::User;
 use client::srv::Target;
 use doctor::insight::MemberReport;
-use hyper::header::{CONTENT_TYPE, DATE};
-use hyper::{Request, StatusCode};
-use prost::Message;
+use hyper::StatusCode;
+use hyper::header::DATE;
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -43,34 +42,6 @@ pub async fn get(
         date: date.and_then(|date| httpdate::parse_http_date(date).ok()),
         body: response.into_body(),
     })
-}
-
-/// Makes a gRPC call over HTTP/1.1. A member that is out of service accepts no HTTP/2.
-pub async fn call<A: Message + Default>(
-    context: &Context,
-    endpoint: &str,
-    path: &str,
-    token: Option<&str>,
-    message: impl Message,
-) -> Result<A, String> {
-    let (server, message) = (server_at(context, endpoint)?, message.encode_to_vec());
-    let prefix = [&[0][..], &(message.len() as u32).to_be_bytes()].concat();
-    let request = Request::post(path).header(CONTENT_TYPE, "application/grpc");
-    let response = server.send(request, token, [&prefix[..], &message].concat().into());
-    let response = timeout(context.global.command_timeout, response).await;
-    let response = response
-        .map_err(|_| "no response in time")?
-        .map_err(|error| error.to_string())?;
-    match (
-        tonic::Status::from_header_map(response.headers()),
-        response.body().get(prefix.len()..),
-    ) {
-        (Some(error), _) => Err(error.message().to_owned()),
-        (None, Some(message)) if response.status().is_success() => {
-            A::decode(message).map_err(|error| error.to_string())
-        }
-        (None, _) => Err(format!("it responded with {}", response.status())),
-    }
 }
 
 /// The report of a Keelson member about itself.

@@ -3,15 +3,11 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use client::User;
-use client::srv::Target;
 use doctor::insight::MemberReport;
-use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use proto::keelson::v1::{KeepRequest, KeepResponse, RefetchRequest};
-use types::ErrorKind;
 
 use super::context::{self, Context};
-use super::{http, ids};
+use super::{connection, http, ids};
 use crate::failure::{Failure, Status};
 
 const POLL_PAUSE: Duration = Duration::from_millis(500);
@@ -93,33 +89,8 @@ pub async fn keep(context: &Context, endpoints: Vec<String>) -> Result<(), Failu
     result
 }
 
+/// A member that has halted refuses the client's usual connection, so this does not wait for one.
 async fn keep_at(context: &Context, endpoint: &str) -> Result<KeepResponse, Failure> {
-    if Target::parse(endpoint).is_none() {
-        // This is a Unix socket, which only the client can reach.
-        let client = context.connect_to(vec![endpoint.to_owned()], true).await?;
-        return Ok(client.keep(KeepRequest {}).await?);
-    }
-    let failure = |error| Failure::new(Status::Error, error);
-    let token = match context.user()? {
-        None => None,
-        Some(User::Token(token)) => Some(token),
-        Some(User::Password { name, password }) => {
-            let (path, login) = (
-                "/etcdserverpb.Auth/Authenticate",
-                AuthenticateRequest { name, password },
-            );
-            match http::call::<AuthenticateResponse>(context, endpoint, path, None, login).await {
-                Err(error) if error == ErrorKind::AuthNotEnabled.text() => None,
-                response => Some(response.map_err(failure)?.token),
-            }
-        }
-    };
-    let kept = http::call(
-        context,
-        endpoint,
-        "/keelson.v1.Repair/Keep",
-        token.as_deref(),
-        KeepRequest {},
-    );
-    kept.await.map_err(failure)
+    let config = context.config(vec![endpoint.to_owned()], true, &context.credentials())?;
+    Ok(connection::create(config).await?.keep(KeepRequest {}).await?)
 }
