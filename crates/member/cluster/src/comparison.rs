@@ -64,7 +64,7 @@ enum Reply {
 }
 
 /// Requests and does comparisons, as long as the member runs.
-pub async fn run(replica: Arc<Replica>, client: MemberClient) {
+pub async fn run(replica: Arc<Replica>) {
     let now = || replica.started.elapsed();
     let mut schedule = Schedule::new(now(), random_seed());
     let stored = RealDisk
@@ -83,7 +83,7 @@ pub async fn run(replica: Arc<Replica>, client: MemberClient) {
         tokio::select! {
             biased;
             requested = replica.comparisons.next() => {
-                if compare(&replica, &client, requested).await {
+                if compare(&replica, requested).await {
                     schedule.on_result(now(), random_seed());
                 } else {
                     schedule.on_no_result(now(), random_seed());
@@ -102,7 +102,7 @@ pub async fn run(replica: Arc<Replica>, client: MemberClient) {
 }
 
 /// Returns whether an early repetition would be of no use.
-async fn compare(replica: &Arc<Replica>, client: &MemberClient, requested: Requested) -> bool {
+async fn compare(replica: &Arc<Replica>, requested: Requested) -> bool {
     let index = requested.index;
     let read = read_contents(replica, requested).await;
     let digest = read.as_ref().map_or(Digest::Unavailable, |it| Digest::Done(*it));
@@ -121,7 +121,7 @@ async fn compare(replica: &Arc<Replica>, client: &MemberClient, requested: Reque
         );
     }
     let own = to_digests(own);
-    let replies = collect_replies(replica, client, own, index).await;
+    let replies = collect_replies(replica, own, index).await;
     let digests = replies.iter().filter_map(|(id, reply)| match reply {
         Reply::Done(digests) => Some((*id, *digests)),
         _ => None,
@@ -129,10 +129,11 @@ async fn compare(replica: &Arc<Replica>, client: &MemberClient, requested: Reque
     let digests: Vec<(MemberId, Digests)> = digests.collect();
     let verdicts = Part::ALL.map(|part| (part, judge(part, &own, &digests, replies.len())));
     if let Some(text) = describe(index, &verdicts) {
+        let show =
+            |(id, it): &(MemberId, Digests)| format!("{id}: {:x}/{:x}/{:x}", it.changes, it.index, it.tables);
         tracing::error!(
             "applied-index" = index,
-            ?own,
-            ?digests,
+            digests = Vec::from_iter(digests.iter().map(show)).join(", "),
             cure = CURE,
             "the contents of this member differ from those of others"
         );
@@ -161,12 +162,7 @@ async fn compare(replica: &Arc<Replica>, client: &MemberClient, requested: Reque
 }
 
 /// Asks all voters until a majority agrees with this member, or none is still reading.
-async fn collect_replies(
-    replica: &Replica,
-    client: &MemberClient,
-    own: Digests,
-    index: Index,
-) -> Vec<(MemberId, Reply)> {
+async fn collect_replies(replica: &Replica, own: Digests, index: Index) -> Vec<(MemberId, Reply)> {
     let (mut pause, deadline) = (POLL_PAUSE_MIN, Instant::now() + POLL_TIMEOUT);
     loop {
         let mut voters = replica.members();
@@ -175,7 +171,7 @@ async fn collect_replies(
             if member.id == replica.id {
                 return (member.id, Reply::Done(own));
             }
-            (member.id, request_digests(replica, client, member, index).await)
+            (member.id, request_digests(replica, member, index).await)
         });
         let replies = join_all(requests).await;
         let count = |reply| replies.iter().filter(|(_, it)| *it == reply).count();
@@ -246,9 +242,9 @@ async fn read_contents(replica: &Arc<Replica>, requested: Requested) -> Result<C
     read.await.unwrap_or(Err(ContentsError::Interrupted))
 }
 
-async fn request_digests(replica: &Replica, client: &MemberClient, member: &Member, index: Index) -> Reply {
+async fn request_digests(replica: &Replica, member: &Member, index: Index) -> Reply {
     let body = Bytes::from(index.to_string());
-    let response = client
+    let response = MemberClient::of(replica)
         .fetch(&member.peer_urls, CONTENTS_PATH, body, RESPONSE_TIMEOUT)
         .await;
     let Ok(response) = response else {

@@ -135,14 +135,10 @@ pub fn own_hash(replica: &Replica, revision: i64) -> BoxFuture<'_, Result<HashKv
 }
 
 /// Requests the hashes of all other members.
-async fn peer_hashes(
-    replica: &Replica,
-    client: &MemberClient,
-    revision: i64,
-) -> Vec<(MemberId, Option<HashResponse>)> {
+async fn peer_hashes(replica: &Replica, revision: i64) -> Vec<(MemberId, Option<HashResponse>)> {
     let request = serde_json::to_vec(&HashRequest { revision }).expect("a number is JSON");
     let request = Bytes::from(request);
-    let members = replica.other_members();
+    let (client, members) = (MemberClient::of(replica), replica.other_members());
     let requests = members.iter().map(async |member| {
         let response = client.get(&member.peer_urls, HASH_KV_PATH, request.clone()).await;
         let response = response.and_then(|(status, body)| match status {
@@ -179,15 +175,12 @@ fn comparable_hashes(
 
 /// Runs the initial check of a restarted member. Fails if its data differs from that of others, unless a
 /// quorum has the same data.
-pub fn check_at_start<'a>(
-    replica: &'a Replica,
-    client: &'a MemberClient,
-) -> LocalBoxFuture<'a, Result<(), String>> {
+pub fn check_at_start(replica: &Replica) -> LocalBoxFuture<'_, Result<(), String>> {
     Box::pin(async move {
         tracing::info!("local-member-id" = %replica.id, "starting initial corruption check");
         let own = own_hash(replica, 0).await;
         let own = own.map_err(|error| format!("{} failed to fetch hash ({error})", replica.id))?;
-        let peers = peer_hashes(replica, client, own.revision).await;
+        let peers = peer_hashes(replica, own.revision).await;
         let inconsistent = match compare_members(
             &comparable_hashes((replica.id, own), &peers, |_| false),
             peers.len() + 1,
@@ -216,22 +209,22 @@ fn periodic_interval(replica: &Replica) -> Option<Duration> {
 }
 
 /// Runs the periodic check, if it is enabled.
-pub async fn check_periodically(replica: Arc<Replica>, client: MemberClient) {
+pub async fn check_periodically(replica: Arc<Replica>) {
     let Some(interval) = periodic_interval(&replica) else {
         return;
     };
     loop {
         tokio::time::sleep(interval).await;
         if replica.status.raft().leads {
-            check_now(&replica, &client).await;
+            check_now(&replica).await;
         }
     }
 }
 
 /// Compares the hashes at this member's revision.
-async fn check_now(replica: &Replica, client: &MemberClient) {
+async fn check_now(replica: &Replica) {
     match own_hash(replica, 0).await {
-        Ok(own) => _ = compare_with_peers(replica, client, own, "found hash mismatch").await,
+        Ok(own) => _ = compare_with_peers(replica, own, "found hash mismatch").await,
         Err(error) => tracing::warn!(%error, "failed to check hash KV"),
     }
 }
@@ -244,9 +237,9 @@ fn is_undecided(verdict: &Verdict, known: usize, members: usize, undecided: u32)
 
 /// Compares a hash with those of the other members, and raises the alarm for those that are wrong.
 /// Returns whether that is final, because a mismatch was found or all members agree.
-async fn compare_with_peers(replica: &Replica, client: &MemberClient, own: HashKv, mismatch: &str) -> bool {
+async fn compare_with_peers(replica: &Replica, own: HashKv, mismatch: &str) -> bool {
     for round in 0.. {
-        let peers = peer_hashes(replica, client, own.revision).await;
+        let peers = peer_hashes(replica, own.revision).await;
         // After this barrier, this member has applied everything that the others had when they responded.
         if let Err(error) = replica.read_barrier().await {
             tracing::warn!(%error, "failed to check hash KV");
@@ -274,7 +267,7 @@ async fn compare_with_peers(replica: &Replica, client: &MemberClient, own: HashK
 }
 
 /// Runs the compaction check, if its gate is enabled.
-pub async fn check_compactions(replica: Arc<Replica>, client: MemberClient) {
+pub async fn check_compactions(replica: Arc<Replica>) {
     if !replica.config.feature_gates.enabled(Gate::CompactHashCheck) {
         return;
     }
@@ -288,7 +281,7 @@ pub async fn check_compactions(replica: Arc<Replica>, client: MemberClient) {
         let mut compared = 0;
         for own in hashes.into_iter().take_while(|hash| hash.revision > checked) {
             compared += 1;
-            if compare_with_peers(&replica, &client, own, "Detected compaction hash mismatch").await {
+            if compare_with_peers(&replica, own, "Detected compaction hash mismatch").await {
                 checked = own.revision;
                 break;
             }
@@ -345,7 +338,7 @@ pub fn state_hash(replica: &Replica, body: &[u8]) -> Response<Bytes> {
 }
 
 /// Runs the rolling check.
-pub async fn check_state_hashes(replica: Arc<Replica>, client: MemberClient) {
+pub async fn check_state_hashes(replica: Arc<Replica>) {
     let may_raise_alarm =
         periodic_interval(&replica).is_some() || replica.config.feature_gates.enabled(Gate::CompactHashCheck);
     // The last index up to which each member's sums have been compared.
@@ -356,7 +349,7 @@ pub async fn check_state_hashes(replica: Arc<Replica>, client: MemberClient) {
             compared.clear();
             continue;
         }
-        let members = replica.other_members();
+        let (client, members) = (MemberClient::of(&replica), replica.other_members());
         let requests = members.iter().map(async |member| {
             let from = compared.get(&member.id).unwrap_or(&0).to_string();
             let marks: Vec<PartialSum> = client.get_json(member, STATE_HASH_PATH, from.into()).await.ok()?;
@@ -370,7 +363,7 @@ pub async fn check_state_hashes(replica: Arc<Replica>, client: MemberClient) {
                 tracing::error!(after, upto, "members applied these entries differently");
                 replica.comparisons.make_due();
                 if may_raise_alarm {
-                    check_now(&replica, &client).await;
+                    check_now(&replica).await;
                 }
             }
         }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use cluster_policy::full_disk::{DiskSpace, FullDiskDetector, QuorumSpace, quorum_space};
 use cluster_policy::quota::StoreSize;
 use proto::etcdserverpb::AlarmType;
+use state_machine::Member;
 use tasks::{join_all, run_blocking};
 
 use crate::member_client::{MemberClient, Unanswered};
@@ -24,7 +25,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The next measurement comes before writes at this rate can fill the disk.
 const FILL_BYTES_PER_SECOND: f64 = 2e9;
 
-pub async fn raise_alarm_in_time(replica: Arc<Replica>, client: MemberClient) {
+pub async fn raise_alarm_in_time(replica: Arc<Replica>) {
     if !replica.config.full_disk_alarm {
         return;
     }
@@ -38,7 +39,7 @@ pub async fn raise_alarm_in_time(replica: Arc<Replica>, client: MemberClient) {
         let has_alarm = replica.alarms().iter().any(|alarm| alarm.alarm == nospace);
         let is_full = detector.observe(replica.now_ms(), space, has_alarm);
         replica.status.set_disk_full(is_full);
-        if is_full && !has_alarm && ask_voters(&replica, &client).await == QuorumSpace::Lacking {
+        if is_full && !has_alarm && ask_voters(&replica).await == QuorumSpace::Lacking {
             raise_alarm(&replica, space).await;
         }
         // There is no need to ask the others often: each of them asks as soon as its own disk is full.
@@ -64,15 +65,21 @@ async fn raise_alarm(replica: &Replica, space: DiskSpace) {
 }
 
 /// Asks all voters whether their disks have space.
-pub async fn ask_voters(replica: &Replica, client: &MemberClient) -> QuorumSpace {
+pub async fn ask_voters(replica: &Replica) -> QuorumSpace {
     let members = replica.members();
     let spaces = members.iter().filter(|it| !it.is_learner).map(async |member| {
         if member.id == replica.id {
             return Some(!replica.status.is_disk_full());
         }
-        has_space(client.get_json(member, STORE_SIZE_PATH, Bytes::new()).await)
+        has_space(store_size_of(replica, member).await)
     });
     quorum_space(&join_all(spaces).await)
+}
+
+pub(crate) async fn store_size_of(replica: &Replica, member: &Member) -> Result<StoreSize, Unanswered> {
+    MemberClient::of(replica)
+        .get_json(member, STORE_SIZE_PATH, Bytes::new())
+        .await
 }
 
 /// `None` if the member does not respond. Members in Go do not report their disk, and count as having space.

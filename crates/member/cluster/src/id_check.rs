@@ -248,7 +248,7 @@ fn log_delay(member: &UnconfirmedMember, own: LineageIdentity, received: &Report
 mod tests {
     use proto::raftpb::{Message, MessageType};
     use replica::background;
-    use replica::loops::raft::Command;
+    use replica::loops::raft::Input;
     use settings::{Config, parse_initial_cluster};
 
     use super::*;
@@ -279,7 +279,7 @@ mod tests {
         let mut proposed_at = BTreeSet::new();
         let repeated = async {
             while proposed_at.len() < 2 {
-                replica.raft.send(Command::Message(Box::new(heartbeat.clone())));
+                replica.raft.send(Input::Message(heartbeat.clone()).into());
                 proposed_at.extend(replica.pending.oldest_ms());
                 tokio::time::sleep(ROUND_PAUSE).await;
             }

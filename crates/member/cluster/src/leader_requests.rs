@@ -273,8 +273,7 @@ async fn post_to_leader(
     if let Some(token) = token {
         request = request.header(AUTHORIZATION, token);
     }
-    let (summary, client) = (node.lineages.summary(), node.peers.client().clone());
-    let response = MemberClient::with_summary(node.cluster_id, node.id, summary, client)
+    let response = MemberClient::of(node)
         .call(
             &leader.peer_urls,
             request,

@@ -7,17 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cluster_policy::promotion::{is_ready, learner_to_promote};
-use cluster_policy::quota::StoreSize;
 use futures_util::future::BoxFuture;
 use proto::etcdserverpb;
 use replica::Replica;
 use state_machine::{MemberChange, Outcome};
 use types::{ErrorKind, MemberId};
 
-use crate::full_disk::STORE_SIZE_PATH;
-use crate::member_client::{MemberClient, Unanswered};
+use crate::full_disk::store_size_of;
+use crate::member_client::Unanswered;
 use crate::{Context, leader_requests};
 
 /// Pause between two looks at the learners.
@@ -25,7 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two requests to a leader in Go.
 const GO_LEADER_INTERVAL: Duration = Duration::from_secs(5);
 
-pub async fn promote_when_ready(replica: Arc<Replica>, client: MemberClient, context: Context) {
+pub async fn promote_when_ready(replica: Arc<Replica>, context: Context) {
     loop {
         tasks::next_period(INTERVAL).await;
         let replicated = replica.status.replicated();
@@ -38,7 +36,7 @@ pub async fn promote_when_ready(replica: Arc<Replica>, client: MemberClient, con
         };
         let promoted = if replica.status.raft().leads {
             promote_next(&replica).await
-        } else if is_led_by_go(&replica, &client).await {
+        } else if is_led_by_go(&replica).await {
             let promoted = leader_requests::promote(&replica, None, learner).await;
             tokio::time::sleep(GO_LEADER_INTERVAL).await;
             promoted.map(|_| Some(learner))
@@ -73,15 +71,12 @@ async fn promote_next(replica: &Replica) -> Result<Option<MemberId>, ErrorKind> 
     promote_learner(replica, learner).await.map(|_| Some(learner))
 }
 
-async fn is_led_by_go(replica: &Replica, client: &MemberClient) -> bool {
+async fn is_led_by_go(replica: &Replica) -> bool {
     let replicated = replica.status.replicated();
     let Some(leader) = replica.leader().and_then(|id| replicated.membership.get(id)) else {
         return false;
     };
-    client
-        .get_json::<StoreSize>(leader, STORE_SIZE_PATH, Bytes::new())
-        .await
-        == Err(Unanswered::NoSuchPath)
+    store_size_of(replica, leader).await == Err(Unanswered::NoSuchPath)
 }
 
 /// Promotes a learner. Works only on the leader.

@@ -1,6 +1,5 @@
 //! Small requests to the peer ports of other members.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +29,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct MemberClient {
     cluster_id: ClusterId,
     client: Client,
-    sender: Sender,
+    /// By these, a member recognizes a request from another lineage. `None` for a member without data.
+    sender: Option<(MemberId, Summary)>,
 }
 
 /// Why a request for a private path has no result.
@@ -42,27 +42,21 @@ pub enum Unanswered {
     Unreachable,
 }
 
-#[derive(Clone)]
-enum Sender {
-    WithoutData,
-    Running(Arc<Replica>),
-    Fixed(MemberId, Summary),
-}
-
 impl MemberClient {
     pub fn new(cluster_id: ClusterId, client: Client) -> Self {
         MemberClient {
             cluster_id,
             client,
-            sender: Sender::WithoutData,
+            sender: None,
         }
     }
 
-    /// The client of a running member. Members of another lineage refuse its requests.
-    pub fn of(replica: &Arc<Replica>) -> Self {
+    /// The client of a running member, which shows its lineage as it is now. Members of another one refuse it.
+    pub fn of(replica: &Replica) -> Self {
         MemberClient {
-            sender: Sender::Running(replica.clone()),
-            ..MemberClient::new(replica.cluster_id, replica.peers.client().clone())
+            cluster_id: replica.cluster_id,
+            client: replica.peers.client().clone(),
+            sender: Some((replica.id, replica.lineages.summary())),
         }
     }
 
@@ -75,20 +69,10 @@ impl MemberClient {
             keys: 0,
             is_written: true,
         };
-        Self::with_summary(cluster_id, id, summary, client)
-    }
-
-    /// The client of a member that shows this summary of its lineage in every request.
-    pub(crate) fn with_summary(
-        cluster_id: ClusterId,
-        id: MemberId,
-        summary: Summary,
-        client: Client,
-    ) -> Self {
         MemberClient {
             cluster_id,
             client,
-            sender: Sender::Fixed(id, summary),
+            sender: Some((id, summary)),
         }
     }
 
@@ -147,13 +131,7 @@ impl MemberClient {
         bytes_max: usize,
     ) -> Result<Response<Bytes>, String> {
         let mut request = request.header(CLUSTER_ID, self.cluster_id.to_string());
-        // By these headers, a member recognizes a request from another lineage.
-        let sender = match &self.sender {
-            Sender::WithoutData => None,
-            Sender::Running(own) => Some((own.id, own.lineages.summary())),
-            Sender::Fixed(id, summary) => Some((*id, *summary)),
-        };
-        if let Some((id, summary)) = sender {
+        if let Some((id, summary)) = self.sender {
             let summary = serde_json::to_string(&summary).unwrap_or_default();
             request = request
                 .header(LINEAGE_HEADER, summary)

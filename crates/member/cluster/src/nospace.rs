@@ -18,7 +18,7 @@ use state_machine::Member;
 use tasks::join_all;
 use types::{ErrorKind, MemberId, Term};
 
-use crate::full_disk::{STORE_SIZE_PATH, ask_voters};
+use crate::full_disk::{ask_voters, store_size_of};
 use crate::member_client::{MemberClient, Unanswered};
 use crate::response;
 
@@ -31,7 +31,7 @@ const SIZE_METRIC: &str = "etcd_mvcc_db_total_size_in_bytes";
 const QUOTA_METRIC: &str = "etcd_server_quota_backend_bytes";
 
 /// As the leader, clears the alarm as soon as that is possible.
-pub async fn clear_when_all_have_room(replica: Arc<Replica>, client: MemberClient) {
+pub async fn clear_when_all_have_room(replica: Arc<Replica>) {
     let Some(delay) = replica.config.nospace_clear_delay else {
         return;
     };
@@ -53,12 +53,12 @@ pub async fn clear_when_all_have_room(replica: Arc<Replica>, client: MemberClien
             lacked_disk_space = false;
             continue;
         }
-        let stores = store_sizes(&replica, &client, &alarms).await;
+        let stores = store_sizes(&replica, &alarms).await;
         report_members_without_room(&stores, &mut reported);
         let is_any_disk_full = stores
             .iter()
             .any(|(_, store)| store.is_some_and(|store| store.is_disk_full));
-        let lacks_disk_space = is_any_disk_full && ask_voters(&replica, &client).await != QuorumSpace::Enough;
+        let lacks_disk_space = is_any_disk_full && ask_voters(&replica).await != QuorumSpace::Enough;
         if lacks_disk_space && !lacked_disk_space {
             tracing::info!("alarm NOSPACE stays until a quorum has free disk space");
         }
@@ -114,17 +114,16 @@ fn report_members_without_room(stores: &[(MemberId, Option<StoreSize>)], reporte
 
 /// The sizes of the members' stores. `None`: the member does not report it. A member that is down is left out, unless
 /// it has raised the alarm. If it comes back without room, it raises its own.
-async fn store_sizes(
-    replica: &Replica,
-    client: &MemberClient,
-    alarms: &[AlarmMember],
-) -> Vec<(MemberId, Option<StoreSize>)> {
+async fn store_sizes(replica: &Replica, alarms: &[AlarmMember]) -> Vec<(MemberId, Option<StoreSize>)> {
     let others = replica.other_members();
     let sizes = others.iter().map(async |member| {
         let has_raised = alarms.iter().any(|alarm| alarm.member_id == member.id.0);
-        match client.get_json(member, STORE_SIZE_PATH, Bytes::new()).await {
+        match store_size_of(replica, member).await {
             Err(Unanswered::Unreachable) if !has_raised => None,
-            Err(Unanswered::NoSuchPath) => Some((member.id, size_from_metrics(client, member).await)),
+            Err(Unanswered::NoSuchPath) => Some((
+                member.id,
+                size_from_metrics(&MemberClient::of(replica), member).await,
+            )),
             size => Some((member.id, size.ok())),
         }
     });
@@ -150,7 +149,7 @@ fn parse_metrics(text: &str) -> Option<StoreSize> {
     })
 }
 
-/// Serves [`STORE_SIZE_PATH`].
+/// Serves [`STORE_SIZE_PATH`](crate::full_disk::STORE_SIZE_PATH).
 pub fn store_size(replica: &Replica) -> Response<Bytes> {
     response::json(replica, &replica.store_size())
 }

@@ -65,39 +65,52 @@ pub async fn rejoin(
         additions: 0,
     };
     let mut reminder = Reminder::new(Instant::now());
-    let exit_after = context.config.join_timeout.unwrap_or_default().max(EXIT_AFTER);
-    // Of two members that wait, the first one goes on.
+    let join_timeout = context.config.join_timeout.unwrap_or_default();
+    // Of two members that wait, the first one goes on. If they began together, that is the one with the lower URL.
     let (mut is_second, mut replaceable_at) = (true, Instant::now());
     loop {
         let received = driver.request_reports().await;
         let reports = &received.reports;
         let without_data = received.without_data();
         is_second &= !without_data.is_empty();
+        let own_url = context.config.peer_urls().into_iter().min();
+        let gives_way = without_data
+            .first()
+            .is_some_and(|url| Some(url) < own_url.as_ref());
         let step = match driver.affiliation.standing(reports, &without_data) {
             Standing::ClusterIsGone => {
                 tracing::info!("no member has the data of this member's former cluster any more");
                 return Ok(None);
             }
             Standing::Added(report, id) => return Ok(Some(driver.join(&report, id, reports))),
-            Standing::Lost(report, lost) => driver.remove(&report, &lost, reports).await?,
+            Standing::Lost(report, lost) => driver.remove(&report, &lost, reports, gives_way).await?,
             Standing::Removed(report) => driver.add(&report, reports).await?,
             Standing::TwoLineages => Step::Wait(Obstacle::TwoLineages),
             Standing::Unknown => Step::Wait(Obstacle::NoQuorum),
         };
         // A replacement that has begun is finished, however slowly the others respond.
-        if driver.affiliation.proposed().is_some() || !is_second && step != Step::Wait(Obstacle::NoQuorum) {
+        if driver.affiliation.proposed().is_some()
+            || !is_second && !gives_way && step != Step::Wait(Obstacle::NoQuorum)
+        {
             replaceable_at = Instant::now();
         }
         if let Step::Wait(obstacle) = step {
             let cure = match obstacle {
                 _ if reports.is_empty() => NO_RESPONSE.to_owned(),
-                Obstacle::Delay if is_second => ANOTHER_WAITS.to_owned(),
+                Obstacle::Delay if is_second || gives_way => ANOTHER_WAITS.to_owned(),
                 _ => advice(obstacle, driver.lost_id()),
             };
             if context.waiting.set(&cure) {
                 tracing::info!(reason = cure, "waiting before this member is replaced");
             }
-            let exits = replaceable_at.elapsed() > exit_after;
+            // No election changes that another member has lost its data before this one.
+            let is_certain = is_second && !reports.is_empty() && driver.affiliation.proposed().is_none();
+            let exits = replaceable_at.elapsed()
+                > if is_certain {
+                    join_timeout
+                } else {
+                    join_timeout.max(EXIT_AFTER)
+                };
             if exits || obstacle != Obstacle::Delay && reminder.is_due(Instant::now()) {
                 let error = received.describe_failures();
                 tracing::warn!(
@@ -152,12 +165,13 @@ impl Driver<'_> {
         joining(id, report, reports)
     }
 
-    /// Has the lost ID removed, if nothing speaks against that.
+    /// Has the lost ID removed, unless that is unsafe, or it `gives_way` to another member without data.
     async fn remove(
         &mut self,
         report: &PeerReport,
         lost: &Member,
         reports: &[PeerReport],
+        gives_way: bool,
     ) -> Result<Step, BootstrapError> {
         let config = &self.context.config;
         self.learn(report, Some(lost.id))?;
@@ -185,6 +199,9 @@ impl Driver<'_> {
             Step::IdIsAlive => return Err(self.refusal(Reason::IdIsAlive(lost.id))),
             _ if !report.is_current => Step::Wait(Obstacle::NoQuorum),
             _ if !is_permitted => Step::Wait(Obstacle::OtherFlags),
+            Step::Change(_) if gives_way && self.affiliation.proposed().is_none() => {
+                Step::Wait(Obstacle::Delay)
+            }
             step => step,
         };
         let is_change = matches!(step, Step::Change(_));

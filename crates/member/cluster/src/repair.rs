@@ -35,7 +35,7 @@ struct Attempts {
 }
 
 /// Runs as long as the member does.
-pub async fn run(replica: Arc<Replica>, client: MemberClient) {
+pub async fn run(replica: Arc<Replica>) {
     let mut files: HashMap<PathBuf, Attempts> = HashMap::new();
     loop {
         tasks::next_period(CHECK_INTERVAL).await;
@@ -50,7 +50,7 @@ pub async fn run(replica: Arc<Replica>, client: MemberClient) {
             if attempts.next_at > Instant::now() {
                 continue;
             }
-            if let Err(error) = attempt(&replica, &client, &path, &mut attempts.logged_missing).await {
+            if let Err(error) = attempt(&replica, &path, &mut attempts.logged_missing).await {
                 tracing::warn!(path = %path.display(), error, "failed to replace a damaged segment; will try again");
             }
             attempts.pause = (2 * attempts.pause).min(RETRY_PAUSE_MAX);
@@ -59,19 +59,14 @@ pub async fn run(replica: Arc<Replica>, client: MemberClient) {
     }
 }
 
-async fn attempt(
-    replica: &Arc<Replica>,
-    client: &MemberClient,
-    path: &Path,
-    logged_missing: &mut usize,
-) -> Result<(), String> {
+async fn attempt(replica: &Arc<Replica>, path: &Path, logged_missing: &mut usize) -> Result<(), String> {
     let file = path.to_owned();
     let Some(mut repair) = blocking(replica, move |replica| replica.store.begin_repair(&file)).await? else {
         return Ok(());
     };
     let damaged = repair.missing();
     for request in record_requests(&damaged) {
-        let offered = fetch_copies(replica, client, request).await;
+        let offered = fetch_copies(replica, request).await;
         let restore = move |replica: &Replica| {
             repair.restore(&replica.mvcc, &offered);
             repair
@@ -99,8 +94,8 @@ async fn attempt(
 }
 
 /// Sends a request to all other members. One that fails offers nothing.
-async fn fetch_copies(replica: &Replica, client: &MemberClient, request: Bytes) -> Vec<Copies> {
-    let others = replica.other_members();
+async fn fetch_copies(replica: &Replica, request: Bytes) -> Vec<Copies> {
+    let (client, others) = (MemberClient::of(replica), replica.other_members());
     let requests = others.iter().map(async |member| {
         let response = client.fetch(&member.peer_urls, RECORDS_PATH, request.clone(), RECORDS_TIMEOUT);
         let response = response.await.ok().filter(|it| it.status() == StatusCode::OK)?;

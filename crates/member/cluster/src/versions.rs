@@ -57,11 +57,11 @@ impl MemberVersions {
 }
 
 /// While this member is the leader, updates the cluster version.
-pub async fn maintain_cluster_version(replica: Arc<Replica>, client: MemberClient) {
+pub async fn maintain_cluster_version(replica: Arc<Replica>) {
     loop {
         let (raft, known) = (replica.status.raft(), replica.status.replicated());
         if raft.leads
-            && let Err(ErrorKind::Stopped) = update_cluster_version(&replica, &client, raft.term).await
+            && let Err(ErrorKind::Stopped) = update_cluster_version(&replica, raft.term).await
         {
             return;
         }
@@ -74,12 +74,8 @@ pub async fn maintain_cluster_version(replica: Arc<Replica>, client: MemberClien
     }
 }
 
-async fn update_cluster_version(
-    replica: &Replica,
-    client: &MemberClient,
-    term: Term,
-) -> Result<(), ErrorKind> {
-    let servers = server_versions(replica, client).await;
+async fn update_cluster_version(replica: &Replica, term: Term) -> Result<(), ErrorKind> {
+    let servers = server_versions(replica).await;
     // Read this after the responses, which may have taken long.
     let versions = replica.status.replicated().versions.clone();
     let version = match versions.next(servers) {
@@ -126,7 +122,7 @@ async fn update_cluster_version(
 }
 
 /// While this member is the leader, ends a downgrade when all members run the target's release.
-pub async fn end_downgrade(replica: Arc<Replica>, client: MemberClient) {
+pub async fn end_downgrade(replica: Arc<Replica>) {
     let interval = replica.config.downgrade_check_time;
     if interval.is_zero() {
         return;
@@ -140,7 +136,7 @@ pub async fn end_downgrade(replica: Arc<Replica>, client: MemberClient) {
         if !raft.leads || !versions.downgrade().enabled {
             continue;
         }
-        if versions.is_downgraded(server_versions(&replica, &client).await) {
+        if versions.is_downgraded(server_versions(&replica).await) {
             let target = &versions.downgrade().target_version;
             tracing::info!("cluster-version" = target, "the cluster has been downgraded");
             if let Err(error) = replica
@@ -154,14 +150,18 @@ pub async fn end_downgrade(replica: Arc<Replica>, client: MemberClient) {
 }
 
 /// The release of each member. `None` if a member does not respond.
-async fn server_versions(replica: &Replica, client: &MemberClient) -> Vec<Option<Version>> {
+async fn server_versions(replica: &Replica) -> Vec<Option<Version>> {
     let own = Version::parse(VERSION);
     let members = replica.members();
     let versions = members.iter().map(async |member| {
         if member.id == replica.id {
             return own;
         }
-        let server = Version::parse(&fetch_versions(client, member).await?.etcdserver);
+        let server = Version::parse(
+            &fetch_versions(&MemberClient::of(replica), member)
+                .await?
+                .etcdserver,
+        );
         if server > own {
             tracing::warn!(
                 "local-member-version" = VERSION,
@@ -191,10 +191,7 @@ async fn fetch_versions(client: &MemberClient, member: &Member) -> Option<Member
 
 /// Fails if another member is too old to understand the entries that this one writes to the log, because it
 /// would stop when it reads them. Sends no requests if the cluster version already excludes that.
-pub fn check_other_members<'a>(
-    replica: &'a Replica,
-    client: &'a MemberClient,
-) -> LocalBoxFuture<'a, Result<(), String>> {
+pub fn check_other_members(replica: &Replica) -> LocalBoxFuture<'_, Result<(), String>> {
     Box::pin(async move {
         let replicated = replica.status.replicated();
         if replicated.versions.version().map(Version::minor_version) > Some(state_machine::NEWEST) {
@@ -206,7 +203,7 @@ pub fn check_other_members<'a>(
         if replicated.versions.version() >= Some(state_machine::OLDEST) {
             return Ok(());
         }
-        check_none_is_too_old(client, &replica.other_members()).await
+        check_none_is_too_old(&MemberClient::of(replica), &replica.other_members()).await
     })
 }
 
@@ -301,7 +298,7 @@ pub fn oldest(replica: &Replica) -> Response<Bytes> {
 
 /// Whether all members support the cluster version `target`. Members in Go support their own version and the
 /// one below it.
-async fn all_support(replica: &Arc<Replica>, target: Version) -> bool {
+async fn all_support(replica: &Replica, target: Version) -> bool {
     let (client, others) = (MemberClient::of(replica), replica.other_members());
     let oldest = others.iter().map(|member| oldest_supported(&client, member));
     let supports = |oldest: Option<Version>| oldest.is_some_and(|oldest| oldest <= target);
@@ -322,7 +319,7 @@ async fn oldest_supported(client: &MemberClient, member: &Member) -> Option<Vers
 /// Carries out a `Downgrade` request. Returns the cluster version from before the request, because the leader
 /// may change it before the response is sent.
 pub fn downgrade<'a>(
-    replica: &'a Arc<Replica>,
+    replica: &'a Replica,
     action: i32,
     version: &'a str,
 ) -> BoxFuture<'a, Result<String, ErrorKind>> {
@@ -351,7 +348,7 @@ pub fn downgrade<'a>(
     })
 }
 
-async fn check_downgrade(replica: &Arc<Replica>, version: &str) -> Result<Version, ErrorKind> {
+async fn check_downgrade(replica: &Replica, version: &str) -> Result<Version, ErrorKind> {
     let target = parse_target(version).ok_or(ErrorKind::WrongDowngradeVersionFormat)?;
     if replica.status.replicated().versions.version().is_none() {
         return Err(ErrorKind::ClusterVersionUnavailable);

@@ -126,7 +126,7 @@ impl MemberStatus for RunningMember {
 
 /// The state of raft, with etcd's names. `None` while the member stops.
 async fn raft_status(replica: &Replica) -> Option<RaftStatus> {
-    let (status, progress) = replica.raft_status().await?;
+    let (status, progress) = replica.raft_status().await.ok()?;
     let id = |id: Option<MemberId>| id.unwrap_or_default().to_string();
     let progress = progress.into_iter().map(|(id, progress)| {
         let state = match progress {

@@ -78,9 +78,7 @@ pub async fn publish(replica: Arc<Replica>) {
             }
         }
     }
-    replica
-        .backlog_end
-        .store(replica.mvcc.current(), Ordering::Relaxed);
+    replica.end_backlog();
     tracing::info!(
         "local-member-id" = %replica.id,
         "cluster-id" = %replica.cluster_id,

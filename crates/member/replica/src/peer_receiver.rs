@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -16,11 +17,11 @@ use store::Store;
 use types::MemberId;
 
 use crate::lineages::{Contact, Lineages};
-use crate::loops::raft::Command;
+use crate::loops::raft::Input;
 use crate::shared_status::SharedStatus;
 
-/// Passes a command to the raft loop. That loop sends through the same transport, so this must not own it.
-pub type SubmitToRaft = Box<dyn Fn(Command) -> Result<(), Refused> + Send + Sync>;
+/// Passes an input to the raft loop. That loop sends through the same transport, so this must not own it.
+pub type SubmitToRaft = Box<dyn Fn(Input) -> Result<(), Refused> + Send + Sync>;
 
 /// Receives messages from other members.
 pub struct PeerReceiver {
@@ -71,14 +72,20 @@ impl PeerReceiver {
         self.promised_by.read().clone()
     }
 
-    fn submit(&self, command: Command) -> Result<(), Refused> {
+    fn submit(&self, input: Input) -> Result<(), Refused> {
         let submit = self.raft.get().ok_or(Refused)?;
-        submit(command)
+        submit(input)
     }
 
     fn submit_message(&self, message: Message) -> Result<(), Refused> {
         if self.lineages.accepts_message(MemberId(message.from)) {
-            self.submit(Command::Message(Box::new(message)))
+            // The leader has committed entries that it has not sent yet.
+            if message.r#type() == MessageType::MsgApp
+                && message.commit.saturating_sub(message.index) > message.entries.len() as u64
+            {
+                self.status.backlog_index.store(message.commit, Ordering::Relaxed);
+            }
+            self.submit(Input::Message(message))
         } else {
             Err(Refused)
         }
@@ -208,11 +215,11 @@ impl Incoming for PeerReceiver {
     }
 
     fn unreachable(&self, id: MemberId) {
-        let _ = self.submit(Command::Unreachable(id));
+        let _ = self.submit(Input::Unreachable(id));
     }
 
     fn snapshot_sent(&self, to: MemberId, arrived: bool) {
-        let _ = self.submit(Command::SnapshotSent { to, arrived });
+        let _ = self.submit(Input::SnapshotSent { to, arrived });
     }
 
     fn removed_from_cluster(&self) {
@@ -220,6 +227,6 @@ impl Incoming for PeerReceiver {
     }
 
     fn peer_lost(&self, id: MemberId) {
-        let _ = self.submit(Command::ProcessEnded(id));
+        let _ = self.submit(Input::ProcessEnded(id));
     }
 }

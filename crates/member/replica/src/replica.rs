@@ -5,7 +5,7 @@ mod raft_group;
 mod read;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use auth::Principal;
@@ -81,7 +81,7 @@ pub struct Replica {
     pub may_have_published: AtomicBool,
     /// The commit index that the log had when the process started.
     pub commit_at_start: Index,
-    /// The revision at which this member has caught up after its start.
+    /// The revision at which this member has last caught up: after its start, a snapshot, or a lag.
     pub backlog_end: AtomicI64,
     /// When the process started. Lease times count from here.
     pub started: Instant,
@@ -91,11 +91,16 @@ impl Replica {
     /// Makes this member take part in raft: it receives the messages of other members, and may campaign.
     pub fn take_part(&self) {
         let raft = Arc::downgrade(&self.raft);
-        self.peers.take_part(Box::new(move |command| {
+        self.peers.take_part(Box::new(move |input| {
             let raft = raft.upgrade().ok_or(peer::Refused)?;
-            raft.submit(command).map_err(|_| peer::Refused)
+            raft.submit(input.into()).map_err(|_| peer::Refused)
         }));
         self.raft.send(Command::TakePart);
+    }
+
+    /// Records that the revisions so far have come faster than this member can compress them.
+    pub(crate) fn end_backlog(&self) {
+        self.backlog_end.store(self.mvcc.current(), Ordering::Relaxed);
     }
 
     /// The timeout of a request. Two elections fit into it.

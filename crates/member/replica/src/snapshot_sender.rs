@@ -125,49 +125,29 @@ impl SnapshotSender {
     /// Prepares the database for `message`, a `MsgSnap`. Waits while [`SENDING_MAX`] others are being sent. A
     /// snapshot counts as being sent until all its chunks are taken or the receiver is dropped.
     async fn prepare(&self, message: Message) -> Result<OutgoingSnapshot, SendError> {
-        let stopping = |_| SendError::Stopping;
         let permit = self.permit().await?;
         let (store, finished) = (self.store.clone(), self.compactions.finished());
         let transfer = self.transfers.begin(MemberId(message.to), Content::Database);
-        let (prepared, outgoing) = tokio::sync::oneshot::channel();
+        let frozen = tasks::run_blocking(move || freeze(&store, finished, message)).await;
+        let (message, export) = frozen.map_err(|_| SendError::Stopping)??;
+        let (chunk_sender, chunks) = mpsc::channel(CHUNKS_MAX);
+        let (store, len, mut done) = (self.store.clone(), export.len(), 0);
         tokio::task::spawn_blocking(move || {
-            let export = match freeze(&store, finished, message) {
-                Ok((message, export)) => {
-                    let (chunk_sender, chunks) = mpsc::channel(CHUNKS_MAX);
-                    let outgoing = OutgoingSnapshot {
-                        message,
-                        len: export.len(),
-                        chunks,
-                    };
-                    prepared
-                        .send(Ok(outgoing))
-                        .is_ok()
-                        .then_some((export, chunk_sender))
+            let written = export.write(|chunk| {
+                done += chunk.len() as u64;
+                let sent = send_piece(&store, &chunk_sender, chunk);
+                if let Err(error @ Aborted::DiskFull) = sent {
+                    tracing::warn!(error = %error, "stopped sending a database to another member");
                 }
-                Err(error) => {
-                    // The receiver may be gone.
-                    let _ = prepared.send(Err(error));
-                    None
-                }
-            };
-            if let Some((export, chunk_sender)) = export {
-                let (mut done, total) = (0, export.len());
-                let written = export.write(|chunk| {
-                    done += chunk.len() as u64;
-                    let sent = send_piece(&store, &chunk_sender, chunk);
-                    if let Err(error @ Aborted::DiskFull) = sent {
-                        tracing::warn!(error = %error, "stopped sending a database to another member");
-                    }
-                    transfer.report(done, total);
-                    sent.is_ok()
-                });
-                if let Err(error) = written {
-                    tracing::error!(error = %error, "cannot read the store to send it to another member");
-                }
+                transfer.report(done, len);
+                sent.is_ok()
+            });
+            if let Err(error) = written {
+                tracing::error!(error = %error, "cannot read the store to send it to another member");
             }
             drop((permit, transfer));
         });
-        outgoing.await.map_err(stopping)?
+        Ok(OutgoingSnapshot { message, len, chunks })
     }
 }
 

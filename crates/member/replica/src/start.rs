@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use settings::Config;
 
-use threads::{Channels, Loops};
+use threads::Channels;
 
 pub use data::{data_dir_of, state_options_of};
 pub use error::StartError;
@@ -28,8 +28,14 @@ pub fn start(config: Arc<Config>, options: StartOptions) -> Result<Running, Star
         lineage::determine(&config, &options, &data, for_loops.machine.membership())?;
     let (replica, watch_loop) =
         handle::create(config, &options, data, &for_loops, lineages, &channels, started)?;
-    let loops = Loops::new(&replica, &channels, for_loops, watch_loop, options.tokens);
-    let running = loops.run(replica, channels, unconfirmed)?;
+    let running = threads::run(
+        replica,
+        channels,
+        for_loops,
+        watch_loop,
+        options.tokens,
+        unconfirmed,
+    )?;
     if running.unconfirmed.is_none() {
         running.replica.take_part();
     }

@@ -186,6 +186,9 @@ impl Store {
 
     /// Bytes of the segments that begin up to this revision, and still wait for their compression.
     pub fn uncompressed_bytes(&self, revision: i64) -> u64 {
+        if !self.options.compression {
+            return 0;
+        }
         let (first, state) = (self.examined_before.load(Ordering::Relaxed), self.state.read());
         let (mut waiting, mut unsealed) = (0, self.size());
         for segment in state.sealed.iter() {

@@ -10,9 +10,9 @@ use crate::replica::Replica;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Warns when this member's store approaches its quota, and names the key prefix that has grown
-/// most in the last hour.
+/// most in the last hour. Warns once when an uncompressed copy would exceed the quota.
 pub async fn warn_before_full(replica: Arc<Replica>) {
-    let mut warnings = QuotaWarnings::default();
+    let (mut warnings, mut fits_etcd) = (QuotaWarnings::default(), true);
     loop {
         let store = replica.store_size();
         if let Some(percent) = warnings.observe(store) {
@@ -28,6 +28,19 @@ pub async fn warn_before_full(replica: Arc<Replica>) {
                 "fastest-growing-prefix" = prefix,
                 "prefix-growth-bytes" = grown_bytes,
                 "the store has reached {percent}% of its quota; at 100%, writes are refused"
+            );
+        }
+        let plain_bytes = replica.store.plain_bytes();
+        if fits_etcd
+            && store
+                .quota_bytes
+                .is_some_and(|quota| (store.bytes..plain_bytes).contains(&quota))
+        {
+            fits_etcd = false;
+            tracing::warn!(
+                "uncompressed-bytes" = plain_bytes,
+                cure = "before etcd joins this cluster or restores its backup, give it the quota that `etcdctl doctor` names",
+                "the data fits the quota only because it is compressed, and etcd does not compress"
             );
         }
         tasks::next_period(INTERVAL).await;

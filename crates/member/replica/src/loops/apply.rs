@@ -74,8 +74,8 @@ impl ApplyLoop {
     pub fn apply_here(&self) {
         let mut committed = Vec::new();
         if let Some(mut applier) = self.applier.try_lock()
-            && !applier.store.backlog().is_full()
-            && !applier.store.has_known_damage()
+            && !applier.replica.store.backlog().is_full()
+            && !applier.replica.store.has_known_damage()
             && self.queue.drain_if(&mut committed, is_short)
         {
             self.apply_or_stop(&mut applier, &mut committed);

@@ -12,15 +12,13 @@ use std::time::{Duration, Instant};
 use metrics::Metrics;
 use proto::{raftpb, walpb};
 use types::go;
-use wal::{Preparer, SnapDir, SnapFile, Wal, WriteError};
+use wal::{SnapDir, SnapFile, Wal, WriteError};
 
 use super::Failure;
 use super::apply::ApplyLoop;
-use super::raft::RaftLoop;
 use crate::loops::work::{LogWrite, MaintenanceTask};
-use crate::peers::Peers;
 use crate::queue::Queue;
-use crate::shared_status::SharedStatus;
+use crate::replica::Replica;
 
 /// Number of queued writes at which the maintenance loop has to wait. Appends are added regardless of it,
 /// because their entries are in memory anyway.
@@ -33,24 +31,16 @@ const SLOW_FSYNC: Duration = Duration::from_secs(1);
 const PURGE_DELAY: Duration = Duration::from_secs(30);
 
 pub struct LogLoop {
+    pub replica: Arc<Replica>,
     pub queue: Arc<Queue<LogWrite>>,
     pub wal: Wal,
-    /// Creates segments ahead of time.
-    pub preparer: Preparer,
     /// The directory of raft snapshots.
     pub snaps: SnapDir,
-    /// The number of snapshot files to keep; `None` for all.
-    pub snaps_max: Option<usize>,
     /// Whether the leader's snapshot was written since files were last removed.
     pub has_received_snapshot: bool,
-    pub raft: Arc<RaftLoop>,
-    pub status: Arc<SharedStatus>,
     /// Applies short batches on the log thread.
     pub apply: Arc<ApplyLoop>,
-    /// For messages that depend on an append.
-    pub peers: Arc<Peers>,
     pub maintenance: Arc<Queue<MaintenanceTask>>,
-    pub metrics: Arc<Metrics>,
     pub failure: Failure,
 }
 
@@ -73,7 +63,7 @@ impl LogLoop {
         let mut purge: Option<(Instant, raftpb::SnapshotMetadata)> = None;
         loop {
             let purge_at = purge.as_ref().map(|(at, _)| *at);
-            let deadlines = [self.raft.release_gathered(), purge_at];
+            let deadlines = [self.replica.raft.release_gathered(), purge_at];
             if !self
                 .queue
                 .drain(&mut writes, deadlines.into_iter().flatten().min())
@@ -94,7 +84,7 @@ impl LogLoop {
                     LogWrite::Append(append) => {
                         if let Some(snapshot) = &append.snapshot {
                             failpoint::hit("raftBeforeSaveSnap");
-                            if let Err(error) = save_snapshot(&self.snaps, snapshot, &self.metrics) {
+                            if let Err(error) = save_snapshot(&self.snaps, snapshot, &self.replica.metrics) {
                                 self.failure.report("cannot write the leader's snapshot", error);
                                 return self.queue.close();
                             }
@@ -121,12 +111,12 @@ impl LogLoop {
                 self.failure.report("cannot write the raft log", error);
                 return self.queue.close();
             }
-            self.peers.send(messages);
+            self.replica.peers.send(messages);
             if let Some(number) = persisted {
-                self.raft.persisted(number, has_entries);
+                self.replica.raft.persisted(number, has_entries);
                 self.apply.apply_here();
             }
-            match self.preparer.is_ready() {
+            match self.replica.log_preparer.is_ready() {
                 true => is_segment_requested = false,
                 false if !is_segment_requested => {
                     is_segment_requested = true;
@@ -152,9 +142,9 @@ impl LogLoop {
         failpoint::hit("walAfterSync");
         failpoint::hit("raftAfterSave");
         let took = started.elapsed();
-        self.status.loop_times.add_fsync(took);
-        self.status.add_logged_bytes(synced.bytes);
-        let metrics = &self.metrics;
+        self.replica.status.loop_times.add_fsync(took);
+        self.replica.status.add_logged_bytes(synced.bytes);
+        let metrics = &self.replica.metrics;
         metrics.disk_wal_write_bytes_total.add(synced.bytes as i64);
         // One system call writes and syncs most appends, so its duration counts for both.
         if synced.bytes > 0 {
@@ -186,7 +176,7 @@ impl LogLoop {
 
     /// Removes the oldest snapshot files before this one, whose record has to be durable.
     fn remove_old_snapshots(&self, snapshot: &raftpb::SnapshotMetadata) {
-        if let Some(kept) = self.snaps_max
+        if let Some(kept) = self.replica.config.max_snapshots
             && let Err(error) = self.snaps.purge(snapshot, kept)
         {
             tracing::warn!(error = %error, "failed to remove old snapshot files");

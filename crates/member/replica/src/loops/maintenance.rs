@@ -7,24 +7,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use disk::RemovedFiles;
-use metrics::Metrics;
-use mvcc::{Cursor, Mvcc, RangeError};
+use mvcc::{Cursor, RangeError};
 use proto::raftpb;
+use raft_node::Input;
+use settings::Gate;
 use snapshot_db::v2store;
-use state_transfer::Received;
-use store::{Findings, Intervals, Maintenance, Store, SyncError};
+use store::{Findings, Intervals, Maintenance, SyncError};
 use types::go;
-use wal::{Preparer, SnapDir};
+use wal::SnapDir;
 
 use super::Failure;
 use super::log::save_snapshot;
-use super::raft::{Command, RaftLoop};
-use crate::compactions::Compactions;
 use crate::disk_pace::{DiskMonitor, DiskPace, DiskUsage};
 use crate::loops::work::{LogWrite, MaintenanceTask};
 use crate::pacer::Pacer;
 use crate::queue::Queue;
-use crate::shared_status::{Replicated, SharedStatus};
+use crate::replica::Replica;
+use crate::shared_status::Replicated;
 
 /// Capacity of the queue. It is not enforced, because there is at most one task for each compaction, raft
 /// snapshot and log segment.
@@ -41,29 +40,17 @@ const ALWAYS_HASHED_BYTES_MAX: u64 = 64 << 20;
 const DISK_PAUSE: Duration = Duration::from_millis(2);
 
 pub struct MaintenanceLoop {
+    pub replica: Arc<Replica>,
     pub queue: Arc<Queue<MaintenanceTask>>,
-    pub mvcc: Arc<Mvcc>,
-    pub store: Arc<Store>,
-    /// Changes that other members sent.
-    pub received: Arc<Received>,
     pub snaps: SnapDir,
-    /// Creates segments of the raft log.
-    pub preparer: Preparer,
     pub removed_log_files: Arc<RemovedFiles>,
-    pub status: Arc<SharedStatus>,
     pub pacer: Pacer,
     pub disk: DiskMonitor,
     pub log: Arc<Queue<LogWrite>>,
-    pub raft: Arc<RaftLoop>,
-    pub compactions: Arc<Compactions>,
-    /// Whether every compaction is hashed, regardless of the size of the store. The leader compares these
-    /// hashes.
-    pub hashes_compactions: bool,
     /// The compact revision up to which history was removed from the index.
     pub index_compacted: i64,
     /// Whether the next segment of the raft log is still to be prepared.
     pub needs_log_file: bool,
-    pub metrics: Arc<Metrics>,
     pub failure: Failure,
 }
 
@@ -106,11 +93,11 @@ fn warn_of_full_disk() {
     );
 }
 
-pub fn disk_usage(status: &SharedStatus, store: &Store) -> DiskUsage {
+pub fn disk_usage(replica: &Replica) -> DiskUsage {
     DiskUsage {
-        logged_bytes: status.logged_bytes(),
-        store_bytes: store.size(),
-        is_disk_nearly_full: store.is_disk_nearly_full(),
+        logged_bytes: replica.status.logged_bytes(),
+        store_bytes: replica.store.size(),
+        is_disk_nearly_full: replica.store.is_disk_nearly_full(),
     }
 }
 
@@ -137,7 +124,12 @@ impl MaintenanceLoop {
                 started,
                 pacer: &self.pacer,
             };
-            log_findings(maintenance.step(&self.store, &self.mvcc, self.disk.pace().into(), &thread));
+            log_findings(maintenance.step(
+                &self.replica.store,
+                &self.replica.mvcc,
+                self.disk.pace().into(),
+                &thread,
+            ));
         }
     }
 
@@ -164,10 +156,10 @@ impl MaintenanceLoop {
     /// Waits for room instead of failing, because a failed attempt takes the last bytes of the disk for a
     /// moment. On a slow disk the file takes minutes, so tasks run between its writes.
     fn prepare_log(&mut self, maintenance: &mut Maintenance) {
-        if !self.preparer.is_ready() && !self.preparer.has_room() {
+        if !self.replica.log_preparer.is_ready() && !self.replica.log_preparer.has_room() {
             return;
         }
-        let prepared = self.preparer.clone().prepare(|| {
+        let prepared = self.replica.log_preparer.clone().prepare(|| {
             self.run_tasks(Instant::now() + DISK_PAUSE, maintenance);
             self.measure_disk();
             self.disk.pace().step_bytes()
@@ -184,7 +176,7 @@ impl MaintenanceLoop {
     /// Frees the space of removed files in one short burst. A virtual disk that is mounted with `discard` now and then
     /// blocks for 100 ms on a discard of any size. The shorter the burst, the less likely such a stall is.
     fn free_removed_files(&self) {
-        let (log, store) = (&self.removed_log_files, self.store.removed_files());
+        let (log, store) = (&self.removed_log_files, self.replica.store.removed_files());
         while log.free_slice(SLICE_BYTES) || store.free_slice(SLICE_BYTES) {
             // Waiting tasks indicate a heavy load. With pauses, files would be removed faster than they are freed.
             if self.queue.is_empty() && !self.queue.is_closed() && self.disk.pace() != DiskPace::Urgent {
@@ -195,7 +187,7 @@ impl MaintenanceLoop {
 
     fn measure_disk(&mut self) {
         let was_nearly_full = self.disk.is_disk_nearly_full();
-        let measure = || disk_usage(&self.status, &self.store);
+        let measure = || disk_usage(&self.replica);
         self.disk.update(Instant::now(), measure);
         match (was_nearly_full, self.disk.is_disk_nearly_full()) {
             (false, true) => warn_of_full_disk(),
@@ -210,22 +202,22 @@ impl MaintenanceLoop {
         let mut cursor = Cursor::default();
         let (mut dropped, mut passed) = (0, 0);
         // Keys that are added meanwhile are visited too.
-        let keys = self.mvcc.keys();
-        let (compactions, metrics) = (self.compactions.clone(), self.metrics.clone());
-        let progress = &compactions.progress;
+        let keys = self.replica.mvcc.keys();
+        let replica = self.replica.clone();
+        let (progress, metrics) = (&replica.compactions.progress, &replica.metrics);
         let ms = |took: Duration| took.as_secs_f64() * 1e3;
         loop {
             progress.report(passed.min(keys) as u64, keys as u64);
             let step_started = Instant::now();
             failpoint::hit("compactAfterAcquiredBatchTxLock");
-            let step = self.mvcc.compact_step(&mut cursor, COMPACT_KEYS);
+            let step = self.replica.mvcc.compact_step(&mut cursor, COMPACT_KEYS);
             metrics
                 .debugging_mvcc_index_compaction_pause_duration_milliseconds
                 .observe(ms(step_started.elapsed()));
             dropped += step.dropped.len();
             passed += step.passed;
             let forget_started = Instant::now();
-            self.store.mark_dead(&step.dropped);
+            self.replica.store.mark_dead(&step.dropped);
             metrics
                 .debugging_mvcc_db_compaction_pause_duration_milliseconds
                 .observe(ms(forget_started.elapsed()));
@@ -242,8 +234,8 @@ impl MaintenanceLoop {
         }
         failpoint::hit("compactBeforeSetFinishedCompact");
         // Each step removes history up to the newest compaction, which may be newer than this one.
-        self.index_compacted = self.mvcc.compacted();
-        self.compactions.finish(revision);
+        self.index_compacted = self.replica.mvcc.compacted();
+        self.replica.compactions.finish(revision);
         failpoint::hit("compactAfterSetFinishedCompact");
         progress.report(keys as u64, keys as u64);
         progress.finish();
@@ -262,8 +254,8 @@ impl MaintenanceLoop {
             "compact-revision" = revision,
             took = %go::duration(started.elapsed()),
             "number-of-revisions-dropped" = dropped,
-            "current-db-size-bytes" = self.store.size(),
-            "current-db-size-in-use-bytes" = self.store.size_in_use(),
+            "current-db-size-bytes" = self.replica.store.size(),
+            "current-db-size-in-use-bytes" = self.replica.store.size_in_use(),
             "finished scheduled compaction"
         );
     }
@@ -271,13 +263,14 @@ impl MaintenanceLoop {
     /// Hashes the history for this compaction, unless a part of it is already gone.
     fn hash_compaction(&self, revision: i64) {
         // A snapshot from the leader may contain the history as it is after this compaction.
-        let compacted = self.index_compacted.max(self.compactions.finished());
-        let is_wanted = self.hashes_compactions || self.store.size_in_use() <= ALWAYS_HASHED_BYTES_MAX;
+        let compacted = self.index_compacted.max(self.replica.compactions.finished());
+        let is_wanted = self.replica.config.feature_gates.enabled(Gate::CompactHashCheck)
+            || self.replica.store.size_in_use() <= ALWAYS_HASHED_BYTES_MAX;
         if !is_wanted || compacted >= revision {
             return;
         }
-        let (previous, pause) = (self.compactions.finished(), || self.pacer.pause());
-        match self.mvcc.hash_compaction(previous, revision, &pause) {
+        let (previous, pause) = (self.replica.compactions.finished(), || self.pacer.pause());
+        match self.replica.mvcc.hash_compaction(previous, revision, &pause) {
             Ok(hash) => tracing::info!(
                 hash = hash.hash,
                 revision = hash.revision,
@@ -299,7 +292,7 @@ impl MaintenanceLoop {
         replicated: &Replicated,
         drops_all_entries: bool,
     ) {
-        match self.store.sync_step() {
+        match self.replica.store.sync_step() {
             Ok(()) => {}
             Err(SyncError::NoSpace(error)) => {
                 tracing::warn!(
@@ -311,10 +304,10 @@ impl MaintenanceLoop {
             Err(error) => return self.failure.report("cannot write the store to disk", error),
         }
         // This member may have got the same changes from the log.
-        if let Err(error) = self.received.remove_installed(&self.store) {
+        if let Err(error) = self.replica.received.remove_installed(&self.replica.store) {
             tracing::warn!(error = %error, "failed to remove received changes that are no longer needed");
         }
-        debug_assert!(self.store.synced().applied_index >= metadata.index);
+        debug_assert!(self.replica.store.synced().applied_index >= metadata.index);
         tracing::info!(
             "local-member-applied-index" = metadata.index,
             "snapshot-forced" = drops_all_entries,
@@ -327,7 +320,7 @@ impl MaintenanceLoop {
             data: Some(data.into()),
             metadata: Some(metadata.clone()),
         };
-        if let Err(error) = save_snapshot(&self.snaps, &snapshot, &self.metrics) {
+        if let Err(error) = save_snapshot(&self.snaps, &snapshot, &self.replica.metrics) {
             tracing::warn!(
                 error = %error,
                 "failed to save a raft snapshot; log entries are kept until the next one"
@@ -335,11 +328,12 @@ impl MaintenanceLoop {
             return;
         }
         self.log.push(LogWrite::Snapshot(metadata.clone()));
-        self.raft.send(if drops_all_entries {
-            Command::SnapshotReplacesLog(metadata.clone())
+        let saved = if drops_all_entries {
+            Input::SnapshotReplacesLog
         } else {
-            Command::SnapshotDone(metadata.clone())
-        });
+            Input::SnapshotDone
+        };
+        self.replica.raft.send(saved(metadata.clone()).into());
         tracing::info!(
             "snapshot-index" = metadata.index,
             "snapshot-term" = metadata.term,

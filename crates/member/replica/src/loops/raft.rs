@@ -36,6 +36,8 @@ use self::group_commit::GroupCommit;
 use crate::loops::work::Committed;
 use crate::queue::{Queue, Refused};
 
+pub use raft_node::Input;
+
 pub use self::command::Command;
 pub use self::driver::Outputs;
 
@@ -83,7 +85,7 @@ impl RaftLoop {
 
     /// Adds a command from a handler or another member, and runs a round. Refuses it if the queue is full.
     pub fn submit(&self, command: Command) -> Result<(), Refused> {
-        let waits_for_sync = matches!(command, Command::Propose { .. });
+        let waits_for_sync = matches!(command, Command::Propose(_));
         let waits_for_others = match command.proposals() {
             0 => self.queue.try_push(command).map(|()| false)?,
             proposals => {
@@ -125,7 +127,7 @@ impl RaftLoop {
         if has_entries {
             self.group_commit.lock().synced(Instant::now());
         }
-        self.queue.push_unbounded_no_wake(Command::Persisted(number));
+        self.queue.push_unbounded_no_wake(Input::Persisted(number).into());
         self.run_rounds();
     }
 
@@ -153,7 +155,7 @@ impl RaftLoop {
     pub fn close(&self) {
         self.queue.close();
         self.clock.close();
-        self.send(Command::Stop);
+        self.send(Input::Stop.into());
     }
 
     fn run_rounds_and_wake_apply(&self) {
@@ -215,7 +217,7 @@ mod tests {
         };
         let running = start(Arc::new(config), options).unwrap();
         let raft = running.replica.raft.clone();
-        raft.send_later(Command::Unreachable(MemberId(1)));
+        raft.send_later(Input::Unreachable(MemberId(1)).into());
         raft.close();
         let (reply, mut index) = oneshot::channel();
         raft.send(Command::ReadIndex {

@@ -142,7 +142,7 @@ impl Replica {
         if cost == 0 || self.store.size() + cost < quota {
             return Ok(());
         }
-        // The other members have compressed the backlog that this one has applied at its start, and found room.
+        // The other members have compressed the backlog that this one has applied, and found room.
         let backlog = self
             .store
             .uncompressed_bytes(self.backlog_end.load(Ordering::Relaxed));
@@ -279,13 +279,13 @@ impl Replica {
             is_completed: false,
             witness: None,
         };
-        self.submit(Command::Propose {
+        self.submit(Command::Propose(raft_node::Proposal {
             id,
             began_ms,
             payload,
             urgent,
             only_in,
-        })?;
+        }))?;
         Ok(proposal)
     }
 

@@ -13,17 +13,14 @@ use crate::loops::raft::Command;
 impl Replica {
     /// The replication progress of every member. Empty unless this member leads.
     pub async fn progress(&self) -> Result<BTreeMap<MemberId, Progress>, ErrorKind> {
-        let (reply, progress) = oneshot::channel();
-        self.submit(Command::Progress { reply })?;
-        progress.await.map_err(|_| ErrorKind::Stopped)
+        Ok(self.raft_status().await?.1)
     }
 
-    /// The state of raft, and the replication progress of every member if this one leads. `None` while the
-    /// member stops.
-    pub async fn raft_status(&self) -> Option<(consensus::Status, BTreeMap<MemberId, Progress>)> {
+    /// The state of raft, and the replication progress of every member if this one leads.
+    pub async fn raft_status(&self) -> Result<(consensus::Status, BTreeMap<MemberId, Progress>), ErrorKind> {
         let (reply, status) = oneshot::channel();
-        self.submit(Command::Status { reply }).ok()?;
-        status.await.ok()
+        self.submit(Command::Status { reply })?;
+        status.await.map_err(|_| ErrorKind::Stopped)
     }
 
     /// Transfers the leadership to another voter, and waits until it leads.

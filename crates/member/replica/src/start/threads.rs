@@ -9,7 +9,6 @@ use auth::Tokens;
 use cluster_policy::id_check::UnconfirmedMember;
 use mvcc::Head;
 use parking_lot::Mutex;
-use settings::Gate;
 
 use super::data::LoopData;
 use super::error::StartError;
@@ -46,149 +45,80 @@ impl Default for Channels {
     }
 }
 
-pub struct Loops {
+/// Creates the loops, and starts their threads.
+pub fn run(
+    replica: Arc<Replica>,
+    channels: Channels,
+    data: LoopData,
     watch: WatchLoop,
-    apply: Arc<ApplyLoop>,
-    log: LogLoop,
-    maintenance: MaintenanceLoop,
-}
+    tokens: Option<Arc<Mutex<Tokens>>>,
+    unconfirmed: Option<UnconfirmedMember>,
+) -> Result<Running, StartError> {
+    channels.maintenance.push_unbounded(MaintenanceTask::PrepareLog);
+    let applier = Applier {
+        replica: replica.clone(),
+        machine: data.machine,
+        head: Head::new(replica.mvcc.clone()),
+        tokens,
+        conf_state: data.conf_state,
+        sync: channels.sync.clone(),
+        maintenance: channels.maintenance.clone(),
+        installer: data.installer,
+        snapshot_index: data.snapshot_index,
+        bytes_since_snapshot: 0,
+        durations: BTreeMap::new(),
+        failure: channels.failure.clone(),
+    };
+    let apply = Arc::new(ApplyLoop::new(channels.committed.clone(), applier));
+    let maintenance = MaintenanceLoop {
+        replica: replica.clone(),
+        queue: channels.maintenance.clone(),
+        snaps: data.snaps.clone(),
+        removed_log_files: data.wal.removed(),
+        pacer: Pacer::new(&replica.status),
+        disk: DiskMonitor::new(
+            Instant::now(),
+            replica.config.quota_backend_bytes,
+            disk_usage(&replica),
+        ),
+        log: channels.log.clone(),
+        needs_log_file: false,
+        index_compacted: replica.compactions.finished(),
+        failure: channels.failure.clone(),
+    };
+    let log = LogLoop {
+        replica: replica.clone(),
+        queue: channels.log.clone(),
+        wal: data.wal,
+        snaps: data.snaps,
+        has_received_snapshot: false,
+        apply: apply.clone(),
+        maintenance: channels.maintenance.clone(),
+        failure: channels.failure.clone(),
+    };
 
-impl Loops {
-    pub fn new(
-        replica: &Replica,
-        channels: &Channels,
-        data: LoopData,
-        watch: WatchLoop,
-        tokens: Option<Arc<Mutex<Tokens>>>,
-    ) -> Self {
-        let LoopData {
-            wal,
-            snaps,
-            machine,
-            installer,
-            conf_state,
-            snapshot_index,
-        } = data;
-        let removed_log_files = wal.removed();
-        channels.maintenance.push_unbounded(MaintenanceTask::PrepareLog);
-        let applier = Applier {
-            id: replica.id,
-            cluster_id: replica.cluster_id,
-            machine,
-            head: Head::new(replica.mvcc.clone()),
-            lessor: replica.lessor.clone(),
-            tokens,
-            conf_state,
-            store: replica.store.clone(),
-            sync: channels.sync.clone(),
-            status: replica.status.clone(),
-            pending: replica.pending.clone(),
-            watches: replica.watches.clone(),
-            raft: replica.raft.clone(),
-            peers: replica.peers.clone(),
-            lineages: replica.lineages.clone(),
-            maintenance: channels.maintenance.clone(),
-            compactions: replica.compactions.clone(),
-            installer,
-            state_hashes: replica.state_hashes.clone(),
-            comparisons: replica.comparisons.clone(),
-            snapshot_count: replica.config.snapshot_count,
-            replay_bytes_max: replica.config.memory_limit.replay_bytes(),
-            has_memory_limit: replica.config.memory_limit.0.is_some(),
-            snapshot_index,
-            bytes_since_snapshot: 0,
-            started: replica.started,
-            slow_apply: replica.config.warning_apply_duration,
-            durations: BTreeMap::new(),
-            metrics: replica.metrics.clone(),
-            prefix_counts: replica.prefix_counts.clone(),
-            failure: channels.failure.clone(),
-        };
-        let apply = Arc::new(ApplyLoop::new(channels.committed.clone(), applier));
-        let log = LogLoop {
-            queue: channels.log.clone(),
-            wal,
-            preparer: replica.log_preparer.clone(),
-            snaps: snaps.clone(),
-            snaps_max: replica.config.max_snapshots,
-            has_received_snapshot: false,
-            status: replica.status.clone(),
-            raft: replica.raft.clone(),
-            apply: apply.clone(),
-            peers: replica.peers.clone(),
-            maintenance: channels.maintenance.clone(),
-            metrics: replica.metrics.clone(),
-            failure: channels.failure.clone(),
-        };
-        let maintenance = MaintenanceLoop {
-            queue: channels.maintenance.clone(),
-            mvcc: replica.mvcc.clone(),
-            store: replica.store.clone(),
-            received: replica.received.clone(),
-            snaps,
-            preparer: replica.log_preparer.clone(),
-            removed_log_files,
-            status: replica.status.clone(),
-            pacer: Pacer::new(&replica.status),
-            disk: DiskMonitor::new(
-                Instant::now(),
-                replica.config.quota_backend_bytes,
-                disk_usage(&replica.status, &replica.store),
-            ),
-            log: channels.log.clone(),
-            raft: replica.raft.clone(),
-            compactions: replica.compactions.clone(),
-            needs_log_file: false,
-            hashes_compactions: replica.config.feature_gates.enabled(Gate::CompactHashCheck),
-            index_compacted: replica.compactions.finished(),
-            metrics: replica.metrics.clone(),
-            failure: channels.failure.clone(),
-        };
-
-        Loops {
-            watch,
-            apply,
-            log,
-            maintenance,
-        }
-    }
-
-    pub fn run(
-        self,
-        replica: Arc<Replica>,
-        channels: Channels,
-        unconfirmed: Option<UnconfirmedMember>,
-    ) -> Result<Running, StartError> {
-        let Loops {
-            watch,
-            apply,
-            log,
-            maintenance,
-        } = self;
-        let thread =
-            |name: &str, body: Box<dyn FnOnce() + Send>| spawn(name, body).map_err(StartError::Thread);
-        let (store, metrics, raft) = (
-            replica.store.clone(),
-            replica.metrics.clone(),
-            replica.raft.clone(),
-        );
-        let (signals, failure) = (channels.sync.clone(), channels.failure.clone());
-        Ok(Running {
-            sync_thread: thread(
-                "store-sync",
-                Box::new(move || sync::run(store, signals, metrics, failure)),
-            )?,
-            clock_thread: thread("clock", Box::new(move || raft.run_clock()))?,
-            watch_thread: thread("watch", Box::new(move || watch.run()))?,
-            maintenance_thread: thread("maintenance", Box::new(move || maintenance.run()))?,
-            apply_thread: thread("apply", Box::new(move || apply.run()))?,
-            log_thread: thread("raft-log", Box::new(move || log.run()))?,
-            failure: channels.failure.clone(),
-            replica,
-            unconfirmed,
-            channels,
-        })
-    }
+    let thread = |name: &str, body: Box<dyn FnOnce() + Send>| spawn(name, body).map_err(StartError::Thread);
+    let (store, metrics, raft) = (
+        replica.store.clone(),
+        replica.metrics.clone(),
+        replica.raft.clone(),
+    );
+    let (signals, failure) = (channels.sync.clone(), channels.failure.clone());
+    Ok(Running {
+        sync_thread: thread(
+            "store-sync",
+            Box::new(move || sync::run(store, signals, metrics, failure)),
+        )?,
+        clock_thread: thread("clock", Box::new(move || raft.run_clock()))?,
+        watch_thread: thread("watch", Box::new(move || watch.run()))?,
+        maintenance_thread: thread("maintenance", Box::new(move || maintenance.run()))?,
+        apply_thread: thread("apply", Box::new(move || apply.run()))?,
+        log_thread: thread("raft-log", Box::new(move || log.run()))?,
+        failure: channels.failure.clone(),
+        replica,
+        unconfirmed,
+        channels,
+    })
 }
 
 /// A started member.

@@ -13,7 +13,6 @@ use caller::metered::{Metered, Telemetry};
 use caller::traces::Tracer;
 use caller::{audit, first_user};
 use cluster::id_check::{IdCheck, wait_for_stalled_founding};
-use cluster::member_client::MemberClient;
 use cluster::refetch::{self, FetchStore};
 use cluster::reports::{NO_DATA, STARTING_TIMEOUT};
 use cluster::waiting::{CATCHING_UP, OPENING, Waiting};
@@ -350,16 +349,13 @@ async fn check_data(replica: &Arc<Replica>, id_check: Option<&mut IdCheck<'_>>) 
     {
         return Err(End::Refused(refusal, check.urls()));
     }
-    let client = MemberClient::of(replica);
     if replica.config.feature_gates.enabled(Gate::InitialCorruptCheck)
-        && let Err(reason) = corruption::check_at_start(replica, &client).await
+        && let Err(reason) = corruption::check_at_start(replica).await
     {
         tracing::error!(error = reason, "checkInitialHashKV failed");
         return Err(End::Unfit(reason));
     }
-    versions::check_other_members(replica, &client)
-        .await
-        .map_err(End::Unfit)
+    versions::check_other_members(replica).await.map_err(End::Unfit)
 }
 
 /// Catches up, and then reports that clients may be served.

@@ -2,35 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use auth::{TokenEffect, Tokens};
 use bytes::Bytes;
-use cluster_policy::state_hash::StateHashes;
 use cluster_policy::{comparison, lineage};
 use data_dir::{Installer, LoadedState, count_keys};
-use lease::Lessor;
-use metrics::{Histogram, Metrics};
+use metrics::Histogram;
 use mvcc::Head;
 use parking_lot::Mutex;
 use proto::raftpb::{ConfState, Entry, EntryType, Snapshot, SnapshotMetadata};
+use raft_node::Input;
 use state_machine::{Applied, Effect, Machine, Outcome};
-use store::Store;
-use types::{ClusterId, Index, MemberId, go};
+use types::{Index, go};
 
-use crate::compactions::Compactions;
-use crate::comparisons::{Comparisons, Requested};
-use crate::lineages::Lineages;
+use crate::comparisons::Requested;
 use crate::loops::Failure;
-use crate::loops::raft::{Command, RaftLoop};
 use crate::loops::sync::SyncSignals;
-use crate::loops::watch::WatchHandle;
 use crate::loops::work::{Committed, MaintenanceTask};
-use crate::peers::Peers;
-use crate::pending::{Done, PendingRequests};
-use crate::prefix_counts::PrefixCounts;
+use crate::pending::Done;
 use crate::queue::Queue;
-use crate::shared_status::SharedStatus;
+use crate::replica::Replica;
 
 /// Maximum number of entries in a batch. Their results are returned together, so a batch should be short.
 const BATCH_ENTRIES_MAX: usize = 1024;
@@ -47,50 +40,23 @@ pub(super) enum ApplyError {
 
 /// The state machine, and everything that applying an entry needs.
 pub struct Applier {
-    pub id: MemberId,
-    pub cluster_id: ClusterId,
+    pub replica: Arc<Replica>,
     pub machine: Machine,
     /// Creates new revisions.
     pub head: Head,
-    /// Shared with the handlers of lease requests.
-    pub lessor: Arc<Mutex<Lessor>>,
     /// The tokens of signed-in users. `None` with JWT, which members do not have to store.
     pub tokens: Option<Arc<Mutex<Tokens>>>,
     /// The members of the raft group as of the last applied entry.
     pub conf_state: ConfState,
-    pub store: Arc<Store>,
     pub sync: Arc<SyncSignals>,
-    pub status: Arc<SharedStatus>,
-    pub pending: Arc<PendingRequests>,
-    pub watches: WatchHandle,
-    pub raft: Arc<RaftLoop>,
-    pub peers: Arc<Peers>,
-    pub lineages: Arc<Lineages>,
     pub maintenance: Arc<Queue<MaintenanceTask>>,
-    pub compactions: Arc<Compactions>,
     pub installer: Installer,
-    /// Running hashes of the applied entries.
-    pub state_hashes: Arc<Mutex<StateHashes>>,
-    pub comparisons: Arc<Comparisons>,
-    /// Number of applied entries between two raft snapshots. As in etcd, the entry after them triggers the
-    /// snapshot.
-    pub snapshot_count: u64,
-    /// Lowers the bytes of applied entries between two raft snapshots.
-    pub replay_bytes_max: u64,
-    /// With a limit, values are read only for the responses that a caller of this member awaits.
-    pub has_memory_limit: bool,
     /// The index at which the last raft snapshot was requested.
     pub snapshot_index: Index,
     /// Bytes of the entries applied since then.
     pub bytes_since_snapshot: usize,
-    /// When the process started. Lease times count from here.
-    pub started: Instant,
-    /// A slower apply is logged.
-    pub slow_apply: Duration,
     /// Histograms of apply times by request and success. Each is created when it is first used.
     pub durations: BTreeMap<(&'static str, bool), Arc<Histogram>>,
-    pub metrics: Arc<Metrics>,
-    pub prefix_counts: Arc<PrefixCounts>,
     pub failure: Failure,
 }
 
@@ -115,10 +81,10 @@ impl Applier {
     fn apply_all(&mut self, entries: &mut Vec<Entry>) -> Result<(), ApplyError> {
         let mut rest = entries.as_slice();
         while !rest.is_empty() {
-            self.sync.wait_for_room(&self.store);
+            self.sync.wait_for_room(&self.replica.store);
             let began = Instant::now();
             let applied = self.apply_batch(rest);
-            self.status.loop_times.add_apply(began.elapsed());
+            self.replica.status.loop_times.add_apply(began.elapsed());
             rest = &rest[applied.map_err(ApplyError::Entry)?..];
         }
         entries.clear();
@@ -130,17 +96,27 @@ impl Applier {
         let began = Instant::now();
         let index = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index);
         // Not reset if the installation fails, because then the member stops.
-        self.metrics.server_snapshot_apply_in_progress_total.set(1);
+        self.replica
+            .metrics
+            .server_snapshot_apply_in_progress_total
+            .set(1);
         failpoint::hit("raftBeforeApplySnap");
         failpoint::hit("applyBeforeOpenSnapshot");
-        self.peers.reconnect(&self.lineages.skip_entries());
+        self.replica
+            .peers
+            .reconnect(&self.replica.lineages.skip_entries());
         let LoadedState {
             machine,
             lessor,
             commit,
         } = self
             .installer
-            .install(snapshot, &self.store, self.head.mvcc(), &self.lessor)
+            .install(
+                snapshot,
+                &self.replica.store,
+                self.head.mvcc(),
+                &self.replica.lessor,
+            )
             .map_err(|error| error.to_string())?;
         tracing::info!("snapshot-index" = index, "applySnapshot: opened snapshot backend");
         failpoint::hit("applyAfterOpenSnapshot");
@@ -149,23 +125,31 @@ impl Applier {
         self.head = Head::new(self.head.mvcc().clone());
         // The new lessor is not primary. It becomes so only after this member has applied an entry of its own
         // term.
-        *self.lessor.lock() = lessor;
+        *self.replica.lessor.lock() = lessor;
         self.conf_state = commit.conf_state.unwrap_or_default();
         self.snapshot_index = index;
-        self.metrics
+        self.replica
+            .metrics
             .debugging_mvcc_keys_total
             .set(count_keys(self.head.mvcc()).map_err(|error| error.to_string())?);
         self.publish_replicated();
         // It is not known which tokens became invalid in the meantime.
         self.publish_auth_change(TokenEffect::RevokeAll);
-        self.watches
+        self.replica
+            .watches
             .store_replaced(commit.revision, commit.compact_revision);
-        self.compactions.finish(commit.compact_revision);
-        self.status.set_applied(index);
-        self.comparisons.make_due();
-        self.metrics.server_snapshot_apply_in_progress_total.set(0);
+        self.replica.compactions.finish(commit.compact_revision);
+        self.replica.status.set_applied(index);
+        self.replica.end_backlog();
+        self.replica.comparisons.make_due();
+        self.replica
+            .metrics
+            .server_snapshot_apply_in_progress_total
+            .set(0);
         let removed = self.machine.membership().removed().collect();
-        self.raft.send_via_clock(Command::Installed { index, removed });
+        self.replica
+            .raft
+            .send_via_clock(Input::Installed { index, removed }.into());
         tracing::info!(
             "snapshot-index" = index,
             "current-revision" = commit.revision,
@@ -212,9 +196,12 @@ impl Applier {
         self.bytes_since_snapshot += bytes.sum::<usize>();
         let last = &entries[count - 1];
         if is_compared {
-            self.comparisons.announce(last.index);
+            self.replica.comparisons.announce(last.index);
         }
         self.publish(last.index, last.term);
+        if entries[0].index <= self.replica.status.backlog_index.load(Ordering::Relaxed) {
+            self.replica.end_backlog();
+        }
         self.record_digests(&digests);
         let conf_changes: Vec<_> = effects
             .iter()
@@ -230,7 +217,7 @@ impl Applier {
             .into_iter()
             .for_each(|(_, effect)| self.notify_loops(effect));
         // After the effects: a reader that sees this index also sees the members and alarms as of it.
-        self.status.set_applied(last.index);
+        self.replica.status.set_applied(last.index);
         // Before raft learns of the entries. If one is the first of a new leader, raft reports earlier proposals
         // without a result as lost.
         let returned_at = Instant::now();
@@ -242,26 +229,28 @@ impl Applier {
         let results = results
             .into_iter()
             .map(|(id, outcome, revision)| (id, outcome.map(|outcome| done(outcome, revision))));
-        self.pending.complete(results);
+        self.replica.pending.complete(results);
         // In one command: raft must never count an entry as applied while it still has the configuration
         // before it.
-        let applied = Command::Applied {
+        let applied = Input::Applied {
             index: last.index,
             conf_changes,
         };
         if is_urgent {
-            self.raft.send_via_clock(applied)
+            self.replica.raft.send_via_clock(applied.into())
         } else {
-            self.raft.send_later(applied)
+            self.replica.raft.send_later(applied.into())
         }
         if is_compared {
             self.request_comparison(last.index);
         }
         // After a downgrade of the cluster, members of the older version refuse entries of the newer one.
         let is_downgraded = self.machine.cluster().version() < version;
+        // As in etcd, the entry after `--snapshot-count` triggers the snapshot.
         if is_downgraded
-            || last.index > self.snapshot_index + self.snapshot_count
-            || self.bytes_since_snapshot as u64 > SNAPSHOT_BYTES.min(self.replay_bytes_max)
+            || last.index > self.snapshot_index + self.replica.config.snapshot_count
+            || self.bytes_since_snapshot as u64
+                > SNAPSHOT_BYTES.min(self.replica.config.memory_limit.replay_bytes())
         {
             self.snapshot_index = last.index;
             self.bytes_since_snapshot = 0;
@@ -271,7 +260,7 @@ impl Applier {
                     index: last.index,
                     term: last.term,
                 },
-                replicated: self.status.replicated(),
+                replicated: self.replica.status.replicated(),
                 drops_all_entries: is_downgraded,
             });
         }
@@ -283,13 +272,17 @@ impl Applier {
             EntryType::EntryNormal => "beforeApplyOneEntryNormal",
             _ => "beforeApplyOneConfChange",
         });
-        let now_ms = (now - self.started).as_millis() as u64;
+        let now_ms = (now - self.replica.started).as_millis() as u64;
         let changes = self.head.pending_changes();
-        let (pending, has_memory_limit) = (&self.pending, self.has_memory_limit);
+        // With a memory limit, values are read only for the responses that a caller of this member awaits.
+        let (pending, has_memory_limit) = (
+            &self.replica.pending,
+            self.replica.config.memory_limit.0.is_some(),
+        );
         let is_awaited = |id: u64| !has_memory_limit || pending.is_awaited(id);
-        let applied = self
-            .machine
-            .apply_for(&mut self.head, &self.lessor, entry, now_ms, &is_awaited);
+        let applied =
+            self.machine
+                .apply_for(&mut self.head, &self.replica.lessor, entry, now_ms, &is_awaited);
         let mut applied = applied.map_err(|error| error.to_string())?;
         self.count_operations(&applied, self.head.pending_changes() - changes);
         if let Effect::ConfChange(change) = &applied.effect {
@@ -302,7 +295,9 @@ impl Applier {
             Effect::ClusterVersion => self.publish_auth(),
             Effect::Published(_) => {
                 if let Some(lineage) = entry.data.clone().and_then(lineage::of_entry) {
-                    self.peers.reconnect(&self.lineages.apply_entry(lineage));
+                    self.replica
+                        .peers
+                        .reconnect(&self.replica.lineages.apply_entry(lineage));
                 }
             }
             _ => {}
@@ -313,13 +308,13 @@ impl Applier {
     /// Keeps the state after the entry at `index`, which was the last one of its batch.
     fn request_comparison(&self, index: Index) {
         // Until then, the snapshot would have changes that other members have dropped.
-        let is_compacted = self.compactions.finished() >= self.head.compacted();
-        let snapshot = is_compacted.then(|| self.store.snapshot().ok()).flatten();
-        self.comparisons.request(Requested { index, snapshot });
+        let is_compacted = self.replica.compactions.finished() >= self.head.compacted();
+        let snapshot = is_compacted.then(|| self.replica.store.snapshot().ok()).flatten();
+        self.replica.comparisons.request(Requested { index, snapshot });
     }
 
     fn record_digests(&self, digests: &[(Index, u64)]) {
-        let mut state_hashes = self.state_hashes.lock();
+        let mut state_hashes = self.replica.state_hashes.lock();
         for (index, digest) in digests {
             state_hashes.push(*index, *digest);
         }

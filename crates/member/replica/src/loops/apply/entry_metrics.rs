@@ -12,7 +12,7 @@ use super::Applier;
 impl Applier {
     pub(super) fn record_duration(&mut self, entry: &Entry, applied: &Applied, took: Duration) {
         let Some(kind) = applied.kind else { return };
-        let metrics = &self.metrics;
+        let metrics = &self.replica.metrics;
         let durations = self
             .durations
             .entry((kind, applied.outcome.is_ok()))
@@ -31,11 +31,11 @@ impl Applier {
             Ok(_) if kind == "LeaseRevoke" => metrics.debugging_lease_revoked_total.inc(),
             _ => {}
         }
-        if took >= self.slow_apply {
+        if took >= self.replica.config.warning_apply_duration {
             metrics.server_slow_apply_total.inc();
             tracing::warn!(
                 took = %go::duration(took),
-                "expected-duration" = %go::duration(self.slow_apply),
+                "expected-duration" = %go::duration(self.replica.config.warning_apply_duration),
                 request = kind,
                 index = entry.index,
                 "request-size" = entry.data.as_ref().map_or(0, |data| data.len()),
@@ -47,7 +47,7 @@ impl Applier {
     /// Counts the operations of an entry that made this many changes. Puts are counted when they are
     /// published.
     pub(super) fn count_operations(&self, applied: &Applied, changes: usize) {
-        let metrics = &self.metrics;
+        let metrics = &self.replica.metrics;
         match &applied.outcome {
             Ok(Outcome::DeleteRange(_)) => metrics.mvcc_delete_total.inc(),
             Ok(Outcome::Txn(response)) => {
@@ -65,8 +65,8 @@ impl Applier {
         if changes.is_empty() {
             return;
         }
-        let metrics = &self.metrics;
-        let mut prefix_counts = self.prefix_counts.local();
+        let metrics = &self.replica.metrics;
+        let mut prefix_counts = self.replica.prefix_counts.local();
         for change in changes {
             let Ok(kv) = KvRef::parse(&change.kv) else {
                 continue;

@@ -7,7 +7,7 @@ use state_machine::Effect;
 use types::{Index, Term};
 
 use super::{Applier, member_log, version_log};
-use crate::loops::raft::Command;
+use crate::loops::raft::Input;
 use crate::loops::watch::Request;
 use crate::loops::work::MaintenanceTask;
 use crate::shared_status::Replicated;
@@ -20,11 +20,11 @@ impl Applier {
         let changes = batch.changes.clone();
         self.count_changes(&changes);
         failpoint::hit("beforeWritebackBuf");
-        let backlog = self.store.append(batch);
+        let backlog = self.replica.store.append(batch);
         failpoint::hit("afterWritebackBuf");
         self.head.mvcc().publish(revision, compacted);
         if !changes.is_empty() {
-            self.watches.publish(revision, changes);
+            self.replica.watches.publish(revision, changes);
         }
         self.sync.appended(backlog);
     }
@@ -33,12 +33,12 @@ impl Applier {
     /// otherwise a user could read data that is newer than the loss of the permission for it. Tokens come
     /// first, so that no token is valid at a later auth revision than the one that ended it.
     pub(super) fn publish_auth_change(&self, tokens: TokenEffect) {
-        let now_ms = self.started.elapsed().as_millis() as u64;
+        let now_ms = self.replica.started.elapsed().as_millis() as u64;
         if let Some(stored) = &self.tokens {
             apply_to_tokens(&mut stored.lock(), tokens, now_ms);
         }
         let auth = self.machine.auth();
-        match (self.status.auth_enabled(), auth.is_enabled()) {
+        match (self.replica.status.auth_enabled(), auth.is_enabled()) {
             (false, true) => tracing::info!("enabled authentication"),
             (true, false) => tracing::info!("disabled authentication"),
             _ => {}
@@ -48,25 +48,34 @@ impl Applier {
 
     pub(super) fn publish_auth(&self) {
         let auth = self.machine.auth().clone();
-        self.metrics.debugging_auth_revision.set(auth.revision() as i64);
-        self.status.set_auth(auth);
+        self.replica
+            .metrics
+            .debugging_auth_revision
+            .set(auth.revision() as i64);
+        self.replica.status.set_auth(auth);
     }
 
     pub(super) fn publish_replicated(&self) {
         let cluster = self.machine.cluster();
         let alarms = self.machine.alarms().list(AlarmType::None);
-        self.metrics.set_alarms(&alarms);
+        self.replica.metrics.set_alarms(&alarms);
         if let Some(version) = cluster.version() {
-            self.metrics
+            self.replica
+                .metrics
                 .set_cluster_version(&version.minor_version().to_string());
         }
         let membership = self.machine.membership();
-        self.metrics.set_members(self.id, membership);
-        self.peers.update_members(membership);
-        let before = self.status.replicated();
-        member_log::log_changes(self.cluster_id, self.id, &before.membership, membership);
+        self.replica.metrics.set_members(self.replica.id, membership);
+        self.replica.peers.update_members(membership);
+        let before = self.replica.status.replicated();
+        member_log::log_changes(
+            self.replica.cluster_id,
+            self.replica.id,
+            &before.membership,
+            membership,
+        );
         version_log::log_change(&before, cluster);
-        self.status.set_replicated(Replicated {
+        self.replica.status.set_replicated(Replicated {
             membership: membership.clone(),
             members: membership.to_messages(),
             alarms,
@@ -81,21 +90,21 @@ impl Applier {
             Effect::None | Effect::FirstOfTerm | Effect::Auth(_) => {}
             Effect::ConfChange(_) => {
                 self.publish_replicated();
-                if self.machine.membership().is_removed(self.id) {
-                    self.status.set_removed();
+                if self.machine.membership().is_removed(self.replica.id) {
+                    self.replica.status.set_removed();
                 }
             }
             Effect::Compaction(revision) => {
                 failpoint::hit("compactBeforeCommitScheduledCompact");
                 failpoint::hit("compactAfterCommitScheduledCompact");
-                self.watches.send(Request::Compacted(revision));
+                self.replica.watches.send(Request::Compacted(revision));
                 self.maintenance
                     .push_unbounded(MaintenanceTask::Compact(revision));
             }
             Effect::Published(_) => {
                 self.publish_replicated();
                 // After a crash, this member must still know that the other one has run: see module `id_check`.
-                self.raft.send_via_clock(Command::WriteCommit);
+                self.replica.raft.send_via_clock(Input::WriteCommit.into());
             }
             Effect::Alarms | Effect::ClusterVersion | Effect::Downgrade => {
                 self.publish_replicated();

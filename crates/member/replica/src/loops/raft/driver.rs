@@ -10,7 +10,7 @@ use metrics::Metrics;
 use parking_lot::Mutex;
 use proto::raftpb::{Message, MessageType};
 use raft_node::{
-    Effects, Handover, Input, Lessor as LessorRole, LostProposals, Proposal, RaftNode, ReadId, Stall, Status,
+    Effects, Handover, Input, Lessor as LessorRole, LostProposals, RaftNode, ReadId, Stall, Status,
     TransferId,
 };
 use settings::Config;
@@ -153,36 +153,46 @@ impl Driver {
         let is_gathering = group_commit.lock().advance(now);
         self.node.step(now_ms, Input::Gather(is_gathering));
         let mut proposals = Vec::with_capacity(commands.len());
-        let may_change_membership = commands.iter().any(|command| match command {
-            Command::Applied { conf_changes, .. } => !conf_changes.is_empty(),
-            Command::Installed { .. } => true,
-            _ => false,
-        });
+        let mut may_change_membership = false;
         for command in commands.drain(..) {
             match command {
-                Command::Propose {
-                    id,
-                    began_ms,
-                    payload,
-                    urgent,
-                    only_in,
-                } => {
-                    proposals.push(Proposal {
-                        id,
-                        began_ms,
-                        payload,
-                        urgent,
-                        only_in,
-                    });
-                }
+                Command::Propose(proposal) => proposals.push(proposal),
                 Command::TakePart => self.takes_part = true,
-                // The receiver may be gone.
-                Command::Progress { reply } => drop(reply.send(self.node.consensus().progress())),
+                Command::GatheringEnded => {}
                 Command::Status { reply } => {
                     let raft = self.node.consensus();
+                    // The receiver may be gone.
                     drop(reply.send((raft.status(), raft.progress())));
                 }
-                command => self.step_command(now_ms, command),
+                Command::ReadIndex {
+                    waits_for_apply,
+                    reply,
+                } => {
+                    let id = ReadId(self.next_id());
+                    self.pending_reads.insert(id, reply);
+                    let input = if waits_for_apply {
+                        Input::ReadIndex { id }
+                    } else {
+                        Input::ConfirmLeader { id }
+                    };
+                    self.node.step(now_ms, input);
+                }
+                Command::Transfer { to, reply } => {
+                    let id = TransferId(self.next_id());
+                    self.pending_transfers.insert(id, reply);
+                    self.node.step(now_ms, Input::TransferLeader { id, to });
+                }
+                Command::Input(input) => {
+                    match &*input {
+                        Input::Persisted(number) => self.last_persisted = *number,
+                        Input::Applied { conf_changes, .. } => {
+                            may_change_membership |= !conf_changes.is_empty()
+                        }
+                        Input::Installed { .. } => may_change_membership = true,
+                        _ => {}
+                    }
+                    self.node.step(now_ms, *input);
+                }
             }
         }
         self.commands = commands;
@@ -207,48 +217,6 @@ impl Driver {
             self.carry_out(now_ms, effects);
         }
         std::mem::take(&mut self.has_entries_to_apply)
-    }
-
-    fn step_command(&mut self, now_ms: u64, command: Command) {
-        let input = match command {
-            Command::TakePart
-            | Command::GatheringEnded
-            | Command::Propose { .. }
-            | Command::Progress { .. }
-            | Command::Status { .. } => return,
-            Command::ReadIndex {
-                waits_for_apply,
-                reply,
-            } => {
-                let id = ReadId(self.next_id());
-                self.pending_reads.insert(id, reply);
-                if waits_for_apply {
-                    Input::ReadIndex { id }
-                } else {
-                    Input::ConfirmLeader { id }
-                }
-            }
-            Command::Transfer { to, reply } => {
-                let id = TransferId(self.next_id());
-                self.pending_transfers.insert(id, reply);
-                Input::TransferLeader { id, to }
-            }
-            Command::Persisted(number) => {
-                self.last_persisted = number;
-                Input::Persisted(number)
-            }
-            Command::Applied { index, conf_changes } => Input::Applied { index, conf_changes },
-            Command::Installed { index, removed } => Input::Installed { index, removed },
-            Command::SnapshotDone(snapshot) => Input::SnapshotDone(snapshot),
-            Command::SnapshotReplacesLog(snapshot) => Input::SnapshotReplacesLog(snapshot),
-            Command::Message(message) => Input::Message(*message),
-            Command::Unreachable(id) => Input::Unreachable(id),
-            Command::ProcessEnded(id) => Input::ProcessEnded(id),
-            Command::SnapshotSent { to, arrived } => Input::SnapshotSent { to, arrived },
-            Command::WriteCommit => Input::WriteCommit,
-            Command::Stop => Input::Stop,
-        };
-        self.node.step(now_ms, input);
     }
 
     fn next_id(&mut self) -> u64 {
