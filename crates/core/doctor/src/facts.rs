@@ -59,6 +59,12 @@ pub struct Member {
     /// Its hash of all keys, at a revision that all members were asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash: Option<KeyHash>,
+    /// Whether the request for that hash has timed out.
+    #[serde(skip)]
+    pub is_hash_overdue: bool,
+    /// The revisions by which its linearizable read was behind an earlier one of another member.
+    #[serde(skip)]
+    pub missing_revisions: i64,
     /// The IDs in its own member list.
     pub listed: Option<BTreeSet<u64>>,
     pub status: Option<Status>,

@@ -60,6 +60,10 @@ pub enum Problem {
         /// Each member, and its hash.
         hashes: Vec<(String, String)>,
     },
+    RevisionsMissing {
+        count: i64,
+    },
+    HashOverdue,
     ArchiveFails {
         /// `None` if an upload does not end.
         error: Option<String>,
@@ -214,6 +218,8 @@ fn id(problem: &Problem) -> &'static str {
         Problem::DamagedStore => "damaged-store",
         Problem::ContentsDiffer { .. } => "contents-differ",
         Problem::HashesDiffer { .. } => "hashes-differ",
+        Problem::RevisionsMissing { .. } => "revisions-differ",
+        Problem::HashOverdue => "hash-unknown",
         Problem::ArchiveFails { .. } => "archive-fails",
         Problem::ArchiveUnconfirmed { .. } => "archive-unconfirmed",
         Problem::ArchiveDamaged { .. } => "archive-damaged",

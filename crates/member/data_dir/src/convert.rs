@@ -90,8 +90,8 @@ impl fmt::Display for Report {
         if let Some(bytes) = self.etcd_bytes {
             write!(
                 f,
-                "\nUncompressed, it has {bytes} bytes: give etcd a --quota-backend-bytes of at least {}, because a \
-                 member at its quota stops the writes of all",
+                "\nUncompressed, it has {bytes} bytes. If etcd's --quota-backend-bytes (by default 2147483648) is below {}, \
+                 raise it, because a member at its quota stops the writes of all",
                 2 * bytes
             )?;
         }
@@ -187,10 +187,10 @@ pub fn to_first_native(dir: &DataDir, now: SystemTime) -> Result<PathBuf, Conver
 fn nothing_to_do(disk: &dyn Disk, dir: &DataDir, database: PathBuf) -> Result<Report, ConvertError> {
     if exists(disk, &database)? {
         Ok(Report {
+            etcd_bytes: disk.open(&database).and_then(|file| file.len()).ok(),
             database,
             old_database: None,
             cluster_version: None,
-            etcd_bytes: None,
         })
     } else {
         Err(ConvertError::NoDatabase(dir.path.clone()))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::facts::{Facts, KeyHash, Member, Status};
-use crate::finding::Gravity::{Critical, Warning};
+use crate::finding::Gravity::{Critical, Note, Warning};
 use crate::finding::{Finding, Problem};
 use crate::notice::{CHOOSE_HISTORY, Notice};
 
@@ -46,9 +46,19 @@ pub fn hashes(facts: &Facts) -> Vec<Finding> {
     let hashes: Vec<_> = differing
         .map(|(member, it)| (member.label(), it.hash.to_string()))
         .collect();
-    Vec::from_iter(
-        (!hashes.is_empty()).then(|| Finding::new(Critical, Vec::new(), Problem::HashesDiffer { hashes })),
-    )
+    let of_member = |member: &Member| match member.missing_revisions {
+        0 => member
+            .is_hash_overdue
+            .then(|| super::about(member, Note, Problem::HashOverdue)),
+        count => Some(super::about(
+            member,
+            Critical,
+            Problem::RevisionsMissing { count },
+        )),
+    };
+    let of_all =
+        (!hashes.is_empty()).then(|| Finding::new(Critical, Vec::new(), Problem::HashesDiffer { hashes }));
+    facts.members.iter().filter_map(of_member).chain(of_all).collect()
 }
 
 /// Finds two leaders that can't belong to one cluster. Leaders of different terms can, during an election.

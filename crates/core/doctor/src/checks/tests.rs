@@ -180,6 +180,14 @@ fn hashes_are_compared_only_at_the_same_compact_revision() {
 }
 
 #[test]
+fn member_with_fewer_revisions_or_without_a_hash_is_named() {
+    let behind = found(|facts, at| facts.members[at].missing_revisions = 20);
+    assert_eq!(behind, second("revisions-differ", Critical));
+    let overdue = found(|facts, at| facts.members[at].is_hash_overdue = true);
+    assert_eq!(overdue, second("hash-unknown", Note));
+}
+
+#[test]
 fn quota_that_etcd_would_need_is_named_for_a_compressed_store() {
     let with = |mib: u64| found(move |facts, at| facts.members[at].plain_bytes = mib << 20);
     assert_eq!(with(1024), []);

@@ -6,6 +6,8 @@ use super::{certificate_flag, is_fragmented, pairs, sentences, span, url_flag};
 use crate::facts::Port;
 use crate::finding::Problem;
 
+const REPLACE_WRONG_MEMBERS: &str = "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料。再替換每個錯誤的成員；若所有成員都是 Keelson，也可對它執行：etcdctl endpoint refetch --from=NAME";
+
 pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
     let member = members.join("、");
     let (what, cause, cure) = match problem {
@@ -52,7 +54,17 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
         Problem::HashesDiffer { hashes } => (
             "各成員的資料不同".to_owned(),
             format!("它們在同一修訂版本的雜湊值為：{}。", pairs(hashes)),
-            "請對每個成員執行 `etcdctl get --consistency=s`，找出正確的資料。再替換每個錯誤的成員；若所有成員都是 Keelson，也可對它執行：etcdctl endpoint refetch --from=NAME".to_owned(),
+            REPLACE_WRONG_MEMBERS.to_owned(),
+        ),
+        Problem::RevisionsMissing { count } => (
+            format!("{member} 的資料與其他成員不同"),
+            format!("它套用了相同的日誌項目，卻落後 {count} 個修訂版本。"),
+            REPLACE_WRONG_MEMBERS.to_owned(),
+        ),
+        Problem::HashOverdue => (
+            format!("未比對 {member} 的資料"),
+            "它未能及時算出雜湊值。".to_owned(),
+            "請加長 --command-timeout，再執行一次 doctor。".to_owned(),
         ),
         Problem::DamagedStore => (
             format!("{member} 的儲存區已損壞"),

@@ -6,6 +6,9 @@ use super::{certificate_flag, is_fragmented, pairs, sentences, span, url_flag};
 use crate::facts::Port;
 use crate::finding::Problem;
 
+const REPLACE_WRONG_MEMBERS: &str = "Find the right data with `etcdctl get --consistency=s` at each member. Then replace \
+    each wrong member, or if all run Keelson, run at it: etcdctl endpoint refetch --from=NAME";
+
 pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
     let member = members.join(", ");
     let (what, cause, cure) = match problem {
@@ -59,9 +62,17 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
         Problem::HashesDiffer { hashes } => (
             "The members have different data".to_owned(),
             format!("Their hashes at the same revision are: {}.", pairs(hashes)),
-            "Find the right data with `etcdctl get --consistency=s` at each member. Then replace each wrong member, or if \
-             all run Keelson, run at it: etcdctl endpoint refetch --from=NAME"
-                .to_owned(),
+            REPLACE_WRONG_MEMBERS.to_owned(),
+        ),
+        Problem::RevisionsMissing { count } => (
+            format!("{member} has other data than the others"),
+            format!("It has applied the same entries, but is {count} revisions behind."),
+            REPLACE_WRONG_MEMBERS.to_owned(),
+        ),
+        Problem::HashOverdue => (
+            format!("The data of {member} was not compared"),
+            "It has not computed its hash in time.".to_owned(),
+            "Run doctor again with a longer --command-timeout.".to_owned(),
         ),
         Problem::DamagedStore => (
             format!("The store of {member} is damaged"),

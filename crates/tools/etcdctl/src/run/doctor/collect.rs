@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use client::srv::Target;
-use client::{Cause, Unreachable};
+use client::{Cause, Error, Unreachable};
 use doctor::insight::MemberReport;
 use doctor::metrics::Metrics;
 use doctor::{Alarm, Certificate, Clock, Directory, Facts, Measurements, Member, Port, Status, UrlFailure};
@@ -57,13 +57,21 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
     let authorization = survey.authorization(&found);
     let responding = found.found.iter().filter_map(|member| member.found.as_ref().ok());
     let voting = responding.filter(|member| !member.status.is_learner && member.status.leader != 0);
-    let revisions: Vec<i64> = voting
-        .filter_map(|member| Some(member.status.header?.revision))
+    let mut revisions: Vec<_> = voting
+        .filter_map(|member| Some((member.status.header?.revision, member.endpoint.clone())))
         .collect();
-    let common_revision = revisions
-        .iter()
-        .min()
-        .filter(|_| survey.wants_hashes && revisions.len() > 1);
+    if !survey.wants_hashes || revisions.len() < 2 {
+        revisions.clear();
+    }
+    revisions.sort_unstable();
+    // Among equal members, a linearizable read is never behind an earlier one.
+    let (mut newest, mut missing) = (0, BTreeMap::new());
+    for (_, endpoint) in revisions.iter().rev() {
+        if let Some(revision) = survey.revision_of(endpoint).await {
+            newest = revision.max(newest);
+            missing.insert(endpoint, newest - revision);
+        }
+    }
     let mut collected = Collected {
         facts: Facts {
             is_partial: found.is_partial,
@@ -74,14 +82,29 @@ pub async fn collect_with(context: &Context, survey: &mut Survey<'_>) -> Result<
         metrics: Vec::new(),
     };
     let examine = async |found: FoundMember| {
-        let hash = match (&found.found, common_revision) {
-            (Ok(server), Some(revision)) if !server.status.is_learner => {
-                survey.hash_of(&server.endpoint, *revision).await
-            }
-            _ => None,
-        };
+        let endpoint = found.found.as_ref().ok().map(|server| &server.endpoint);
+        let compared = revisions
+            .iter()
+            .map(|(_, it)| it)
+            .find(|it| Some(*it) == endpoint);
         let (mut member, http) = member(context, survey, found, authorization.as_deref()).await;
-        member.hash = hash;
+        if let Some(endpoint) = compared {
+            member.missing_revisions = missing.get(endpoint).copied().unwrap_or(0);
+            match survey.hash_of(endpoint, revisions[0].0).await {
+                Some(Ok(hash)) => member.hash = Some(hash),
+                Some(Err(error)) => {
+                    member.is_hash_overdue = matches!(
+                        error,
+                        Error::Deadline(_)
+                            | Error::Server {
+                                code: tonic::Code::DeadlineExceeded,
+                                ..
+                            }
+                    )
+                }
+                None => {}
+            }
+        }
         let local = machine::examine(http.command_line.clone(), context.global.command_timeout).await;
         (member, http, local)
     };
