@@ -12,7 +12,7 @@ kubectl create configmap marker --from-literal=state=kept >/dev/null
 step "kubeadm puts etcd's manifest back"
 sed -E 's|image: .*|image: go-etcd:1|; /--(feature-gates|watch-progress-notify-interval|auto-replace-delay)=/d' $MANIFEST >old.yaml
 mv old.yaml $MANIFEST
-eventually grep -rqs panic /var/log/pods
+eventually grep -rqsE 'panic|invalid downgrade' /var/log/pods
 
 step "Keelson starts again"
 manual kubeadm "Roll back" 1
