@@ -87,6 +87,12 @@ impl Consensus {
         }
     }
 
+    /// Such a log may be the longest. As the leader, this member would contradict the others, and none could serve.
+    pub(super) fn has_split_log(&self) -> bool {
+        let last_term = self.node.raft.raft_log.last_term();
+        self.split.as_ref().is_some_and(|(term, _)| *term == last_term)
+    }
+
     pub(super) fn has_lost_entries(&self) -> bool {
         self.node.raft.raft_log.last_index() < self.acknowledged
     }

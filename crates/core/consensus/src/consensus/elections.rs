@@ -95,6 +95,7 @@ impl Consensus {
     pub(super) fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
         !self.has_lost_entries()
+            && !self.has_split_log()
             && self.appending.is_empty()
             && log.unstable_entries().is_empty()
             && log.unstable_snapshot().is_none()

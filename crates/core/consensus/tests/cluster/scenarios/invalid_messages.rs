@@ -186,7 +186,7 @@ fn append_that_contradicts_a_committed_entry_is_refused() {
 
 /// A member with an old copy of its data can vote twice in a term. The entries of both leaders then look the same.
 #[test]
-fn append_is_refused_after_a_term_has_had_two_leaders() {
+fn member_takes_no_append_and_does_not_campaign_after_a_term_has_had_two_leaders() {
     let mut raft = follower(4);
     let append = |term: u64, index: u64, log_term: u64| Message {
         r#type: MessageType::MsgApp as i32,
@@ -211,6 +211,13 @@ fn append_is_refused_after_a_term_has_had_two_leaders() {
         );
     }
     assert_eq!(raft.status().last, 5);
+    if let Some(append) = raft.take_effects().append {
+        raft.persisted(append.number);
+    }
+    for _ in 0..100 {
+        raft.tick();
+        assert_eq!(raft.status().leadership.role, Role::Follower);
+    }
 }
 
 /// Before the first append shows the contradiction, a read would return the state of this member's own history.
