@@ -63,7 +63,7 @@ impl Deferred {
             if is_counted && part.bytes > bytes_max {
                 return Ok(Progress::TooLarge(self.revision(0)));
             }
-            if is_counted && !self.outbox.has_memory_for(part.bytes) {
+            if is_counted && !self.outbox.has_memory_for(part.bytes, limits.revision_bytes) {
                 self.next = Some(part);
                 return Ok(Progress::Waiting);
             }

@@ -51,9 +51,9 @@ pub struct Limits {
     pub catch_up_bytes: usize,
     /// Watchers served from one read.
     pub catch_up_watchers: usize,
-    /// Bytes of all large responses in transit. A larger response is sent alone.
+    /// Bytes by which the buffers for encoding are sized.
     pub memory_bytes: usize,
-    /// Bytes of one revision's events that can't fit into memory. A watcher that needs more is cancelled, unless
+    /// Bytes of all large responses in transit. A watcher that needs more for one revision is cancelled, unless
     /// it takes fragments.
     pub revision_bytes: usize,
 }

@@ -112,7 +112,7 @@ pub(crate) struct Signals {
     counted_bytes: AtomicUsize,
 }
 
-/// Encoded events that count against [`Limits::memory_bytes`] until they are dropped.
+/// Encoded events that count against [`Limits::revision_bytes`] until they are dropped.
 struct Counted {
     events: Vec<u8>,
     bytes: usize,
@@ -290,10 +290,10 @@ impl Outbox {
         self.0.weight.load(Ordering::Relaxed)
     }
 
-    /// Whether [`count`](Self::count) of this many bytes would stay within the budget, or be alone.
-    pub(crate) fn has_memory_for(&self, bytes: usize) -> bool {
+    /// Whether [`count`](Self::count) of this many bytes would keep all counted events within `bytes_max`.
+    pub(crate) fn has_memory_for(&self, bytes: usize, bytes_max: usize) -> bool {
         let counted = self.0.signals.counted_bytes.load(Ordering::SeqCst);
-        counted == 0 || counted + bytes * self.weight() <= self.0.limits.memory_bytes
+        counted + bytes * self.weight() <= bytes_max
     }
 
     /// Counts events against the memory limit. The hub is woken when they are dropped.

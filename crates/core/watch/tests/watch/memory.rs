@@ -97,6 +97,18 @@ fn response_beyond_the_budget_is_sent_if_it_fits_into_the_present_limit() {
 }
 
 #[test]
+fn large_response_does_not_wait_for_an_unread_one_if_both_fit() {
+    let mut w = world();
+    w.hub.set_revision_bytes(10_000);
+    w.connect();
+    w.create(0, with_previous(false));
+    w.create(1, with_previous(false));
+    w.commit(&["a", "b", "c", "d"].map(delete));
+    w.catch_up();
+    assert_eq!(w.hub.metrics().pending_events, 8);
+}
+
+#[test]
 fn large_responses_wait_for_each_other() {
     let mut w = world();
     w.connect();
