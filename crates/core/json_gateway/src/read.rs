@@ -45,8 +45,7 @@ impl Method {
             no_text,
         };
         let value = raw(&text).ok_or_else(|| Refusal::invalid("unexpected EOF"))?;
-        let message = reader.message(&self.request, value, DEPTH_MAX)?;
-        Ok(message.encode_to_vec().into())
+        Ok(reader.message(&self.request, value, DEPTH_MAX)?.into())
     }
 }
 
@@ -104,12 +103,13 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    /// Returns the encoded message. Inner ones are encoded at once, because an empty one would take 200 bytes.
     fn message(
         &self,
         descriptor: &MessageDescriptor,
         value: &'a RawValue,
         depth: usize,
-    ) -> Result<DynamicMessage, Refusal> {
+    ) -> Result<Vec<u8>, Refusal> {
         if depth == 0 {
             return Err(Refusal::invalid(Refusal::TOO_DEEP));
         }
@@ -118,7 +118,7 @@ impl<'a> Reader<'a> {
         } else {
             return Err(self.unexpected(value));
         };
-        let mut message = DynamicMessage::new(descriptor.clone());
+        let (mut scalars, mut inner_messages) = (DynamicMessage::new(descriptor.clone()), Vec::new());
         let (mut seen, mut chosen) = (HashSet::new(), HashSet::new());
         for (name, value) in members.0 {
             let Some(field) = self.field(descriptor, name)? else {
@@ -138,16 +138,35 @@ impl<'a> Reader<'a> {
                 let problem = format!("error parsing {name_text}, oneof {oneof} is already set");
                 return Err(self.wrong(name, &problem));
             }
-            let value = if field.is_list() {
-                Some(Value::List(self.list(&field, value, depth)?))
+            let items = if field.is_list() {
+                self.items(value)?
             } else {
-                self.single(&field, value, depth)?
+                vec![value]
+            };
+            let mut values = Vec::new();
+            for item in items {
+                if item.get().starts_with('"') {
+                    self.check_strings(item)?;
+                }
+                if let Kind::Message(inner) = field.kind() {
+                    let encoded = self.message(&inner, item, depth - 1)?;
+                    prost::encoding::bytes::encode(field.number(), &encoded, &mut inner_messages);
+                } else {
+                    values.extend(self.scalar(&field, item)?);
+                }
+            }
+            let value = if field.is_list() {
+                Some(Value::List(values))
+            } else {
+                values.pop()
             };
             if let Some(value) = value {
-                message.set_field(&field, value);
+                scalars.set_field(&field, value);
             }
         }
-        Ok(message)
+        let mut encoded = scalars.encode_to_vec();
+        encoded.append(&mut inner_messages);
+        Ok(encoded)
     }
 
     /// Returns the field with this name. An unknown name is not an error and gives `None`.
@@ -161,36 +180,17 @@ impl<'a> Reader<'a> {
         Ok(field.or_else(|| descriptor.get_field_by_name(&name)))
     }
 
-    fn list(
-        &self,
-        field: &FieldDescriptor,
-        value: &'a RawValue,
-        depth: usize,
-    ) -> Result<Vec<Value>, Refusal> {
-        if !value.get().starts_with('[') {
-            return Err(self.unexpected(value));
+    fn items(&self, list: &'a RawValue) -> Result<Vec<&'a RawValue>, Refusal> {
+        if !list.get().starts_with('[') {
+            return Err(self.unexpected(list));
         }
-        let items: Vec<&RawValue> =
-            serde_json::from_str(value.get()).map_err(|error| Refusal::invalid(error.to_string()))?;
-        let values = items.into_iter().map(|item| self.single(field, item, depth));
-        values.filter_map(Result::transpose).collect()
+        serde_json::from_str(list.get()).map_err(|error| Refusal::invalid(error.to_string()))
     }
 
-    /// Converts one value. Returns `None` if it is an unknown name of an enum.
-    fn single(
-        &self,
-        field: &FieldDescriptor,
-        value: &'a RawValue,
-        depth: usize,
-    ) -> Result<Option<Value>, Refusal> {
+    /// Converts a value that is no message. Returns `None` if it is an unknown name of an enum.
+    fn scalar(&self, field: &FieldDescriptor, value: &'a RawValue) -> Result<Option<Value>, Refusal> {
         let text = value.get();
-        if text.starts_with('"') {
-            self.check_strings(value)?;
-        }
         let read = match field.kind() {
-            Kind::Message(inner) => {
-                return Ok(Some(Value::Message(self.message(&inner, value, depth - 1)?)));
-            }
             Kind::Enum(known) if text.starts_with('"') => {
                 let name = self.string(value)?;
                 let value = known.get_value_by_name(&name);
