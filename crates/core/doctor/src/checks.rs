@@ -191,6 +191,10 @@ fn responses(facts: &Facts) -> Vec<Finding> {
                 has_quorum,
             },
         )),
+        Some(_) if member.out_of_service.is_some() => {
+            let reason = member.out_of_service.clone()?;
+            Some((Critical, Problem::OutOfService { reason }))
+        }
         Some(why) if is_out_of_reach(facts, member) => {
             let witness = witness(facts, member).map(Member::label);
             // Names that only the members can resolve are usual with containers.

@@ -65,6 +65,9 @@ pub struct Member {
     /// The revisions by which its linearizable read was behind an earlier one of another member.
     #[serde(skip)]
     pub missing_revisions: i64,
+    /// The reason in its `/health`, if it accepts no gRPC connection.
+    #[serde(skip)]
+    pub out_of_service: Option<String>,
     /// The IDs in its own member list.
     pub listed: Option<BTreeSet<u64>>,
     pub status: Option<Status>,

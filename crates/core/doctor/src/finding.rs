@@ -64,6 +64,10 @@ pub enum Problem {
         count: i64,
     },
     HashOverdue,
+    OutOfService {
+        /// In English, as the member reports it.
+        reason: String,
+    },
     ArchiveFails {
         /// `None` if an upload does not end.
         error: Option<String>,
@@ -220,6 +224,7 @@ fn id(problem: &Problem) -> &'static str {
         Problem::HashesDiffer { .. } => "hashes-differ",
         Problem::RevisionsMissing { .. } => "revisions-differ",
         Problem::HashOverdue => "hash-unknown",
+        Problem::OutOfService { .. } => "out-of-service",
         Problem::ArchiveFails { .. } => "archive-fails",
         Problem::ArchiveUnconfirmed { .. } => "archive-unconfirmed",
         Problem::ArchiveDamaged { .. } => "archive-damaged",

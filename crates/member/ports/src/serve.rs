@@ -5,7 +5,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use caller::metered::Metered;
-use connections::{Acceptors, ClientLoads, ConnectionLimit, ConnectionRuntimes, Keepalive, Limits, Port};
+use connections::{
+    Acceptors, ClientLoads, ConnectionLimit, ConnectionRuntimes, Keepalive, Limits, Port, Service,
+};
 use json_api::Gateway;
 use monitoring::HttpEndpoints;
 use settings::Config;
@@ -83,7 +85,9 @@ impl Ports {
     /// Takes the listeners, so that their sockets are closed when the ports stop.
     fn serve(&self, port: Port, listeners: &mut Vec<Listener>, router: &Router, limit: &ConnectionLimit) {
         for listener in take(listeners) {
-            log_serving(port, router.traffic(), &listener);
+            if !router.is_out_of_service() {
+                log_serving(port, router.traffic(), &listener);
+            }
             let url = listener.url().as_str().to_owned();
             self.0
                 .accept(port, url, listener.bound, Box::new(router.clone()), limit.clone());

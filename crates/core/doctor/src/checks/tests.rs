@@ -188,6 +188,15 @@ fn member_with_fewer_revisions_or_without_a_hash_is_named() {
 }
 
 #[test]
+fn member_that_is_out_of_service_is_not_taken_for_unreachable() {
+    let findings = found(|facts, at| {
+        facts.members[at].failure = Some("it closed the connection".into());
+        facts.members[at].out_of_service = Some("TWO HISTORIES".into());
+    });
+    assert_eq!(findings, second("out-of-service", Critical));
+}
+
+#[test]
 fn quota_that_etcd_would_need_is_named_for_a_compressed_store() {
     let with = |mib: u64| found(move |facts, at| facts.members[at].plain_bytes = mib << 20);
     assert_eq!(with(1024), []);

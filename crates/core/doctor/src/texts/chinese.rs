@@ -61,6 +61,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             format!("它套用了相同的日誌項目，卻落後 {count} 個修訂版本。"),
             REPLACE_WRONG_MEMBERS.to_owned(),
         ),
+        Problem::OutOfService { reason } => (
+            format!("{member} 已停止服務"),
+            format!("它拒絕用戶端，並回報：{reason}"),
+            "請保留它的資料目錄，其中可能有其他成員缺少的寫入，並閱讀它的日誌。".to_owned(),
+        ),
         Problem::HashOverdue => (
             format!("未比對 {member} 的資料"),
             "它未能及時算出雜湊值。".to_owned(),

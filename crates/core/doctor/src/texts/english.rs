@@ -69,6 +69,11 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             format!("It has applied the same entries, but is {count} revisions behind."),
             REPLACE_WRONG_MEMBERS.to_owned(),
         ),
+        Problem::OutOfService { reason } => (
+            format!("{member} is out of service"),
+            format!("It refuses clients, and reports: {reason}"),
+            "Keep its data directory, which may have writes that the others lack, and read its log.".to_owned(),
+        ),
         Problem::HashOverdue => (
             format!("The data of {member} was not compared"),
             "It has not computed its hash in time.".to_owned(),

@@ -199,7 +199,10 @@ async fn member(
     match found {
         Ok(responding) => facts.status = Some(status(responding.status, responding.notices)),
         Err(why) => {
-            if let NoResponse::Unreachable(Unreachable { cause, .. }) = &why {
+            if let NoResponse::Unreachable(Unreachable { cause, endpoint }) = &why {
+                if matches!(cause, Cause::NotGrpc(_)) {
+                    facts.out_of_service = health_problem(context, endpoint).await;
+                }
                 facts.is_silent = cause.is_silent_server();
                 facts.is_name_unknown = matches!(cause, Cause::UnknownName { .. });
             }
@@ -235,6 +238,17 @@ fn status(status: StatusResponse, notices: Vec<String>) -> Status {
         cluster_id: status.header.map(|header| header.cluster_id),
         errors: [status.errors, notices].concat(),
     }
+}
+
+async fn health_problem(context: &Context, endpoint: &str) -> Option<String> {
+    let response = http::get(context, endpoint, "/health", None).await.ok()?;
+    let health: serde_json::Value = serde_json::from_str(&response.body).ok()?;
+    Some(
+        health["reason"]
+            .as_str()
+            .filter(|_| health["health"] == "false")?
+            .to_owned(),
+    )
 }
 
 /// Reads the HTTP routes of a member. What it does not serve stays unknown.
