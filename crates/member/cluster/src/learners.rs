@@ -103,14 +103,6 @@ pub fn promote_learner(
 }
 
 async fn promote(replica: &Replica, id: MemberId) -> Result<Vec<etcdserverpb::Member>, ErrorKind> {
-    may_promote(replica, id).await?;
-    match replica.change_members(&MemberChange::Promote(id)).await?.outcome {
-        Outcome::Members(members) => Ok(members),
-        _ => Err(ErrorKind::ProposalDropped),
-    }
-}
-
-async fn may_promote(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
     let progress = replica.progress().await?;
     let own = progress.get(&replica.id).ok_or(ErrorKind::NotLeader)?;
     if replica.status.replicated().membership.get(id).is_none() {
@@ -128,8 +120,10 @@ async fn may_promote(replica: &Replica, id: MemberId) -> Result<(), ErrorKind> {
         return Err(ErrorKind::LearnerNotReady);
     }
     if replica.config.strict_reconfig_check {
-        replicated.membership.may_promote()
-    } else {
-        Ok(())
+        replicated.membership.may_promote()?;
+    }
+    match replica.change_members(&MemberChange::Promote(id)).await?.outcome {
+        Outcome::Members(members) => Ok(members),
+        _ => Err(ErrorKind::ProposalDropped),
     }
 }

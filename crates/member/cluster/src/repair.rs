@@ -122,7 +122,7 @@ fn log_lost(replica: &Replica, repair: &Repair, path: &Path) {
         path = %path.display(),
         changes = lost.len(),
         keys = keys.join(", "),
-        cure = "start the other members. If they all run etcd or an older release, run `etcdctl member replace` for \
+        cure = "check the disk, and start the other members. If they all run etcd or an older release, run `etcdctl member replace` for \
                 this one. If it is the only member, restore a backup, or put or delete the current keys and compact the history",
         "no other member has provided the damaged changes; these keys cannot be read"
     );

@@ -20,18 +20,11 @@ pub mod work;
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::SetOnce;
 
 /// The error that makes this member stop.
 #[derive(Clone, Default)]
-pub struct Failure(Arc<FailureState>);
-
-#[derive(Default)]
-struct FailureState {
-    reason: Mutex<Option<FailureReason>>,
-    reported: Notify,
-}
+pub struct Failure(Arc<SetOnce<FailureReason>>);
 
 #[derive(Clone, Debug)]
 pub struct FailureReason {
@@ -54,19 +47,12 @@ impl Failure {
     fn report_as(&self, is_of_entry: bool, what: &str, error: impl std::fmt::Display) {
         let text = format!("{what}: {error}");
         tracing::error!(error = %error, "{what}; this member stops");
-        let reason = FailureReason { text, is_of_entry };
-        self.0.reason.lock().get_or_insert(reason);
-        self.0.reported.notify_one();
+        let _ = self.0.set(FailureReason { text, is_of_entry });
     }
 
     /// Waits for an error.
     pub async fn wait(&self) -> FailureReason {
-        loop {
-            if let Some(reason) = self.0.reason.lock().clone() {
-                return reason;
-            }
-            self.0.reported.notified().await;
-        }
+        self.0.wait().await.clone()
     }
 }
 

@@ -60,17 +60,12 @@ impl<T> Queue<T> {
     /// Adds an item and wakes the loop. Waits while the queue is full, so that a slow loop slows down the one
     /// before it. Returns `false` if the queue is closed.
     pub fn push(&self, item: T) -> bool {
-        self.push_all(std::iter::once(item))
-    }
-
-    /// Adds several items with one wake-up. Waits only until there is room for the first.
-    pub fn push_all(&self, items: impl IntoIterator<Item = T>) -> bool {
-        let added = self.push_all_no_wake(items);
+        let added = self.push_all_no_wake([item]);
         self.wake();
         added
     }
 
-    /// Like [`push_all`](Self::push_all), but does not wake the loop. The caller processes the items itself,
+    /// Adds several items, and waits only until there is room for the first. The caller processes them itself,
     /// or calls [`wake`](Self::wake).
     pub fn push_all_no_wake(&self, items: impl IntoIterator<Item = T>) -> bool {
         let mut state = self.state.lock();
@@ -186,7 +181,7 @@ mod tests {
     #[test]
     fn queue_drain_returns_all_items_in_order() {
         let queue = Queue::new(8);
-        assert!(queue.push_all([1, 2, 3]));
+        assert!(queue.push_all_no_wake([1, 2, 3]));
         queue.push_unbounded_no_wake(4);
         let mut out = Vec::new();
         assert!(queue.drain(&mut out, None));

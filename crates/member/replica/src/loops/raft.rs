@@ -20,18 +20,13 @@ mod contradictions;
 mod driver;
 mod group_commit;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use consensus::{RestoreError, Restored};
 use parking_lot::Mutex;
-use settings::Config;
-use types::MemberId;
 
 use self::clock::{ClockSignal, next_wake_up};
-use self::driver::Driver;
 use self::group_commit::GroupCommit;
 use crate::loops::work::Committed;
 use crate::queue::{Queue, Refused};
@@ -39,7 +34,7 @@ use crate::queue::{Queue, Refused};
 pub use raft_node::Input;
 
 pub use self::command::Command;
-pub use self::driver::Outputs;
+pub use self::driver::{Driver, Outputs};
 
 /// Maximum number of queued commands from handlers and other members. If there are more, new ones are
 /// refused.
@@ -60,27 +55,17 @@ pub struct RaftLoop {
 }
 
 impl RaftLoop {
-    /// Continues from `restored`.
-    pub fn new(
-        config: &Config,
-        id: MemberId,
-        restored: Restored,
-        removed: BTreeSet<MemberId>,
-        seed: u64,
-        started: Instant,
-        outputs: Outputs,
-    ) -> Result<Arc<Self>, RestoreError> {
-        let committed = outputs.committed.clone();
-        let driver = Driver::new(config, id, restored, removed, seed, started, outputs)?;
-        Ok(Arc::new(RaftLoop {
+    /// `committed` is the queue into which the driver puts the entries to apply.
+    pub fn new(driver: Driver, committed: Arc<Queue<Committed>>, tick: Duration) -> Self {
+        RaftLoop {
             queue: Queue::new(COMMANDS_MAX),
             driver: Mutex::new(driver),
             is_syncing: AtomicBool::new(false),
             group_commit: Mutex::default(),
             committed,
             clock: ClockSignal::default(),
-            tick: config.heartbeat_interval,
-        }))
+            tick,
+        }
     }
 
     /// Adds a command from a handler or another member, and runs a round. Refuses it if the queue is full.
@@ -186,9 +171,10 @@ impl RaftLoop {
 mod tests {
     use initial_cluster::Bootstrap;
     use metrics::Metrics;
+    use settings::Config;
     use tokio::runtime::Handle;
     use tokio::sync::oneshot;
-    use types::ErrorKind;
+    use types::{ErrorKind, MemberId};
 
     use super::*;
     use crate::{StartOptions, start};

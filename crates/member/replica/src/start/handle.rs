@@ -2,7 +2,7 @@
 //! the [`Replica`]. No thread runs yet.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use cluster_policy::state_hash::StateHashes;
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ use crate::compactions::Compactions;
 use crate::gauges::register_gauges;
 use crate::job_progress::JobProgress;
 use crate::lineages::Lineages;
-use crate::loops::raft::{Outputs, RaftLoop};
+use crate::loops::raft::{Driver, Outputs, RaftLoop};
 use crate::loops::watch::{self as watch_loop, WatchLoop};
 use crate::network_metrics::NetworkMetrics;
 use crate::outgoing_transfers::OutgoingTransfers;
@@ -83,7 +83,12 @@ pub fn create(
         metrics: metrics.clone(),
     };
     let removed = for_loops.machine.membership().removed().collect();
-    let raft = RaftLoop::new(&config, id, restored, removed, unix_ms() ^ id.0, started, outputs)?;
+    let driver = Driver::new(&config, id, restored, removed, random_seed(), started, outputs)?;
+    let raft = Arc::new(RaftLoop::new(
+        driver,
+        channels.committed.clone(),
+        config.heartbeat_interval,
+    ));
     data.status.set_auth(for_loops.machine.auth().clone());
 
     let joined = options.bootstrap.as_ref().filter(|it| !it.is_new_cluster);
@@ -179,10 +184,4 @@ fn watch_options(config: &Config, chance: u64) -> watch::Options {
         ..Default::default()
     }
     .with_progress_interval(progress_ms, chance)
-}
-
-fn unix_ms() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |elapsed| elapsed.as_millis() as u64)
 }
