@@ -18,6 +18,8 @@ pub enum Fault {
 #[derive(Default)]
 pub struct MemoryBucket {
     pub objects: Mutex<BTreeMap<String, Bytes>>,
+    /// Stands for the URL, which changes when the archive is moved.
+    pub url: Mutex<u32>,
     /// The clock of the storage.
     pub secs: Mutex<i64>,
     /// Whether it refuses all writes.
@@ -39,6 +41,10 @@ impl MemoryBucket {
 }
 
 impl Bucket for MemoryBucket {
+    fn url(&self) -> String {
+        format!("memory://{}", self.url.lock())
+    }
+
     fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
         if *self.is_full.lock() {
             return Err(Error::Bucket("no space".into()));

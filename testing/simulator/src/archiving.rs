@@ -81,7 +81,7 @@ impl Cluster {
         // The disk's faults end the process in its other loops.
         let is_expected = matches!(
             result,
-            Ok(()) | Err(Error::Bucket(_) | Error::Lagging | Error::Store(_))
+            Ok(()) | Err(Error::Bucket(_) | Error::Lagging | Error::NoBase | Error::Store(_))
         );
         assert!(is_expected, "{id} cannot archive: {result:?}");
         self.bucket.faults.lock().clear();

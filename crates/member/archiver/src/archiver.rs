@@ -15,14 +15,11 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use archive::{
-    Archive, Archived, Bucket, Error, HistoryDirectory, Member, Now, Repair, Settings, Status, Upkeep,
-    Uploader,
-};
+use archive::{Archive, Archived, Bucket, Error, Member, Now, Repair, Settings, Status, Upkeep, Uploader};
 use cluster_policy::lineage::Origin;
 use parking_lot::{Condvar, Mutex};
 use proto::etcdserverpb::AlarmType;
-use proto::keelson::v1::ArchiveCheck;
+use proto::keelson::v1::{ArchiveCheck, ArchiveReadRequest, ArchiveReadResponse};
 use replica::Replica;
 use replica::pacer::Pacer;
 use settings::ArchiveConfig;
@@ -44,12 +41,14 @@ const HOLD_WHILE_FULL: Duration = Duration::from_secs(3);
 const MARK_DELAY: Duration = Duration::from_millis(20);
 /// The time for the last upload when the member stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time for which a request waits for the first upload after a start. `etcdctl` waits for 5 s.
-const FIRST_UPLOAD_WAIT: Duration = Duration::from_secs(4);
+/// The time for which a check or a read waits for an election, an upload or a first base.
+const READY_WAIT: Duration = Duration::from_secs(20);
+/// The time between two attempts of a request that waits.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The time for which the member tries to learn the revision of the cluster.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// A status that passes is computed after each round of upkeep, and at least once in this many of its
-/// periods.
+/// The uploader computes the status in each period of upkeep, so that it soon notices a copy of the cluster
+/// that writes to its history. The other members do that once in this many periods.
 const STATUS_PERIODS: u32 = 5;
 /// A failure that lasts is logged at this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -60,11 +59,11 @@ pub struct Archiver {
     /// Set once the bucket could be opened.
     opened: OnceLock<Opened>,
     record: OnceLock<Record>,
-    /// Tells this process's sections from those of others with the same member ID.
+    /// A random number that distinguishes this process's sections from those of others with its member ID.
     run: u64,
     state: Mutex<State>,
-    stop_requested: Condvar,
-    upload_ended: Condvar,
+    /// Notified when the member stops, and when the last upload has ended.
+    stop_advanced: Condvar,
     is_stopping: AtomicBool,
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// Held while a client reads the archive, which takes some 100 MB.
@@ -82,8 +81,6 @@ struct Opened {
 
 #[derive(Default)]
 struct State {
-    /// Whether the first upload is in progress.
-    is_starting: bool,
     archived: Option<Archived>,
     /// The start of the first upload since the last one that has succeeded.
     behind_since: Option<Instant>,
@@ -99,7 +96,7 @@ struct State {
     /// The time from the last status to the next.
     status_pause: Duration,
     is_flushed: bool,
-    /// The key with which this member encrypts, as the last request for the status has found it.
+    /// The key with which this member encrypts.
     public_key: String,
 }
 
@@ -112,8 +109,7 @@ impl Archiver {
             record: OnceLock::new(),
             run: replica::request_ids::random_seed(),
             state: Mutex::default(),
-            stop_requested: Condvar::new(),
-            upload_ended: Condvar::new(),
+            stop_advanced: Condvar::new(),
             is_stopping: AtomicBool::new(false),
             threads: Mutex::default(),
             reading: Arc::default(),
@@ -123,7 +119,6 @@ impl Archiver {
 
     /// Starts the threads. The member must have caught up.
     pub fn start(self: &Arc<Self>, replica: &Arc<Replica>, runtime: &Handle) {
-        self.state.lock().is_starting = true;
         type Work = fn(&Archiver, &Arc<Replica>, &Handle);
         for (name, work) in [
             ("archive-upload", Self::upload as Work),
@@ -144,11 +139,10 @@ impl Archiver {
             return;
         }
         let mut state = self.state.lock();
-        (state.has_panicked, state.is_starting) = (true, false);
+        state.has_panicked = true;
         state.behind_since.get_or_insert_with(Instant::now);
         self.is_stopping.store(true, Ordering::SeqCst);
-        self.stop_requested.notify_all();
-        self.upload_ended.notify_all();
+        self.stop_advanced.notify_all();
     }
 
     /// Uploads the last changes if that is quick, and ends the threads.
@@ -156,8 +150,8 @@ impl Archiver {
         let threads = std::mem::take(&mut *self.threads.lock());
         let mut state = self.state.lock();
         self.is_stopping.store(true, Ordering::SeqCst);
-        self.stop_requested.notify_all();
-        self.upload_ended.wait_while_for(
+        self.stop_advanced.notify_all();
+        self.stop_advanced.wait_while_for(
             &mut state,
             |state| !state.is_flushed && !state.has_panicked && !threads.is_empty(),
             FLUSH_TIMEOUT,
@@ -178,33 +172,55 @@ impl Archiver {
             .map_or(0, |it| it.position.revision)
     }
 
-    /// This member's history, or why it has none. Blocks if the first upload has not found that out yet.
-    pub fn history(&self) -> Result<HistoryDirectory, Error> {
-        self.archived().map(|it| it.history)
-    }
-
-    fn archived(&self) -> Result<Archived, Error> {
-        let mut state = self.state.lock();
-        self.upload_ended
-            .wait_while_for(&mut state, |state| state.is_starting, FIRST_UPLOAD_WAIT);
-        let cause = || match state.errors().next() {
-            Some(error) => error,
-            None if state.is_starting => Error::NoResponse,
-            None => Error::Lagging,
-        };
-        state.archived.clone().ok_or_else(cause)
+    /// Yields the messages of the call `Archive.Read`. `send` returns false if the receiver is gone.
+    pub fn read(
+        &self,
+        replica: &Replica,
+        request: &ArchiveReadRequest,
+        send: &mut dyn FnMut(ArchiveReadResponse) -> bool,
+    ) -> Result<(), Error> {
+        let history = self.retry(READY_WAIT, || self.archived())?.history;
+        // A revision that was compacted a moment ago may not be uploaded yet. Unlike a time, it is refused
+        // before any message is sent.
+        let is_due = (1..=replica.mvcc.current()).contains(&request.revision);
+        let limit = if is_due { READY_WAIT } else { Duration::ZERO };
+        self.retry(limit, || history.send_changes(request, send))
     }
 
     /// Compares the archive with the store now. Blocks until that is done.
     pub fn check(&self, replica: &Arc<Replica>, runtime: &Handle) -> Result<ArchiveCheck, Error> {
-        let (_, opened) = (self.archived()?, self.opened.get().ok_or(Error::NoResponse)?);
-        let upkeep = opened.upkeep.lock();
-        let check = self.as_member(replica, runtime, true, |member| {
-            upkeep.check(member, &opened.uploader)
+        let check = self.retry(READY_WAIT, || {
+            let (_, opened) = (self.archived()?, self.opened.get().ok_or(Error::NoResponse)?);
+            let upkeep = opened.upkeep.lock();
+            let check = self.as_member(replica, runtime, true, |member| {
+                upkeep.check(member, &opened.uploader)
+            });
+            self.note_end(replica, &opened.uploader.lock());
+            check
         })?;
-        self.note_end(replica, opened);
         self.compute_status(replica, runtime);
         Ok(check)
+    }
+
+    /// The end of this member's history, or the reason why it is not known.
+    fn archived(&self) -> Result<Archived, Error> {
+        let state = self.state.lock();
+        let cause = || state.error().unwrap_or(Error::NotCompared);
+        state.archived.clone().ok_or_else(cause)
+    }
+
+    /// Repeats the work of a request for up to `limit`, while it only came too early. A member that is
+    /// starting or busy must not look like one that fails.
+    fn retry<T>(&self, limit: Duration, mut work: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+        let began = Instant::now();
+        loop {
+            let result = work();
+            let can_end = self.state.lock().error().is_none();
+            let is_early = can_end && result.as_ref().is_err_and(Error::is_early);
+            if !(is_early && began.elapsed() < limit && self.wait(RETRY_PAUSE)) {
+                return result;
+            }
+        }
     }
 
     fn note_leader(&self, replica: &Replica) {
@@ -212,11 +228,10 @@ impl Archiver {
         self.state.lock().has_no_leader = has_no_leader;
     }
 
-    /// Publishes and records the end of the archive. If the other thread uploads, it does that afterwards.
-    fn note_end(&self, replica: &Replica, opened: &Opened) {
-        let Some(uploader) = opened.uploader.try_lock() else {
-            return;
-        };
+    /// Publishes and records the end of the archive. The caller holds the uploader's lock, so that no
+    /// earlier end replaces a later one.
+    fn note_end(&self, replica: &Replica, uploader: &Uploader) {
+        self.state.lock().public_key.clone_from(&uploader.key);
         if let Some(archived) = uploader.archived() {
             if archived.has_begun() {
                 let entry = Entry::new(archived.history.name, &self.config.url);
@@ -224,11 +239,10 @@ impl Archiver {
             }
             self.state.lock().archived = Some(archived);
         }
-        self.upload_ended.notify_all();
     }
 
-    /// Plans a restore, and compares it with the cluster. The result also counts for the metrics, and sets
-    /// off a repair.
+    /// Plans a restore, and compares it with the cluster. The result is kept for the metrics, and starts a
+    /// repair if one is needed.
     fn compute_status(&self, replica: &Arc<Replica>, runtime: &Handle) -> Status {
         let compute = |member: &Member<'_>| self.archived()?.status(member, &self.settings());
         let computed = self.as_member(replica, runtime, false, compute);
@@ -236,7 +250,9 @@ impl Archiver {
         state.repair = computed.as_ref().map_or(Repair::None, Status::repair);
         let status = computed.unwrap_or_else(|error| state.status_with(error));
         let has_failed_before = state.status.as_ref().is_some_and(|(it, _)| !it.passes());
-        state.status_pause = if status.passes() {
+        state.status_pause = if status.passes() && status.summary.uploader == replica.id.0 {
+            period
+        } else if status.passes() {
             period * STATUS_PERIODS
         } else if has_failed_before {
             (state.status_pause * 2).clamp(self.settings().intervals(1), period)
@@ -253,7 +269,7 @@ impl Archiver {
 
     fn record(&self, replica: &Replica) -> &Record {
         self.record
-            .get_or_init(|| Record::read(&replica::data_dir_of(&replica.config).store()))
+            .get_or_init(|| Record::at_start(&replica::data_dir_of(&replica.config).store(), &self.config))
     }
 
     /// `pending` keeps an attempt that hangs, so that no second one is started.
@@ -284,22 +300,28 @@ impl Archiver {
         loop {
             self.state.lock().behind_since.get_or_insert_with(Instant::now);
             let step = |member: &Member<'_>| {
-                let opened = self.open(replica, &mut pending)?;
+                let mut uploader = self.open(replica, &mut pending)?.uploader.lock();
                 let step = if is_last {
                     Uploader::last_step
                 } else {
                     Uploader::step
                 };
-                let result = step(&mut opened.uploader.lock(), member);
-                self.note_end(replica, opened);
+                let result = step(&mut uploader, member);
+                self.note_end(replica, &uploader);
                 result
             };
             self.note_leader(replica);
-            self.end_upload(self.as_member(replica, runtime, false, step), is_last);
+            let result = self.as_member(replica, runtime, false, step);
+            // After a failure, a long interval would leave the member without its history for that long.
+            let pause = match result {
+                Ok(()) => self.config.interval,
+                Err(_) => self.settings().intervals(1),
+            };
+            self.end_upload(result, is_last);
             if is_last {
                 return;
             }
-            is_last = !self.wait(self.config.interval);
+            is_last = !self.wait(pause);
             // A storage that was never opened gets no last upload, which could only delay the stop.
             if is_last && self.opened.get().is_none() {
                 return self.end_upload(Err(Error::Interrupted), true);
@@ -315,16 +337,16 @@ impl Archiver {
             state.status_pause = Duration::ZERO;
         }
         state.upload_error = state.log_failure(result);
-        (state.is_starting, state.is_flushed) = (false, is_last);
-        self.upload_ended.notify_all();
+        state.is_flushed = is_last;
+        self.stop_advanced.notify_all();
     }
 
     fn keep_up(&self, replica: &Arc<Replica>, runtime: &Handle) {
         let mut asked_at = Instant::now();
         // A first base is due soon, even if uploads are rare.
-        while self.wait(self.config.interval.min(Duration::from_secs(1))) {
+        while self.wait(self.settings().intervals(1)) {
             if asked_at.elapsed() >= self.settings().upkeep_period()
-                || self.peer_retention(replica) == Duration::MAX
+                || self.retention(replica) == Duration::MAX
             {
                 self.ask_peers(replica, runtime);
                 asked_at = Instant::now();
@@ -340,7 +362,7 @@ impl Archiver {
                 upkeep.step(member, &opened.uploader)
             });
             drop(upkeep);
-            self.note_end(replica, opened);
+            self.note_end(replica, &opened.uploader.lock());
             let mut state = self.state.lock();
             if result != Ok(false) {
                 state.upkeep_error = state.log_failure(result.clone().map(drop));
@@ -366,12 +388,12 @@ impl Archiver {
             .saturating_sub(MARK_DELAY);
         let passed = Duration::from_nanos((now.as_nanos() % interval.as_nanos()) as u64);
         let goes_on = || !self.is_stopping.load(Ordering::SeqCst);
-        self.stop_requested
+        self.stop_advanced
             .wait_while_for(&mut self.state.lock(), |_| goes_on(), interval - passed);
         goes_on()
     }
 
-    /// Long work gives way to writes, and ends when the member stops.
+    /// Runs `work` with the parts of this member. If it `is_long`, it pauses for writes, and ends at a stop.
     fn as_member<T>(
         &self,
         replica: &Arc<Replica>,
@@ -394,7 +416,7 @@ impl Archiver {
         );
         let is_stopping = || self.is_stopping.load(Ordering::SeqCst);
         let proceed = || {
-            // It is called for each change, and a pause needs a look at the clock.
+            // This is called for each change, which is too often to read the clock every time.
             if is_long && calls.replace(calls.get().wrapping_add(1)) == u8::MAX {
                 pacer.pause();
             }
@@ -407,7 +429,7 @@ impl Archiver {
             history_id: history.map(|it| it.id),
             is_migrated: history.is_none_or(|it| it.origin == Origin::Earlier),
             run: self.run,
-            peer_retention: self.peer_retention(replica),
+            peer_retention: self.retention(replica),
             store: &replica.store,
             timeline: &self.times.timeline,
             catch_up: &|| {
@@ -435,19 +457,17 @@ impl State {
     }
 
     /// Why this member cannot write the archive.
-    fn errors(&self) -> impl Iterator<Item = Error> {
+    fn error(&self) -> Option<Error> {
         let panic = self.has_panicked.then_some(Error::Panicked);
-        let errors = self.upload_error.iter().chain(&self.upkeep_error).cloned();
-        panic.into_iter().chain(errors).take(1)
+        panic.or(self.upload_error.clone()).or(self.upkeep_error.clone())
     }
 
     /// Returns the error, unless it says nothing about the archive.
     fn log_failure(&mut self, result: Result<(), Error>) -> Option<Error> {
         let error = result
             .err()
-            .filter(|error| !matches!(error, Error::Lagging | Error::Interrupted))?;
-        let is_new = self.upload_error.is_none() && self.upkeep_error.is_none();
-        if is_new || self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            .filter(|error| !error.is_early() && *error != Error::Interrupted)?;
+        if self.error().is_none() || self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             self.logged_at = Some(Instant::now());
             tracing::error!(%error, "cannot write the archive; the cluster is not affected, and this is tried again");
         }
@@ -515,17 +535,21 @@ mod tests {
     }
 
     #[test]
-    fn request_right_after_the_start_waits_for_the_first_upload() {
+    fn request_waits_for_a_member_that_is_starting_or_busy() {
         let archiver = archiver();
-        archiver.state.lock().is_starting = true;
-        let result = std::thread::scope(|scope| {
-            let request = scope.spawn(|| archiver.history());
-            while !request.is_finished() && archiver.upload_ended.notify_all() == 0 {
-                std::thread::yield_now();
-            }
-            archiver.end_upload(Err(Error::NoBase), false);
-            request.join().expect("no panic")
-        });
-        assert!(matches!(result, Err(Error::NoBase)));
+        let mut results = [archiver.archived().map(drop), Err(Error::Lagging), Ok(())].into_iter();
+        assert_eq!(archiver.retry(Duration::MAX, || results.next().unwrap()), Ok(()));
+        let lagging = || Err::<(), _>(Error::Lagging);
+        assert_eq!(archiver.retry(Duration::ZERO, lagging), lagging());
+    }
+
+    #[test]
+    fn request_does_not_wait_for_a_member_whose_uploads_fail() {
+        let archiver = archiver();
+        archiver.end_upload(Err(Error::Overwrites), false);
+        let archived = archiver.retry(Duration::MAX, || archiver.archived());
+        assert_eq!(archived.err(), Some(Error::Overwrites));
+        let no_base = || Err::<(), _>(Error::NoBase);
+        assert_eq!(archiver.retry(Duration::MAX, no_base), no_base());
     }
 }

@@ -27,6 +27,8 @@ use types::{ErrorKind, KeyRange};
 const READ_QUEUE: usize = 4;
 /// A client that takes no message for this time loses its turn.
 const READ_STALL_MAX: Duration = Duration::from_secs(30);
+/// The time in which a status is computed if the call has no deadline.
+const STATUS_WAIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub struct Past {
@@ -61,11 +63,14 @@ impl archive_server::Archive for Past {
         &self,
         request: Request<ArchiveStatusRequest>,
     ) -> Result<Response<ArchiveStatusResponse>, Status> {
-        self.access
-            .require_root(&access::split(request).0)
-            .await
-            .map_err(status)?;
-        Ok(Response::new(archiver(self)?.status(&self.replica).await))
+        let (head, _) = access::split(request);
+        self.access.require_root(&head).await.map_err(status)?;
+        let timeout = head.metadata().get("grpc-timeout");
+        let timeout = timeout.and_then(|it| grpc_encoding::parse_timeout(it.as_bytes()));
+        // The response names the cause of a delay, so it has to arrive before the deadline.
+        let limit = timeout.map_or(STATUS_WAIT, |it| it / 5 * 4);
+        let report = archiver(self)?.status(&self.replica, limit).await;
+        report.map(Response::new).map_err(|error| refusal(&error, true))
     }
 
     async fn check(&self, request: Request<ArchiveCheckRequest>) -> Result<Response<ArchiveCheck>, Status> {
@@ -100,13 +105,11 @@ impl archive_server::Archive for Past {
         let archiver = archiver(&past)?.clone();
         let turn = archiver.reading.clone().lock_owned().await;
         let (sender, receiver) = mpsc::channel(READ_QUEUE);
-        let runtime = Handle::current();
+        let (replica, runtime) = (past.replica.clone(), Handle::current());
         let reader = contained(move || {
             let _turn = turn;
             let send = |message| runtime.block_on(sender.send_timeout(Ok(message), READ_STALL_MAX));
-            archiver
-                .history()?
-                .send_changes(&request, &mut |message| send(message).is_ok())
+            archiver.read(&replica, &request, &mut |message| send(message).is_ok())
         });
         let failure = stream::once(reader)
             .flat_map(move |result| stream::iter(result.err().map(|error| Err(refusal(&error, is_root)))));

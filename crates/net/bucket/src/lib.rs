@@ -223,6 +223,10 @@ async fn each_in_time<T>(
 }
 
 impl Bucket for Objects {
+    fn url(&self) -> String {
+        self.location.to_string().trim_end_matches('/').to_owned()
+    }
+
     fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
         let limit = STALL_MAX + Duration::from_secs(content.len() as u64 / UPLOAD_BYTES_PER_SEC_MIN);
         self.call("write to", async || {

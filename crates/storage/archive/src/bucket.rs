@@ -7,6 +7,7 @@ use crate::Error;
 /// Names are relative to the archive's URL, with `/` between directories. Each operation sees all that have
 /// ended before it.
 pub trait Bucket: Send + Sync {
+    fn url(&self) -> String;
     /// Writes an object atomically and durably. Returns false if the name is taken. After an error, it may
     /// exist.
     fn create(&self, name: &str, content: Bytes) -> Result<bool, Error>;

@@ -8,9 +8,9 @@ use store::Snapshot;
 
 use crate::catalog::{Base, Catalog};
 use crate::format::Kind;
-use crate::history_directory::note_unreadable;
+use crate::history_directory::{if_readable, note_unreadable};
 use crate::repeated::Place;
-use crate::replay::Plan;
+use crate::replay::{Plan, Reached};
 use crate::{Error, HistoryDirectory, Member, Report, Target};
 
 impl HistoryDirectory {
@@ -39,7 +39,7 @@ impl HistoryDirectory {
                     &mut report,
                 );
                 if note_unreadable(replayed, &mut problems)?.is_none() {
-                    // The replay has stopped at the first one.
+                    // The replay has stopped at the first unreadable object, so the others are read one by one.
                     let parts = base.parts.keys().map(|number| self.read(&base.part(*number)));
                     let changes = catalog
                         .following(base.name.sequence)
@@ -56,22 +56,14 @@ impl HistoryDirectory {
         Ok(problems)
     }
 
-    /// Reads the parts of a base.
-    pub(crate) fn verify_base(&self, member: &Member<'_>, base: &Base) -> Result<(), Error> {
-        let plan = whole(&Catalog::default(), base.name.sequence);
-        self.replay(&plan, base, &mut |_| member.step(), &mut |_, _| Ok(()))
-            .map(drop)
-    }
-
-    /// Compares the state at the end of a section with a snapshot. It needs no files, and some 20 bytes for
-    /// each key.
-    pub(crate) fn compare(
+    /// Returns the keys at the end of a section. It needs no files, and some 20 bytes for each key.
+    pub(crate) fn keys_at(
         &self,
         member: &Member<'_>,
         catalog: &Catalog,
         base: &Base,
-        (snapshot, sequence): (&Snapshot, u64),
-    ) -> Result<(), Error> {
+        sequence: u64,
+    ) -> Result<(CurrentKeys, Reached), Error> {
         let mut keys = CurrentKeys::default();
         let mut sink = |kind| {
             if let Kind::Change(change) = kind {
@@ -80,14 +72,21 @@ impl HistoryDirectory {
             member.step()
         };
         let reached = self.replay(&whole(catalog, sequence), base, &mut sink, &mut |_, _| Ok(()))?;
-        let archived = keys.take_digest();
-        for change in snapshot.changes() {
-            let change = change?;
-            keys.add(change.tombstone, &change.kv)?;
-            member.step()?;
-        }
-        let revision = snapshot.commit().revision;
-        let what = if (reached.mark.revision, archived) != (revision, keys.take_digest()) {
+        Ok((keys, reached))
+    }
+
+    /// Compares the state at the end of a section with a snapshot.
+    pub(crate) fn compare(
+        &self,
+        member: &Member<'_>,
+        catalog: &Catalog,
+        base: &Base,
+        (snapshot, sequence): (&Snapshot, u64),
+    ) -> Result<(), Error> {
+        let (keys, reached) = self.keys_at(member, catalog, base, sequence)?;
+        let (archived, revision) = (keys.into_digest(), snapshot.commit().revision);
+        let own = CurrentKeys::of(member, snapshot, revision)?.into_digest();
+        let what = if (reached.mark.revision, archived) != (revision, own) {
             "the keys"
         } else if reached.tables != state_transfer::digest_tables(snapshot.tables()) {
             "the leases, alarms, users or roles"
@@ -95,6 +94,26 @@ impl HistoryDirectory {
             return Ok(());
         };
         Err(Error::Differs { revision, what })
+    }
+
+    /// Whether a store that has compacted `revision`, the end of this history, still has keys from then, and
+    /// the history ends with each of them. A single key would not do, because a cluster that was restored from
+    /// an earlier backup has the old ones too.
+    pub(crate) fn has_surviving_keys(
+        &self,
+        member: &Member<'_>,
+        catalog: &Catalog,
+        snapshot: &Snapshot,
+        revision: i64,
+    ) -> Result<bool, Error> {
+        let Some(base) = catalog.newest_base() else {
+            return Ok(false);
+        };
+        let own = CurrentKeys::of(member, snapshot, revision)?.0;
+        let archived = if_readable(self.keys_at(member, catalog, base, catalog.last_sequence()))?;
+        let has_all =
+            |(keys, _): (CurrentKeys, _)| own.iter().all(|(key, hash)| keys.0.get(key) == Some(hash));
+        Ok(!own.is_empty() && archived.is_some_and(has_all))
     }
 }
 
@@ -111,9 +130,22 @@ fn whole(catalog: &Catalog, last_sequence: u64) -> Plan {
 
 /// A hash of the last `KeyValue` of each key, by a hash of the key.
 #[derive(Default)]
-struct CurrentKeys(HashMap<u64, u64>);
+pub(crate) struct CurrentKeys(HashMap<u64, u64>);
 
 impl CurrentKeys {
+    /// Reads the changes of a store up to a revision.
+    fn of(member: &Member<'_>, snapshot: &Snapshot, revision: i64) -> Result<Self, Error> {
+        let mut keys = CurrentKeys::default();
+        for change in snapshot.changes() {
+            let change = change?;
+            if change.rev.main <= revision {
+                keys.add(change.tombstone, &change.kv)?;
+            }
+            member.step()?;
+        }
+        Ok(keys)
+    }
+
     fn add(&mut self, tombstone: bool, kv: &[u8]) -> Result<(), Error> {
         let mut hasher = DefaultHasher::new();
         KvFields::parse(kv)?.key.hash(&mut hasher);
@@ -127,7 +159,7 @@ impl CurrentKeys {
         Ok(())
     }
 
-    fn take_digest(&mut self) -> u64 {
-        self.0.drain().fold(0, |sum, (_, hash)| sum.wrapping_add(hash))
+    fn into_digest(self) -> u64 {
+        self.0.into_values().fold(0, u64::wrapping_add)
     }
 }

@@ -4,24 +4,18 @@
 //! ([`Fit`]). A copy of a cluster is not told from a restart. The two share a history until one has written
 //! what the other lacks, and the other then begins a new one.
 
-use mvcc::Table;
-use store::{Snapshot, Tables};
 use types::Revision;
 
-use crate::catalog::Catalog;
-use crate::descent::{Descent, ORIGIN_ROW};
-use crate::format::{Kind, LastChange, Position};
-use crate::history_directory::{Head, if_readable};
-use crate::{Error, HistoryDirectory, HistoryName, Member, Recorded};
-
-/// The oldest changes of a base that are looked for in a store. They are the likeliest to be still current.
-const SAMPLED_CHANGES: usize = 100;
+use crate::descent::{Descent, ORIGIN_ROW, URL_ROW, meta_row};
+use crate::format::{LastChange, Position};
+use crate::history_directory::Head;
+use crate::{Error, HistoryName, Member, Recorded};
 
 /// The reason to take a history for the cluster's, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Tie {
     None,
-    /// It has the cluster's ID, and the lineage can't tell, because the cluster has run etcd.
+    /// It has the cluster's ID. The lineage proves nothing, because the cluster has run etcd.
     ClusterId,
     Lineage,
     /// A member has written to it, or stood by.
@@ -49,7 +43,8 @@ struct Candidate {
 pub(crate) struct Facts {
     /// The oldest first.
     histories: Vec<Candidate>,
-    /// A history that a member has recorded for this URL, and that has no objects.
+    /// A history that should be at this URL, but has no objects: a member has recorded it, or the cluster was
+    /// restored from it and has not archived since.
     vanished: Option<HistoryName>,
     /// Whether the cluster was restored from this archive.
     is_restored: bool,
@@ -94,12 +89,18 @@ impl Facts {
     pub fn gather(
         member: &Member<'_>,
         records: &[Recorded],
-        descent: &Descent,
+        (url, descent): (&str, &Descent),
         left: &[HistoryName],
     ) -> Result<Facts, Error> {
         let snapshot = member.snapshot()?;
         let is_listed = |name: &HistoryName| descent.catalog(*name).is_some();
-        let origin = origin(snapshot.tables()).filter(is_listed);
+        let origin = meta_row(snapshot.tables(), ORIGIN_ROW).and_then(HistoryName::parse);
+        let is_origin_here = records.is_empty() && meta_row(snapshot.tables(), URL_ROW) == Some(url);
+        let here = records.iter().filter(|it| it.is_here).map(|it| it.history);
+        let vanished = here
+            .chain(origin.filter(|_| is_origin_here))
+            .find(|name| !is_listed(name));
+        let origin = origin.filter(is_listed);
         let mut histories = Vec::new();
         for (history, catalog) in descent.histories() {
             let name = history.name;
@@ -109,7 +110,19 @@ impl Facts {
                 Fit::Contradicts
             } else {
                 match history.head_of(catalog) {
-                    Ok(head) => head.unwrap_or_default().fit(member)?,
+                    Ok(head) => {
+                        let head = head.unwrap_or_default();
+                        let fit = head.fit(member)?;
+                        let is_confirmed = (tie, fit, member.is_migrated)
+                            == (Tie::ClusterId, Fit::Unknown, true)
+                            && history.has_surviving_keys(
+                                member,
+                                catalog,
+                                &snapshot,
+                                head.position.revision,
+                            )?;
+                        if is_confirmed { Fit::Continues } else { fit }
+                    }
                     // A wrong key file is no reason to begin a history.
                     Err(error @ Error::WrongKey { .. }) if tie == Tie::ClusterId && records.is_empty() => {
                         return Err(error);
@@ -118,27 +131,19 @@ impl Facts {
                     Err(error) => return Err(error),
                 }
             };
-            let is_confirmed =
-                (tie, fit) == (Tie::ClusterId, Fit::Unknown) && shares_a_change(&snapshot, history, catalog)?;
             histories.push(Candidate {
                 name,
                 tie,
-                fit: if is_confirmed { Fit::Continues } else { fit },
+                fit,
                 is_replaced: descent.is_replaced(name),
             });
         }
-        let mut here = records.iter().filter(|it| it.is_here).map(|it| it.history);
         Ok(Facts {
             histories,
-            vanished: here.find(|name| !is_listed(name)),
+            vanished,
             is_restored: origin.is_some() || descent.restored_from(snapshot.tables()).is_some(),
         })
     }
-}
-
-/// The newest history that the archive had when the cluster was restored from it.
-fn origin(tables: &Tables) -> Option<HistoryName> {
-    HistoryName::parse(str::from_utf8(tables.get(&Table::Meta)?.get(ORIGIN_ROW)?).ok()?)
 }
 
 fn tie(member: &Member<'_>, name: HistoryName, is_recorded: bool, origin: Option<HistoryName>) -> Tie {
@@ -169,50 +174,22 @@ impl Head {
         if !has_reached() || self.has_other_tables(member)? && has_same_rows() {
             return Ok(Fit::Contradicts);
         }
-        let snapshot = member.snapshot()?;
-        Ok(match last {
-            None if self.position.revision <= Revision::FIRST => Fit::Continues,
-            Some(last) if last.is_in(&snapshot)? => Fit::Continues,
-            Some(last) if snapshot.all_changes_from(last.revision()).is_some() => Fit::Contradicts,
-            _ => Fit::Unknown,
+        let Some(last) = last else {
+            let is_empty = self.position.revision <= Revision::FIRST;
+            return Ok(if is_empty { Fit::Continues } else { Fit::Unknown });
+        };
+        let (snapshot, revision) = (member.snapshot()?, Revision::new(last.main, last.sub));
+        let (mut changes, otherwise) = match snapshot.all_changes_from(revision) {
+            Some(all) => (all, Fit::Contradicts),
+            None => (snapshot.changes_from(revision), Fit::Unknown),
+        };
+        let own = changes.next().transpose()?;
+        Ok(if own.as_ref().map(LastChange::from) == Some(last) {
+            Fit::Continues
+        } else {
+            otherwise
         })
     }
-}
-
-impl LastChange {
-    fn revision(self) -> Revision {
-        Revision::new(self.main, self.sub)
-    }
-
-    fn is_in(self, snapshot: &Snapshot) -> Result<bool, Error> {
-        let all = snapshot.all_changes_from(self.revision());
-        let mut changes = all.unwrap_or_else(|| snapshot.changes_from(self.revision()));
-        let own = changes.next().transpose()?;
-        Ok(own.as_ref().map(LastChange::from) == Some(self))
-    }
-}
-
-/// Whether the store has one of the first changes of the newest base.
-fn shares_a_change(
-    snapshot: &Snapshot,
-    history: &HistoryDirectory,
-    catalog: &Catalog,
-) -> Result<bool, Error> {
-    let Some(base) = catalog.newest_base() else {
-        return Ok(false);
-    };
-    let part = if_readable(history.read(&base.part(0)))?;
-    let events = part.into_iter().flatten().flat_map(|it| it.events);
-    let changes = events.filter_map(|it| match it.kind? {
-        Kind::Change(it) => Some(LastChange {
-            main: it.main,
-            sub: it.sub,
-            crc: crc32c::crc32c(&it.kv),
-        }),
-        _ => None,
-    });
-    let mut found = changes.take(SAMPLED_CHANGES).map(|it| it.is_in(snapshot));
-    found.find(|it| *it != Ok(false)).unwrap_or(Ok(false))
 }
 
 #[cfg(test)]

@@ -13,11 +13,14 @@ use crate::catalog::Catalog;
 use crate::replay::Plan;
 use crate::{Archive, Error, HistoryDirectory, HistoryName, Target};
 
-/// The row of table `meta` with the newest history that the archive had at the restore. It permits a cluster
-/// to add one.
+/// A restore writes this row of table `meta`, which names the archive's newest history. It shows that the
+/// cluster descends from this archive, and so may add a history.
 pub(crate) const ORIGIN_ROW: &[u8] = b"keelsonArchiveOrigin";
-/// The row with the [`Fork`] from which a cluster was restored, and the parent's last section if nothing was
-/// left out.
+/// A restore writes the URL that it has read into this row. If the new cluster finds nothing there, the
+/// volume is not mounted.
+pub(crate) const URL_ROW: &[u8] = b"keelsonArchiveUrl";
+/// A restore writes its [`Fork`] into this row. If it has restored the parent's very end, it adds the number
+/// of that section.
 pub(crate) const FORK_ROW: &[u8] = b"keelsonArchiveFork";
 
 /// The place up to which a history shares the past of another.
@@ -43,7 +46,7 @@ pub(crate) struct ReplacedName {
     pub history: HistoryName,
     /// The last section of that history then.
     pub sequence: u64,
-    /// Higher than all before it in the archive, so that a later choice overrules an earlier one.
+    /// It is higher than all earlier rounds in the archive, so that a later choice overrules an earlier one.
     pub round: u64,
 }
 
@@ -89,7 +92,7 @@ impl Archive {
             (None, history) => history?,
         };
         let is_skipped = |(_, it): &&(HistoryDirectory, Catalog)| name.is_none() && !it.has_begun();
-        // A copy has the lineage of its parent.
+        // A history with the lineage of its parent began as a copy, not with a restore.
         let restored = |(it, catalog): &(HistoryDirectory, Catalog)| {
             let ParentName { fork, first_revision } =
                 catalog.parent.filter(|name| name.fork.parent.id != it.name.id)?;
@@ -130,7 +133,8 @@ impl Archive {
 
     pub(crate) fn descent(&self) -> Result<Descent, Error> {
         let mut all = Vec::new();
-        for history in self.histories()? {
+        for name in self.names()? {
+            let history = HistoryDirectory::new(self.clone(), name);
             let catalog = history.recent_catalog()?;
             // Some storages go on listing a directory after its objects were removed.
             all.extend((catalog.objects > 0).then_some((history, catalog)));
@@ -209,11 +213,10 @@ impl Descent {
         Ok(found)
     }
 
-    /// The fork of a cluster that was restored from this archive, and the parent's last section if the
-    /// restore has left nothing out.
+    /// Reads where a restore from this archive has forked the cluster. If it has restored the parent's very
+    /// end, this also returns the number of that section.
     pub fn restored_from(&self, tables: &Tables) -> Option<(Fork, Option<u64>)> {
-        let row = tables.get(&Table::Meta)?.get(FORK_ROW)?;
-        let (fork, sequence) = Fork::parse(str::from_utf8(row).ok()?)?;
+        let (fork, sequence) = Fork::parse(meta_row(tables, FORK_ROW)?)?;
         self.catalog(fork.parent)?;
         Some((fork, u64::try_from(sequence).ok().filter(|it| *it > 0)))
     }
@@ -335,6 +338,10 @@ impl fmt::Display for ReplacedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "replaces/{}-{}-{}", self.history, self.sequence, self.round)
     }
+}
+
+pub(crate) fn meta_row<'a>(tables: &'a Tables, key: &[u8]) -> Option<&'a str> {
+    str::from_utf8(tables.get(&Table::Meta)?.get(key)?).ok()
 }
 
 fn name_and_numbers<const N: usize>(mut text: &str) -> Option<(HistoryName, [i64; N])> {

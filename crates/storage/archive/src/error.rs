@@ -95,6 +95,14 @@ impl Error {
         matches!(self, Error::Missing(_) | Error::Damaged { .. })
     }
 
+    /// Whether members that work end this by themselves, with an election, an upload or a check.
+    pub fn is_early(&self) -> bool {
+        match self {
+            Error::Outside { nearest, .. } => nearest.after.is_none(),
+            other => matches!(other, Error::Lagging | Error::NotCompared | Error::NoBase),
+        }
+    }
+
     /// Whether it concerns only the object that was read.
     pub(crate) fn is_unreadable(&self) -> bool {
         self.is_damage() || matches!(self, Error::WrongKey { .. })

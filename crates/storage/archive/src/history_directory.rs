@@ -88,7 +88,7 @@ impl HistoryDirectory {
 
     /// Lists all objects.
     pub(crate) fn catalog(&self) -> Result<Catalog, Error> {
-        self.catalog_of([Default::default()], usize::MAX)
+        self.with_overlooked(self.catalog_of([Default::default()], usize::MAX)?)
     }
 
     /// Lists all objects if they are few, and otherwise leaves out the changes before the newest base. So its
@@ -97,19 +97,37 @@ impl HistoryDirectory {
         let max = self.archive.listed_max;
         let whole = self.catalog_of([Default::default()], max)?;
         if whole.changes.len() <= max {
-            return Ok(whole);
+            return self.with_overlooked(whole);
         }
         let bases = ("bases".to_owned(), String::new());
         let names = self.catalog_of([bases.clone()], max)?;
         let newest = names.newest_base();
         let sequence = newest.map_or(0, |it| it.name.sequence);
-        // These come first, so that no base or check is of a later section than those that are listed.
+        // The name "changes/9" sorts after all changes, and before the other directories except the bases.
         let others = [bases, (String::new(), "changes/9".into())];
         let changes = (0..=LEVEL_MAX).map(|level| level_from(level, sequence));
-        Ok(Catalog {
+        self.with_overlooked(Catalog {
             listed_from: sequence,
             ..self.catalog_of(others.into_iter().chain(changes), usize::MAX)?
         })
+    }
+
+    /// A list takes time, so it may have a new object but lack a section that was written just before it.
+    /// Such a section only counts as lost if a second list lacks it too.
+    fn with_overlooked(&self, mut catalog: Catalog) -> Result<Catalog, Error> {
+        let base = catalog.newest_base().map_or(0, |it| it.name.sequence);
+        let (reach, last) = (
+            catalog.reach(base).min(catalog.last_sequence()),
+            catalog.last_number(),
+        );
+        if reach < last {
+            let mut later = self.catalog_from(reach + 1)?.changes;
+            later.retain(|it| it.first <= last);
+            catalog.changes.retain(|it| it.level > 0 || it.first <= reach);
+            catalog.changes.extend(later);
+            catalog.sort();
+        }
+        Ok(catalog)
     }
 
     /// Lists only the sections from `sequence` on that are not merged. The newest one never is.

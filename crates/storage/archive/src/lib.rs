@@ -79,8 +79,13 @@ impl Archive {
         }
     }
 
-    /// All histories, the oldest first.
+    /// All histories, the oldest first. An empty directory that is left of one does not count.
     pub fn histories(&self) -> Result<Vec<HistoryDirectory>, Error> {
+        Ok(self.descent()?.histories().map(|(it, _)| it.clone()).collect())
+    }
+
+    /// The names of the directories of histories, the oldest first.
+    fn names(&self) -> Result<Vec<HistoryName>, Error> {
         let mut names: Vec<_> = self
             .bucket
             .top_level()?
@@ -88,17 +93,14 @@ impl Archive {
             .filter_map(|it| HistoryName::parse(it))
             .collect();
         names.sort();
-        Ok(names
-            .into_iter()
-            .map(|name| HistoryDirectory::new(self.clone(), name))
-            .collect())
+        Ok(names)
     }
 
-    /// Checks that objects can be listed, written and read, and are never overwritten. `id` tells callers
-    /// apart. An archive can do without removals, so their failure is only logged.
+    /// Checks that objects can be listed, written and read, and are never overwritten. Each caller needs
+    /// its own `id`. An archive can do without removals, so their failure is only logged.
     pub fn probe(&self, id: u64) -> Result<(), Error> {
         let (name, content) = (format!("{PROBE}{id:x}"), self.keys()?.seal(&[])?);
-        if self.histories()?.is_empty()
+        if self.names()?.is_empty()
             && let Some(name) = self.other_file()?
         {
             return Err(Error::OtherFiles(name));

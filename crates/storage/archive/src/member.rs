@@ -76,7 +76,7 @@ impl Settings {
         self.retention.max(member.peer_retention)
     }
 
-    /// A multiple of the interval, in which a long one counts as a second.
+    /// A multiple of the interval. One above a second counts as a second, so that it does not delay upkeep.
     pub fn intervals(&self, count: u32) -> Duration {
         self.interval.min(Duration::from_secs(1)) * count
     }

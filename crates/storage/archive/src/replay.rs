@@ -201,14 +201,11 @@ impl HistoryDirectory {
 
     /// The revision of a moment, if it is known without a replay. That of a time is not.
     pub fn revision_of(&self, target: Target) -> Result<Option<i64>, Error> {
-        let target = match target {
-            Target::Latest => self.locate(target)?.1.target,
-            target => target,
-        };
-        Ok(match target {
-            Target::Revision(revision) => Some(revision),
-            Target::Latest | Target::Time(_) => None,
-        })
+        match target {
+            Target::Latest => self.revision_of(self.locate(target)?.1.target),
+            Target::Revision(revision) => Ok(Some(revision)),
+            Target::Time(_) => Ok(None),
+        }
     }
 
     /// Yields the messages of the call `Archive.Read`. `send` returns false if the receiver is gone.

@@ -15,7 +15,7 @@ use store::{Snapshot, Store, Tables};
 use types::Revision;
 
 use crate::catalog::Base;
-use crate::descent::{FORK_ROW, ORIGIN_ROW};
+use crate::descent::{FORK_ROW, ORIGIN_ROW, URL_ROW};
 use crate::format::Kind;
 use crate::replay::{Plan, Reached};
 use crate::{Error, Fork, HistoryDirectory, HistoryName, Report, Target};
@@ -106,12 +106,9 @@ impl HistoryDirectory {
 
         // Alarms are about the disks of members that the new cluster does not have.
         tables.remove(&Table::Alarm);
-        let newest = self
-            .archive
-            .histories()?
-            .pop()
-            .map_or(self.name, |newest| newest.name);
+        let newest = self.archive.histories()?.pop().map_or(self.name, |it| it.name);
         let meta = tables.entry(Table::Meta).or_default();
+        meta.insert(URL_ROW.into(), self.archive.bucket.url().into());
         meta.insert(ORIGIN_ROW.into(), newest.to_string().into());
         meta.insert(
             FORK_ROW.into(),

@@ -107,7 +107,8 @@ impl Archived {
     }
 }
 
-/// The retention keeps a base that is older than itself, unless the history has never had one.
+/// Whether something other than the retention has removed the start of the history. The retention would have
+/// kept a base that is older than itself.
 fn is_shortened(member: &Member<'_>, catalog: &Catalog, settings: &Settings) -> bool {
     /// A history gets its first base before it has this many sections.
     const FIRST_BASE_MAX: u64 = 1000;

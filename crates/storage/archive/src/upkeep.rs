@@ -46,7 +46,7 @@ pub struct Upkeep {
     repair: Repair,
 }
 
-/// Work that can't wait for the next round. Each includes the one before it.
+/// Work that can't wait for the next round. Each variant includes the work of those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Repair {
     #[default]
@@ -104,7 +104,7 @@ impl Upkeep {
     ) -> Result<(), Error> {
         let is_requested = self.repair != Repair::None;
         let stands_in = !(member.is_connected)(end.position.uploader);
-        // This comes first and writes nothing, because the storage may be full.
+        // Removals come before any write, so that they can free a full storage.
         if end.position.uploader == member.id || stands_in {
             self.remove(member, &end)?;
         } else {
@@ -132,14 +132,14 @@ impl Upkeep {
             self.covered.clear();
             return self.count_unlisted(&end, &catalog);
         }
-        // A check may be in the future, if a clock was wrong.
+        // A check that is dated in the future counts as old too, because a clock was wrong then.
         let is_old = |it: &CheckName| member.now().secs.abs_diff(it.secs) >= CHECK_PERIOD_SECS;
         compares |= catalog.checks.iter().all(is_old);
         let may_recheck = self.rechecked_at.is_none_or(|at| member.since(at) >= HOUR);
         let rechecks = may_recheck && catalog.checks.last().is_some_and(|check| check.has_failed);
         if needs_old_key || base::is_due(member, history, &catalog, &end.position, &self.settings)? {
             base::write(member, uploader, &catalog, &self.settings)?;
-            // A base that was requested takes the place of objects that have vanished.
+            // A base that repairs the loss of objects is checked at once.
             compares |= is_requested;
             catalog = history.recent_catalog()?;
         }
@@ -174,23 +174,12 @@ impl Upkeep {
     }
 
     /// Reads the archive as a restore would, compares the result with the store, and records the outcome. If
-    /// the comparison fails, a new base follows.
+    /// the comparison fails, a new base follows. If there is no base, it writes one and fails with
+    /// [`Error::NoBase`], so that the caller can try again.
     pub fn check(&self, member: &Member<'_>, uploader: &Mutex<Uploader>) -> Result<ArchiveCheck, Error> {
         if !(member.catch_up)() {
             return Err(Error::Lagging);
         }
-        match self.check_newest_base(member, uploader) {
-            Err(Error::NoBase) => self.check_newest_base(member, uploader),
-            result => result,
-        }
-    }
-
-    /// If there is no base to check, this writes one instead.
-    fn check_newest_base(
-        &self,
-        member: &Member<'_>,
-        uploader: &Mutex<Uploader>,
-    ) -> Result<ArchiveCheck, Error> {
         let Aligned { snapshot, secs, end } = uploader.lock().align(member, true)?;
         let (history, position) = (&end.history, end.position);
         let catalog = history.recent_catalog()?;
@@ -269,13 +258,11 @@ impl Upkeep {
             .secs
             .min(catalog.written_secs.saturating_add_unsigned(passed));
         let cutoff = now.saturating_sub_unsigned(self.settings.retention_of(member).as_secs());
-        let has_passed = catalog.checks.last().is_some_and(|it| !it.has_failed);
-        let has_base = catalog.newest_base().is_some();
         let mut result = merge::remove_covered(history, catalog, &self.covered).and_then(|()| {
             retention::remove_outdated(member, history, catalog, cutoff, &mut self.damaged_bases)
         });
         // Another history may be the only copy until this one is known to work.
-        if has_passed && has_base {
+        if catalog.checks.last().is_some_and(|it| !it.has_failed) && catalog.newest_base().is_some() {
             result = result.and_then(|()| retention::remove_replaced(history, cutoff));
         }
         let error = match result {

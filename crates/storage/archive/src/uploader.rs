@@ -31,7 +31,7 @@ pub struct Uploader {
     settings: Settings,
     is_probed: bool,
     end: Option<Archived>,
-    /// The last end that was seen, even if it no longer counts. No number up to it is used again.
+    /// The last end that was seen. Unlike `end`, it is never forgotten, so that no number is used twice.
     last_seen: Option<Archived>,
     /// Since when this member has stood by with changes that it has not seen in the archive.
     waiting_since: Option<Duration>,
@@ -39,10 +39,11 @@ pub struct Uploader {
     gap_after: Option<u64>,
     /// The last section, if it can't be read, and when that was noticed.
     unreadable: Option<(u64, Duration)>,
-    /// Members with different keys would otherwise take turns in writing gaps and bases.
+    /// A section with another key is skipped only once. Members with different keys would otherwise take
+    /// turns in writing gaps and bases.
     has_skipped_other_key: bool,
-    /// The public key that the key file had at the last read.
-    key: String,
+    /// The public key that the key file had at the last step.
+    pub key: String,
     /// Histories that a copy of the cluster has taken over.
     left: Vec<HistoryName>,
     findings: Arc<Mutex<Findings>>,
@@ -93,7 +94,8 @@ impl Uploader {
         self.end = None;
     }
 
-    /// After a loss, another member may go on far ahead, so that this one never finds a name taken.
+    /// Forgets an end that the archive has passed. After a loss, another member may skip so many numbers that
+    /// this one would never find a name taken.
     pub(crate) fn note_last_section(&mut self, member: &Member<'_>, sequence: u64) {
         self.end
             .take_if(|it| it.position.uploader == member.id && it.position.sequence < sequence);
@@ -196,7 +198,8 @@ impl Uploader {
             let section = next_section(member, &snapshot, &end.position, self.settings.section_bytes)?;
             let (from, to) = (section.from, section.to);
             let is_gap = to.gap == to.sequence;
-            // After other events, a mark gives them a time. Alone it only says that the cluster still runs.
+            // A mark is worth an upload if it gives earlier events a time. Otherwise it only shows that the
+            // cluster still runs.
             let is_idle = section.events.is_empty() || from.is_timed && section.has_only_marks();
             if is_idle && !is_gap && !insists {
                 return Ok(Some(Aligned { snapshot, secs, end }));
@@ -266,7 +269,8 @@ impl Uploader {
         Some(end.position)
     }
 
-    /// Reads the end of the history again. A check `keeps_damaged` as the end, so that it can report it.
+    /// Reads the end of the history again. With `keeps_damaged`, a damaged last section stays the end, so that
+    /// a check can report it.
     fn refresh(
         &mut self,
         member: &Member<'_>,
@@ -294,7 +298,8 @@ impl Uploader {
 
     /// Finds the history that this member continues, or begins a new one.
     fn find_end(&mut self, member: &Member<'_>) -> Result<Archived, Error> {
-        // Another key counts like a restart: it continues only a section that the present keys open.
+        // After a change of the key, the end is looked up again, as after a restart. So the member continues
+        // only a section that the present keys open.
         let key = self.archive.keys()?.public_key();
         if key != self.key {
             let mut findings = self.findings.lock();
@@ -312,7 +317,14 @@ impl Uploader {
             id: member.history_id.unwrap_or(0),
         };
         let restored = descent.restored_from(member.snapshot()?.tables());
-        let (name, parent) = match Facts::gather(member, &records, &descent, &self.left)?.choose() {
+        let (name, parent) = match Facts::gather(
+            member,
+            &records,
+            (&self.archive.bucket.url(), &descent),
+            &self.left,
+        )?
+        .choose()
+        {
             Choice::Continue(name) => (name, restored),
             Choice::Begin => {
                 if !records.is_empty() {
@@ -348,7 +360,7 @@ impl Uploader {
         Ok(self.remember(member, history, position, head.run))
     }
 
-    /// Returns the place up to which this member is known to share a history that it can't continue.
+    /// Returns the last revision that this member provably shares with `parent`. Its new history forks there.
     fn leave(&mut self, parent: HistoryName) -> Fork {
         self.left.push(parent);
         let Position { revision, secs, .. } = self.seen_in(parent).unwrap_or_default();
@@ -365,7 +377,7 @@ impl Uploader {
         if catalog.last_number().max(seen.sequence) <= head.sequence {
             return head;
         }
-        // A position without a gap is an earlier result of this function.
+        // If `seen.gap` is 0, this function has returned that position before, and it is past the loss already.
         let after_seen = seen.sequence + if seen.gap == 0 { 0 } else { UNSEEN_SECTIONS_MAX };
         let sequence = after_seen.max(catalog.last_number() + UNSEEN_SECTIONS_MAX);
         Position {

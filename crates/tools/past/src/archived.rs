@@ -1,7 +1,5 @@
 //! The changes of a selection in an archive, read directly or through a member.
 
-use std::time::Duration;
-
 use client::Client;
 use proto::keelson::v1::{ArchiveReadRequest, ArchiveReadResponse};
 use tokio::sync::mpsc;
@@ -12,11 +10,6 @@ use crate::{ArchiveLocation, Error, Moment, Selection};
 
 /// Messages that are read ahead of their consumer.
 pub const QUEUED_MAX: usize = 2;
-
-/// A revision that was compacted a moment ago may not be uploaded yet. By default that takes a second and one
-/// request.
-const LAG_RETRY_INTERVAL: Duration = Duration::from_millis(750);
-const LAG_RETRIES_MAX: u32 = 4;
 
 pub struct Archived {
     messages: Messages,
@@ -53,14 +46,7 @@ pub fn request(selection: &Selection, until: Moment, since_revision: i64) -> Arc
 impl Archived {
     /// Returns `None` if no member has an archive.
     pub async fn of_cluster(client: &Client, request: &ArchiveReadRequest) -> Result<Option<Self>, Error> {
-        let mut retries = if request.revision > 0 { LAG_RETRIES_MAX } else { 0 };
-        let stream = loop {
-            match ArchiveStream::open(client, request).await {
-                Err(Error::Archive(_)) if retries > 0 => tokio::time::sleep(LAG_RETRY_INTERVAL).await,
-                opened => break opened?,
-            }
-            retries -= 1;
-        };
+        let stream = ArchiveStream::open(client, request).await?;
         Ok(stream.map(|stream| Archived {
             messages: Messages::Member(Box::new(stream)),
             is_complete: false,

@@ -4,6 +4,7 @@ mod load;
 mod members;
 mod restore;
 mod s3;
+mod stand_in;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -42,6 +43,11 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("s3_errors_name_their_cause_and_no_secret", |tools: &Tools| {
             s3::with_bucket(tools, async |place, _| s3::check_errors(tools, place))
         }),
+        Trial::new("web_page_is_no_empty_archive", stand_in::web_page),
+        Trial::new(
+            "storage_with_one_write_a_second_to_a_name_passes_the_probe",
+            stand_in::one_write_a_second,
+        ),
         Trial::new(
             "learner_archives_a_cluster_of_etcd_which_restores_the_backups",
             |tools: &Tools| trial::runtime()?.block_on(archive_as_learner(tools)),
@@ -298,6 +304,16 @@ async fn lose_everything(tools: &Tools) -> Result<(), String> {
     ))
     .await?;
     expect(earlier.contains("precious"), "the parent is not read")?;
+    let mut without_flag = tokio::process::Command::new(&tools.etcdctl);
+    without_flag.args(["get", "key", "--rev=2", "--from", &place.url]);
+    let output = without_flag
+        .env("ETCD_ARCHIVE_KEY_FILE", place.path("key"))
+        .output();
+    let output = output.await.map_err(text)?;
+    expect(
+        output.stdout == b"key\nprecious\n",
+        &format!("the variable is not read: {output:?}"),
+    )?;
     let plan = ctl(&format!(
         "--user=root:secret undo key --rev=2 --history=1 --dry-run --from={} --archive-key-file={}",
         place.url,

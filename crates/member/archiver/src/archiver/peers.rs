@@ -24,7 +24,8 @@ pub const RUNS_PATH: &str = "/keelson/runs";
 struct Response {
     #[serde(flatten)]
     entry: Entry,
-    retention_secs: u64,
+    /// Release 0.4.0 has a retention too, but does not report it.
+    retention_secs: Option<u64>,
     /// Release 0.4.0 needs these three fields, and takes their defaults for a member that knows nothing.
     run: u64,
     earlier_runs: Vec<(u64, u64)>,
@@ -34,9 +35,10 @@ struct Response {
 impl Archiver {
     /// The body of the response to [`RUNS_PATH`]. `None` until the archive has started.
     pub fn runs_json(&self) -> Option<Vec<u8>> {
+        let record = self.record.get()?.get();
         let response = Response {
-            entry: self.record.get()?.get().entry,
-            retention_secs: self.config.retention.as_secs(),
+            entry: record.entry,
+            retention_secs: Some(record.retention_secs),
             ..Response::default()
         };
         serde_json::to_vec(&response).ok()
@@ -50,7 +52,10 @@ impl Archiver {
         peers.retain(|it| it.id != replica.id && !self.is_stopping.load(Ordering::SeqCst));
         let ask = async |urls: &[String]| match client.get(urls, RUNS_PATH, Bytes::new()).await.ok()? {
             (StatusCode::OK, body) => serde_json::from_slice(&body).ok(),
-            (StatusCode::NO_CONTENT | StatusCode::NOT_FOUND, _) => Some(Response::default()),
+            (StatusCode::NO_CONTENT | StatusCode::NOT_FOUND, _) => Some(Response {
+                retention_secs: Some(0),
+                ..Response::default()
+            }),
             _ => None,
         };
         let responses = runtime.block_on(tasks::join_all(peers.iter().map(|it| ask(&it.peer_urls))));
@@ -71,16 +76,12 @@ impl Archiver {
         histories
     }
 
-    /// The longest retention of the other members. [`Duration::MAX`] if one has run, but never responded.
-    pub(super) fn peer_retention(&self, replica: &Replica) -> Duration {
-        let (known, members) = (self.record(replica).get().retentions, replica.members());
-        let peers = members
-            .iter()
-            .filter(|it| it.id != replica.id && !it.name.is_empty());
-        let retentions = peers.map(|it| known.get(&it.id.to_string()).copied());
-        let longest = retentions
-            .map(|secs| secs.map_or(Duration::MAX, Duration::from_secs))
-            .max();
-        longest.unwrap_or_default()
+    /// The longest retention of any member. [`Duration::MAX`] if one has run, but not reported its own.
+    pub(super) fn retention(&self, replica: &Replica) -> Duration {
+        let (record, mut peers) = (self.record(replica).get(), replica.members());
+        peers.retain(|it| it.id != replica.id && !it.name.is_empty());
+        let mut reported = peers.iter().map(|it| *record.retentions.get(&it.id.to_string())?);
+        let longest = reported.try_fold(record.retention_secs, |longest, secs| Some(longest.max(secs?)));
+        longest.map_or(Duration::MAX, Duration::from_secs)
     }
 }

@@ -4,12 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use archive::{HistoryName, Recorded};
 use disk::{Disk, RealDisk};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use settings::ArchiveConfig;
 
 const FILE_NAME: &str = "ARCHIVE";
 
@@ -23,9 +25,12 @@ pub struct Record {
 pub struct Content {
     #[serde(flatten)]
     pub entry: Entry,
+    /// This member's retention, and the inode of the directory in which it was set.
+    pub retention_secs: u64,
+    inode: u64,
     /// The retention that each other member has last reported, in seconds.
-    pub retentions: BTreeMap<String, u64>,
-    /// Without its fields, release 0.4.0 would take a member that goes back to it for a copy.
+    pub retentions: BTreeMap<String, Option<u64>>,
+    /// The fields of release 0.4.0 are kept. Without them, it would take a downgraded member for a copy.
     #[serde(flatten)]
     others: BTreeMap<String, serde_json::Value>,
 }
@@ -35,7 +40,7 @@ pub struct Content {
 #[serde(default)]
 pub struct Entry {
     history: String,
-    /// Only root may see the URL, and the peer port shows this.
+    /// This is only a hash, because the peer port shows it, and only root may see the URL.
     url_hash: u64,
 }
 
@@ -50,7 +55,9 @@ impl Entry {
 
     pub fn seen_from(&self, url: &str) -> Option<Recorded> {
         let history = HistoryName::parse(&self.history)?;
-        let is_here = *self == Entry::new(history, url);
+        // Release 0.4.0 has not recorded its URL. A directory is taken for the same, because an upgrade often
+        // comes with a reboot, after which the volume may not be mounted.
+        let is_here = *self == Entry::new(history, url) || self.url_hash == 0 && url.starts_with("file:");
         Some(Recorded { history, is_here })
     }
 }
@@ -62,6 +69,28 @@ impl Record {
         let read = || serde_json::from_slice(&disk::read_file(&*RealDisk.open(&path).ok()?).ok()?).ok();
         let content = Mutex::new(read().unwrap_or_default());
         Record { path, content }
+    }
+
+    /// Reads the record, and notes the member's settings in it.
+    pub fn at_start(dir: &Path, config: &ArchiveConfig) -> Record {
+        let (record, secs) = (Record::read(dir), config.retention.as_secs());
+        let inode = dir.metadata().map_or(0, |it| it.ino());
+        record.change(|it| {
+            if let Some(Recorded {
+                history,
+                is_here: true,
+            }) = it.entry.seen_from(&config.url)
+            {
+                // A record of release 0.4.0 gets this URL, so that another one is recognized as new.
+                it.entry = Entry::new(history, &config.url);
+                // A copy of the directory shares the history of the original, and must not shorten it.
+                if inode != it.inode && secs < it.retention_secs {
+                    return;
+                }
+            }
+            (it.inode, it.retention_secs) = (inode, secs);
+        });
+        record
     }
 
     pub fn get(&self) -> Content {
@@ -83,10 +112,41 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
-    fn archive_record_knows_its_url_unless_an_earlier_release_has_written_it() {
+    fn archive_retention_is_not_lowered_by_a_copy_with_the_same_url() {
+        let [original, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let start = |dir: &Path, url: &str, secs| {
+            let config = ArchiveConfig {
+                url: url.to_owned(),
+                key_file: None,
+                interval: Duration::from_secs(1),
+                retention: Duration::from_secs(secs),
+            };
+            let record = Record::at_start(dir, &config);
+            let history = HistoryName::parse("001-0000000000000001-0000000000000007").unwrap();
+            record.change(|it| it.entry = Entry::new(history, url));
+            record.get().retention_secs
+        };
+        assert_eq!(
+            [90, 30].map(|secs| start(original.path(), "s3://b/p", secs)),
+            [90, 30]
+        );
+        let copy_record = || std::fs::copy(original.path().join(FILE_NAME), copy.path().join(FILE_NAME));
+        copy_record().unwrap();
+        assert_eq!(
+            [7, 7, 30, 7].map(|secs| start(copy.path(), "s3://b/p", secs)),
+            [30, 30, 30, 7]
+        );
+        copy_record().unwrap();
+        assert_eq!(start(copy.path(), "s3://b/staging", 7), 7);
+    }
+
+    #[test]
+    fn archive_record_knows_its_url_and_takes_a_directory_for_that_of_an_earlier_release() {
         let dir = tempfile::tempdir().unwrap();
         let history = HistoryName::parse("001-0000000000000001-0000000000000007").unwrap();
         let seen_from = |url| Record::read(dir.path()).get().entry.seen_from(url);
@@ -96,7 +156,10 @@ mod tests {
         let of_0_4 =
             format!(r#"{{"runs":[[1,null]],"history":"{history}","running_in":null,"is_compared":true}}"#);
         std::fs::write(dir.path().join(FILE_NAME), of_0_4).unwrap();
-        assert_eq!(seen_from("s3://b/p"), recorded(false));
+        assert_eq!(
+            ["s3://b/p", "file:///p"].map(seen_from),
+            [false, true].map(recorded)
+        );
 
         Record::read(dir.path()).change(|it| it.entry = Entry::new(history, "s3://b/p"));
         let saved = std::fs::read_to_string(dir.path().join(FILE_NAME)).unwrap();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Error, Keys, Status};
+use archive::{Error, Status};
 use metrics::Text;
 use proto::keelson::v1::{ArchiveSpan, ArchiveStatusResponse, Mark};
 use replica::Replica;
@@ -11,9 +11,7 @@ use tokio::runtime::Handle;
 
 use super::{Archiver, State, contained};
 
-/// The time for which a request waits for the check with which a member begins to upload.
-const COMPARISON_WAIT: Duration = Duration::from_secs(2);
-/// While uploads fail or hang, a request waits only this long for the storage. `etcdctl` waits for 5 s.
+/// While the storage is known to fail, a request waits at most this long for it.
 const STORAGE_WAIT: Duration = Duration::from_secs(3);
 
 const IN_DATA_DIR: &str = "the archive is in the data directory, and would be lost with it";
@@ -60,7 +58,7 @@ impl Archiver {
             bytes: summary.bytes,
             checked_secs: check.map_or(0, |check| check.secs),
             is_check_failed: failure.is_some(),
-            error: state.errors().next().as_ref().map(Error::to_string),
+            error: state.error().as_ref().map(Error::to_string),
             problem: state.problem().as_ref().map(Error::to_string),
             removal_error: status.removal_error.as_ref().map(Error::to_string),
             is_shortened: status.is_shortened,
@@ -68,10 +66,20 @@ impl Archiver {
         }
     }
 
-    /// Lists the archive on a thread of its own.
-    pub async fn status(self: &Arc<Self>, replica: &Arc<Replica>) -> ArchiveStatusResponse {
-        let status = self.status_in_time(replica).await;
-        let mut problems: Vec<String> = self.state.lock().errors().map(|it| it.to_string()).collect();
+    /// Lists the archive on a thread of its own, and responds within `limit`. It fails if the member has not
+    /// found its history yet, and knows of no problem.
+    pub async fn status(
+        self: &Arc<Self>,
+        replica: &Arc<Replica>,
+        limit: Duration,
+    ) -> Result<ArchiveStatusResponse, Error> {
+        let status = self.status_in_time(replica, limit).await;
+        let error = self.state.lock().error();
+        let history = match self.archived() {
+            Err(early) if error.is_none() => return Err(early),
+            archived => archived.map(|it| it.history.name.to_string()),
+        };
+        let mut problems = Vec::from_iter(error.map(|it| it.to_string()));
         // A storage that fails would be named twice.
         let is_news = |it: &Error| problems.is_empty() || !matches!(it, Error::Bucket(_) | Error::NoResponse);
         problems.extend(status.problem.filter(is_news).map(|it| it.to_string()));
@@ -105,14 +113,9 @@ impl Archiver {
                 revision: it.revision,
             })
         };
-        let state = self.state.lock();
-        ArchiveStatusResponse {
+        Ok(ArchiveStatusResponse {
             url: self.config.url.clone(),
-            history: state
-                .archived
-                .iter()
-                .map(|it| it.history.name.to_string())
-                .collect(),
+            history: history.unwrap_or_default(),
             spans: summary
                 .spans
                 .iter()
@@ -128,13 +131,13 @@ impl Archiver {
             lag_secs: status.lag_secs,
             last_check: summary.last_check,
             problems,
-            public_key: state.public_key.clone(),
+            public_key: self.state.lock().public_key.clone(),
             notes,
-        }
+        })
     }
 
     fn describe_retention(&self, replica: &Replica) -> String {
-        match self.config.retention.max(self.peer_retention(replica)) {
+        match self.retention(replica) {
             Duration::MAX => "nothing expires until each member has reported its retention".to_owned(),
             longest => format!(
                 "the retention is {}, the longest of any member",
@@ -143,36 +146,29 @@ impl Archiver {
         }
     }
 
-    /// If the storage can't be listed, the lag is that against the last known end.
-    async fn status_in_time(self: &Arc<Self>, replica: &Arc<Replica>) -> Status {
+    /// If the storage can't be listed, the lag is measured against the last known end of the archive.
+    async fn status_in_time(self: &Arc<Self>, replica: &Arc<Replica>, mut limit: Duration) -> Status {
         let (archiver, member, runtime) = (self.clone(), replica.clone(), Handle::current());
-        let is_failing = self.lag_secs() > 0;
+        if matches!(
+            self.state.lock().error(),
+            Some(Error::Bucket(_) | Error::NoResponse)
+        ) {
+            limit = limit.min(STORAGE_WAIT);
+        }
         let compute = async {
             let turn = self.listing.clone().lock_owned().await;
             contained(move || {
                 let _turn = turn;
-                let keys = archiver
-                    .config
-                    .key_file
-                    .as_deref()
-                    .and_then(|file| Keys::read(file).ok());
-                archiver.state.lock().public_key = keys.map(|it| it.public_key()).unwrap_or_default();
-                archiver.archived()?;
-                let is_pending = |state: &mut State| {
-                    !is_failing
-                        && state
-                            .archived
-                            .as_ref()
-                            .is_some_and(|it| it.awaits_check(member.id.0))
-                };
-                archiver
-                    .upload_ended
-                    .wait_while_for(&mut archiver.state.lock(), is_pending, COMPARISON_WAIT);
-                Ok(archiver.compute_status(&member, &runtime))
+                let mut status = Status::default();
+                // The other half of the time is left for the last attempt.
+                let _ = archiver.retry(limit / 2, || {
+                    status = archiver.compute_status(&member, &runtime);
+                    status.problem.clone().map_or(Ok(()), Err)
+                });
+                Ok(status)
             })
             .await
         };
-        let limit = if is_failing { STORAGE_WAIT } else { Duration::MAX };
         let computed = tokio::time::timeout(limit, compute)
             .await
             .unwrap_or(Err(Error::NoResponse));

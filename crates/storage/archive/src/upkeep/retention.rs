@@ -48,7 +48,7 @@ pub(super) fn remove_outdated(
 /// Removes the replaced histories that were last written before `cutoff`, if `own` is the one that a restore
 /// means.
 pub(super) fn remove_replaced(own: &HistoryDirectory, cutoff: i64) -> Result<(), Error> {
-    if own.archive.histories()?.len() < 2 {
+    if own.archive.names()?.len() < 2 {
         return Ok(());
     }
     let descent = own.archive.descent()?;
@@ -113,8 +113,8 @@ fn oldest_needed(
         if catalog.has_failed_check(base.name) || damaged.contains(&base.name) {
             continue;
         }
-        match if_readable(history.verify_base(member, base))? {
-            Some(()) => return Ok(Some(base.name)),
+        match if_readable(history.keys_at(member, catalog, base, base.name.sequence))? {
+            Some(_) => return Ok(Some(base.name)),
             None => damaged.push(base.name),
         }
     }

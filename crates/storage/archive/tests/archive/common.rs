@@ -299,7 +299,15 @@ impl Node {
     }
 
     pub fn try_check(&self) -> Result<ArchiveCheck, Error> {
-        self.as_member(|member| self.upkeep.lock().check(member, &self.uploader))
+        // Like a member, this repeats a check that had to write a base first.
+        let check = || self.as_member(|member| self.upkeep.lock().check(member, &self.uploader));
+        check().or_else(|error| {
+            if error == Error::NoBase {
+                check()
+            } else {
+                Err(error)
+            }
+        })
     }
 
     fn as_member<T>(&self, work: impl FnOnce(&Member<'_>) -> T) -> T {

@@ -88,6 +88,10 @@ impl Faulty {
 }
 
 impl Bucket for Faulty {
+    fn url(&self) -> String {
+        self.inner.url()
+    }
+
     fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
         let storage = *self.storage.lock();
         match storage {
@@ -420,7 +424,7 @@ impl World {
                 *self.bucket.inner.faults.lock() = faults.into();
             }
             37 if self.clusters[at].members.len() > 1 => self.empty(at, member),
-            41..45 => self.move_archive(),
+            41..45 => (0..=self.below(5)).for_each(|_| self.move_archive(at)),
             45 => {
                 let versions = std::mem::take(&mut *self.bucket.versions.lock());
                 self.bucket.inner.objects.lock().extend(versions);
@@ -490,8 +494,8 @@ impl World {
     }
 
     /// Does the next of three steps: copy the objects, give the members the new URL, and copy the old objects
-    /// again.
-    fn move_archive(&mut self) {
+    /// again. The cluster writes after each, so that both places use the same numbers for other sections.
+    fn move_archive(&mut self, at: usize) {
         let bucket = self.bucket.inner.clone();
         match self.other_place.take() {
             None => self.other_place = Some((bucket.objects.lock().clone(), false)),
@@ -505,10 +509,16 @@ impl World {
             "the archive is moved: {:?}",
             self.other_place.as_ref().map(|it| it.1)
         ));
+        for _ in 0..self.below(6) {
+            self.write(at);
+            self.wait(1);
+            self.check_statuses();
+        }
     }
 
     fn change_url(&mut self) {
         self.url += 1;
+        *self.bucket.inner.url.lock() = self.url;
         for at in 0..self.clusters.len() {
             self.clusters[at].knows_volume = false;
             for member in 0..self.clusters[at].members.len() {

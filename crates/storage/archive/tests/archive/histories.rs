@@ -4,7 +4,7 @@ use archive::{Archive, Bucket, Error, Listed, Target};
 use bytes::Bytes;
 use sim_bucket::{Fault, MemoryBucket};
 
-use crate::common::{Node, TestArchive, names, new_archive, restore};
+use crate::common::{Node, TestArchive, load, names, new_archive, restore};
 
 fn first_history(bucket: &MemoryBucket) -> Vec<String> {
     let mut names = names(bucket, "");
@@ -97,6 +97,10 @@ struct Limited {
 }
 
 impl Bucket for Limited {
+    fn url(&self) -> String {
+        String::new()
+    }
+
     fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
         Ok(self.inner.create(name, content)? || self.overwrites)
     }
@@ -298,5 +302,43 @@ fn vanished_history_is_not_begun_again_at_the_same_url() {
         node.url += 1;
         node.wait(2);
         assert_eq!(restore(&node.history(), Target::Latest), Ok(node.state()));
+    }
+}
+
+#[test]
+fn restored_cluster_does_not_begin_where_its_archive_has_vanished() {
+    let (bucket, archive) = new_archive();
+    let snapshot = load(&first_member(&archive, Some(7)).history(), Target::Latest)
+        .unwrap()
+        .snapshot;
+    bucket.objects.lock().clear();
+    let mut node = Node::restored(&archive, 1, &snapshot, 8);
+    assert!(matches!(node.tick(), Err(Error::Vanished(_))));
+    assert_eq!(names(&bucket, ""), [""; 0]);
+    *bucket.url.lock() += 1;
+    node.wait(2);
+    assert_eq!(node.problem(), None);
+}
+
+#[test]
+fn cluster_from_an_earlier_backup_does_not_continue_the_history_that_it_has_left() {
+    // Without a lineage that shows the restore, only a change that has survived since can show it.
+    for (is_migrated, overwrites) in [(false, true), (true, false)] {
+        let (_, archive) = new_archive();
+        let (mut abandoned, mut restored) = (Node::new(&archive, 1), Node::new(&archive, 1));
+        for (node, value) in [(&mut abandoned, "abandoned"), (&mut restored, "real")] {
+            node.put("old", "in the backup");
+            node.put("mode", value);
+            node.put("counter", value);
+        }
+        abandoned.history_id = None;
+        abandoned.wait(2);
+        restored.put(if overwrites { "mode" } else { "other" }, "later");
+        (0..30).for_each(|number| restored.put("counter", &number.to_string().repeat(50)));
+        restored.store.hold(i64::MAX, 0);
+        restored.compact();
+        (restored.history_id, restored.is_migrated) = (Some(8), is_migrated);
+        restored.wait(2);
+        assert_ne!(restored.history().name, abandoned.history().name, "{is_migrated}");
     }
 }

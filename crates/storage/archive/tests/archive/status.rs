@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use archive::{Archive, Bucket, Error, Listed, Settings, Target};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sim_bucket::MemoryBucket;
 
-use crate::common::{Node, flip_bit, names, new_archive, remove_all, restore_default};
+use crate::common::{Node, flip_bit, names, new_archive, remove_all, restore, restore_default};
 
 fn write(node: &mut Node, secs: usize) {
     for number in 0..secs {
@@ -236,6 +237,8 @@ struct Observed {
     listed: AtomicU32,
     /// Changes the tags of all objects, as a move does.
     retag: AtomicU32,
+    /// The next list that reaches an object with this ending leaves it out.
+    overlooked: Mutex<Option<&'static str>>,
 }
 
 impl Observed {
@@ -248,6 +251,10 @@ impl Observed {
 }
 
 impl Bucket for Observed {
+    fn url(&self) -> String {
+        self.inner.url()
+    }
+
     fn create(&self, name: &str, content: Bytes) -> Result<bool, Error> {
         self.inner.create(name, content)
     }
@@ -260,7 +267,8 @@ impl Bucket for Observed {
         self.inner.list(dir, after, &mut |it| {
             self.listed.fetch_add(1, Ordering::Relaxed);
             let tag = it.tag ^ self.retag.load(Ordering::Relaxed);
-            take(Listed { tag, ..it })
+            let overlooked = self.overlooked.lock().take_if(|end| it.name.ends_with(*end));
+            overlooked.is_some() || take(Listed { tag, ..it })
         })
     }
 
@@ -293,4 +301,22 @@ fn status_of_many_objects_lists_few_and_shows_all() {
     );
     let shown = |it: archive::Summary| (it.spans, it.bytes, it.objects);
     assert_eq!(shown(status.summary), shown(whole));
+}
+
+#[test]
+fn section_that_is_written_during_a_list_does_not_count_as_lost() {
+    let (bucket, mut archive) = new_archive();
+    let observed = Arc::new(Observed::of(bucket));
+    archive.inner = Archive::new(observed.clone(), None);
+    let mut node = Node::start(&archive);
+    let overlook = |name| *observed.overlooked.lock() = Some(name);
+    // The list has the base, but not its section.
+    overlook("changes/0/000000000001");
+    assert_eq!(node.problem(), None);
+    write(&mut node, 5);
+    overlook("changes/0/000000000004");
+    assert_eq!(node.problem(), None);
+    overlook("changes/0/000000000004");
+    let history = node.history();
+    assert_eq!(restore(&history, Target::Latest), Ok(node.state()));
 }

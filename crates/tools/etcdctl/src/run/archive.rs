@@ -1,5 +1,7 @@
 //! The commands `archive status` and `archive check`.
 
+use std::time::Duration;
+
 use client::Client;
 use futures_util::future::join_all;
 use proto::etcdserverpb::{Member, MemberListRequest};
@@ -15,12 +17,19 @@ use crate::arguments::Archive;
 use crate::failure::{Failure, Status};
 use crate::output::{Format, size};
 
+/// A check is a long job, so it waits longer than other commands for members that are starting or busy.
+const STATUS_TIMEOUT_OF_CHECK: Duration = Duration::from_secs(30);
+
 pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
     if !matches!(context.style.format, Format::Simple | Format::Json) {
         return Err(Failure::new(Status::Feature, context.style.format.unsupported()));
     }
     let client = context.connect_without_leader().await?;
-    let (endpoint, status, members) = find_archiver(&client).await?;
+    let timeout = match command {
+        Archive::Status => context.global.command_timeout,
+        Archive::Check => context.long_job_timeout().unwrap_or(STATUS_TIMEOUT_OF_CHECK),
+    };
+    let (endpoint, status, members) = find_archiver(&client, timeout).await?;
     let (text, json, is_fine) = match command {
         Archive::Status => {
             let has_passed = status
@@ -39,7 +48,7 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
                 .await?;
             let check = member.archive_check(ArchiveCheckRequest {}).await?;
             // The objects may be right, and a restore still give something else.
-            let (_, status, _) = find_archiver(&client).await?;
+            let (_, status, _) = find_archiver(&client, timeout).await?;
             let mut json = check_json(&check);
             json["problems"] = json!(status.problems);
             let problems = status.problems.iter().map(|it| format!("Problem: {it}\n"));
@@ -67,7 +76,10 @@ pub async fn run(context: &Context, command: Archive) -> Result<(), Failure> {
 
 /// Returns the endpoint and the report of the member that uploads, or else of any with an archive. The report
 /// also has the problems of all others.
-async fn find_archiver(client: &Client) -> Result<(String, ArchiveStatusResponse, Vec<Member>), Failure> {
+async fn find_archiver(
+    client: &Client,
+    timeout: Duration,
+) -> Result<(String, ArchiveStatusResponse, Vec<Member>), Failure> {
     let members = client
         .member_list(MemberListRequest { linearizable: false })
         .await;
@@ -86,7 +98,10 @@ async fn find_archiver(client: &Client) -> Result<(String, ArchiveStatusResponse
         // A learner lists no members.
         Err(_) => endpoints.extend(client.endpoints().into_iter().map(|it| (0, it.clone(), it))),
     }
-    let ask = async |endpoint: &str| client.at(endpoint)?.archive_status(ArchiveStatusRequest {}).await;
+    let ask = async |endpoint: &str| {
+        let member = client.at(endpoint)?.with_timeout(timeout);
+        member.archive_status(ArchiveStatusRequest {}).await
+    };
     let responses = join_all(endpoints.iter().map(|(_, _, endpoint)| ask(endpoint))).await;
     let (mut reports, mut failures) = (Vec::new(), Vec::new());
     for ((id, name, endpoint), response) in endpoints.into_iter().zip(responses) {
@@ -114,17 +129,21 @@ async fn find_archiver(client: &Client) -> Result<(String, ArchiveStatusResponse
         .map(|(_, name, _, it)| (name.as_str(), it))
         .collect();
     add_others(&mut status, &named);
+    add_failures(&mut status, failures);
+    status.notes.extend(notes);
+    Ok((endpoint, status, members))
+}
+
+/// Adds the members that gave no report. Only the uploader is needed, so the others may be restarting.
+fn add_failures(status: &mut ArchiveStatusResponse, failures: Vec<(u64, String, client::Error)>) {
     for (id, name, error) in failures {
-        // Any other member may be restarting.
         let list = if id == status.uploader {
             &mut status.problems
         } else {
-            &mut notes
+            &mut status.notes
         };
         list.push(format!("{name}: {error}"));
     }
-    status.notes.extend(notes);
-    Ok((endpoint, status, members))
 }
 
 /// Adds the problems of all members to a report. A problem that only some have begins with the member's name.
@@ -246,5 +265,18 @@ mod tests {
         add_others(&mut status, &[("a", &first), ("b", &second)]);
         assert_eq!(status.problems, ["of all", "b: wrong key"]);
         assert_eq!(status.notes, ["b encrypts with age1b"]);
+    }
+
+    #[test]
+    fn archive_status_only_notes_a_restarting_member_that_does_not_upload() {
+        let mut status = ArchiveStatusResponse {
+            uploader: 1,
+            ..Default::default()
+        };
+        let failure = |id, name: &str| (id, name.to_owned(), client::Error::Closed);
+        add_failures(&mut status, vec![failure(2, "b")]);
+        assert!(status.problems.is_empty() && status.notes[0].starts_with("b: "));
+        add_failures(&mut status, vec![failure(1, "a")]);
+        assert!(status.problems[0].starts_with("a: "));
     }
 }
