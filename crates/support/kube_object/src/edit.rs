@@ -1,76 +1,89 @@
-//! Changes the parts of an object that belong to controllers, and leaves its other bytes as they are.
+//! Changes the parts of an object that belong to controllers. All other fields stay, also unknown ones.
 
+use jiff::Timestamp;
 use prost::Message;
-use prost::encoding::{self, DecodeContext};
-use serde_json::Value;
+use prost_reflect::Value as Field;
+use serde_json::{Map, Value};
 
+use crate::fields::{decode, fields};
 use crate::object::{PROTOBUF, Unknown, envelope};
 
-/// The numbers of fields in every built-in kind that has a spec and a status, and in `ObjectMeta`.
-const METADATA: u32 = 1;
-const STATUS: u32 = 3;
-const OWNER_REFERENCES: u32 = 13;
-
-/// Whether two versions of an object differ in their status, and in nothing else that a person has set.
+/// Whether two versions of an object differ in their status or generation, and in nothing that a person has
+/// set.
 pub fn differ_only_in_status(key: &[u8], values: [&[u8]; 2]) -> bool {
     let split = |value| {
         let mut object = crate::shown_fields(key, value)?;
-        Some((object.as_object_mut()?.remove("status"), object))
+        let generation = object["metadata"].as_object_mut()?.remove("generation");
+        Some(((object.as_object_mut()?.remove("status"), generation), object))
     };
     matches!(values.map(split), [Some(a), Some(b)] if a.0 != b.0 && a.1 == b.1)
 }
 
-/// The object with the status of another version. `None` if that changes nothing.
-pub fn with_status_of(value: &[u8], other: &[u8]) -> Option<Vec<u8>> {
-    let (mut object, status) = (
-        crate::fields(value)?,
-        crate::fields(other)?.get("status")?.clone(),
-    );
-    if object["status"] == status {
-        return None;
-    }
-    let Some(unknown) = envelope(value) else {
-        object.as_object_mut()?.insert("status".into(), status);
-        return serde_json::to_vec(&object).ok();
+/// Gives an earlier version of an object the status of the present one. It also gets the next generation,
+/// because a controller may ignore one that the status shows as observed. `None` if the status is the same.
+pub fn with_status_of(earlier: &[u8], present: &[u8]) -> Option<Vec<u8>> {
+    let (before, now) = (fields(earlier)?, fields(present)?);
+    let status = now.get("status").filter(|it| **it != before["status"])?;
+    let stored = || decode(&envelope(present)?)?.take_field_by_name("status");
+    let value = set(earlier, &["status"], status.clone(), stored())?;
+    let Some(next) = now["metadata"]["generation"]
+        .as_i64()
+        .map(|it| it.saturating_add(1))
+    else {
+        return Some(value);
     };
-    object.get("spec")?;
-    let (rest, _) = take_field(&unknown.raw, STATUS)?;
-    Some(seal(
-        unknown,
-        [rest, take_field(&envelope(other)?.raw, STATUS)?.1],
-    ))
+    set(
+        &value,
+        &["metadata", "generation"],
+        next.into(),
+        Some(Field::I64(next)),
+    )
 }
 
 pub fn without_owners(value: &[u8]) -> Option<Vec<u8>> {
+    let none = Field::List(Vec::new());
+    set(
+        value,
+        &["metadata", "ownerReferences"],
+        Value::Array(Vec::new()),
+        Some(none),
+    )
+}
+
+/// Makes a CronJob skip the runs that were due before a time, in seconds since 1970.
+pub fn scheduled_until(value: &[u8], secs: i64) -> Option<Vec<u8>> {
+    let path = ["status", "lastScheduleTime", "seconds"];
+    let path = if envelope(value).is_some() {
+        &path[..]
+    } else {
+        &path[..2]
+    };
+    set(
+        value,
+        path,
+        Timestamp::from_second(secs).ok()?.to_string().into(),
+        Some(Field::I64(secs)),
+    )
+}
+
+/// Sets a field to `json` or to `protobuf`, whichever is the encoding of the object.
+fn set(value: &[u8], path: &[&str], json: Value, protobuf: Option<Field>) -> Option<Vec<u8>> {
+    let (&name, parents) = path.split_last()?;
     let Some(unknown) = envelope(value) else {
-        let mut object: Value = serde_json::from_slice(value).ok()?;
-        object
-            .get_mut("metadata")?
-            .as_object_mut()?
-            .remove("ownerReferences");
+        let mut object = fields(value)?;
+        let mut parent = object.as_object_mut()?;
+        for &name in parents {
+            parent = parent.entry(name).or_insert(Map::new().into()).as_object_mut()?;
+        }
+        parent.insert(name.into(), json);
         return serde_json::to_vec(&object).ok();
     };
-    let (rest, field) = take_field(&unknown.raw, METADATA)?;
-    let (mut content, mut metadata) = (field.get(1..)?, Vec::new());
-    encoding::decode_varint(&mut content).ok()?;
-    encoding::bytes::encode(METADATA, &take_field(content, OWNER_REFERENCES)?.0, &mut metadata);
-    Some(seal(unknown, [metadata, rest]))
-}
-
-/// Splits an encoded message into its other fields and those with this number.
-fn take_field(mut message: &[u8], number: u32) -> Option<(Vec<u8>, Vec<u8>)> {
-    let (mut rest, mut taken) = (Vec::new(), Vec::new());
-    while !message.is_empty() {
-        let start = message;
-        let (tag, wire_type) = encoding::decode_key(&mut message).ok()?;
-        encoding::skip_field(wire_type, tag, &mut message, DecodeContext::default()).ok()?;
-        let part = if tag == number { &mut taken } else { &mut rest };
-        part.extend(&start[..start.len() - message.len()]);
+    let mut object = decode(&unknown)?;
+    let mut parent = &mut object;
+    for name in parents {
+        parent = parent.get_field_by_name_mut(name)?.as_message_mut()?;
     }
-    Some((rest, taken))
-}
-
-fn seal(unknown: Unknown, fields: [Vec<u8>; 2]) -> Vec<u8> {
-    let raw = fields.concat().into();
-    [PROTOBUF, &Unknown { raw, ..unknown }.encode_to_vec()].concat()
+    parent.try_set_field_by_name(name, protobuf?).ok()?;
+    let raw = object.encode_to_vec().into();
+    Some([PROTOBUF, &Unknown { raw, ..unknown }.encode_to_vec()].concat())
 }

@@ -9,10 +9,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use prost::encoding::{WireType, decode_key, decode_varint};
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage};
+use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage};
 use serde_json::{Map, Value};
 
-use crate::object::{TypeMeta, envelope};
+use crate::object::{TypeMeta, Unknown, envelope};
 
 /// Unknown messages that are nested more deeply are shown as bytes.
 const NESTING_MAX: usize = 24;
@@ -27,23 +27,24 @@ pub fn fields(value: &[u8]) -> Option<Value> {
     let Some(unknown) = envelope(value) else {
         return serde_json::from_slice(value).ok();
     };
-    let message = DynamicMessage::decode(descriptor(&unknown.type_meta)?, unknown.raw).ok()?;
-    let mut object = named(&message);
+    let mut object = named(&decode(&unknown)?);
     object.insert("apiVersion".into(), unknown.type_meta.api_version.into());
     object.insert("kind".into(), unknown.type_meta.kind.into());
     Some(object.into())
 }
 
-fn descriptor(TypeMeta { api_version, kind }: &TypeMeta) -> Option<MessageDescriptor> {
+pub(crate) fn decode(unknown: &Unknown) -> Option<DynamicMessage> {
+    let TypeMeta { api_version, kind } = &unknown.type_meta;
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     let package = match group {
         "internal.apiserver.k8s.io" => "apiserverinternal",
         _ => group.split('.').next()?,
     };
     let known = DESCRIPTORS.get_message_by_name(&format!("k8s.io.api.{package}.{version}.{kind}"));
-    known.or_else(|| {
+    let descriptor = known.or_else(|| {
         DESCRIPTORS.get_message_by_name("k8s.io.apimachinery.pkg.apis.meta.v1.PartialObjectMetadata")
-    })
+    });
+    DynamicMessage::decode(descriptor?, unknown.raw.clone()).ok()
 }
 
 fn named(message: &DynamicMessage) -> Map<String, Value> {
@@ -185,7 +186,12 @@ mod tests {
                 fields(&std::fs::read(&path).unwrap()).filter(|json| json["metadata"]["name"].is_string());
             if let Some(json) = json.filter(|_| path.extension().is_some_and(|it| it == "json")) {
                 compared += 1;
-                if fields(&protobuf) != Some(json) {
+                let (edited, mut orphan) = (crate::without_owners(&protobuf).unwrap(), json.clone());
+                orphan["metadata"]
+                    .as_object_mut()
+                    .unwrap()
+                    .remove("ownerReferences");
+                if fields(&protobuf) != Some(json) || fields(&edited) != Some(orphan) {
                     different.push((path, fields(&protobuf).unwrap_or_default().to_string()));
                 }
             }

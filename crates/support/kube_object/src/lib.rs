@@ -14,10 +14,11 @@ mod yaml;
 
 use serde_json::Value;
 
-pub use edit::{differ_only_in_status, with_status_of, without_owners};
+pub use edit::{differ_only_in_status, scheduled_until, with_status_of, without_owners};
 pub use fields::fields;
 pub use object::{Object, Owner, is_encrypted};
 pub use secrets::Secrets;
+pub use yaml::Yaml;
 
 /// The object as kubectl shows it, without managed fields. `None` if the value is no object.
 pub fn as_yaml(key: &[u8], value: &[u8], secrets: Secrets) -> Option<String> {
@@ -36,7 +37,7 @@ pub fn both_as_yaml(key: &[u8], values: [&[u8]; 2], secrets: Secrets) -> [Option
             .iter_mut()
             .for_each(|earlier| secrets::mask(earlier, None));
     }
-    [earlier, later].map(|object| object.as_ref().map(yaml::render))
+    [earlier, later].map(|object| Some(Yaml::of(&object?).render()))
 }
 
 fn shown_fields(key: &[u8], value: &[u8]) -> Option<Value> {
@@ -114,10 +115,41 @@ mod tests {
     }
 
     #[test]
+    fn object_with_the_present_status_has_the_next_generation() {
+        let deployment = |generation: u8, replicas: u8| {
+            let metadata = [&message(&[(1, b"web")])[..], &[7 << 3, generation]].concat();
+            let raw = message(&[(1, &metadata), (2, &[8, replicas]), (3, &[8, generation])]);
+            let type_meta = message(&[(1, b"apps/v1"), (2, b"Deployment")]);
+            [&b"k8s\0"[..], &message(&[(1, &type_meta), (2, &raw)])].concat()
+        };
+        let merged = with_status_of(&deployment(2, 3), &deployment(5, 0)).unwrap();
+        assert!(differ_only_in_status(b"k", [&deployment(2, 3), &merged]));
+        let merged = fields(&merged).unwrap();
+        assert_eq!(
+            [
+                &merged["metadata"]["generation"],
+                &merged["status"]["observedGeneration"]
+            ],
+            [6, 5]
+        );
+    }
+
+    #[test]
+    fn cron_job_is_scheduled_until_a_time_in_both_encodings() {
+        for value in [
+            built_in("batch/v1", "CronJob", &[]),
+            br#"{"kind":"CronJob"}"#.to_vec(),
+        ] {
+            let job = fields(&scheduled_until(&value, 60).unwrap()).unwrap();
+            assert_eq!(job["status"], json!({"lastScheduleTime": "1970-01-01T00:01:00Z"}));
+        }
+    }
+
+    #[test]
     fn object_without_owners_keeps_its_other_fields() {
         let claim = |owners: &[(u32, &[u8])]| {
             let metadata = message(&[&[(1, &b"data"[..])], owners, &[(14, b"protection")]].concat());
-            let raw = message(&[(1, &metadata), (2, b"\x1a\x01v")]);
+            let raw = message(&[(1, &metadata), (2, b"\x1a\x01v"), (99, b"new")]);
             let type_meta = message(&[(1, b"v1"), (2, b"PersistentVolumeClaim")]);
             [&b"k8s\0"[..], &message(&[(1, &type_meta), (2, &raw)])].concat()
         };

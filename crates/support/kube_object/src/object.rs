@@ -22,12 +22,13 @@ pub struct Object {
 #[derive(Deserialize, Message)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Owner {
-    #[prost(string, tag = "1")]
-    pub kind: String,
     #[prost(string, tag = "4")]
     pub uid: String,
     #[prost(string, tag = "5")]
     pub api_version: String,
+    /// Whether this owner manages the object.
+    #[prost(bool, tag = "6")]
+    pub controller: bool,
 }
 
 #[derive(Message)]

@@ -1,44 +1,67 @@
-//! Writes JSON as YAML in the layout of kubectl: names in order, and a text of several lines as a block.
+//! Writes YAML in the layout of kubectl.
 
 use serde_json::Value;
 use types::print::quoted;
 
-pub fn render(value: &Value) -> String {
-    let mut out = String::new();
-    write(value, 0, &mut out);
-    out
+/// A tree whose names and scalars are already quoted, because callers have different rules for that.
+pub enum Yaml {
+    Map(Vec<(String, Yaml)>),
+    List(Vec<Yaml>),
+    Scalar(String),
 }
 
-/// Writes a value from the current position on. `indent` applies to its further lines.
-fn write(value: &Value, indent: usize, out: &mut String) {
-    let margin = " ".repeat(indent);
-    match value {
-        Value::Object(entries) if !entries.is_empty() => {
-            let mut entries = Vec::from_iter(entries);
-            entries.sort_unstable_by_key(|(name, _)| *name);
-            for (number, (name, value)) in entries.into_iter().enumerate() {
-                *out += &format!("{}{}:", if number > 0 { &margin } else { "" }, scalar(name));
-                let (separator, indent) = match value {
-                    Value::Object(inner) if !inner.is_empty() => (format!("\n{margin}  "), indent + 2),
-                    Value::Array(inner) if !inner.is_empty() => (format!("\n{margin}"), indent),
-                    _ => (" ".to_owned(), indent + 2),
-                };
-                *out += &separator;
-                write(value, indent, out);
+impl Yaml {
+    pub fn render(&self) -> String {
+        self.text("") + "\n"
+    }
+
+    /// `margin` precedes each line but the first.
+    fn text(&self, margin: &str) -> String {
+        let (line, deeper) = (format!("\n{margin}"), format!("{margin}  "));
+        let entry = |(name, value): &(String, Yaml)| match value {
+            Yaml::Map(inner) if !inner.is_empty() => format!("{name}:{line}  {}", value.text(&deeper)),
+            Yaml::List(inner) if !inner.is_empty() => format!("{name}:{line}{}", value.text(margin)),
+            _ => format!("{name}: {}", value.text(&deeper)),
+        };
+        let (lines, empty): (Vec<_>, _) = match self {
+            Yaml::Map(entries) => (entries.iter().map(entry).collect(), "{}"),
+            Yaml::List(values) => (
+                values
+                    .iter()
+                    .map(|it| format!("- {}", it.text(&deeper)))
+                    .collect(),
+                "[]",
+            ),
+            Yaml::Scalar(text) => return text.replace('\n', &line),
+        };
+        if lines.is_empty() {
+            empty.into()
+        } else {
+            lines.join(&line)
+        }
+    }
+
+    /// Like kubectl, this sorts the names, and shows a text of several lines as a block.
+    pub(crate) fn of(value: &Value) -> Yaml {
+        match value {
+            Value::Object(entries) => {
+                let mut entries = Vec::from_iter(entries);
+                entries.sort_unstable_by_key(|(name, _)| *name);
+                Yaml::Map(
+                    entries
+                        .iter()
+                        .map(|(name, it)| (scalar(name), Yaml::of(it)))
+                        .collect(),
+                )
             }
+            Value::Array(values) => Yaml::List(values.iter().map(Yaml::of).collect()),
+            Value::String(text) if is_block(text) => Yaml::Scalar(match text.strip_suffix('\n') {
+                Some(lines) => format!("|\n{lines}"),
+                None => format!("|-\n{text}"),
+            }),
+            Value::String(text) => Yaml::Scalar(scalar(text)),
+            other => Yaml::Scalar(other.to_string()),
         }
-        Value::Array(values) if !values.is_empty() => {
-            for (number, value) in values.iter().enumerate() {
-                *out += &format!("{}- ", if number > 0 { &margin } else { "" });
-                write(value, indent + 2, out);
-            }
-        }
-        Value::String(text) if is_block(text) => {
-            *out += if text.ends_with('\n') { "|\n" } else { "|-\n" };
-            text.lines().for_each(|line| *out += &format!("{margin}{line}\n"));
-        }
-        Value::String(text) => *out += &format!("{}\n", scalar(text)),
-        other => *out += &format!("{other}\n"),
     }
 }
 
@@ -104,6 +127,6 @@ file: |
     two
 "odd\n": "\u202e\n"
 "#;
-        assert_eq!(render(&json), expected);
+        assert_eq!(Yaml::of(&json).render(), expected);
     }
 }

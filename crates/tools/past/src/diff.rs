@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use proto::mvccpb::KeyValue;
 
-use crate::kubernetes::Inventory;
+use crate::kubernetes::{Namespace, is_recreated};
 use crate::{Error, Pages, State};
 
 /// A key whose existence, value or lease differs. At least one side exists.
@@ -28,20 +28,19 @@ impl Difference {
 pub struct Diff {
     before: Side,
     after: Side,
-    /// Set if the selection is a namespace of Kubernetes.
-    inventory: Option<Inventory>,
+    namespace: Option<Namespace>,
     recreated: u64,
 }
 
 impl Diff {
     /// Both states must have the same selection.
-    pub async fn new(before: &State, after: &State) -> Result<Diff, Error> {
-        Ok(Diff {
+    pub fn new(before: &State, after: &State) -> Diff {
+        Diff {
             before: Side::of(before),
             after: Side::of(after),
-            inventory: Inventory::of(before).await?,
+            namespace: before.selection().namespace().cloned(),
             recreated: 0,
-        })
+        }
     }
 
     /// The next difference in key order, or `None` after the last one.
@@ -58,11 +57,8 @@ impl Diff {
             if content(&before) == content(&after) {
                 continue;
             }
-            let is_recreated = |inventory: &Inventory| {
-                let mut sides = before.iter().chain(&after);
-                sides.any(|kv| inventory.is_recreated(kv))
-            };
-            if !self.inventory.as_ref().is_some_and(is_recreated) {
+            let is_left = |kv| self.namespace.iter().any(|it| is_recreated(it.prefix(), kv));
+            if !before.iter().chain(&after).any(is_left) {
                 return Ok(Some(Difference { key, before, after }));
             }
             self.recreated += 1;

@@ -102,23 +102,17 @@ impl From<tasks::Stopped> for Error {
     }
 }
 
-impl From<archive::Error> for Error {
-    fn from(error: archive::Error) -> Self {
-        Error::Archive(error.to_string())
-    }
+macro_rules! from_errors {
+    ($($cause:ty => $variant:ident),*) => {$(
+        impl From<$cause> for Error {
+            fn from(cause: $cause) -> Self {
+                Error::$variant(cause.to_string())
+            }
+        }
+    )*};
 }
 
-impl From<mvcc::RangeError> for Error {
-    fn from(error: mvcc::RangeError) -> Self {
-        Error::Read(error.to_string())
-    }
-}
-
-impl From<prost::DecodeError> for Error {
-    fn from(error: prost::DecodeError) -> Self {
-        Error::Read(error.to_string())
-    }
-}
+from_errors!(archive::Error => Archive, mvcc::RangeError => Read, prost::DecodeError => Read);
 
 /// Whether the server has responded with this error of etcd's.
 pub fn is_kind(error: &client::Error, kind: ErrorKind) -> bool {

@@ -26,7 +26,8 @@ use crate::{Allow, Content, Error, Plan, PlanFile, Reason, Step, cluster};
 /// The most that the encoding adds to a step in a transaction.
 const STEP_OVERHEAD_BYTES: usize = 80;
 
-/// Time for the garbage collector of Kubernetes to see the objects of a round. It usually takes milliseconds.
+/// The garbage collector of Kubernetes must have seen the objects of a round before the next is written.
+/// That usually takes milliseconds, but nothing in the store shows it.
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 
 /// The size of a transaction. It is halved when the cluster refuses one.
@@ -65,6 +66,7 @@ pub struct Progress {
 
 pub struct Execution {
     client: Client,
+    plan: Plan,
     file: PlanFile,
     steps: Box<dyn Iterator<Item = Result<Step, Error>> + Send + Sync>,
     /// Writes that were taken from `steps` and are not done.
@@ -72,7 +74,6 @@ pub struct Execution {
     /// The round of the last write.
     round: Option<u32>,
     limits: Limits,
-    allows_unguarded: bool,
     progress: Progress,
 }
 
@@ -82,6 +83,7 @@ impl Plan {
         let is_left_out = |step: &Step| step.reason.is_some();
         Execution {
             client: client.clone(),
+            plan: self.clone(),
             file,
             steps: Box::new(
                 self.steps()
@@ -90,7 +92,6 @@ impl Plan {
             pending: VecDeque::new(),
             round: None,
             limits: Limits::DEFAULT,
-            allows_unguarded: self.header.allows(Allow::Unguarded),
             progress: Progress::default(),
         }
     }
@@ -118,7 +119,7 @@ impl Execution {
         self.progress.is_in_doubt = true;
         let client = &self.client;
         let result = match (client.txn(transaction(batch)).await, batch) {
-            (Err(error), [step]) if is_too_large(&error) && self.allows_unguarded => {
+            (Err(error), [step]) if is_too_large(&error) && self.plan.header.allows(Allow::Unguarded) => {
                 put_unguarded(client, step).await
             }
             (result, _) => result,
@@ -142,8 +143,13 @@ impl Execution {
                 self.round = Some(round);
                 return Ok(Some(Vec::new()));
             }
-            Ok(_) if count == 1 => vec![Some(Reason::ChangedSincePlan)],
-            Ok(response) => changed_keys(batch, &response.responses),
+            Ok(response) => {
+                let prefix = &self.plan.header.kubernetes_prefix;
+                let reason = |(index, step): (_, &Step)| {
+                    has_changed(step, response.responses.get(index)).then(|| step.conflict(prefix))
+                };
+                batch.iter().enumerate().map(reason).collect()
+            }
             Err(error) if is_kind(&error, ErrorKind::LeaseNotFound) => ended_leases(client, batch).await?,
             Err(error) if is_too_large(&error) && count == 1 => vec![Some(Reason::TooLarge)],
             Err(error) if is_too_large(&error) => {
@@ -168,23 +174,28 @@ impl Execution {
         }
     }
 
-    /// Returns the number of pending steps for the next transaction, and their size.
+    /// Returns the number of pending steps for the next transaction, and their size. An owner is separated
+    /// from its dependents only if they exceed a whole transaction.
     fn fill(&mut self) -> Result<(usize, usize), Error> {
-        let (mut count, mut bytes) = (0, 0);
+        let (mut count, mut bytes, mut before_family) = (0, 0, None);
         loop {
             if count == self.pending.len() {
                 self.pending.extend(self.steps.next().transpose()?);
             }
-            let next = self
+            let Some(next) = self
                 .pending
                 .get(count)
-                .filter(|step| step.round == self.pending[0].round);
-            match next.map(Step::request_bytes) {
-                Some(more) if self.limits.admit(count + 1, bytes + more) => {
-                    (count, bytes) = (count + 1, bytes + more);
-                }
-                _ => return Ok((count, bytes)),
+                .filter(|it| it.round == self.pending[0].round)
+            else {
+                return Ok((count, bytes));
+            };
+            if count > 0 && !self.plan.dependents.contains(&next.number) {
+                before_family = Some((count, bytes));
             }
+            if !self.limits.admit(count + 1, bytes + next.request_bytes()) {
+                return Ok(before_family.unwrap_or((count, bytes)));
+            }
+            (count, bytes) = (count + 1, bytes + next.request_bytes());
         }
     }
 
@@ -336,15 +347,12 @@ async fn shared_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Rea
     Ok(reasons)
 }
 
-fn changed_keys(steps: &[Step], reads: &[ResponseOp]) -> Vec<Option<Reason>> {
-    let reason = |(step, read): (&Step, &ResponseOp)| {
-        let Some(Response::ResponseRange(read)) = &read.response else {
-            return None;
-        };
-        let revision = read.kvs.first().map_or(0, |kv| kv.mod_revision);
-        (revision != step.guard).then_some(Reason::ChangedSincePlan)
-    };
-    steps.iter().zip(reads).map(reason).collect()
+/// A failed transaction with a single step reads nothing, because only that key can have changed.
+fn has_changed(step: &Step, read: Option<&ResponseOp>) -> bool {
+    match read.and_then(|it| it.response.as_ref()) {
+        Some(Response::ResponseRange(read)) => read.kvs.first().map_or(0, |kv| kv.mod_revision) != step.guard,
+        _ => true,
+    }
 }
 
 async fn ended_leases(client: &Client, steps: &[Step]) -> Result<Vec<Option<Reason>>, Error> {

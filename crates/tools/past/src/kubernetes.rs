@@ -9,7 +9,6 @@
 
 mod claim_owners;
 mod deletions;
-mod inventory;
 mod namespace;
 mod order;
 mod review;
@@ -17,10 +16,11 @@ mod versions;
 
 pub(crate) use claim_owners::ClaimOwners;
 pub use deletions::Deletions;
-pub(crate) use inventory::Inventory;
 use kube_object::Object;
 pub(crate) use order::Order;
+use proto::mvccpb::KeyValue;
 pub(crate) use review::Review;
+use serde_json::Value;
 pub(crate) use versions::Versions;
 
 use crate::{Content, Error, Note, State};
@@ -69,6 +69,28 @@ pub fn is_short_lived(prefix: &str, key: &[u8]) -> bool {
     Path::parse(&with_slashes(prefix), key).is_some_and(is_listed)
 }
 
+/// Whether an undo of a namespace leaves this object alone, because it only reflects what runs now: an event,
+/// or a pod or endpoints that a controller of Kubernetes itself has marked as its own.
+pub(crate) fn is_recreated(prefix: &str, kv: &KeyValue) -> bool {
+    match Path::parse(prefix, &kv.key).map(|it| it.resource) {
+        Some("events") => true,
+        Some("pods" | "endpointslices") => {
+            let mut owners = Object::stored(&kv.key, &kv.value)
+                .into_iter()
+                .flat_map(|it| it.owners);
+            // The API group of an operator has a dot. Nothing shows that it would create its pods again.
+            owners.any(|it| it.controller && !it.api_version.contains('.'))
+        }
+        // Endpoints have no owner. Their controller sets a label, or before Kubernetes 1.33 an annotation.
+        Some("services/endpoints") => {
+            let metadata = &kube_object::fields(&kv.value).unwrap_or_default()["metadata"];
+            metadata["labels"]["endpoints.kubernetes.io/managed-by"] == "endpoint-controller"
+                || metadata["annotations"]["endpoints.kubernetes.io/last-change-trigger-time"].is_string()
+        }
+        _ => false,
+    }
+}
+
 /// A note if the state is that of a namespace whose deletion has begun and not ended.
 pub(crate) async fn terminating(state: &State) -> Result<Option<Note>, Error> {
     let Some(namespace) = state.selection().namespace() else {
@@ -89,6 +111,14 @@ pub fn is_being_deleted(key: &[u8], value: &[u8]) -> bool {
 pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     let has_key = || !value.is_empty() && key.starts_with(b"/registry/secrets/");
     Object::stored(key, value).map_or_else(has_key, |object| object.kind == "Secret")
+}
+
+/// The fields of a version of an object. The result is null if there is none, or it can't be read.
+fn fields_of(content: &Option<Content>) -> Value {
+    content
+        .as_ref()
+        .and_then(|it| kube_object::fields(&it.value))
+        .unwrap_or_default()
 }
 
 /// Whether a controller has updated the status of an object, which is no conflict.

@@ -1,6 +1,6 @@
 //! The writes that put keys of a cluster back to an earlier state.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
 
 use client::Client;
@@ -10,7 +10,7 @@ use proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
 use crate::execution::Limits;
 use crate::kubernetes::{self, ClaimOwners, Order, Review};
 use crate::plan_file::SavedFile;
-use crate::spool::{Spool, Writer};
+use crate::spool::{Spool, Writer, read_step};
 use crate::{
     Action, Allow, Content, Error, Note, PlanFile, Reason, Scope, Selection, Statement, Step, cluster, harm,
 };
@@ -133,6 +133,8 @@ pub struct Plan {
     pub(crate) header: Header,
     /// The steps, in the order of their execution.
     pub(crate) steps: Spool,
+    /// The numbers of the steps that belong into the transaction of the step before them.
+    pub(crate) dependents: HashSet<u64>,
     /// The file of the saved plan that this one continues.
     pub(crate) continues: Option<SavedFile>,
 }
@@ -167,6 +169,8 @@ pub(crate) struct Builder<'a> {
     client: &'a Client,
     header: Header,
     steps: Writer,
+    /// The steps for objects of Kubernetes. They follow the others, in another order than that of their keys.
+    objects: Writer,
     summary: Summary,
     request_bytes: usize,
     /// Whether leases have ended, by their IDs.
@@ -181,6 +185,7 @@ impl<'a> Builder<'a> {
         Ok(Builder {
             client,
             steps: Writer::new()?,
+            objects: Writer::new()?,
             summary: Summary::default(),
             request_bytes: 0,
             leases: HashMap::new(),
@@ -194,7 +199,7 @@ impl<'a> Builder<'a> {
     /// Adds a step, unless its key has the wanted content already. A reason that the caller has set takes
     /// precedence over those found here.
     pub async fn add(&mut self, step: Step) -> Result<(), Error> {
-        let number = self.steps.len();
+        let number = self.steps.len() + self.objects.len();
         self.add_numbered(step, number, None).await
     }
 
@@ -216,7 +221,9 @@ impl<'a> Builder<'a> {
         let prefix = &self.header.kubernetes_prefix;
         let mut objects = kubernetes::Versions::of(prefix, &step);
         if let Some(objects) = &mut objects {
-            objects.leave_to_controllers(&mut step);
+            if !self.header.allows(Allow::Status) {
+                objects.leave_status(&mut step);
+            }
             if let Some(removed) = objects.removed().or(objects.adopted()) {
                 objects.releases_claim = self.claim_owners.contains(self.client, prefix, removed).await?;
             }
@@ -248,10 +255,12 @@ impl<'a> Builder<'a> {
         } += 1;
         self.request_bytes += step.request_bytes();
         if let Some(objects) = objects {
-            self.order.add(&step, &objects);
+            self.order.add(self.objects.push(&step)?, &step, &objects);
             self.review.add(&step, &objects);
+        } else {
+            self.steps.push(&step)?;
         }
-        Ok(self.steps.push(&step)?)
+        Ok(())
     }
 
     async fn has_ended(&mut self, id: i64) -> Result<bool, Error> {
@@ -273,22 +282,24 @@ impl<'a> Builder<'a> {
     }
 
     pub async fn finish(mut self) -> Result<(Plan, Review), Error> {
-        self.header.steps = self.steps.len();
-        let (mut steps, mut round) = (self.steps.finish()?, 0);
-        let stages = self.order.stages();
-        if !stages.is_empty() {
-            let mut ordered = Writer::new()?;
-            for stage in BTreeSet::from_iter(stages.values().copied().chain([Default::default()])) {
-                round += u32::from(stage.needs_pause());
-                for step in steps.clone().into_steps() {
-                    let step = step?;
-                    if stages.get(&step.number).copied().unwrap_or_default() == stage {
-                        ordered.push(&Step { round, ..step })?;
-                    }
-                }
+        let (mut objects, mut dependents, mut round) = (self.objects.finish()?.start, HashSet::new(), 0);
+        for place in self.order.into_sorted() {
+            (objects.offset, round) = (place.offset, place.round);
+            let mut step = Step {
+                round,
+                ..read_step(&mut objects)?
+            };
+            if let Some(claim) = step.wanted.as_mut().filter(|_| place.drops_owners) {
+                let value = kube_object::without_owners(&claim.value);
+                claim.value = value
+                    .ok_or_else(|| Error::Read("a claim cannot be decoded".into()))?
+                    .into();
+                self.review.add_orphan(&step);
             }
-            steps = ordered.finish()?;
+            dependents.extend((place.depth > 0).then_some(step.number));
+            self.steps.push(&step)?;
         }
+        self.header.steps = self.steps.len();
         let plan = Plan {
             is_atomic: round == 0
                 && Limits::DEFAULT.admit(self.summary.writes() as usize, self.request_bytes),
@@ -298,7 +309,8 @@ impl<'a> Builder<'a> {
             is_from_archive: false,
             is_refused: false,
             header: self.header,
-            steps,
+            steps: self.steps.finish()?,
+            dependents,
             continues: None,
         };
         Ok((plan, self.review))

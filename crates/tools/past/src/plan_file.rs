@@ -134,6 +134,7 @@ impl PlanFile {
         let mut steps = saved.with_present(client, |outcome| outcome.revision == 0);
         let mut deletions = None;
         while let Some((step, outcome, now)) = steps.try_next().await? {
+            let conflict = step.conflict(&header.kubernetes_prefix);
             let mut rest = Step::new(step.key, step.wanted, now);
             let mut last_reason = None;
             if (rest.guard, &rest.found) == (step.guard, &step.found)
@@ -147,7 +148,7 @@ impl PlanFile {
                 // A change is no conflict as long as the step is skipped anyway.
                 last_reason = Some(Reason::ChangedSincePlan);
             } else {
-                rest.reason = Some(Reason::ChangedSincePlan);
+                rest.reason = Some(conflict);
             }
             // A key that is still missing may have been created and deleted since, by this undo or by a
             // client.

@@ -50,7 +50,7 @@ pub async fn propose(
     let cluster = Source::Cluster(client.clone());
     let now = State::open(&cluster, selection, Moment::Revision(present.revision)).await?;
     let mut builder = Builder::new(client, Header::new(statement, &present, selection, options))?;
-    let mut diff = Diff::new(&target, &now).await?;
+    let mut diff = Diff::new(&target, &now);
     let mut has_differences = false;
     while let Some(difference) = diff.next().await? {
         has_differences = true;
@@ -111,7 +111,7 @@ async fn why_nothing_differs(source: &Source, target: &State, moment: Moment) ->
 async fn has_changed_at(source: &Source, state: &State) -> bool {
     let difference = async {
         let before = State::open(source, state.selection(), Moment::Revision(state.revision - 1)).await?;
-        Diff::new(&before, state).await?.next().await
+        Diff::new(&before, state).next().await
     };
     matches!(difference.await, Ok(Some(_)))
 }

@@ -66,7 +66,7 @@ impl Provenance {
         };
         let mut evidence = Evidence::default();
         if let Some(then) = &then {
-            evidence.contradiction = Diff::new(source, then).await?.next().await?.map(|it| it.key);
+            evidence.contradiction = Diff::new(source, then).next().await?.map(|it| it.key);
         }
         let cluster = match then {
             Some(then) => then,

@@ -33,21 +33,26 @@ struct StepRecord {
 pub struct Writer {
     file: BufWriter<File>,
     steps: u64,
+    bytes: u64,
 }
 
 impl Writer {
     pub fn new() -> io::Result<Self> {
         let file = BufWriter::new(tempfile::tempfile_in(temporary::directory())?);
-        Ok(Writer { file, steps: 0 })
+        Ok(Writer {
+            file,
+            steps: 0,
+            bytes: 0,
+        })
     }
 
     pub fn len(&self) -> u64 {
         self.steps
     }
 
-    pub fn push(&mut self, step: &Step) -> io::Result<()> {
-        self.steps += 1;
-        self.file.write_all(&record(&StepRecord {
+    /// Returns the offset of the step.
+    pub fn push(&mut self, step: &Step) -> io::Result<u64> {
+        let record = record(&StepRecord {
             number: step.number,
             round: step.round,
             key: step.key.clone(),
@@ -55,7 +60,10 @@ impl Writer {
             found: step.found.clone(),
             guard: step.guard,
             reason: step.reason.map(|it| it.name().to_owned()),
-        }))
+        });
+        let offset = self.bytes;
+        (self.steps, self.bytes) = (self.steps + 1, offset + record.len() as u64);
+        self.file.write_all(&record).map(|()| offset)
     }
 
     pub fn finish(self) -> io::Result<Spool> {

@@ -70,6 +70,17 @@ impl Step {
         }
     }
 
+    /// The reason to leave out this step once its key has changed. During a pause, a controller creates the
+    /// short-lived objects that it lacks, such as a ReplicaSet, and they are as good as the earlier ones.
+    pub(crate) fn conflict(&self, kubernetes_prefix: &str) -> Reason {
+        if self.round > 0 && self.found.is_none() && kubernetes::is_short_lived(kubernetes_prefix, &self.key)
+        {
+            Reason::Recreated
+        } else {
+            Reason::ChangedSincePlan
+        }
+    }
+
     /// The lease to put the key with, or that of the key to delete.
     pub fn lease(&self) -> i64 {
         self.wanted

@@ -2,64 +2,25 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use kube_object::Yaml;
 
 use super::tree::Value;
 
 pub fn render(tree: &Value, hex: bool) -> Vec<u8> {
-    let mut out = String::from("---\n");
-    write(tree, 0, hex, &mut out);
-    out.into_bytes()
+    format!("---\n{}", convert(tree, hex).render()).into_bytes()
 }
 
-/// Writes a value from the current position on; `indent` applies to its further lines.
-fn write(value: &Value, indent: usize, hex: bool, out: &mut String) {
-    match value {
-        Value::Map(entries) if !entries.is_empty() => {
-            for (number, (name, value)) in entries.iter().enumerate() {
-                if number > 0 {
-                    out.push_str(&" ".repeat(indent));
-                }
-                out.push_str(&plain(name));
-                out.push(':');
-                below(value, indent, hex, out);
-            }
+fn convert(value: &Value, hex: bool) -> Yaml {
+    Yaml::Scalar(match value {
+        Value::Map(entries) => {
+            return Yaml::Map(
+                entries
+                    .iter()
+                    .map(|(name, it)| (plain(name), convert(it, hex)))
+                    .collect(),
+            );
         }
-        Value::List(values) if !values.is_empty() => {
-            for (number, value) in values.iter().enumerate() {
-                if number > 0 {
-                    out.push_str(&" ".repeat(indent));
-                }
-                out.push_str("- ");
-                write(value, indent + 2, hex, out);
-            }
-        }
-        scalar => {
-            out.push_str(&of_scalar(scalar, hex));
-            out.push('\n');
-        }
-    }
-}
-
-/// Writes the value of a map entry: a scalar on the line of its name, a map or a list on lines of its own.
-fn below(value: &Value, indent: usize, hex: bool, out: &mut String) {
-    match value {
-        Value::Map(entries) if !entries.is_empty() => nested(value, indent + 2, hex, out),
-        Value::List(values) if !values.is_empty() => nested(value, indent, hex, out),
-        scalar => {
-            out.push(' ');
-            write(scalar, indent, hex, out);
-        }
-    }
-}
-
-fn nested(value: &Value, indent: usize, hex: bool, out: &mut String) {
-    out.push('\n');
-    out.push_str(&" ".repeat(indent));
-    write(value, indent, hex, out);
-}
-
-fn of_scalar(value: &Value, hex: bool) -> String {
-    match value {
+        Value::List(values) => return Yaml::List(values.iter().map(|it| convert(it, hex)).collect()),
         Value::Null => "null".into(),
         Value::Bool(value) => value.to_string(),
         Value::Int(value) => value.to_string(),
@@ -70,9 +31,7 @@ fn of_scalar(value: &Value, hex: bool) -> String {
             Ok(text) => plain(text),
             Err(_) => format!("!!binary {:?}", BASE64_STANDARD.encode(bytes)),
         },
-        Value::List(_) => "[]".into(),
-        Value::Map(_) => "{}".into(),
-    }
+    })
 }
 
 /// A string, quoted if YAML would read it as another type.

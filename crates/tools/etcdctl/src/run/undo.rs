@@ -66,7 +66,7 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
         let advice = Vec::from_iter(advice).join("\n  ");
         return Err(unfinished(failure).advice(advice));
     }
-    let missing = progress.left_out + plan.summary.conflicts();
+    let missing = reasons.len() as u64 + plan.summary.conflicts();
     if missing == 0 {
         return reported;
     }
@@ -80,7 +80,7 @@ pub async fn run(context: &Context, undo: &Undo) -> Result<(), Failure> {
             Allow::Unguarded.text()
         ));
     }
-    if let Some(selection) = selection.filter(|_| reasons != [Reason::TooLarge]) {
+    if let Some(selection) = selection.filter(|_| reasons.iter().any(|it| *it != Reason::TooLarge)) {
         advice.extend([
             "For a new plan:".into(),
             commands.repeated(selection, plan.statement().revision),
@@ -260,7 +260,7 @@ async fn is_confirmed() -> std::io::Result<bool> {
         .unwrap_or(Ok(false))
 }
 
-/// `reasons` gets each reason for which a write is left out, once.
+/// `reasons` gets the reason of each write that fails. An object that its controller has created is no failure.
 async fn execute(
     execution: &mut Execution,
     writes: u64,
@@ -271,7 +271,7 @@ async fn execute(
     while let Some(left_out) = execution.next().await? {
         for step in left_out {
             report.step(&step)?;
-            reasons.extend(step.reason.filter(|reason| !reasons.contains(reason)));
+            reasons.extend(step.reason.filter(|reason| *reason != Reason::Recreated));
         }
         shown.set_done(execution.progress().written + execution.progress().left_out);
     }

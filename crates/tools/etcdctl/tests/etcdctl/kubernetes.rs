@@ -44,27 +44,24 @@ fn widget(name: &str, owner: &str) -> Vec<u8> {
 fn delete_shop(cluster: &Cluster) {
     let object = |kind, name| built_in(kind, "shop", name, &[], b"");
     let owned = |kind, name, owner_kind: &str, owner: &str| {
-        built_in(
-            kind,
-            "shop",
-            name,
-            &[(
-                13,
-                &message(&[(1, owner_kind.as_bytes()), (4, owner.as_bytes()), (5, b"apps/v1")]),
-            )],
-            b"",
-        )
+        let reference = message(&[(1, owner_kind.as_bytes()), (4, owner.as_bytes()), (5, b"apps/v1")]);
+        // The last field is `controller: true`.
+        let reference = [&reference[..], b"\x30\x01"].concat();
+        built_in(kind, "shop", name, &[(13, &reference)], b"")
     };
     let selector = message(&[(2, &message(&[(1, b"app"), (2, b"web")]))]);
     let managed = message(&[
-        (1, b"endpointslice.kubernetes.io/managed-by"),
-        (2, b"endpointslice-controller.k8s.io"),
+        (1, b"endpoints.kubernetes.io/managed-by"),
+        (2, b"endpoint-controller"),
     ]);
     let objects = [
-        ("deployments/shop/web", object("Deployment", "web")),
+        (
+            "deployments/shop/web",
+            built_in("Deployment", "shop", "web", &[(5, b"deployment")], b""),
+        ),
         (
             "endpointslices/shop/web-x",
-            built_in("EndpointSlice", "shop", "web-x", &[(11, &managed)], b""),
+            owned("EndpointSlice", "web-x", "Service", "web"),
         ),
         ("events/shop/e", object("Event", "e")),
         ("example.com/widgets/shop/a", widget("a", "b")),
@@ -76,7 +73,7 @@ fn delete_shop(cluster: &Cluster) {
         ),
         (
             "replicasets/shop/web-1",
-            owned("ReplicaSet", "web-1", "Deployment", "web"),
+            owned("ReplicaSet", "web-1", "Deployment", "deployment"),
         ),
         ("secrets/shop/password", b"k8s:enc:aescbc:v1:key1:\xff".to_vec()),
         (
@@ -84,7 +81,10 @@ fn delete_shop(cluster: &Cluster) {
             object("ServiceAccount", "default"),
         ),
         ("services/endpoints/shop/manual", object("Endpoints", "manual")),
-        ("services/endpoints/shop/web", object("Endpoints", "web")),
+        (
+            "services/endpoints/shop/web",
+            built_in("Endpoints", "shop", "web", &[(11, &managed)], b""),
+        ),
         ("services/specs/shop/manual", object("Service", "manual")),
         (
             "services/specs/shop/web",
@@ -114,12 +114,12 @@ const PLAN: &str = "\
 create  Namespace shop
 create  ServiceAccount shop/default
 create  Deployment shop/web
+create  ReplicaSet shop/web-1
 create  Pod shop/alone
 create  Secret shop/password
 create  Endpoints shop/manual
 create  Service shop/manual
 create  Service shop/web
-create  ReplicaSet shop/web-1
 create  Widget shop/b
 create  Widget shop/a
 Selection: the Kubernetes namespace shop with its objects
@@ -340,19 +340,19 @@ fn kubernetes_owner_of_a_claim_may_have_no_namespace() {
 #[test]
 fn kubernetes_objects_are_left_out_only_if_a_controller_creates_them() {
     let cluster = Cluster::start(&[]);
-    let pod = |name, version, kind, phase| {
-        let owners = json!({"ownerReferences": [{"apiVersion": version, "kind": kind, "uid": "owner"}]});
+    let pod = |name, version, kind, controller| {
+        let owner = json!({"apiVersion": version, "kind": kind, "uid": "owner", "controller": controller});
         put(
             &cluster,
             "Pod",
             &format!("pods/shop/{name}"),
-            owners,
-            json!({"status": {"phase": phase}}),
+            json!({"ownerReferences": [owner]}),
+            json!({}),
         )
     };
-    pod("of-operator", "example.com/v1", "StatefulSet", "Running");
-    pod("finished", "batch/v1", "Job", "Succeeded");
-    pod("running", "batch/v1", "Job", "Running");
+    pod("of-operator", "example.com/v1", "StatefulSet", true);
+    pod("attached", "v1", "ConfigMap", false);
+    pod("of-job", "batch/v1", "Job", true);
     put_plain(&cluster, "Endpoints", "services/endpoints/shop/state", "");
     for path in [
         "pods/shop/encrypted",
@@ -382,7 +382,7 @@ fn kubernetes_objects_are_left_out_only_if_a_controller_creates_them() {
     let text = cluster.stdout(&[&SHOP[..], &[&format!("--rev={revision}")]].concat());
     for part in [
         "create  Pod shop/of-operator",
-        "create  Pod shop/finished",
+        "create  Pod shop/attached",
         "create  Endpoints shop/state",
         "create  Endpoints shop/ext",
         "skip    Pod shop/encrypted",
@@ -601,38 +601,147 @@ fn kubernetes_status_stays_so_that_no_job_runs_again() {
 }
 
 #[test]
-fn kubernetes_claim_is_written_before_its_set_and_without_that_owner() {
+fn kubernetes_status_is_written_on_request() {
     let cluster = Cluster::start(&[]);
-    let owned_by = |uid, kind, owner| json!({"uid": uid, "ownerReferences": [{"apiVersion": "apps/v1", "kind": kind, "uid": owner}]});
-    put_plain(&cluster, "Database", "example.com/databases/shop/db", "operator");
-    put(
-        &cluster,
-        "StatefulSet",
-        "statefulsets/shop/db",
-        owned_by("set", "Database", "operator"),
-        json!({}),
+    let note = |id, generation| {
+        let metadata = json!({"uid": "n", "generation": generation});
+        put(
+            &cluster,
+            "Note",
+            "x.io/notes/shop/n",
+            metadata,
+            json!({"status": {"id": id}}),
+        )
+    };
+    let revision = format!("--rev={}", note("precious", 1));
+    note("oops", 2);
+    let text = cluster.stdout(&[&SHOP[..], &[&revision]].concat());
+    assert!(
+        text.contains("only its status differs") && text.contains("--allow=status"),
+        "{text}"
     );
-    let claim = "persistentvolumeclaims/shop/data-db-0";
+    cluster.stdout(&[&SHOP[..], &[&revision, "--allow=status"]].concat());
+    assert_eq!(stored(&cluster, "x.io/notes/shop/n")["status"]["id"], "precious");
+}
+
+#[test]
+fn kubernetes_cron_job_that_comes_back_repeats_no_run() {
+    let cluster = Cluster::start(&[]);
+    let (path, then) = ("cronjobs/shop/pay", "1970-01-01T00:00:00Z");
     let revision = put(
         &cluster,
-        "PersistentVolumeClaim",
-        claim,
-        owned_by("claim", "StatefulSet", "set"),
+        "CronJob",
+        path,
         json!({}),
+        json!({"status": {"lastScheduleTime": then}}),
     );
+    cluster.delete("/registry/cronjobs/shop/pay");
+    let text = cluster.stdout(&[&SHOP[..], &[&format!("--rev={revision}")]].concat());
+    assert!(text.contains("CronJobs skip their runs up to now"), "{text}");
+    assert!(stored(&cluster, path)["status"]["lastScheduleTime"].as_str() > Some(then));
+}
+
+/// Writes an object whose UID is its name. An empty `owner` stands for none.
+fn put_owned(cluster: &Cluster, kind: &str, name: &str, owner: &str) -> i64 {
+    let owners = Vec::from_iter((!owner.is_empty()).then(|| json!({"uid": owner})));
+    let path = format!("{}s/shop/{name}", kind.to_lowercase());
+    put(
+        cluster,
+        kind,
+        &path,
+        json!({"uid": name, "ownerReferences": owners}),
+        json!({}),
+    )
+}
+
+#[test]
+fn kubernetes_claim_in_a_chain_of_owners_is_written_first_and_without_its_owner() {
+    let cluster = Cluster::start(&[]);
+    put_owned(&cluster, "Database", "operator", "");
+    put_owned(&cluster, "StatefulSet", "set", "operator");
+    let revision = put_owned(&cluster, "PersistentVolumeClaim", "data", "set");
     cluster.stdout(&["del", "/registry/", "--prefix"]);
+    let text = cluster.stdout(&[&SHOP[..], &[&format!("--rev={revision}")]].concat());
     assert_eq!(
-        steps(&cluster.stdout(&[&SHOP[..], &[&format!("--rev={revision}")]].concat())),
+        steps(&text),
         [
-            "create  PersistentVolumeClaim shop/data-db-0",
-            "create  Database shop/db",
-            "create  StatefulSet shop/db"
+            "create  PersistentVolumeClaim shop/data",
+            "create  Database shop/operator",
+            "create  StatefulSet shop/set"
         ]
     );
-    assert_eq!(
-        stored(&cluster, claim)["metadata"],
-        json!({"name": "data-db-0", "namespace": "shop", "uid": "claim"})
+    assert!(
+        text.contains("shop/data comes back without its owner") && text.contains("in 1 transaction"),
+        "{text}"
     );
+    assert_eq!(
+        stored(&cluster, "persistentvolumeclaims/shop/data")["metadata"],
+        json!({"name": "data", "namespace": "shop", "uid": "data", "ownerReferences": []})
+    );
+}
+
+#[test]
+fn kubernetes_owner_and_its_dependents_are_written_in_one_transaction() {
+    let cluster = Cluster::start(&["--max-txn-ops=4"]);
+    for name in ["a", "b", "c"] {
+        put_owned(&cluster, "ConfigMap", name, "");
+        put_owned(&cluster, "Database", &format!("db-{name}"), "");
+        put_owned(
+            &cluster,
+            "Secret",
+            &format!("password-{name}"),
+            &format!("db-{name}"),
+        );
+        put_owned(
+            &cluster,
+            "PersistentVolumeClaim",
+            &format!("data-{name}"),
+            &format!("db-{name}"),
+        );
+    }
+    let revision = format!("--rev={}", cluster.put("other", ""));
+    cluster.stdout(&["del", "/registry/", "--prefix"]);
+    cluster.stdout(&[&SHOP[..], &[&revision]].concat());
+    let written_at = |path: String| {
+        let found = cluster.stdout(&["get", &format!("/registry/{path}"), "-w=json"]);
+        serde_json::from_str::<Value>(&found).unwrap()["kvs"][0]["mod_revision"]
+            .as_i64()
+            .unwrap()
+    };
+    for name in ["a", "b", "c"] {
+        let claim = format!("persistentvolumeclaims/shop/data-{name}");
+        assert_eq!(
+            stored(&cluster, &claim)["metadata"]["ownerReferences"][0]["uid"],
+            format!("db-{name}")
+        );
+        let dependents = [claim, format!("secrets/shop/password-{name}")].map(written_at);
+        assert_eq!(dependents, [written_at(format!("databases/shop/db-{name}")); 2]);
+    }
+}
+
+#[test]
+fn kubernetes_object_that_its_controller_creates_during_a_pause_is_no_failure_unless_it_has_data() {
+    for (kind, status) in [("ControllerRevision", 0), ("Secret", 5)] {
+        let cluster = Cluster::start(&[]);
+        put_owned(&cluster, "Database", "operator", "");
+        put_owned(&cluster, "StatefulSet", "set", "operator");
+        let revision = format!("--rev={}", put_owned(&cluster, kind, "last", "set"));
+        cluster.stdout(&["del", "/registry/", "--prefix"]);
+        let path = cluster.server.directory().join("plan");
+        let flag = |name| format!("--{name}={}", path.display());
+        cluster.stdout(&[&SHOP[..], &[&revision, "--dry-run", &flag("plan-file")]].concat());
+        put_plain(
+            &cluster,
+            kind,
+            &format!("{}s/shop/last", kind.to_lowercase()),
+            "new",
+        );
+        let words = ["undo", "--yes", &flag("continue")];
+        let output = crate::servers::etcdctl(&cluster.endpoint, &words)
+            .output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(status), "{output:?}");
+    }
 }
 
 #[test]

@@ -1,4 +1,15 @@
 //! The order in which objects are put back.
+//!
+//! A controller creates what its object lacks, and the garbage collector deletes a dependent whose owner it
+//! takes for deleted. So an owner and its dependents, a *family*, are written in one transaction.
+//!
+//! A chain of three objects can't be. The collector watches each kind separately, and if it sees a dependent
+//! before its owner, it examines that owner (`addDependentToOwners`). It then deletes the owner if that has
+//! an owner itself which it remembers as deleted (`absentOwnerCache`), without reading the store again. So
+//! the dependents of a dependent follow in a later round, after a pause.
+//!
+//! A claim can't wait, because a controller would create an empty one meanwhile. It is written first
+//! instead, without its owners.
 
 use std::collections::HashMap;
 
@@ -8,77 +19,90 @@ use crate::Step;
 /// Owners are followed up to this depth, which also ends a cycle.
 const OWNER_DEPTH_MAX: u32 = 8;
 
-/// Keys are put back in the order of their stages.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stage {
-    /// Namespaces and definitions, which other objects need.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// Other objects need their namespace and their definition.
     Container,
-    /// The objects that controllers would create if they were missing, such as the claims of a StatefulSet.
-    Defaults,
-    #[default]
+    /// A controller would create the object if it were missing, also if it has no owner.
+    Default,
     Ordinary,
-    /// Objects with this many owners above them. The garbage collector deletes a dependent that precedes its
-    /// owner.
-    Dependent(u32),
 }
 
-impl Stage {
-    /// Whether the garbage collector must have seen the earlier stages. It watches each kind separately. If
-    /// it sees a dependent first, it examines the owner, and deletes it if that has an owner itself which it
-    /// remembers as deleted.
-    pub fn needs_pause(self) -> bool {
-        self >= Stage::Dependent(2)
-    }
+/// The position of a step in the plan. Steps are sorted by these fields, in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    pub round: u32,
+    /// The rank and the offset of the topmost owner that the plan creates, or else of the object itself.
+    family: (Rank, u64),
+    /// The number of owners above the object.
+    pub depth: u32,
+    rank: Rank,
+    /// Where the step is in its spool.
+    pub offset: u64,
+    /// Whether the step creates a claim, and has to leave out its owners.
+    pub drops_owners: bool,
 }
 
 #[derive(Default)]
 pub struct Order {
-    stages: HashMap<u64, Stage>,
-    dependents: Vec<Dependent>,
-}
-
-struct Dependent {
-    step: u64,
-    uid: String,
-    owners: Vec<String>,
+    places: Vec<Place>,
+    /// The indexes of the places of objects that come back, by UID.
+    created: HashMap<String, usize>,
+    /// The index of each dependent, and the UIDs of its owners.
+    dependents: Vec<(usize, Vec<String>)>,
 }
 
 impl Order {
-    pub fn add(&mut self, step: &Step, versions: &Versions) {
-        if step.reason.is_some() || step.wanted.is_none() {
-            return;
-        }
-        let stage = match versions.kind.as_str() {
-            NAMESPACE | DEFINITION => Some(Stage::Container),
-            "ServiceAccount" if step.key.ends_with(b"/default") => Some(Stage::Defaults),
-            "ConfigMap" if step.key.ends_with(b"/kube-root-ca.crt") => Some(Stage::Defaults),
-            CLAIM if versions.wanted.as_ref().is_none_or(|it| it.owners.is_empty()) => Some(Stage::Defaults),
-            _ => None,
+    pub fn add(&mut self, offset: u64, step: &Step, versions: &Versions) {
+        let (index, mut depth) = (self.places.len(), 0);
+        let is_put = step.reason.is_none() && step.wanted.is_some();
+        let rank = match versions.kind.as_str() {
+            _ if !is_put => Rank::Ordinary,
+            NAMESPACE | DEFINITION => Rank::Container,
+            "ServiceAccount" if step.key.ends_with(b"/default") => Rank::Default,
+            "ConfigMap" if step.key.ends_with(b"/kube-root-ca.crt") => Rank::Default,
+            CLAIM => Rank::Default,
+            _ => Rank::Ordinary,
         };
-        self.stages.extend(stage.map(|stage| (step.number, stage)));
-        if let Some(object) = versions.wanted.as_ref().filter(|it| !it.owners.is_empty()) {
-            self.dependents.push(Dependent {
-                step: step.number,
-                uid: object.uid.clone(),
-                owners: object.owners.iter().map(|owner| owner.uid.clone()).collect(),
-            });
-        }
-    }
-
-    /// The stages other than the ordinary one, by the numbers of their steps.
-    pub fn stages(mut self) -> HashMap<u64, Stage> {
-        let mut depths: HashMap<&str, u32> = HashMap::new();
-        for _ in 0..OWNER_DEPTH_MAX {
-            for Dependent { uid, owners, .. } in &self.dependents {
-                let above = owners.iter().filter_map(|uid| depths.get(uid.as_str())).max();
-                depths.insert(uid, above.map_or(1, |above| above + 1).min(OWNER_DEPTH_MAX));
+        if let Some(object) = versions.wanted.as_ref().filter(|_| is_put) {
+            if versions.comes_back(step) {
+                self.created.insert(object.uid.clone(), index);
+            }
+            if !object.owners.is_empty() {
+                let owners = object.owners.iter().map(|it| it.uid.clone());
+                self.dependents.push((index, owners.collect()));
+                depth = 1;
             }
         }
-        for Dependent { step, uid, .. } in &self.dependents {
-            self.stages
-                .entry(*step)
-                .or_insert(Stage::Dependent(depths[uid.as_str()]));
+        self.places.push(Place {
+            family: (rank, offset),
+            depth,
+            rank,
+            offset,
+            drops_owners: versions.kind == CLAIM && versions.comes_back(step),
+            round: 0,
+        });
+    }
+
+    pub fn into_sorted(mut self) -> Vec<Place> {
+        for _ in 0..OWNER_DEPTH_MAX {
+            for (index, owners) in &self.dependents {
+                let owners = owners
+                    .iter()
+                    .filter_map(|uid| Some(self.places[*self.created.get(uid)?]));
+                if let Some(owner) = owners.max_by_key(|it| (it.depth, it.family)) {
+                    let (place, round) = (&mut self.places[*index], owner.depth.min(OWNER_DEPTH_MAX));
+                    (place.round, place.family, place.depth) = (round, owner.family, round + 1);
+                }
+            }
         }
-        self.stages
+        for place in &mut self.places {
+            place.drops_owners &= place.round > 0;
+            if place.drops_owners {
+                (place.round, place.family, place.depth) = (0, (place.rank, place.offset), 0);
+            }
+        }
+        self.places.sort_unstable();
+        self.places
     }
 }

@@ -9,8 +9,10 @@ use proto::mvccpb::KeyValue;
 use serde_json::Value;
 
 use super::deletions::revision_before_deletion;
-use super::{CLAIM, DEFINITION, DEFINITIONS, NAMESPACE, Namespace, Path, VOLUME, Versions, object_name};
-use crate::{Action, Alternative, Error, Moment, Note, Reason, Selection, Source, State, Step, cluster};
+use super::{
+    CLAIM, DEFINITION, DEFINITIONS, NAMESPACE, Namespace, Path, VOLUME, Versions, fields_of, object_name,
+};
+use crate::{Alternative, Error, Moment, Note, Reason, Selection, Source, State, Step, cluster};
 
 /// Objects for which the start of their deletion is looked up, which may have to read an archive.
 const DELETIONS_MAX: usize = 3;
@@ -19,13 +21,15 @@ const DELETIONS_MAX: usize = 3;
 pub struct Review {
     prefix: String,
     has_created: bool,
+    has_other_status: bool,
     /// The keys of the volumes, definitions and services that the plan writes.
     written: HashSet<Bytes>,
     /// The namespaces and definitions that come back, each with the selection of its objects.
     containers: Vec<(String, Selection)>,
     /// The claims that come back, each with its UID and the name of its volume.
     claims: Vec<(String, String, String)>,
-    removed_storage: Vec<String>,
+    /// The notes on single steps.
+    notes: Vec<Note>,
     /// The cluster IPs and node ports that services get back, with the name of each service.
     addresses: BTreeMap<String, String>,
     /// The names of the definitions of the custom objects that come back.
@@ -55,29 +59,28 @@ impl Review {
         if [VOLUME, DEFINITION, "Service"].contains(&kind) {
             self.written.insert(step.key.clone());
         }
-        let fields = |content: &Option<crate::Content>| {
-            content
-                .as_ref()
-                .and_then(|it| kube_object::fields(&it.value))
-                .unwrap_or_default()
-        };
-        let comes_back =
-            step.action() == Action::Create || (step.wanted.is_some() && versions.removed().is_some());
+        let comes_back = versions.comes_back(step);
         self.has_created |= comes_back;
+        self.has_other_status |= versions.has_other_status;
         let is_removed = step.wanted.is_none() || versions.removed().is_some();
         if versions.releases_claim || ([CLAIM, VOLUME].contains(&kind) && is_removed) {
-            self.removed_storage.push(name.clone());
+            let text = "{} is removed. If the policy is Delete, its disk is destroyed, and no undo brings that \
+                        data back.";
+            self.notes.push(Note::new("storage_removed", text, &[&name]));
         }
         let path = Path::parse(&self.prefix, &step.key);
         match kind {
             "Service" => {
-                let (wanted, found) = (addresses(&fields(&step.wanted)), addresses(&fields(&step.found)));
+                let (wanted, found) = (
+                    addresses(&fields_of(&step.wanted)),
+                    addresses(&fields_of(&step.found)),
+                );
                 self.addresses
                     .extend(wanted.difference(&found).map(|it| (it.clone(), name.clone())));
             }
             _ if !comes_back => {}
             CLAIM => {
-                let claim = fields(&step.wanted);
+                let claim = fields_of(&step.wanted);
                 if let Some(volume) = claim["spec"]["volumeName"].as_str() {
                     let uid = claim["metadata"]["uid"].as_str().unwrap_or_default();
                     self.claims.push((name, uid.to_owned(), volume.to_owned()));
@@ -93,6 +96,16 @@ impl Review {
                     .extend(custom.map(|(group, plural)| format!("{plural}.{group}")));
             }
         }
+    }
+
+    pub fn add_orphan(&mut self, claim: &Step) {
+        let text = "{} comes back without its owner, so that no empty claim takes its place. A StatefulSet \
+                    adopts it again; for another owner, restore its ownerReferences.";
+        self.notes.push(Note::new(
+            "owner_dropped",
+            text,
+            &[&claim.object().unwrap_or_default()],
+        ));
     }
 
     /// The objects that are deleted with a namespace or a definition.
@@ -144,12 +157,8 @@ impl Review {
 
     /// The notes on what follows from the writes.
     pub async fn about_writes(&self, client: &Client) -> Vec<Note> {
-        let mut notes = Vec::new();
-        for name in &self.removed_storage {
-            let text = "{} is removed. If the policy is Delete, its disk is destroyed, and no undo brings that data back.";
-            notes.push(Note::new("storage_removed", text, &[name]));
-        }
-        // `None` if the plan writes the key, or the user may not read it.
+        let mut notes = self.notes.clone();
+        // This returns `None` if the plan writes the key, or the user may not read it.
         let read = async |path: String| {
             let key = Bytes::from(format!("{}{path}", self.prefix));
             if self.written.contains(&key) {
@@ -181,6 +190,11 @@ impl Review {
         if self.addresses.keys().any(|it| it.starts_with(NODE_PORT)) {
             let text = "Afterwards, restart an API server. Otherwise a new service can take the same node ports for some minutes.";
             notes.push(Note::new("restart_api_server", text, &[]));
+        }
+        if self.has_other_status {
+            let text = "Objects keep their present status, and CronJobs skip their runs up to now. --allow=status writes \
+                        the earlier status.";
+            notes.push(Note::new("status_kept", text, &[]));
         }
         if self.has_created {
             let text = "Afterwards, restart kube-controller-manager. Its garbage collector remembers these objects as deleted, and may \

@@ -1,11 +1,12 @@
 //! The present and the wanted version of an object, and the harm that writing the wanted one can do.
 
 use std::ops::Range;
+use std::time::SystemTime;
 
 use kube_object::{Object, Owner};
 use serde_json::Value;
 
-use super::{CLAIM, DEFINITION, NAMESPACE, Path, VOLUME, has_only_new_status};
+use super::{CLAIM, DEFINITION, NAMESPACE, Path, VOLUME, fields_of, has_only_new_status};
 use crate::{Content, Reason, Step};
 
 pub struct Versions {
@@ -19,6 +20,10 @@ pub struct Versions {
     pub releases_claim: bool,
     /// Whether a StatefulSet may lose replicas, and delete their claims.
     pub drops_claims: bool,
+    /// Whether the step writes another status than the object had.
+    pub has_other_status: bool,
+    /// This is false if the step stops a deletion, because the present status says that it is going on.
+    keeps_status: bool,
     is_deleted: bool,
     /// Whether a version is encrypted, or has an encoding such as CBOR.
     is_unreadable: bool,
@@ -43,6 +48,8 @@ impl Versions {
         Some(Versions {
             kind: kind.to_owned(),
             releases_claim: false,
+            has_other_status: false,
+            keeps_status: false,
             drops_claims: kind == "StatefulSet" && drops_claims(step, is_unreadable),
             is_deleted: step.wanted.is_none(),
             is_unreadable,
@@ -51,30 +58,32 @@ impl Versions {
         })
     }
 
-    /// Leaves to the controllers what they own: the status of an object that still exists, and the owner that
-    /// a StatefulSet gives its claims. Without that owner, a claim can be written before the set would create
-    /// an empty one.
-    pub fn leave_to_controllers(&mut self, step: &mut Step) {
-        let (Some(content), Some(wanted)) = (&step.wanted, &self.wanted) else {
-            return;
-        };
-        let is_of_set =
-            matches!(&wanted.owners[..], [it] if it.kind == "StatefulSet" && it.api_version == "apps/v1");
+    /// Leaves the status of an object to its controller, which owns it. An object that still exists keeps its
+    /// present one. A CronJob that comes back skips the runs up to now, because they may have finished.
+    pub fn leave_status(&mut self, step: &mut Step) {
+        let Some(wanted) = &step.wanted else { return };
+        self.keeps_status = self.is_same() == Some(true) && !self.stops_deletion();
         let value = match &step.found {
-            None if self.kind == CLAIM && is_of_set => kube_object::without_owners(&content.value),
-            Some(now) if self.keeps_status() => {
-                if has_only_new_status(&step.key, &step.wanted, &step.found) {
-                    step.reason = Some(Reason::Status);
-                    return;
-                }
-                kube_object::with_status_of(&content.value, &now.value)
+            Some(_) if !self.keeps_status => None,
+            Some(_) if has_only_new_status(&step.key, &step.wanted, &step.found) => {
+                step.reason = Some(Reason::Status);
+                None
             }
-            _ => None,
+            Some(found) => kube_object::with_status_of(&wanted.value, &found.value),
+            None if self.kind == "CronJob" => {
+                kube_object::scheduled_until(&wanted.value, moment::secs(SystemTime::now()))
+            }
+            None => None,
         };
-        if let Some((value, content)) = value.zip(step.wanted.as_mut()) {
-            self.wanted = Object::stored(&step.key, &value);
-            content.value = value.into();
+        self.has_other_status = value.is_some();
+        if let Some((value, wanted)) = value.zip(step.wanted.as_mut()) {
+            wanted.value = value.into();
         }
+    }
+
+    /// Whether the step creates the object, or puts it in the place of another with its name.
+    pub fn comes_back(&self, step: &Step) -> bool {
+        step.wanted.is_some() && (step.found.is_none() || self.removed().is_some())
     }
 
     /// Whether both versions are of the same object. `None` unless both can be read.
@@ -84,11 +93,6 @@ impl Versions {
 
     fn stops_deletion(&self) -> bool {
         self.is_same() == Some(true) && self.found.iter().any(|it| it.is_being_deleted)
-    }
-
-    /// The status of an object whose deletion is stopped would go on saying that it is deleted.
-    fn keeps_status(&self) -> bool {
-        self.is_same() == Some(true) && !self.stops_deletion()
     }
 
     /// The object that the step deletes, or replaces by another of the same name.
@@ -132,7 +136,10 @@ impl Versions {
             ),
             (self.releases_claim || self.drops_claims, Reason::Volume),
             (is_unreadable_pod, Reason::EncryptedPod),
-            (!self.keeps_status() && may_repeat_work(kind, step), Reason::Job),
+            (
+                !self.keeps_status && !self.is_deleted && may_repeat_work(kind, step),
+                Reason::Job,
+            ),
             (skips_cleanup && !is_storage, Reason::Finalizer),
             (
                 self.wanted.iter().any(|it| it.is_being_deleted) && !stops_deletion,
@@ -149,29 +156,26 @@ impl Versions {
 /// finished.
 fn may_repeat_work(kind: &str, step: &Step) -> bool {
     let is_end = |it: &Value| it["status"] == "True" && (it["type"] == "Complete" || it["type"] == "Failed");
-    let has_ended = |job: Value| {
-        job["status"]["conditions"]
+    let conditions = || {
+        fields_of(&step.wanted)["status"]["conditions"]
             .as_array()
-            .is_some_and(|it| it.iter().any(is_end))
+            .cloned()
     };
-    step.wanted.as_ref().is_some_and(|wanted| match kind {
-        "Job" => !kube_object::fields(&wanted.value).is_some_and(has_ended),
+    match kind {
+        "Job" => !conditions().iter().flatten().any(is_end),
         _ => kind == "CronJob" && step.found.is_some(),
-    })
+    }
 }
 
 fn drops_claims(step: &Step, is_unreadable: bool) -> bool {
-    let Some(found) = step.found.as_ref().filter(|_| step.wanted.is_some()) else {
-        return false;
-    };
-    let now = ordinals(&kube_object::fields(&found.value).unwrap_or_default());
+    let now = ordinals(&fields_of(&step.found));
     let drops = |kept: Range<i64>| !now.is_empty() && (now.start < kept.start || now.end > kept.end);
-    is_unreadable || kept_ordinals(step).is_some_and(drops)
+    step.wanted.is_some() && step.found.is_some() && (is_unreadable || kept_ordinals(step).is_some_and(drops))
 }
 
 /// The ordinals of the wanted StatefulSet, if it deletes the claims of other pods.
 fn kept_ordinals(step: &Step) -> Option<Range<i64>> {
-    let set = kube_object::fields(&step.wanted.as_ref()?.value)?;
+    let set = fields_of(&step.wanted);
     (set["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Delete").then(|| ordinals(&set))
 }
 

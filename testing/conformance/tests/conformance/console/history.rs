@@ -236,18 +236,26 @@ pub fn namespace(tools: &Tools) -> Result<(), TrialError> {
         let namespace = r#"{"kind":"Namespace","apiVersion":"v1","metadata":{"name":"shop"}}"#;
         let terminating = namespace.replace(r#""name""#, r#""deletionTimestamp":"2026-01-01T00:00:00Z","name""#);
         let secret = r#"{"kind":"Secret","apiVersion":"v1","metadata":{"name":"db","namespace":"shop"},"data":{"pw":"hunter2"}}"#;
-        let commands: [&[&str]; 6] = [
+        let commands: [&[&str]; 7] = [
             &["put", "/registry/namespaces/shop", namespace],
             &["put", "/registry/secrets/shop/db", secret],
             &["put", "/registry/namespaces/shop", &terminating],
             &["del", "/registry/secrets/", "--prefix"],
             &["del", "/registry/", "--prefix"],
             &["put", "/registry/leases/kube-system/renewed", "1"],
+            &["put", "compact_rev_key", "1"],
         ];
         run_all(tools, &server, &commands).await?;
         let local = LocalConsole::start(tools, server.address(), &[]).await?;
         browser.open(&format!("{}#history", local.url)).await?;
-        browser.wait_for(&shows("5 changes. 1 renewal or event is hidden.")).await?;
+        browser.wait_for(&shows("5 changes. 2 renewals and events are hidden.")).await?;
+
+        // A comparison folds the lines of deleted objects.
+        browser.run("document.getElementById('history-form').elements.since.value = '3'").await?;
+        click(&browser, "#history-form button", "Compare").await?;
+        browser.wait_for("document.querySelectorAll('.differences details:not([open])').length == 2").await?;
+        browser.open("about:blank").await?;
+        browser.open(&format!("{}#history", local.url)).await?;
 
         // The last change of the namespace is not the start of its deletion.
         click(&browser, ".timeline button", "deletedNamespace shop/registry/namespaces/shop").await?;

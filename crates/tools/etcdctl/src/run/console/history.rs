@@ -196,7 +196,7 @@ pub async fn differences(client: &Client, selection: &Selection, query: &Query) 
     let until = moment_in(client, selection, query, "until").await?;
     let before = State::open(&source, selection, since).await?;
     let after = State::open(&source, selection, until.unwrap_or_default()).await?;
-    let mut diff = Diff::new(&before, &after).await?;
+    let mut diff = Diff::new(&before, &after);
     let (mut differences, mut count) = (Vec::new(), 0_u64);
     while let Some(found) = diff.next().await? {
         count += 1;
