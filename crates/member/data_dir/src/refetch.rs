@@ -8,6 +8,7 @@
 //! If no other member can help, the store is [rebuilt](Refetch::rebuild) from the log, provided that it
 //! reaches back.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -115,8 +116,8 @@ impl Refetch {
     }
 
     /// Brings the store to the start of the log, with entries that older files of the log still have. A store
-    /// that ends too early is continued. Any other is moved aside for this `reason`, and all entries are
-    /// applied to a new one. Returns false, and changes nothing, if entries are missing.
+    /// that ends too early is continued. For any other, all entries are applied to a new one, and the old one
+    /// is moved aside for this `reason`. Returns false, and changes nothing, if the log does not explain it.
     pub fn rebuild(self, options: StateOptions, reason: &str, now: SystemTime) -> Result<bool, StorageError> {
         let end = self.start().index;
         let Refetch {
@@ -128,7 +129,14 @@ impl Refetch {
         } = self;
         drop(log.wal);
         let store = Store::read(disk.clone(), &dir.store(), store::Options::default());
-        let is_missing = matches!(store, Ok(None));
+        if matches!(store, Ok(None)) {
+            // A crash has come between the two renames at the end of this function.
+            let commit = Store::last_commit(&*disk, &dir.fetched_store()).ok().flatten();
+            if commit.is_none_or(|it| it.applied_index < end) {
+                return Ok(false);
+            }
+            return removal::move_to_free_name(&*disk, &dir.fetched_store(), &dir.store()).map(|()| true);
+        }
         let short = store.ok().flatten().filter(|it| it.commit().applied_index < end);
         let from = short.as_ref().map_or(0, |it| it.commit().applied_index);
         let (earlier, later): (Vec<_>, Vec<_>) = log.recorded.iter().partition(|it| it.index <= from);
@@ -147,30 +155,41 @@ impl Refetch {
         };
         // A leader's snapshot may have replaced entries, and the keys of a restored backup are in none.
         let is_in_log = |it: &&walpb::Snapshot| last(it.index) == (it.index, it.term) && !is_of_restore(it);
-        // The disk that has damaged the store may also have lost the end of the log.
         let reached = match &short {
-            Some(short) => Ok(Some(short.commit().clone())),
-            None => Store::last_intact_commit(&*disk, &dir.store()),
+            Some(short) => Some(short.commit().clone()),
+            None => Store::last_intact_commit(&*disk, &dir.store()).ok().flatten(),
         };
-        let is_continued = |it: Commit| last(it.applied_index) == (it.applied_index, it.term);
-        if !reached.is_ok_and(|it| it.is_none_or(is_continued)) || !later.iter().all(is_in_log) {
+        // The disk that has damaged the store may also have lost the end of the log.
+        let reached = reached.filter(|it| last(it.applied_index) == (it.applied_index, it.term));
+        let Some(reached) = reached.filter(|_| later.iter().all(is_in_log)) else {
             return Ok(false);
-        }
-
+        };
+        let apply = |path: &Path, applied: &mut dyn FnMut(&Commit)| -> Result<(), StorageError> {
+            let (store, recovered) = Store::open(disk.clone(), path, store::Options::default())?;
+            let files = LineageFiles::with_store(disk.clone(), &dir, path);
+            files.save(&lineage).map_err(StorageError::Lineage)?;
+            let entries = until(end.max(reached.applied_index));
+            Ok(apply_entries(options, &store, recovered, entries, applied)?)
+        };
         if let Some(short) = short {
             removal::set_segments_aside(&*disk, &dir, &short.unlisted_segments()?, now)?;
-        } else if !is_missing {
-            removal::check_room_aside(&*disk, &dir)?;
-            // After a crash, this directory shows why the store is missing.
-            disk::create_dir(&*disk, &dir.fetched_store()).map_err(StorageError::at(&dir.member()))?;
-            removal::set_aside(&*disk, &dir.store(), reason, now)?;
+            drop(short);
+            return apply(&dir.store(), &mut |_| {}).map(|()| true);
         }
-        let (store, recovered) = Store::open(disk.clone(), dir.store(), store::Options::default())?;
-        LineageFiles::new(disk, &dir)
-            .save(&lineage)
-            .map_err(StorageError::Lineage)?;
-        apply_entries(options, &store, recovered, until(end), |_| {})?;
-        Ok(true)
+
+        removal::check_room_aside(&*disk, &dir)?;
+        removal::discard_fetched(&*disk, &dir)?;
+        // A database may have been copied beside this log, and then no entry has its keys.
+        let place = |it: &Commit| (it.applied_index, it.revision, it.compact_revision);
+        let mut is_explained = false;
+        apply(&dir.fetched_store(), &mut |it| {
+            is_explained |= place(it) == place(&reached)
+        })?;
+        if !is_explained {
+            return removal::discard_fetched(&*disk, &dir).map(|()| false);
+        }
+        removal::set_aside(&*disk, &dir.store(), reason, now)?;
+        removal::move_to_free_name(&*disk, &dir.fetched_store(), &dir.store()).map(|()| true)
     }
 
     fn start(&self) -> SnapshotMetadata {

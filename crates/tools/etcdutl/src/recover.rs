@@ -59,10 +59,11 @@ pub fn recover(flags: Recover, format: Format) -> Result<String, Failure> {
     let best = match lineages.as_slice() {
         [] => {
             let reasons = sources.failed.iter().map(|(_, reason)| format!("\n  {reason}"));
-            return Err(Failure::new(
-                1,
-                format!("nothing can be recovered:{}", reasons.collect::<String>()),
-            ));
+            let text = format!("nothing can be recovered:{}", reasons.collect::<String>());
+            return Err(Failure::new(1, text).advice(Some(
+                "If a store is damaged, try a copy of its data directory without member/kv. That works while the \
+                 raft log has its first file, but nothing then confirms that the result is complete.",
+            )));
         }
         [only] => backups[only.copies[0]],
         _ => {

@@ -160,11 +160,19 @@ fn rebuild_changes_nothing_if_the_log_lacks_entries() {
         storage.store.append(head.seal(LAST + 1, 2, None));
         close(storage);
     });
+    // As after a restore that has replaced only the database.
+    let with_other_keys = member(|storage| {
+        let mut head = mvcc::Head::new(storage.recovered.mvcc.clone());
+        head.begin().put(b"in no entry", b"", types::LeaseId(0));
+        storage.store.append(head.seal(LAST, 2, None));
+        close(storage);
+    });
     // The leader's snapshots: after the log's end, and in place of other entries. The last one is that of a
     // restore.
     for disk in [
         released,
         ahead_of_log,
+        with_other_keys,
         member(record(LAST + 9, 2)),
         member(record(40, 3)),
         member(record(1, 1)),
