@@ -104,6 +104,8 @@ pub struct RaftNode {
     appending: VecDeque<PendingAppend>,
     disk_comparison: Option<DiskComparison>,
     stalls: StallDetector,
+    /// The applied index, and since when this member has led with later entries committed.
+    applying: (Index, u64),
     leader_proposals: LeaderProposals,
     leadership: Leadership,
     leader_since_ms: Option<u64>,
@@ -124,6 +126,7 @@ impl RaftNode {
         Ok(RaftNode {
             disk_comparison: config.disk_comparison.map(DiskComparison::new),
             stalls: StallDetector::default(),
+            applying: (0, 0),
             leader_proposals: LeaderProposals::default(),
             config,
             raft,
@@ -465,9 +468,14 @@ impl RaftNode {
     }
 
     /// Transfers the leadership if the disk hangs, or is slower than those of others. A leader that cannot write
-    /// its log still commits what the others have written, but it applies and acknowledges nothing.
+    /// its log or its store still commits what the others have written, but it applies nothing, so no lease expires.
     fn hand_over_if_disk_is_slow(&mut self) {
-        if self.leadership.role != Role::Leader || self.raft.status().transferring_to.is_some() {
+        let raft = self.raft.status();
+        let leads = self.leadership.role == Role::Leader;
+        if !leads || raft.applied != self.applying.0 || raft.applied == raft.committed {
+            self.applying = (raft.applied, self.now_ms);
+        }
+        if !leads || raft.transferring_to.is_some() {
             return;
         }
         let own = self.config.raft.id;
@@ -481,7 +489,8 @@ impl RaftNode {
                 .iter()
                 .take_while(move |it| now_ms - it.since_ms >= age_ms)
         };
-        let hangs = older_than(self.config.disk_timeout_ms).next().is_some();
+        let store_hangs = now_ms - self.applying.1 >= self.config.request_timeout_ms;
+        let hangs = store_hangs || older_than(self.config.disk_timeout_ms).next().is_some();
         // A member whose own disk hangs too responds to heartbeats, but acknowledges no entries.
         let overdue = older_than(self.config.disk_timeout_ms / 2).last();
         let overdue = overdue.map_or(0, |append| append.last);

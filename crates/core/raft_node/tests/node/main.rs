@@ -832,6 +832,18 @@ fn leader_with_a_hanging_disk_keeps_its_leadership_if_all_disks_hang() {
 }
 
 #[test]
+fn leader_with_a_hanging_store_transfers_its_leadership() {
+    let (mut cluster, leader) = Cluster::with_leader(3, 0);
+    cluster.at(leader).machine_stopped = true;
+    cluster.ticks(100);
+    cluster.propose(leader, 1);
+    cluster.ticks(60);
+    assert_eq!(cluster.leader(), Some(leader), "one entry may take long");
+    cluster.ticks(15);
+    assert!(cluster.leader().is_some_and(|next| next != leader));
+}
+
+#[test]
 fn lone_leader_with_a_hanging_disk_keeps_its_leadership() {
     let (mut cluster, leader) = Cluster::with_leader(1, 0);
     cluster.at(leader).disk_stopped = true;
