@@ -51,14 +51,18 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, parts: &[IoSlice<'_>]) -> io::
 pub fn create_dir(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let missing = missing_dirs(disk, dir)?;
     disk.create_dir_all(dir)?;
-    if !missing.is_empty() {
-        return missing.iter().try_for_each(|made| disk.sync_dir(parent(made)));
+    // A process that was killed may have created it. A parent that this user cannot read cannot be synced.
+    let made = missing
+        .iter()
+        .map(AsRef::as_ref)
+        .chain(missing.is_empty().then_some(dir));
+    for synced in made.map(|made| disk.sync_dir(parent(made))) {
+        match synced {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+            synced => synced?,
+        }
     }
-    // A process that was killed may have created it, unless it is in another user's directory.
-    match disk.sync_dir(parent(dir)) {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        synced => synced,
-    }
+    Ok(())
 }
 
 /// Makes a range durable that an earlier process has written. A sync alone would skip what a failed one has

@@ -211,12 +211,11 @@ fn keygen(path: &Path) -> Result<String, Failure> {
     }
     check_free(path)?;
     let tmp = disk::with_suffix(path, ".tmp");
-    let write = || {
-        let file = RealDisk.create_new(&tmp)?;
-        file.write_at(&[IoSlice::new(archive::generate_key().as_bytes())], 0)?;
-        disk::publish(&RealDisk, &*file, &tmp, path, IfTaken::Fail)
-    };
-    write().map_err(disk::error_at(&tmp))?;
+    let file = RealDisk.create_new(&tmp).map_err(disk::error_at(&tmp))?;
+    file.write_at(&[IoSlice::new(archive::generate_key().as_bytes())], 0)
+        .and_then(|()| disk::publish(&RealDisk, &*file, &tmp, path, IfTaken::Fail))
+        .inspect_err(|_| drop(RealDisk.remove(&tmp)))
+        .map_err(disk::error_at(path))?;
     Ok(format!(
         "Created {}. Keep a copy away from the cluster: nothing can be restored without it.\n",
         path.display()
