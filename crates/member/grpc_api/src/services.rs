@@ -347,7 +347,6 @@ impl Future for ServiceFuture {
         let Ok(mut response) = ready!(self.future.as_mut().poll(context));
         // The status is in the headers only if the response has no messages.
         if response.headers().contains_key(Status::GRPC_STATUS) {
-            connections::log_oversized_message(response.headers());
             self.method.reword(&mut response);
         }
         Poll::Ready(Ok(response))

@@ -101,7 +101,7 @@ pub(super) static MESSAGE: Limit = Limit::new(
 );
 
 /// Logs headers or trailers that refuse a gRPC message for its size, in the words of grpc-go or of tonic.
-pub fn log_oversized_message(response: &http::HeaderMap) {
+pub(crate) fn log_oversized_message(response: &http::HeaderMap) {
     let texts = [
         "grpc: received message",
         "Error, decoded message length too large",

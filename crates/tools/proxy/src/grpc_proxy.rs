@@ -339,7 +339,6 @@ impl Proxy {
                 .and_then(|status| status.to_str().ok());
             info!(method = path, status, took = ?begin.elapsed(), "call");
         }
-        connections::log_oversized_message(response.headers());
         response.map(ResponseBody::grpc)
     }
 

@@ -31,6 +31,7 @@ pub fn trials() -> Vec<Trial> {
             decompressed_size,
         ),
         Trial::new("unknown_encodings_are_refused", unknown_encodings),
+        Trial::new("grpc_status_has_the_bytes_of_grpc_go", status_bytes),
         Trial::new("watch_stream_can_be_compressed", compressed_watch),
         Trial::new(
             "deadline_ends_a_call_and_removes_it_from_the_lock_queue",
@@ -185,6 +186,38 @@ fn unknown_encodings(tools: &Tools) -> Result<(), String> {
         )
         .await?;
         assert_eq!(response.grpc_status().0, "0");
+        Ok(())
+    })
+}
+
+/// Erlang's eetcd compares the status without decoding it. The calls take the direct path and tonic's.
+fn status_bytes(tools: &Tools) -> Result<(), String> {
+    const UNKNOWN: &str = r#"grpc: Decompressor is not installed for grpc-encoding "<5%25>""#;
+    let cases = [
+        (RANGE, "identity", uncompressed(&get("key")), ""),
+        (
+            RANGE,
+            "identity",
+            uncompressed(&get("")),
+            "etcdserver: key is not provided",
+        ),
+        (RANGE, "<5%>", uncompressed(&get("key")), UNKNOWN),
+        ("/etcdserverpb.Cluster/MemberList", "identity", framed(0, b""), ""),
+        (
+            "/v3electionpb.Election/Leader",
+            "identity",
+            framed(0, b"\n\x01e"),
+            "election: no leader",
+        ),
+    ];
+    with_server(tools, async |server| {
+        for (path, encoding, message, expected) in &cases {
+            let (headers, messages) = ([("grpc-encoding", *encoding)], [message.clone()]);
+            let mut response = raw_grpc::call(server.address(), path, &headers, &messages, false, 2).await?;
+            response.headers.extend(response.trailers);
+            let sent = response.headers.get("grpc-message").map(|it| it.as_bytes());
+            assert_eq!(sent, Some(expected.as_bytes()), "{path}");
+        }
         Ok(())
     })
 }

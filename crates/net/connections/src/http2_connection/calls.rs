@@ -19,6 +19,7 @@ use http::header::EXPECT;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body::Body;
 use http2::{Connection, ConnectionError, Event, Field, HeaderBlock, RequestHead, StreamId, Trailers};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use tonic::Status;
@@ -45,7 +46,10 @@ const LARGE_MESSAGE_BYTES_MIN: usize = 4096;
 /// Slots that an idle connection keeps.
 const IDLE_SLOTS_MAX: usize = 8;
 
-const OK: Trailers = Trailers::Fixed(&[("grpc-status", "0")]);
+const OK: Trailers = Trailers::Fixed(&[("grpc-status", "0"), ("grpc-message", "")]);
+
+/// The ASCII characters that grpc-go escapes in a status message.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 thread_local! {
     /// Memory for the messages of direct calls. A write drops its message as soon as it is proposed.
@@ -632,8 +636,8 @@ impl Calls {
             if let Some(length) = length {
                 block.field(b"content-length", length.to_string().as_bytes());
             }
-            for (name, value) in &head.headers {
-                block.field(name.as_str().as_bytes(), value.as_bytes());
+            for field in to_fields(&head.headers) {
+                block.field(&field.name, &field.value);
             }
         });
         slot.state = State::Body(body);
@@ -780,12 +784,23 @@ fn to_trailers(error: &Status) -> Vec<Field> {
     to_fields(&headers)
 }
 
-/// Converts trailers. A stream that ends for an oversized message is logged here, because all its endings pass through.
+/// Converts a head or trailers. A status gets grpc-go's bytes, because some clients compare them without decoding.
+/// A call that ends for an oversized message is logged here, because all endings pass through.
 fn to_fields(headers: &HeaderMap) -> Vec<Field> {
     limits::log_oversized_message(headers);
-    let field = |(name, value): (&HeaderName, &HeaderValue)| Field {
+    let field = |name: &HeaderName, value: &[u8]| Field {
         name: Bytes::copy_from_slice(name.as_str().as_bytes()),
-        value: Bytes::copy_from_slice(value.as_bytes()),
+        value: Bytes::copy_from_slice(value),
     };
-    headers.iter().map(field).collect()
+    let others = headers.iter().filter(|(name, _)| *name != Status::GRPC_MESSAGE);
+    let mut fields: Vec<_> = others
+        .map(|(name, value)| field(name, value.as_bytes()))
+        .collect();
+    if headers.contains_key(Status::GRPC_STATUS) {
+        let message = headers.get(Status::GRPC_MESSAGE).map(HeaderValue::as_bytes);
+        let text: Vec<u8> = percent_decode(message.unwrap_or_default()).collect();
+        let escaped = percent_encode(&text, ESCAPED).to_string();
+        fields.push(field(&Status::GRPC_MESSAGE, escaped.as_bytes()));
+    }
+    fields
 }
