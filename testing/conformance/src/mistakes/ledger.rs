@@ -101,9 +101,11 @@ pub enum Excuse {
     /// The flags of the members name another cluster than that of the write, or the witness was restored for
     /// other founders.
     OtherCluster,
-    /// The witness was not running when the reader started, and the reader's cluster is not one that may be
-    /// stopped: it has several voters, or it has data and the witness has no quorum.
+    /// The reader's lineage has several voters, and the witness was not running when the reader started.
     NotStopped,
+    /// The reader is a cluster of one with data, and the witness has no quorum. The rule of meetings demands that
+    /// it serves, because it may have been restored beside a survivor.
+    NoQuorum,
 }
 
 #[derive(Debug, Default)]
@@ -365,7 +367,7 @@ impl Ledger {
                         Some(Excuse::OtherCluster)
                     }
                     () if outvoted.any(|it| !witness.had(*it, Duration::MAX)) => Some(Excuse::OldQuorum),
-                    () => (is_cluster_of_one && has_no_quorum).then_some(Excuse::NotStopped),
+                    () => (is_cluster_of_one && has_no_quorum).then_some(Excuse::NoQuorum),
                 };
             }
             let marks = write.marks.union(&witness.data.marks);
@@ -375,7 +377,6 @@ impl Ledger {
                 && witness
                     .reachable
                     .is_some_and(|(first, _)| first + MEETING_TIME <= reader.start.time);
-            let goes_on = reader.start.lists_others || read.branch.founding.is_some() && has_no_quorum;
             match () {
                 () if read.branch.founding.is_some() && read.branch.founding <= began => {
                     Some(Excuse::OtherBranch)
@@ -384,7 +385,9 @@ impl Ledger {
                 () if write.founding < Some(self.disowned_before) || witness.data.has_other_founders => {
                     Some(Excuse::OtherCluster)
                 }
-                () => (goes_on && !was_asked).then_some(Excuse::NotStopped),
+                () if was_asked => None,
+                () if reader.start.lists_others => Some(Excuse::NotStopped),
+                () => (read.branch.founding.is_some() && has_no_quorum).then_some(Excuse::NoQuorum),
             }
         };
         // Only a member without data listens for others before it serves.
@@ -499,7 +502,7 @@ mod tests {
         assert!(read(&mut ledger, a, 15, founded(1), &[1]));
         assert!(ledger.must_be_kept(2));
         assert!(read(&mut ledger, b, 15, founded(2), &[2]));
-        assert_eq!(ledger.excuses(), [Excuse::OtherBranch, Excuse::NotStopped]);
+        assert_eq!(ledger.excuses(), [Excuse::OtherBranch, Excuse::NoQuorum]);
         assert_eq!(ledger.checked_reads, 2);
         ledger.record_write(a, 3, founded(1), secs(16));
         assert!(ledger.check_reads().is_err(), "the older one has a quorum");

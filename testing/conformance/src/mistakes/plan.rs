@@ -171,7 +171,11 @@ impl Planner {
             let how = Restore {
                 is_by_go: !in_go.is_empty() && self.random.random_bool(0.7),
                 has_new_token: self.random.random_bool(0.3),
-                updates_flags: self.random.random_bool(0.5),
+                // Wiped members whose flags name another cluster bootstrap that one, as in etcd.
+                updates_flags: self.random.random_bool(0.5)
+                    || mistakes
+                        .iter()
+                        .any(|it| matches!(it, Step::RollOutWithoutVolumes)),
             };
             let restore = [Step::SaveBackup, Step::Kill(all.clone()), Step::RestoreAll(how)];
             self.steps.extend(restore);

@@ -213,6 +213,12 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
         .await
     })
     .await?;
+    let is_aside = |it: &fs::DirEntry| it.file_name().to_string_lossy().starts_with("kv.set-aside.");
+    let mut entries = fs::read_dir(data.join("member")).map_err(|error| error.to_string())?;
+    expect(
+        entries.any(|it| it.is_ok_and(|it| is_aside(&it))),
+        "`endpoint refetch` has not waited for the result",
+    )?;
     eventually("the member has fetched the state", async || {
         put(&cluster, "meanwhile", "").await?;
         if cluster
@@ -246,9 +252,7 @@ async fn check_comparison(tools: &Tools) -> Result<(), String> {
         .filter(|it| cluster.server(*it).has_logged(DIFFERS))
         .collect();
     let entries = fs::read_dir(data.join("member")).map_err(|error| error.to_string())?;
-    let aside = entries
-        .flatten()
-        .filter(|it| it.file_name().to_string_lossy().starts_with("kv.set-aside."));
+    let aside = entries.flatten().filter(is_aside);
     match (
         &alarms[..],
         &accused[..],

@@ -205,7 +205,9 @@ async fn found_after_a_restore(tools: &Tools) -> Result<(), String> {
 /// The last member is restored without `--initial-cluster`, while the others run.
 async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
     let tools = &tools.with_our_tools();
-    let mut members = Members::start(tools.member_binaries(3)).await?;
+    // Each command logs in, which must be quick on a busy machine too.
+    let flags = ["--bcrypt-cost=4".to_owned()];
+    let mut members = Members::start_with_flags(tools.member_binaries(3), &flags).await?;
     let backup = members.0[0].directory().join("backup.db").display().to_string();
     const ROOT: &str = "--user=root:secret";
     members.etcdctl(tools, 0, &["put", "saved", "kept"]).await?;

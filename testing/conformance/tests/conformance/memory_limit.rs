@@ -106,6 +106,7 @@ async fn run_members(tools: &Tools, group: &Cgroup) -> Result<(), String> {
     server.launch().await?;
     write_concurrently(&server).await.map_err(failed)?;
     write_with_json_and_gzip(&server).await?;
+    send_empty_operations(&server).await?;
     check_list(&server, list(25), 0..25).await.map_err(failed)?;
     list_as_json(&server).await?;
     try_join_all((0..12).map(|_| stream_list(&server, 15)))
@@ -224,6 +225,24 @@ async fn write_with_json_and_gzip(server: &Server) -> Result<(), String> {
     for response in try_join_all(puts).await? {
         assert_eq!(response.grpc_status().0, "0");
     }
+    Ok(())
+}
+
+/// Decoded, either transaction would exceed the memory limit.
+async fn send_empty_operations(server: &Server) -> Result<(), String> {
+    const TOO_MANY: &str = "too many operations";
+    let operation = TxnRequest {
+        success: vec![RequestOp::default()],
+        ..TxnRequest::default()
+    };
+    let messages = [compressed(&operation.encode_to_vec().repeat(1_000_000))];
+    let (at, headers) = (server.address(), [("grpc-encoding", "gzip")]);
+    let response = raw_grpc::call(at, "/etcdserverpb.KV/Txn", &headers, &messages, false, usize::MAX).await?;
+    assert!(response.grpc_status().1.contains(TOO_MANY));
+    let body = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(500_000));
+    let response = testkit::http::request(at, "POST", "/v3/kv/txn", &body).await;
+    let response = response.map_err(|error| error.to_string())?;
+    assert!(String::from_utf8_lossy(&response.body).contains(TOO_MANY));
     Ok(())
 }
 

@@ -1,6 +1,8 @@
 //! A member that must not serve looks to clients like a stopped one, and no other member is stopped.
 
-use conformance::command::run;
+use std::cell::RefCell;
+
+use conformance::command::{run, run_on_thread};
 use conformance::grpc_client::{channel, is_ready_for_grpc};
 use conformance::trial::{self, Trial};
 use futures_util::{StreamExt, stream};
@@ -25,6 +27,14 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("halted_member_ends_its_streams_until_it_is_removed", |tools| {
             trial::runtime()?.block_on(halt_first_member(tools))
         }),
+        Trial::new(
+            "endpoint_keep_reaches_a_halted_member_at_a_unix_socket",
+            |tools| trial::runtime()?.block_on(keep_at_a_unix_socket(tools)),
+        ),
+        Trial::new(
+            "members_that_lose_their_data_together_are_not_both_replaced",
+            |tools| trial::runtime()?.block_on(wipe_two_of_five(tools)),
+        ),
         Trial::new(
             "restored_member_serves_beside_a_survivor_without_quorum",
             |tools| trial::runtime()?.block_on(restore_beside_a_survivor(tools)),
@@ -116,6 +126,47 @@ async fn halt_first_member(tools: &Tools) -> Result<(), String> {
     eventually("the other cluster removes it", remove).await?;
     eventually("it serves again", async || {
         has_keys(tools, &members, 0, "own\n1\n").await
+    })
+    .await
+}
+
+async fn keep_at_a_unix_socket(tools: &Tools) -> Result<(), String> {
+    let tools = &tools.with_our_tools();
+    let mut members = Members::grow(tools, &tools.ours, &[CHANGE_AT_ONCE.to_owned()]).await?;
+    members.0.iter_mut().for_each(Server::kill);
+    let first = &mut members.0[0];
+    let socket = format!("unix://{}", first.directory().join("socket").display());
+    first.add_flag(format!(
+        "--listen-client-urls=http://{},{socket}",
+        first.address()
+    ));
+    first.remove_data()?;
+    first.launch().await?;
+    members.etcdctl(tools, 0, &["put", "own", "1"]).await?;
+    members.0[1..].iter_mut().try_for_each(Server::spawn)?;
+    wait_until_refusing(&members.0[0]).await?;
+    let endpoint = format!("--endpoints={socket}");
+    eventually("it keeps its history, and serves", async || {
+        run_on_thread(&tools.etcdctl, &[&endpoint, "endpoint", "keep"]).await?;
+        has_keys(tools, &members, 0, "own\n1\n").await
+    })
+    .await
+}
+
+async fn wipe_two_of_five(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::start([tools.ours.as_path(); 5]).await?;
+    let wiped = &mut members.0[3..];
+    wiped.iter_mut().try_for_each(wipe)?;
+    for server in wiped.iter_mut() {
+        server.add_flag("--auto-replace-delay=1h".to_owned());
+        server.spawn()?;
+    }
+    let wiped = RefCell::new(wiped);
+    eventually("one of them exits", async || {
+        let has_given_way = |server: &mut Server| {
+            server.try_exit_status().is_ok_and(|it| it.is_some()) && server.has_logged("Then start it again")
+        };
+        expect(wiped.borrow_mut().iter_mut().any(has_given_way), "both wait")
     })
     .await
 }

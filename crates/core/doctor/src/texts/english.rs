@@ -65,7 +65,7 @@ pub fn texts(problem: &Problem, members: &[String]) -> [String; 3] {
             REPLACE_WRONG_MEMBERS.to_owned(),
         ),
         Problem::RevisionsMissing { count } => (
-            format!("{member} has other data than the others"),
+            format!("The data of {member} differs from that of the others"),
             format!("It has applied the same entries, but is {count} revisions behind."),
             REPLACE_WRONG_MEMBERS.to_owned(),
         ),

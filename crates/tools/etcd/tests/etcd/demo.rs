@@ -142,6 +142,22 @@ fn demo_cluster_replaces_a_member_whose_data_is_deleted() {
 }
 
 #[test]
+fn demo_reports_a_lost_quorum_and_refuses_to_fill_without_a_leader() {
+    let mut demo = Demo::start(&[]);
+    demo.wait_for_line(|line| line == "all members are ready");
+    for member in [1, 3] {
+        demo.command(&format!("kill {member}"));
+        demo.wait_for_line(|line| line == format!("etcd{member} is down"));
+    }
+    demo.command("wipe 2");
+    demo.wait_for_line(|line| line.starts_with("the data of etcd2 is deleted, and the quorum is lost"));
+    demo.command("fill");
+    demo.wait_for_line(|line| line == "the store can't be filled without a leader");
+    demo.command("quit");
+    assert!(demo.ended().success());
+}
+
+#[test]
 fn demo_leader_with_a_slow_disk_hands_over() {
     let mut demo = Demo::start(&["--tls"]);
     let first = demo.leader();

@@ -73,13 +73,24 @@ pub async fn fill_and_empty(tools: &Tools, binaries: [&Path; 3]) -> Result<(), S
     cluster.wait_for_equal_hashes().await.map(drop)
 }
 
-/// The data fits the quota only when it is compressed. The last member gets all of it as a backlog.
+/// The data fits the quota only when it is compressed. Two members get all of it as a backlog: one at its
+/// start, and one after a partition.
 pub async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
     // Each raft snapshot makes a member look for segments to compress.
     let flags = [FLAGS[0], "--snapshot-count=2"].map(str::to_owned);
-    let mut cluster = Cluster::start(Network::relayed()?, &tools.member_binaries(3), &flags).await?;
+    let mut cluster = Cluster::start(Network::relayed()?, &[tools.ours.as_path(); 5], &flags).await?;
+    for lagging in [3, 4] {
+        cluster.stop(lagging).await?;
+        cluster
+            .server_mut(lagging)
+            .add_flag("--snapshot-count=10000".to_owned());
+    }
+    cluster.launch(4).await?;
     cluster.move_leader(0).await?;
-    cluster.stop(2).await?;
+    for other in 0..4 {
+        cluster.cut(other, 4)?;
+        cluster.cut(4, other)?;
+    }
     for number in 0..70 {
         eventually("the store has room for a put", async || {
             let size = cluster
@@ -97,11 +108,24 @@ pub async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
         })
         .await?;
     }
-    cluster
-        .server_mut(2)
-        .add_flag("--snapshot-count=10000".to_owned());
-    cluster.launch(2).await?;
-    etcdctl(tools, cluster.address(2), &["put", "k", "v"]).await?;
+    cluster.launch(3).await?;
+    cluster.heal()?;
+    for lagging in [3, 4] {
+        eventually("the member takes a write after its backlog", async || {
+            etcdctl(tools, cluster.address(lagging), &["get", "k"]).await?;
+            etcdctl(tools, cluster.address(lagging), &["put", "k", "v"]).await
+        })
+        .await?;
+        let server = cluster.server(lagging);
+        expect(!server.has_logged("raising alarm NOSPACE"), &server.log_end())?;
+    }
+    eventually("the leader warns of the quota of etcd", async || {
+        expect(
+            cluster.server(0).has_logged("etcd does not compress"),
+            "it does not",
+        )
+    })
+    .await?;
     let report = doctor_on_thread(tools, cluster.server(0)).await?;
     expect(report.contains("quota-for-etcd"), &report)?;
     cluster.stop(1).await?;
@@ -110,7 +134,7 @@ pub async fn fill_with_compressible_data(tools: &Tools) -> Result<(), String> {
         &tools.with_our_tools().etcdutl,
         &["convert", &data_dir, "--to=bolt"],
     )?;
-    let named = output.split_once("--quota-backend-bytes of at least ");
+    let named = output.split_once(" is below ");
     let named = named.and_then(|(_, rest)| rest.split(',').next()?.parse::<usize>().ok());
     expect(named > Some(70 * VALUE_BYTES), &output)
 }
