@@ -105,13 +105,23 @@ impl<'a> Survey<'a> {
     }
 
     /// A member's hash of all keys at this revision. It needs the role `root`, and reads the whole store.
-    pub async fn hash_of(&self, endpoint: &str, revision: i64) -> Option<KeyHash> {
+    pub async fn hash_of(&self, endpoint: &str, revision: i64) -> Option<Result<KeyHash, client::Error>> {
         let client = self.client.as_ref()?.at(endpoint).ok()?;
-        let response = client.hash_kv(HashKvRequest { revision }).await.ok()?;
-        Some(KeyHash {
+        let response = client.hash_kv(HashKvRequest { revision }).await;
+        Some(response.map(|response| KeyHash {
             hash: response.hash,
             compact_revision: response.compact_revision,
-        })
+        }))
+    }
+
+    /// The revision of a linearizable read at a member.
+    pub async fn revision_of(&self, endpoint: &str) -> Option<i64> {
+        let client = self.client.as_ref()?.at(endpoint).ok()?;
+        let read = RangeRequest {
+            key: "health".into(),
+            ..Default::default()
+        };
+        Some(client.range(read).await.ok()?.header?.revision)
     }
 
     async fn listed(&mut self) -> Result<(Vec<FoundMember>, Vec<Responding>), Failure> {
