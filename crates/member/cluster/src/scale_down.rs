@@ -7,16 +7,21 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use dialer::Problem;
+use http::Request;
+use peer::{CallError, Client};
 use replica::Replica;
 use state_machine::{Member, MemberChange};
 
 use crate::Context;
-use crate::member_client::MemberClient;
+use crate::member_client::RESPONSE_BYTES_MAX;
 
 /// Kubernetes takes a moment to update the rules of a service on every node.
 const DRAIN: Duration = Duration::from_secs(5);
-/// A member that has to leave stays through an election, and through requests that reach a stopped pod.
-const HOLD: Duration = Duration::from_secs(20);
+/// A member that has to leave stays through requests that reach a stopped pod.
+const HOLD: Duration = Duration::from_secs(45);
+/// The longest time for which a member waits to learn whether it has to leave.
+const PATIENCE: Duration = Duration::from_secs(45);
 /// Time for which all members must have been connected before one leaves.
 const CONNECTED_FOR: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(250);
@@ -26,18 +31,34 @@ pub async fn linger(replica: &Replica, context: &Context) {
     let Ok(url) = std::env::var("KEELSON_HOLD_URL") else {
         return;
     };
-    let (urls, mut until) = ([url], Instant::now() + DRAIN);
+    let began = Instant::now();
+    let mut until = began + DRAIN;
     while Instant::now() < until {
-        // A connection that was kept would outlive a change of the service.
-        let client = MemberClient::new(replica.cluster_id, peer::Client::new(None, DRAIN));
-        let response = client.get(&urls, "/readyz", Bytes::new()).await;
-        if response.is_ok_and(|(status, _)| status == 200) && replica.read_barrier().await.is_ok() {
-            until = Instant::now() + HOLD;
-            if may_leave(replica) {
-                leave(replica, context).await;
+        match is_held(&url).await {
+            Some(true) => {
+                if replica.read_barrier().await.is_ok() && may_leave(replica) {
+                    leave(replica, context).await;
+                }
+                until = until.max(Instant::now() + HOLD);
             }
+            Some(false) => {}
+            None => until = until.max((Instant::now() + DRAIN).min(began + PATIENCE)),
         }
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Returns `None` if the outcome shows neither, as after a timeout on a busy node.
+async fn is_held(url: &str) -> Option<bool> {
+    let request = Request::get("/livez").body(Bytes::new()).ok()?;
+    // A connection that was kept would outlive a change of the service.
+    let client = Client::new(None, DRAIN);
+    match client.call(url, request, DRAIN, RESPONSE_BYTES_MAX).await {
+        Ok(response) => (response.status() == 200).then_some(true),
+        Err(CallError::Refused) => Some(false),
+        // The chart was uninstalled.
+        Err(error) if error.to_string().contains(&Problem::NoSuchHost.to_string()) => Some(false),
+        Err(_) => None,
     }
 }
 

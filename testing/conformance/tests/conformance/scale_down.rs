@@ -5,6 +5,8 @@ use testkit::eventually;
 use testkit::ports::Ports;
 use testkit::server::Server;
 use testkit::tools::Tools;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::damage::expect;
 use crate::lineages::has_keys;
@@ -14,6 +16,9 @@ pub fn trials() -> Vec<Trial> {
     vec![
         Trial::new("members_that_are_scaled_away_remove_themselves", |tools| {
             trial::runtime()?.block_on(scale_to_one(tools))
+        }),
+        Trial::new("member_that_is_scaled_away_outwaits_a_silent_service", |tools| {
+            trial::runtime()?.block_on(respond_late(tools))
         }),
         Trial::new("member_that_restarts_stays_in_the_cluster", |tools| {
             trial::runtime()?.block_on(restart(tools))
@@ -55,6 +60,26 @@ async fn scale_to_one(tools: &Tools) -> Result<(), String> {
         server.wait_for_exit().await?;
     }
     has_keys(tools, &members, 0, "before\nkept\n").await
+}
+
+/// The first request for the hold gets no response, and its timeout is as long as the usual delay of a stop.
+async fn respond_late(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::new([tools.ours.as_path(); 3], &[])?;
+    let (hold, metrics) = (Ports::free(), members.0[2].ports);
+    let listener = TcpListener::bind(hold.at(hold.metrics)).await;
+    let listener = listener.map_err(|error| error.to_string())?;
+    tokio::spawn(async move {
+        let _silent = listener.accept().await;
+        while let Ok((mut caller, _)) = listener.accept().await
+            && let Ok(mut member) = TcpStream::connect(metrics.at(metrics.metrics)).await
+        {
+            tokio::spawn(async move { copy_bidirectional(&mut caller, &mut member).await });
+        }
+    });
+    members.0[2].set_variable("KEELSON_HOLD_URL", &metrics_url(hold));
+    members.launch().await?;
+    members.0[2].terminate()?;
+    has_members(tools, &members, 0, 2).await
 }
 
 async fn restart(tools: &Tools) -> Result<(), String> {
