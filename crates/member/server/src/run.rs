@@ -146,6 +146,8 @@ impl<'a> Process<'a> {
         let audit_log = audit_log.transpose().map_err(RunError::AuditLog)?;
         make_auto_tls_certificates(&mut config)?;
         let has_data = has_data(&config)?;
+        // As in etcd. An empty cluster with the ID of the real one could displace it.
+        config.force_new_cluster &= has_data;
         config.log_start(has_data);
         config.memory_limit = crate::memory::read_limit();
         monitoring::warn_about_open_peer_port(&config);

@@ -51,6 +51,9 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("cluster_of_one_that_has_moved_advises_member_update", |tools| {
             trial::runtime()?.block_on(move_a_cluster_of_one(tools))
         }),
+        Trial::new("force_new_cluster_is_ignored_without_data", |tools| {
+            trial::runtime()?.block_on(force_without_data(tools))
+        }),
         Trial::new("force_new_cluster_is_refused_beside_a_quorum", |tools| {
             trial::runtime()?.block_on(force_beside_a_quorum(tools))
         }),
@@ -79,6 +82,13 @@ pub fn trials() -> Vec<Trial> {
             |tools| trial::runtime()?.block_on(lose_two_directories_while_the_third_is_away(tools)),
         ),
     ]
+}
+
+async fn force_without_data(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::new([tools.ours.as_path(); 3], &[WAIT_FOR_ALL.to_owned()])?;
+    members.0[0].add_flag("--force-new-cluster".to_owned());
+    members.0[0].spawn()?;
+    wait_for_health(&members.0[0], &[WAIT_FOR_ALL]).await.map(drop)
 }
 
 async fn lose_two_directories_while_the_third_is_away(tools: &Tools) -> Result<(), String> {

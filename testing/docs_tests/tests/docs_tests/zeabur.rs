@@ -321,6 +321,9 @@ fn lost_majority(programs: &Programs) -> Outcome {
         done
 
         halt KILL etcd1 etcd2
+        deploy etcd3
+        eventually prints 'etcd_debugging_mvcc_current_revision 2' curl http://etcd3:2381/metrics
+        halt TERM etcd3
         {forced}
         deploy etcd3
         ready_members etcd3
