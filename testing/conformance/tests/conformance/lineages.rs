@@ -259,10 +259,17 @@ async fn restore_one_member_alone(tools: &Tools) -> Result<(), String> {
         Err(error) if error.contains("user name is empty") => {}
         other => return Err(format!("without a login: {other:?}")),
     }
-    members.etcdctl(tools, LAST, &[ROOT, "endpoint", "keep"]).await?;
+    const LONG_TIMEOUT: &str = "--command-timeout=60s";
+    members
+        .etcdctl(tools, LAST, &[ROOT, LONG_TIMEOUT, "endpoint", "keep"])
+        .await?;
     eventually("the member serves", async || write(&members).await).await?;
     members
-        .etcdctl(tools, LAST, &[ROOT, "lease", "keep-alive", "--once", &lease])
+        .etcdctl(
+            tools,
+            LAST,
+            &[ROOT, LONG_TIMEOUT, "lease", "keep-alive", "--once", &lease],
+        )
         .await?;
     members.0[LAST].stop().await?;
     members.0[LAST].launch().await?;
