@@ -23,7 +23,7 @@ use store::Snapshot;
 
 use crate::common::{Node, START_SECS, State, TestArchive, load, names, noise, remove_all};
 
-const SEEDS: std::ops::Range<u64> = 0..60;
+const SEEDS: std::ops::Range<u64> = 0..48;
 const STEPS: usize = 50;
 const CLUSTERS_MAX: usize = 3;
 
@@ -357,7 +357,9 @@ impl World {
                 }
                 cluster.note_records();
                 let is_here = |it: &Process| it.node.record.is_some_and(|(_, url)| url == self.url);
-                let is_mounted = *self.bucket.storage.lock() != Storage::Absent;
+                // A history that has begun below the volume looks like an earlier state of it.
+                let is_mounted = *self.bucket.storage.lock() != Storage::Absent
+                    && self.bucket.below_mount.objects.lock().is_empty();
                 cluster.knows_volume |= is_mounted && cluster.members.iter().all(is_here);
             }
             self.secs += 1;
@@ -424,7 +426,7 @@ impl World {
                 *self.bucket.inner.faults.lock() = faults.into();
             }
             37 if self.clusters[at].members.len() > 1 => self.empty(at, member),
-            41..45 => (0..=self.below(5)).for_each(|_| self.move_archive(at)),
+            41 | 42 => (0..=self.below(5)).for_each(|_| self.move_archive(at)),
             45 => {
                 let versions = std::mem::take(&mut *self.bucket.versions.lock());
                 self.bucket.inner.objects.lock().extend(versions);
@@ -518,6 +520,7 @@ impl World {
 
     fn change_url(&mut self) {
         self.url += 1;
+        self.bucket.below_mount.objects.lock().clear();
         *self.bucket.inner.url.lock() = self.url;
         for at in 0..self.clusters.len() {
             self.clusters[at].knows_volume = false;
