@@ -85,7 +85,7 @@ resources: {{ toJson .Values.resources }}
 env:
   - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   - {name: POD_INDEX, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
-  - {name: KEELSON_HOLD_URL, value: "http://{{ include "keelson.name" . }}-hold.{{ include "keelson.domain" . }}:239$(POD_INDEX)"}
+  - {name: KEELSON_HOLD_URL, value: "http://{{ include "keelson.name" . }}-hold.{{ include "keelson.domain" . }}.:239$(POD_INDEX)"}
   {{- range $variable, $value := include "keelson.settings" . | fromJson }}
   - {name: {{ $variable }}, value: {{ toJson $value }}}
   {{- end }}

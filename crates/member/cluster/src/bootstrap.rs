@@ -25,7 +25,7 @@ use cluster_policy::id_check::{LocalData, PeerReport, Reason, Refusal, confirm, 
 use cluster_policy::lineage::{self, LineageIdentity, Origin};
 use cluster_policy::rejoin::Affiliation;
 use cluster_policy::replacement::Stamp;
-use dialer::Dns;
+use dialer::{Dns, Problem};
 use discovery::srv::{self, SrvError};
 use futures_util::future::LocalBoxFuture;
 use initial_cluster::{Bootstrap, has_duplicate_url, peer_urls, same_addresses};
@@ -44,6 +44,9 @@ use crate::rejoin::rejoin;
 use crate::reports::{RUNNING_TIMEOUT, ReportQuery, Reports, STARTING_TIMEOUT};
 use crate::waiting::Reminder;
 use crate::{Context, affiliation, list, versions};
+
+const SILENT_POD: &str = "this member has no data, and waits for a pod that was scaled away and may have the data; \
+    check that pod and the DNS";
 
 pub use discovery::service::JoinError;
 
@@ -356,10 +359,22 @@ async fn finds_cluster(context: &Context, config: &Config, founder: &Bootstrap) 
         let responds = |(name, urls): (&String, &Vec<Url>)| {
             *name == config.name || urls.iter().any(|url| responding.contains(url.as_str()))
         };
+        let is_silent_and_unlisted =
+            |member: &(&String, _)| !config.initial_cluster.contains_key(member.0) && !responds(*member);
         let cure = if config.wait_for_all_bootstrap_members && !config.initial_cluster.iter().all(responds) {
             MISSING_FOUNDER
         } else if reports().any(is_restored) {
             OTHER_ORIGIN
+        } else if has_silent_pod(
+            context
+                .config
+                .initial_cluster
+                .iter()
+                .filter(is_silent_and_unlisted),
+        )
+        .await
+        {
+            SILENT_POD
         } else {
             return false;
         };
@@ -373,6 +388,18 @@ async fn finds_cluster(context: &Context, config: &Config, founder: &Bootstrap) 
         }
         tokio::time::sleep(JOIN_PAUSE).await;
     }
+}
+
+/// Whether one of these members has a pod. Silence does not show that there is none, but a missing name does.
+async fn has_silent_pod(silent: impl Iterator<Item = (&String, &Vec<Url>)>) -> bool {
+    for url in silent.flat_map(|(_, urls)| urls) {
+        // The dot keeps the search domains out, which may have a wildcard.
+        let found = dialer::addresses(&format!("{}.", url.host()), 0).await;
+        if !found.is_err_and(|error| error.problem == Problem::NoSuchHost) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Founds a cluster, unless running members know that this one has taken part before.

@@ -51,6 +51,9 @@ pub fn trials() -> Vec<Trial> {
         Trial::new("cluster_of_one_that_has_moved_advises_member_update", |tools| {
             trial::runtime()?.block_on(move_a_cluster_of_one(tools))
         }),
+        Trial::new("member_bootstraps_no_cluster_beside_a_silent_pod", |tools| {
+            trial::runtime()?.block_on(start_beside_a_silent_pod(tools))
+        }),
         Trial::new("force_new_cluster_is_ignored_without_data", |tools| {
             trial::runtime()?.block_on(force_without_data(tools))
         }),
@@ -82,6 +85,18 @@ pub fn trials() -> Vec<Trial> {
             |tools| trial::runtime()?.block_on(lose_two_directories_while_the_third_is_away(tools)),
         ),
     ]
+}
+
+async fn start_beside_a_silent_pod(tools: &Tools) -> Result<(), String> {
+    let mut members = Members::new([tools.ours.as_path()], &[WAIT_TO_JOIN.to_owned()])?;
+    let possible = format!(
+        "{},m2=http://localhost:{}",
+        members.initial_cluster(),
+        Ports::free().peer
+    );
+    members.0[0].set_variable("KEELSON_POSSIBLE_MEMBERS", &possible);
+    members.0[0].spawn()?;
+    wait_for_reason(&members.0[0], "a pod that was scaled away").await
 }
 
 async fn force_without_data(tools: &Tools) -> Result<(), String> {
