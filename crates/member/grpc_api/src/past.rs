@@ -69,7 +69,7 @@ impl archive_server::Archive for Past {
         let timeout = timeout.and_then(|it| grpc_encoding::parse_timeout(it.as_bytes()));
         // The response names the cause of a delay, so it has to arrive before the deadline.
         let limit = timeout.map_or(STATUS_WAIT, |it| it / 5 * 4);
-        let report = archiver(self)?.status(&self.replica, limit).await;
+        let report = archiver(self)?.status(limit).await;
         report.map(Response::new).map_err(|error| refusal(&error, true))
     }
 
@@ -78,11 +78,11 @@ impl archive_server::Archive for Past {
             .require_root(&access::split(request).0)
             .await
             .map_err(status)?;
-        let (archiver, replica, runtime) = (archiver(self)?.clone(), self.replica.clone(), Handle::current());
+        let archiver = archiver(self)?.clone();
         let turn = archiver.reading.clone().lock_owned().await;
         let check = contained(move || {
             let _turn = turn;
-            archiver.check(&replica, &runtime)
+            archiver.check()
         });
         check
             .await
@@ -105,11 +105,11 @@ impl archive_server::Archive for Past {
         let archiver = archiver(&past)?.clone();
         let turn = archiver.reading.clone().lock_owned().await;
         let (sender, receiver) = mpsc::channel(READ_QUEUE);
-        let (replica, runtime) = (past.replica.clone(), Handle::current());
+        let runtime = Handle::current();
         let reader = contained(move || {
             let _turn = turn;
             let send = |message| runtime.block_on(sender.send_timeout(Ok(message), READ_STALL_MAX));
-            archiver.read(&replica, &request, &mut |message| send(message).is_ok())
+            archiver.read(&request, &mut |message| send(message).is_ok())
         });
         let failure = stream::once(reader)
             .flat_map(move |result| stream::iter(result.err().map(|error| Err(refusal(&error, is_root)))));

@@ -35,6 +35,7 @@ pub struct Parts {
 impl Parts {
     pub fn new(
         replica: Arc<Replica>,
+        runtime: tokio::runtime::Handle,
         tokens: TokenProvider,
         large_reads: LargeReads,
         waiting: Waiting,
@@ -47,7 +48,7 @@ impl Parts {
             .config
             .archive
             .clone()
-            .map(|config| Arc::new(Archiver::new(config, times.clone())));
+            .map(|config| Arc::new(Archiver::new(config, replica.clone(), runtime, times.clone())));
         let insight = Arc::new(Insight::new(
             replica.clone(),
             audit.clone(),

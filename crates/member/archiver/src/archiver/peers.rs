@@ -1,16 +1,12 @@
 //! Exchanges the members' histories and retentions. `docs/formats/peer.md` describes the request.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use archive::Recorded;
 use bytes::Bytes;
 use cluster::member_client::MemberClient;
 use http::StatusCode;
-use replica::Replica;
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
 
 use super::Archiver;
 use super::record::Entry;
@@ -33,23 +29,26 @@ struct Response {
 }
 
 impl Archiver {
-    /// The body of the response to [`RUNS_PATH`]. `None` until the archive has started.
+    /// The body of the response to [`RUNS_PATH`]. `None` until the member has caught up, because its data may
+    /// be of another lineage.
     pub fn runs_json(&self) -> Option<Vec<u8>> {
-        let record = self.record.get()?.get();
+        let record = self.record.get();
         let response = Response {
             entry: record.entry,
             retention_secs: Some(record.retention_secs),
             ..Response::default()
         };
-        serde_json::to_vec(&response).ok()
+        serde_json::to_vec(&response)
+            .ok()
+            .filter(|_| self.state.lock().is_uploading)
     }
 
     /// Returns the histories that this member and the others have recorded. The record keeps the others'
     /// retentions, and their history if it has none, because they may be removed before this member reaches
     /// the storage.
-    pub(super) fn ask_peers(&self, replica: &Arc<Replica>, runtime: &Handle) -> Vec<Recorded> {
-        let (client, mut peers) = (MemberClient::of(replica), replica.members());
-        peers.retain(|it| it.id != replica.id && !self.is_stopping.load(Ordering::SeqCst));
+    pub(super) fn ask_peers(&self) -> Vec<Recorded> {
+        let (client, mut peers) = (MemberClient::of(&self.replica), self.replica.members());
+        peers.retain(|it| it.id != self.replica.id && !self.state.lock().is_stopping);
         let ask = async |urls: &[String]| match client.get(urls, RUNS_PATH, Bytes::new()).await.ok()? {
             (StatusCode::OK, body) => serde_json::from_slice(&body).ok(),
             (StatusCode::NO_CONTENT | StatusCode::NOT_FOUND, _) => Some(Response {
@@ -58,9 +57,11 @@ impl Archiver {
             }),
             _ => None,
         };
-        let responses = runtime.block_on(tasks::join_all(peers.iter().map(|it| ask(&it.peer_urls))));
+        let responses = self
+            .runtime
+            .block_on(tasks::join_all(peers.iter().map(|it| ask(&it.peer_urls))));
         let (url, mut histories) = (&self.config.url, Vec::new());
-        self.record(replica).change(|record| {
+        self.record.change(|record| {
             for (peer, response) in peers.iter().zip(responses) {
                 let Some(response) = response else { continue };
                 record
@@ -77,9 +78,9 @@ impl Archiver {
     }
 
     /// The longest retention of any member. [`Duration::MAX`] if one has run, but not reported its own.
-    pub(super) fn retention(&self, replica: &Replica) -> Duration {
-        let (record, mut peers) = (self.record(replica).get(), replica.members());
-        peers.retain(|it| it.id != replica.id && !it.name.is_empty());
+    pub(super) fn retention(&self) -> Duration {
+        let (record, mut peers) = (self.record.get(), self.replica.members());
+        peers.retain(|it| it.id != self.replica.id && !it.name.is_empty());
         let mut reported = peers.iter().map(|it| *record.retentions.get(&it.id.to_string())?);
         let longest = reported.try_fold(record.retention_secs, |longest, secs| Some(longest.max(secs?)));
         longest.map_or(Duration::MAX, Duration::from_secs)

@@ -6,10 +6,8 @@ use std::time::Duration;
 use archive::{Error, Status};
 use metrics::Text;
 use proto::keelson::v1::{ArchiveSpan, ArchiveStatusResponse, Mark};
-use replica::Replica;
-use tokio::runtime::Handle;
 
-use super::{Archiver, State, contained};
+use super::{Archiver, contained};
 
 /// While the storage is known to fail, a request waits at most this long for it.
 const STORAGE_WAIT: Duration = Duration::from_secs(3);
@@ -19,33 +17,26 @@ const SHORTENED: &str = "earlier moments within the retention are gone; unless i
                          the storage that expires objects";
 
 impl Archiver {
-    /// The time for which uploads have failed or not ended.
-    pub(super) fn lag_secs(&self) -> i64 {
-        let since = self.state.lock().behind_since;
-        since.map_or(0, |since| since.elapsed().as_secs() as i64)
-    }
-
     /// The last status, updated by this member's uploads and failures since. It makes no request.
     pub fn facts(&self) -> doctor::Archive {
-        let behind_secs = self.lag_secs();
-        let state = self.state.lock();
-        let unknown = Status::default();
-        let status = state.status.as_ref().map_or(&unknown, |(status, _)| status);
-        let summary = &status.summary;
+        let (has_leader, state) = (self.replica.leader().is_some(), self.state.lock());
+        let (status, summary) = (&state.status, &state.status.summary);
         let first = summary.spans.first().map(|span| span.first).unwrap_or_default();
         let last = summary.spans.last().map(|span| span.last).unwrap_or_default();
-        let end = state
-            .archived
-            .as_ref()
-            .filter(|_| state.status.is_some() && status.problem.is_none());
+        let end = state.archived.as_ref().filter(|_| status.problem.is_none());
         let later = end.map(|it| it.position).unwrap_or_default();
-        let stuck = state
-            .status
-            .as_ref()
-            .filter(|(it, _)| it.problem.is_some() && it.lag_secs > 0);
-        let stuck_secs = stuck.map_or(0, |(it, at)| {
-            it.lag_secs.saturating_add_unsigned(at.elapsed().as_secs())
+        // The lag of a status that has failed goes on growing.
+        let stuck_since = state
+            .computed_at
+            .filter(|_| status.problem.is_some() && status.lag_secs > 0);
+        let stuck_secs = stuck_since.map_or(0, |at| {
+            status.lag_secs.saturating_add_unsigned(at.elapsed().as_secs())
         });
+        let problem = if has_leader {
+            status.problem.as_ref()
+        } else {
+            Some(&Error::Lagging)
+        };
         let check = summary.last_check.as_ref();
         let failure = check.map(|it| it.failure.clone()).filter(|it| !it.is_empty());
         doctor::Archive {
@@ -54,12 +45,12 @@ impl Archiver {
             last_secs: later.secs.max(last.secs),
             last_revision: later.revision.max(last.revision),
             gaps: summary.spans.len().saturating_sub(1),
-            lag_secs: behind_secs.max(stuck_secs),
+            lag_secs: state.lag_secs().max(stuck_secs),
             bytes: summary.bytes,
             checked_secs: check.map_or(0, |check| check.secs),
             is_check_failed: failure.is_some(),
             error: state.error().as_ref().map(Error::to_string),
-            problem: state.problem().as_ref().map(Error::to_string),
+            problem: problem.map(Error::to_string),
             removal_error: status.removal_error.as_ref().map(Error::to_string),
             is_shortened: status.is_shortened,
             damage: failure.or_else(|| summary.problems.first().map(Error::to_string)),
@@ -68,14 +59,10 @@ impl Archiver {
 
     /// Lists the archive on a thread of its own, and responds within `limit`. It fails if the member has not
     /// found its history yet, and knows of no problem.
-    pub async fn status(
-        self: &Arc<Self>,
-        replica: &Arc<Replica>,
-        limit: Duration,
-    ) -> Result<ArchiveStatusResponse, Error> {
-        let status = self.status_in_time(replica, limit).await;
+    pub async fn status(self: &Arc<Self>, limit: Duration) -> Result<ArchiveStatusResponse, Error> {
+        let status = self.status_in_time(limit).await;
         let error = self.state.lock().error();
-        let history = match self.archived() {
+        let history = match self.state.lock().archived() {
             Err(early) if error.is_none() => return Err(early),
             archived => archived.map(|it| it.history.name.to_string()),
         };
@@ -97,7 +84,7 @@ impl Archiver {
                 .removal_error
                 .map(|error| format!("old objects are not removed: {error}")),
             status.is_shortened.then(|| SHORTENED.into()),
-            self.record.get().map(|_| self.describe_retention(replica)),
+            Some(self.describe_retention()),
         ];
         let mut notes = Vec::from_iter(
             summary
@@ -136,8 +123,8 @@ impl Archiver {
         })
     }
 
-    fn describe_retention(&self, replica: &Replica) -> String {
-        match self.retention(replica) {
+    fn describe_retention(&self) -> String {
+        match self.retention() {
             Duration::MAX => "nothing expires until each member has reported its retention".to_owned(),
             longest => format!(
                 "the retention is {}, the longest of any member",
@@ -147,8 +134,8 @@ impl Archiver {
     }
 
     /// If the storage can't be listed, the lag is measured against the last known end of the archive.
-    async fn status_in_time(self: &Arc<Self>, replica: &Arc<Replica>, mut limit: Duration) -> Status {
-        let (archiver, member, runtime) = (self.clone(), replica.clone(), Handle::current());
+    async fn status_in_time(self: &Arc<Self>, mut limit: Duration) -> Status {
+        let archiver = self.clone();
         if matches!(
             self.state.lock().error(),
             Some(Error::Bucket(_) | Error::NoResponse)
@@ -161,8 +148,8 @@ impl Archiver {
                 let _turn = turn;
                 let mut status = Status::default();
                 // The other half of the time is left for the last attempt.
-                let _ = archiver.retry(limit / 2, || {
-                    status = archiver.compute_status(&member, &runtime);
+                let _ = archiver.state.retry(limit / 2, || {
+                    status = archiver.compute_status();
                     status.problem.clone().map_or(Ok(()), Err)
                 });
                 Ok(status)
@@ -178,20 +165,9 @@ impl Archiver {
         }
         let facts = self.facts();
         Status {
-            lag_revisions: (replica.mvcc.current() - self.revision().max(facts.last_revision)).max(0),
+            lag_revisions: (self.replica.mvcc.current() - self.revision().max(facts.last_revision)).max(0),
             lag_secs: facts.lag_secs,
             ..status
-        }
-    }
-}
-
-impl State {
-    /// Why a restore without flags is not known to give the data of the cluster.
-    fn problem(&self) -> Option<Error> {
-        match &self.status {
-            _ if self.has_no_leader => Some(Error::Lagging),
-            Some((status, _)) => status.problem.clone(),
-            None => Some(Error::NotCompared),
         }
     }
 }

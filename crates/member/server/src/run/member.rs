@@ -222,6 +222,7 @@ fn open(
     running.replica.set_memory_limit(process.config.memory_limit);
     let parts = Parts::new(
         running.replica.clone(),
+        runtimes.handle(0),
         tokens,
         large_reads,
         waiting.clone(),
@@ -374,7 +375,7 @@ async fn get_ready(
     times::mark_start(&parts.timekeeper);
     shell.runtimes.spawn_on(0, times::keep(parts.timekeeper.clone()));
     if let Some(archiver) = &parts.archiver {
-        archiver.start(&parts.replica, &shell.runtimes.handle(0));
+        archiver.start();
     }
     corruption::warn_about_alarm(&parts.replica);
     bootstrap::warn_if_flags_are_ignored(&parts.replica);
@@ -439,7 +440,7 @@ fn spawn_periodic_tasks(shell: &Shell, parts: &Parts) {
     spawn(insight::collect(parts.insight.clone()));
     spawn(crate::memory::follow_limit(parts.replica.clone()));
     if let Some(archiver) = &parts.archiver {
-        spawn(archiver::limit_hold(parts.replica.clone(), archiver.clone()));
+        spawn(archiver::limit_hold(archiver.clone()));
     }
     background::spawn_periodic_tasks(&parts.replica, Box::new(audit::expiries(parts.audit.clone())));
 }

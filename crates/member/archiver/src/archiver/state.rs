@@ -1,0 +1,181 @@
+//! The state that the archive's threads share with each other and with requests. Its lock is never held
+//! during I/O, so reading it can't hang.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use archive::{Archived, Error, Repair, Status};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+/// An upload begins this long after the start of a second, so that the mark for that second exists.
+const MARK_DELAY: Duration = Duration::from_millis(20);
+/// The time for the last upload when the member stops.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time between two attempts of a request that waits.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// A failure that lasts is logged at this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub struct SharedState {
+    state: Mutex<State>,
+    /// Notified when the member stops, and when the last upload has ended.
+    changed: Condvar,
+}
+
+#[derive(Default)]
+pub struct State {
+    pub archived: Option<Archived>,
+    /// The key with which this member encrypts.
+    pub public_key: String,
+    /// The start of the first upload since the last one that has succeeded.
+    pub behind_since: Option<Instant>,
+    upload_error: Option<Error>,
+    pub upkeep_error: Option<Error>,
+    logged_at: Option<Instant>,
+    has_panicked: bool,
+    /// The last status, when it was computed, and the time from then to the next.
+    pub status: Status,
+    pub computed_at: Option<Instant>,
+    pub status_pause: Duration,
+    /// The repair that the last status calls for, until the upkeep takes it.
+    pub repair: Repair,
+    /// Whether the upload thread has started, and has not done its last upload.
+    pub is_uploading: bool,
+    pub is_stopping: bool,
+}
+
+impl SharedState {
+    pub fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// Waits until the next multiple of `interval`. Returns false if the member stops.
+    pub fn wait(&self, interval: Duration) -> bool {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH + MARK_DELAY);
+        let passed = Duration::from_nanos((now.unwrap_or_default().as_nanos() % interval.as_nanos()) as u64);
+        let mut state = self.lock();
+        self.changed
+            .wait_while_for(&mut state, |it| !it.is_stopping, interval - passed);
+        !state.is_stopping
+    }
+
+    /// Repeats the work of a request for up to `limit`, while it only came too early. A member that is
+    /// starting or busy must not look like one that fails.
+    pub fn retry<T>(&self, limit: Duration, mut work: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+        let began = Instant::now();
+        loop {
+            let result = work();
+            let is_early = result.as_ref().is_err_and(Error::is_early) && self.lock().error().is_none();
+            if !(is_early && began.elapsed() < limit && self.wait(RETRY_PAUSE)) {
+                return result;
+            }
+        }
+    }
+
+    /// Runs the work of a thread. If it panics, both threads end, and the error stays until a restart.
+    pub fn run(&self, work: impl FnOnce()) {
+        if catch_unwind(AssertUnwindSafe(work)).is_err() {
+            let mut state = self.lock();
+            (state.has_panicked, state.is_stopping, state.is_uploading) = (true, true, false);
+            state.behind_since.get_or_insert_with(Instant::now);
+            self.changed.notify_all();
+        }
+    }
+
+    pub fn end_upload(&self, result: Result<(), Error>, is_last: bool) {
+        let mut state = self.lock();
+        state.behind_since.take_if(|_| result.is_ok());
+        if result.is_ok() && state.upload_error.is_some() {
+            tracing::info!("the archive works again");
+            state.status_pause = Duration::ZERO;
+        }
+        state.upload_error = state.log_failure(result);
+        state.is_uploading &= !is_last;
+        self.changed.notify_all();
+    }
+
+    /// Makes the threads end, and waits briefly for the last upload.
+    pub fn stop(&self) {
+        let mut state = self.lock();
+        state.is_stopping = true;
+        self.changed.notify_all();
+        self.changed
+            .wait_while_for(&mut state, |it| it.is_uploading, FLUSH_TIMEOUT);
+    }
+}
+
+impl State {
+    /// The end of this member's history, or the reason why it is not known.
+    pub fn archived(&self) -> Result<Archived, Error> {
+        self.archived
+            .clone()
+            .ok_or(self.error().unwrap_or(Error::NotCompared))
+    }
+
+    /// Why this member cannot write the archive.
+    pub fn error(&self) -> Option<Error> {
+        let panic = self.has_panicked.then_some(Error::Panicked);
+        panic.or(self.upload_error.clone()).or(self.upkeep_error.clone())
+    }
+
+    /// The time for which uploads have failed or not ended.
+    pub fn lag_secs(&self) -> i64 {
+        self.behind_since
+            .map_or(0, |since| since.elapsed().as_secs() as i64)
+    }
+
+    /// The last status, with the reason why there is no newer one.
+    pub fn status_with(&self, problem: Error) -> Status {
+        Status {
+            problem: Some(problem),
+            ..self.status.clone()
+        }
+    }
+
+    /// Logs and returns the error, unless it says nothing about the archive.
+    pub fn log_failure(&mut self, result: Result<(), Error>) -> Option<Error> {
+        let error = result
+            .err()
+            .filter(|error| !error.is_early() && *error != Error::Interrupted)?;
+        if self.error().is_none() || self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            self.logged_at = Some(Instant::now());
+            tracing::error!(%error, "cannot write the archive; the cluster is not affected, and this is tried again");
+        }
+        Some(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn panic_ends_only_the_archive_and_shows_as_its_error() {
+        let state = SharedState::default();
+        state.run(|| panic!("in an upload"));
+        state.end_upload(Ok(()), true);
+        assert_eq!(state.lock().error(), Some(Error::Panicked));
+        assert!(!state.wait(Duration::from_secs(3600)));
+    }
+
+    #[test]
+    fn archive_request_waits_for_a_member_that_is_starting_or_busy() {
+        let state = SharedState::default();
+        let starting = state.lock().archived().map(drop);
+        let mut results = [starting, Err(Error::Lagging), Ok(())].into_iter();
+        assert_eq!(state.retry(Duration::MAX, || results.next().unwrap()), Ok(()));
+        let lagging = || Err::<(), _>(Error::Lagging);
+        assert_eq!(state.retry(Duration::ZERO, lagging), lagging());
+    }
+
+    #[test]
+    fn archive_request_does_not_wait_for_a_member_whose_uploads_fail() {
+        let state = SharedState::default();
+        state.end_upload(Err(Error::Overwrites), false);
+        let archived = state.retry(Duration::MAX, || state.lock().archived());
+        assert_eq!(archived.err(), Some(Error::Overwrites));
+        let no_base = || Err::<(), _>(Error::NoBase);
+        assert_eq!(state.retry(Duration::MAX, no_base), no_base());
+    }
+}
