@@ -1,6 +1,7 @@
 """A member on a recorded disk, and calls to it as JSON."""
 
 import base64
+import functools
 import http.client
 import json
 import signal
@@ -17,6 +18,11 @@ READY_SECONDS = 60
 
 def b64(data: str | bytes) -> str:
     return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
+
+
+@functools.cache
+def is_etcd_3_5(programs: str) -> bool:
+    return "Version: 3.5." in run(f"{programs}/etcd", "--version")[1]
 
 
 class Member:
@@ -59,6 +65,10 @@ class Member:
                 *self.flags,
                 *flags,
             ]
+            if is_etcd_3_5(self.programs):
+                command = [
+                    it.replace("--snapshot-catchup", "--experimental-snapshot-catchup") for it in command
+                ]
             self.process = subprocess.Popen(command, stdout=log, stderr=log)
         return self
 
