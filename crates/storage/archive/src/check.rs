@@ -85,8 +85,13 @@ impl HistoryDirectory {
     ) -> Result<(), Error> {
         let (keys, reached) = self.keys_at(member, catalog, base, sequence)?;
         let (archived, revision) = (keys.into_digest(), snapshot.commit().revision);
-        let own = CurrentKeys::of(member, snapshot, revision)?.into_digest();
-        let what = if (reached.mark.revision, archived) != (revision, own) {
+        let mut own = CurrentKeys::default();
+        for change in snapshot.changes() {
+            let change = change?;
+            own.add(change.tombstone, &change.kv)?;
+            member.step()?;
+        }
+        let what = if (reached.mark.revision, archived) != (revision, own.into_digest()) {
             "the keys"
         } else if reached.tables != state_transfer::digest_tables(snapshot.tables()) {
             "the leases, alarms, users or roles"
@@ -96,24 +101,28 @@ impl HistoryDirectory {
         Err(Error::Differs { revision, what })
     }
 
-    /// Whether a store that has compacted `revision`, the end of this history, still has keys from then, and
-    /// the history ends with each of them. A single key would not do, because a cluster that was restored from
-    /// an earlier backup has the old ones too.
-    pub(crate) fn has_surviving_keys(
+    /// Returns the revision of the newest change up to `revision` that has survived the store's compactions,
+    /// if this history has that change too.
+    pub(crate) fn last_shared(
         &self,
         member: &Member<'_>,
         catalog: &Catalog,
         snapshot: &Snapshot,
         revision: i64,
-    ) -> Result<bool, Error> {
-        let Some(base) = catalog.newest_base() else {
-            return Ok(false);
+    ) -> Result<Option<i64>, Error> {
+        let changes = snapshot.changes().map_while(Result::ok);
+        let survivor = changes.take_while(|it| it.rev.main <= revision).last();
+        let (Some(survivor), Some(base)) = (survivor, catalog.newest_base()) else {
+            return Ok(None);
         };
-        let own = CurrentKeys::of(member, snapshot, revision)?.0;
-        let archived = if_readable(self.keys_at(member, catalog, base, catalog.last_sequence()))?;
-        let has_all =
-            |(keys, _): (CurrentKeys, _)| own.iter().all(|(key, hash)| keys.0.get(key) == Some(hash));
-        Ok(!own.is_empty() && archived.is_some_and(has_all))
+        let (revision, survivor, mut is_shared) = (survivor.rev.main, Kind::from(survivor), false);
+        let mut sink = |kind| {
+            is_shared |= kind == survivor;
+            member.step()
+        };
+        let plan = whole(catalog, catalog.last_sequence());
+        if_readable(self.replay(&plan, base, &mut sink, &mut |_, _| Ok(())))?;
+        Ok(is_shared.then_some(revision))
     }
 }
 
@@ -133,19 +142,6 @@ fn whole(catalog: &Catalog, last_sequence: u64) -> Plan {
 pub(crate) struct CurrentKeys(HashMap<u64, u64>);
 
 impl CurrentKeys {
-    /// Reads the changes of a store up to a revision.
-    fn of(member: &Member<'_>, snapshot: &Snapshot, revision: i64) -> Result<Self, Error> {
-        let mut keys = CurrentKeys::default();
-        for change in snapshot.changes() {
-            let change = change?;
-            if change.rev.main <= revision {
-                keys.add(change.tombstone, &change.kv)?;
-            }
-            member.step()?;
-        }
-        Ok(keys)
-    }
-
     fn add(&mut self, tombstone: bool, kv: &[u8]) -> Result<(), Error> {
         let mut hasher = DefaultHasher::new();
         KvFields::parse(kv)?.key.hash(&mut hasher);

@@ -9,7 +9,7 @@ use types::Revision;
 use crate::descent::{Descent, ORIGIN_ROW, URL_ROW, meta_row};
 use crate::format::{LastChange, Position};
 use crate::history_directory::Head;
-use crate::{Error, HistoryName, Member, Recorded};
+use crate::{Error, Fork, HistoryName, Member, Recorded};
 
 /// The reason to take a history for the cluster's, from the weakest to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +48,10 @@ pub(crate) struct Facts {
     vanished: Option<HistoryName>,
     /// Whether the cluster was restored from this archive.
     is_restored: bool,
+    /// Where a cluster that has run etcd is known to share the newest history, and the last section of that.
+    /// It may have been restored from a backup meanwhile, so later revisions there may not be its own. A new
+    /// history therefore forks at that place, and replaces the other.
+    pub predecessor: Option<(Fork, Option<u64>)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +105,7 @@ impl Facts {
             .chain(origin.filter(|_| is_origin_here))
             .find(|name| !is_listed(name));
         let origin = origin.filter(is_listed);
-        let mut histories = Vec::new();
+        let (mut histories, mut predecessor) = (Vec::new(), None);
         for (history, catalog) in descent.histories() {
             let name = history.name;
             let is_recorded = records.iter().any(|it| it.history == name);
@@ -112,16 +116,18 @@ impl Facts {
                 match history.head_of(catalog) {
                     Ok(head) => {
                         let head = head.unwrap_or_default();
-                        let fit = head.fit(member)?;
-                        let is_confirmed = (tie, fit, member.is_migrated)
-                            == (Tie::ClusterId, Fit::Unknown, true)
-                            && history.has_surviving_keys(
-                                member,
-                                catalog,
-                                &snapshot,
-                                head.position.revision,
-                            )?;
-                        if is_confirmed { Fit::Continues } else { fit }
+                        let (fit, Position { revision, secs, .. }) = (head.fit(member)?, head.position);
+                        let may_precede = member.is_migrated && !descent.is_replaced(name);
+                        if may_precede && (tie, fit) == (Tie::ClusterId, Fit::Unknown) {
+                            let shared = history.last_shared(member, catalog, &snapshot, revision)?;
+                            let fork = shared.map(|revision| Fork {
+                                parent: name,
+                                revision,
+                                secs,
+                            });
+                            predecessor = fork.map(|it| (it, Some(catalog.last_number())));
+                        }
+                        fit
                     }
                     // A wrong key file is no reason to begin a history.
                     Err(error @ Error::WrongKey { .. }) if tie == Tie::ClusterId && records.is_empty() => {
@@ -141,6 +147,7 @@ impl Facts {
         Ok(Facts {
             histories,
             vanished,
+            predecessor,
             is_restored: origin.is_some() || descent.restored_from(snapshot.tables()).is_some(),
         })
     }
@@ -218,6 +225,7 @@ mod tests {
             histories: (1..).zip(histories).map(candidate).collect(),
             vanished: None,
             is_restored: false,
+            predecessor: None,
         }
     }
 

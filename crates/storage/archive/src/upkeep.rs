@@ -13,7 +13,7 @@ use proto::keelson::v1::ArchiveCheck;
 use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
 use crate::format::Section;
 use crate::uploader::Aligned;
-use crate::{Archived, Error, Member, Settings, Uploader};
+use crate::{Archived, Error, HistoryName, Member, Settings, Uploader};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const CHECK_PERIOD_SECS: u64 = 24 * 3600;
@@ -23,6 +23,9 @@ const IDLE_PERIODS: u32 = 10;
 /// The size of a history leaves out its older objects beyond this number, because all other upkeep waits
 /// while they are listed.
 const COUNTED_MAX: u64 = 100_000;
+/// A member that has just started may be a copy with a shorter retention. It lets nothing expire for this
+/// many periods, in which the original notices its writes and begins a history of its own.
+const START_PERIODS: u32 = 2;
 /// The number of intervals after which a failed round is repeated.
 const RETRY_INTERVALS: u32 = 5;
 
@@ -104,9 +107,13 @@ impl Upkeep {
     ) -> Result<(), Error> {
         let is_requested = self.repair != Repair::None;
         let stands_in = !(member.is_connected)(end.position.uploader);
-        // Removals come before any write, so that they can free a full storage.
+        // Removals come before any write, so that they can free a full storage. That is why they do not wait
+        // after a start if the probe has failed.
         if end.position.uploader == member.id || stands_in {
-            self.remove(member, &end)?;
+            let is_new = member.now().uptime < self.settings.upkeep_period() * START_PERIODS;
+            if !(is_new && uploader.lock().is_probed) {
+                self.remove(member, &end)?;
+            }
         } else {
             end.findings.lock().removal_error = None;
         }
@@ -246,7 +253,10 @@ impl Upkeep {
         if self.removal_failed_at.is_some_and(|at| member.since(at) < pause) {
             return Ok(());
         }
-        let (history, catalog) = (&end.history, &end.history.recent_catalog()?);
+        let (history, descent) = (&end.history, end.history.archive.descent()?);
+        let Some(catalog) = descent.catalog(history.name) else {
+            return Ok(());
+        };
         if self.newest_object.0 != catalog.written_secs {
             self.newest_object = (catalog.written_secs, member.now().uptime);
         }
@@ -257,13 +267,22 @@ impl Upkeep {
             .now()
             .secs
             .min(catalog.written_secs.saturating_add_unsigned(passed));
-        let cutoff = now.saturating_sub_unsigned(self.settings.retention_of(member).as_secs());
+        // Beside a copy of the cluster, either may need this history, until an operator has chosen one.
+        let is_of_copy = |it: HistoryName| it != history.name && Some(it.id) == member.history_id;
+        let has_rival = descent
+            .histories()
+            .any(|(it, _)| is_of_copy(it.name) && !descent.is_replaced(it.name));
+        let cutoff = if has_rival {
+            i64::MIN
+        } else {
+            now.saturating_sub_unsigned(self.settings.retention_of(member).as_secs())
+        };
         let mut result = merge::remove_covered(history, catalog, &self.covered).and_then(|()| {
             retention::remove_outdated(member, history, catalog, cutoff, &mut self.damaged_bases)
         });
         // Another history may be the only copy until this one is known to work.
         if catalog.checks.last().is_some_and(|it| !it.has_failed) && catalog.newest_base().is_some() {
-            result = result.and_then(|()| retention::remove_replaced(history, cutoff));
+            result = result.and_then(|()| retention::remove_replaced(history, &descent, cutoff));
         }
         let error = match result {
             Err(Error::Interrupted) => return Err(Error::Interrupted),

@@ -29,7 +29,7 @@ const UNSEEN_SECTIONS_MAX: u64 = 1000;
 pub struct Uploader {
     archive: Archive,
     settings: Settings,
-    is_probed: bool,
+    pub(crate) is_probed: bool,
     end: Option<Archived>,
     /// The last end that was seen. Unlike `end`, it is never forgotten, so that no number is used twice.
     last_seen: Option<Archived>,
@@ -317,14 +317,13 @@ impl Uploader {
             id: member.history_id.unwrap_or(0),
         };
         let restored = descent.restored_from(member.snapshot()?.tables());
-        let (name, parent) = match Facts::gather(
+        let facts = Facts::gather(
             member,
             &records,
             (&self.archive.bucket.url(), &descent),
             &self.left,
-        )?
-        .choose()
-        {
+        )?;
+        let (name, parent) = match facts.choose() {
             Choice::Continue(name) => (name, restored),
             Choice::Begin => {
                 if !records.is_empty() {
@@ -332,7 +331,7 @@ impl Uploader {
                         "the archive begins anew, because this URL has none of the cluster's earlier objects"
                     );
                 }
-                (new, restored)
+                (new, facts.predecessor.or(restored))
             }
             Choice::Leave(name) => (new, Some((self.leave(name), None))),
             Choice::Vanished(name) => return Err(Error::Vanished(name.to_string())),

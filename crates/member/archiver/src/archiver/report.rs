@@ -15,6 +15,8 @@ const STORAGE_WAIT: Duration = Duration::from_secs(3);
 const IN_DATA_DIR: &str = "the archive is in the data directory, and would be lost with it";
 const SHORTENED: &str = "earlier moments within the retention are gone; unless it was shorter then, look for a rule of \
                          the storage that expires objects";
+const KEPT_BY_COPY: &str = "the retention is not lowered, because this member's data directory was copied; start it \
+                            once with the earlier retention, or give it another URL";
 
 impl Archiver {
     /// The last status, updated by this member's uploads and failures since. It makes no request.
@@ -126,6 +128,9 @@ impl Archiver {
     fn describe_retention(&self) -> String {
         match self.retention() {
             Duration::MAX => "nothing expires until each member has reported its retention".to_owned(),
+            _ if self.record.get().retention_secs > self.config.retention.as_secs() => {
+                KEPT_BY_COPY.to_owned()
+            }
             longest => format!(
                 "the retention is {}, the longest of any member",
                 types::go::duration(longest)

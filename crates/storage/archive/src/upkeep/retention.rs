@@ -1,6 +1,7 @@
 //! Removes the objects that no moment within the retention needs.
 
 use crate::catalog::{Base, BaseName, Catalog, Changes, CheckName};
+use crate::descent::Descent;
 use crate::history_directory::if_readable;
 use crate::section::CLOCK_SKEW_MAX_SECS;
 use crate::{Error, HistoryDirectory, Listed, Member};
@@ -47,11 +48,7 @@ pub(super) fn remove_outdated(
 
 /// Removes the replaced histories that were last written before `cutoff`, if `own` is the one that a restore
 /// means.
-pub(super) fn remove_replaced(own: &HistoryDirectory, cutoff: i64) -> Result<(), Error> {
-    if own.archive.names()?.len() < 2 {
-        return Ok(());
-    }
-    let descent = own.archive.descent()?;
+pub(super) fn remove_replaced(own: &HistoryDirectory, descent: &Descent, cutoff: i64) -> Result<(), Error> {
     if !descent.default().is_ok_and(|it| it.name == own.name) {
         return Ok(());
     }

@@ -53,6 +53,8 @@ pub struct Node {
     pub peer_records: Vec<Record>,
     pub peer_retention: Duration,
     pub is_migrated: bool,
+    /// The second in which its process has started. By default that is long ago.
+    pub started_secs: i64,
     /// Stands for the URL of the archive.
     pub url: u32,
     /// Whether it can confirm that it is up to date.
@@ -159,6 +161,7 @@ impl Node {
             peer_records: Vec::new(),
             peer_retention: Duration::ZERO,
             is_migrated: false,
+            started_secs: 0,
             url: 0,
             has_quorum: true,
             run: RUNS.fetch_add(1, Ordering::Relaxed),
@@ -333,7 +336,7 @@ impl Node {
             clock: &|| Now {
                 secs: self.secs + self.clock_error,
                 uptime: Duration::new(
-                    self.secs as u64,
+                    (self.secs - self.started_secs) as u64,
                     self.clock_reads.replace(self.clock_reads.get() + 1),
                 ),
             },

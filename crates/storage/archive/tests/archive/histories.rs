@@ -261,18 +261,44 @@ fn new_member_joins_the_history_that_its_peers_name() {
 }
 
 #[test]
-fn cluster_that_returns_from_etcd_keeps_its_history_if_it_shares_a_key() {
-    for (old, is_migrated, generation) in [
-        ("shared", true, Some(1)),
-        ("other", true, Some(2)),
-        ("shared", false, None),
+fn cluster_that_returns_from_etcd_keeps_its_history_if_it_has_the_last_change() {
+    let (_, archive) = new_archive();
+    let first = first_member(&archive, Some(7));
+    let mut returned = Node::new(&archive, 1);
+    returned.store.hold(i64::MAX, 0);
+    returned.put("old", "shared");
+    returned.put("key", "value");
+    (0..50).for_each(|_| returned.put("other", "while it ran etcd"));
+    returned.compact();
+    (returned.history_id, returned.is_migrated) = (Some(8), true);
+    returned.wait(2);
+    assert_eq!(
+        (returned.history().name, returned.problem()),
+        (first.history().name, None)
+    );
+}
+
+#[test]
+fn cluster_that_returns_from_etcd_inherits_only_the_revisions_that_it_can_confirm() {
+    for (old, is_migrated, inherits) in [
+        ("shared", true, true),
+        ("other", true, false),
+        ("shared", false, false),
     ] {
         let (_, archive) = new_archive();
-        first_member(&archive, Some(7));
+        let mut first = Node::start(&archive);
+        first.put("old", "shared");
+        let shared = first.state();
+        first.put("key", "perhaps abandoned");
+        first.wait(2);
         let mut returned = compacted_member(&archive, 1, old);
-        (returned.history_id, returned.is_migrated) = (Some(8), is_migrated);
-        let found = returned.tick().ok().map(|()| returned.history().name.generation);
-        assert_eq!(found, generation, "{old}, {is_migrated}");
+        (returned.history_id, returned.is_migrated, returned.secs) = (Some(8), is_migrated, first.secs);
+        assert_eq!(returned.tick().is_ok(), is_migrated);
+        if is_migrated {
+            let restored = |revision| restore(&returned.history(), Target::Revision(revision)).ok();
+            assert_eq!([2, 3].map(restored), [inherits.then_some(shared), None], "{old}");
+            assert_eq!(returned.problem().is_none(), inherits, "{old}");
+        }
     }
 }
 
@@ -321,24 +347,32 @@ fn restored_cluster_does_not_begin_where_its_archive_has_vanished() {
 }
 
 #[test]
-fn cluster_from_an_earlier_backup_does_not_continue_the_history_that_it_has_left() {
-    // Without a lineage that shows the restore, only a change that has survived since can show it.
-    for (is_migrated, overwrites) in [(false, true), (true, false)] {
-        let (_, archive) = new_archive();
-        let (mut abandoned, mut restored) = (Node::new(&archive, 1), Node::new(&archive, 1));
-        for (node, value) in [(&mut abandoned, "abandoned"), (&mut restored, "real")] {
-            node.put("old", "in the backup");
-            node.put("mode", value);
-            node.put("counter", value);
-        }
-        abandoned.history_id = None;
-        abandoned.wait(2);
-        restored.put(if overwrites { "mode" } else { "other" }, "later");
-        (0..30).for_each(|number| restored.put("counter", &number.to_string().repeat(50)));
-        restored.store.hold(i64::MAX, 0);
-        restored.compact();
-        (restored.history_id, restored.is_migrated) = (Some(8), is_migrated);
-        restored.wait(2);
-        assert_ne!(restored.history().name, abandoned.history().name, "{is_migrated}");
+fn copy_that_has_just_started_lets_nothing_expire_that_the_original_may_need() {
+    let (_, archive) = new_archive();
+    let mut original = Node::start(&archive);
+    original.peer_retention = std::time::Duration::MAX;
+    let mut copy = Node::new(&archive, 1);
+    for number in 0..3 {
+        original.put("key", &number.to_string());
+        copy.put("key", &number.to_string());
+        original.secs += 100_000;
+        original.wait(70);
     }
+    original.secs += 100_000;
+    copy.copy_record_of(&original);
+    copy.started_secs = copy.secs;
+    for number in 0..300 {
+        copy.put("key", &format!("of the copy {number}"));
+        copy.wait(1);
+        original.wait(1);
+        if number == 60 {
+            assert!(original.problem().is_some());
+        }
+    }
+    let first = archive.inner.history(Some("1")).unwrap();
+    assert!(restore(&first, Target::Revision(2)).is_ok());
+
+    archive.inner.choose("1").unwrap();
+    copy.wait(700);
+    assert!(restore(&first, Target::Revision(2)).is_err());
 }
