@@ -114,7 +114,16 @@ async fn as_root(tools: &Tools, server: &Server, words: &[&str]) -> Result<Strin
     etcdctl(
         tools,
         server.address(),
-        &[&["--user=root:rootpw"], words].concat(),
+        // The stored password has the default cost, so a login is slow on a loaded machine.
+        &[
+            &[
+                "--user=root:rootpw",
+                "--dial-timeout=60s",
+                "--command-timeout=60s",
+            ],
+            words,
+        ]
+        .concat(),
     )
     .await
 }
