@@ -52,7 +52,7 @@ pub enum StepError {
          {acknowledged}"
     )]
     NoVote { index: u64, acknowledged: u64 },
-    /// A proposal, or a request to campaign, that cannot be handled now.
+    /// A proposal or a request to campaign that cannot be handled now, or a vote that must not count.
     #[error("message dropped: there is no leader, or it is busy")]
     Dropped,
 }

@@ -618,7 +618,7 @@ async fn members_with_a_repeated_term(tools: &Tools) -> Result<Members, String> 
     Err("no two elections have ended in the same term".into())
 }
 
-/// The last member leads when it meets the first, and must not continue that one's log.
+/// The last member has the longer log when it meets the first, and must not continue that one's log.
 pub async fn check_repeated_term(tools: &Tools) -> Result<(), String> {
     let mut members = members_with_a_repeated_term(tools).await?;
     members.0[0].spawn()?;
@@ -632,7 +632,6 @@ pub async fn check_repeated_term(tools: &Tools) -> Result<(), String> {
         }
     })
     .await?;
-    crate::out_of_service::wait_until_refusing(&members.0[0]).await?;
     match keys_of_stopped(tools, &mut members).await?.as_str() {
         "second\nyes\n" => Ok(()),
         kept => Err(format!("it has {kept:?}")),

@@ -4,6 +4,7 @@ use proto::raftpb::{Message, MessageType};
 use types::Index;
 
 use super::Consensus;
+use crate::fingerprint;
 use crate::validate::{StepError, within_log};
 
 impl Consensus {
@@ -21,6 +22,9 @@ impl Consensus {
         }
         let validated = self.refuse_diverged(message, validated);
         self.refuse_after_split(message, validated)?;
+        if matches!(kind, MessageType::MsgVoteResp | MessageType::MsgPreVoteResp) {
+            self.refuse_vote_of_other_log(message)?;
+        }
         if matches!(kind, MessageType::MsgVote | MessageType::MsgPreVote)
             && self.has_lost_entries()
             && message.index < self.acknowledged
@@ -36,6 +40,16 @@ impl Consensus {
             within_log(message.index, &self.node.raft)?;
         }
         Ok(())
+    }
+
+    /// A vote names the voter's last committed entry, unless it comes from etcd. A candidate that lacks that entry could
+    /// win only if votes were forgotten. It would then contradict its followers, so that no member could serve.
+    fn refuse_vote_of_other_log(&self, vote: &Message) -> Result<(), StepError> {
+        let log = &self.node.raft.raft_log;
+        if vote.index >= log.first_index() && log.term(vote.index).ok() != Some(vote.log_term) {
+            return Err(StepError::Dropped);
+        }
+        fingerprint::check(vote, log.store())
     }
 
     /// If the leader of this log's last term contradicts the log, that term has had two leaders: a member has forgotten its

@@ -151,7 +151,16 @@ impl Consensus {
     }
 
     fn add_fingerprint(&self, mut message: eraftpb::Message) -> eraftpb::Message {
-        if message.msg_type == eraftpb::MessageType::MsgAppend {
+        use eraftpb::MessageType::{MsgAppend, MsgRequestPreVoteResponse, MsgRequestVoteResponse};
+        let is_vote = matches!(
+            message.msg_type,
+            MsgRequestPreVoteResponse | MsgRequestVoteResponse
+        ) && !message.reject;
+        if is_vote {
+            // See `refuse_vote_of_other_log`.
+            (message.index, message.log_term) = self.node.raft.raft_log.commit_info();
+        }
+        if is_vote || message.msg_type == MsgAppend {
             let fingerprint = fingerprint::of_log(self.node.store(), message.index, message.log_term);
             message.context = fingerprint.unwrap_or_default();
         }

@@ -26,6 +26,15 @@ fn entry(index: u64, term: u64, data: &'static str) -> Entry {
 
 /// A member that has applied its whole log. The follower is a learner, so the leader needs no votes.
 fn member(id: u64, log: &Entries) -> Consensus {
+    let conf_state = ConfState {
+        voters: vec![LEADER],
+        learners: vec![FOLLOWER],
+        ..ConfState::default()
+    };
+    member_of(conf_state, id, log)
+}
+
+fn member_of(conf_state: ConfState, id: u64, log: &Entries) -> Consensus {
     let restored = Restored {
         hard_state: HardState {
             term: 9,
@@ -36,11 +45,7 @@ fn member(id: u64, log: &Entries) -> Consensus {
             .map(|(index, (term, data))| entry(index, *term, data))
             .collect(),
         applied: log.len() as u64,
-        conf_state: ConfState {
-            voters: vec![LEADER],
-            learners: vec![FOLLOWER],
-            ..ConfState::default()
-        },
+        conf_state,
         ..Restored::default()
     };
     Consensus::new(Config::new(MemberId(id), 10, 1), restored).expect("a log")
@@ -99,6 +104,38 @@ fn log_with_the_same_terms_and_other_requests_is_not_continued() {
                 assert_eq!(result, refused, "{leaders:?} {followers:?}");
             }
         }
+    }
+}
+
+#[test]
+fn candidate_is_not_elected_by_a_member_whose_committed_entries_it_lacks() {
+    let logs: [(&Entries, bool); 4] = [
+        (&[(2, "a"), (3, "b"), (3, "c")], true),
+        (&[(2, "a"), (3, "x"), (3, "c")], false),
+        (&[(2, "a"), (4, "b")], false),
+        (&[(4, "x")], false),
+    ];
+    for (log, is_elected) in logs {
+        let conf_state = ConfState {
+            voters: vec![FOLLOWER, LEADER],
+            ..ConfState::default()
+        };
+        let mut candidate = member_of(conf_state.clone(), LEADER, log);
+        let mut voter = member_of(conf_state, FOLLOWER, &[(2, "a"), (3, "b")]);
+        candidate.campaign();
+        for _ in 0..3 {
+            for request in messages(&mut candidate) {
+                voter.step(request).expect("a valid request");
+            }
+            for response in messages(&mut voter) {
+                assert_eq!(candidate.step(response).is_ok(), is_elected, "{log:?}");
+            }
+        }
+        assert_eq!(
+            candidate.status().leadership.role == Role::Leader,
+            is_elected,
+            "{log:?}"
+        );
     }
 }
 
