@@ -58,6 +58,10 @@ pub fn trials() -> Vec<Trial> {
             |tools: &Tools| trial::runtime()?.block_on(rebuild_a_store(tools)),
         ),
         Trial::new(
+            "no_entry_is_applied_after_one_that_needs_a_damaged_value",
+            |tools: &Tools| trial::runtime()?.block_on(write_behind_a_failing_entry(tools)),
+        ),
+        Trial::new(
             "damaged_log_without_its_end_names_member_replace_before_recover",
             |tools: &Tools| trial::runtime()?.block_on(cut_the_log(tools)),
         ),
@@ -105,6 +109,27 @@ async fn cut_the_log(tools: &Tools) -> Result<(), String> {
 }
 
 /// Up to 0.4.0, a failed sync left a hole that showed after the next reboot.
+/// The deletion waits for a repair for longer than its client, and then fails. The put is queued behind it.
+async fn write_behind_a_failing_entry(tools: &Tools) -> Result<(), String> {
+    let server = Server::start(&tools.ours, &[]).await?;
+    let run = async |words: &[&str]| etcdctl(tools, server.address(), words).await;
+    put_victims(&server).await?;
+    damage_victim(&server, VICTIMS[0]).await?;
+    let deleted = run(&["del", VICTIMS[0], "--prev-kv"]).await;
+    expect(deleted.is_err(), "the damaged value is served")?;
+    let acknowledged = put(&server, "behind", Bytes::new()).await.ok();
+    eventually("the store is rebuilt", async || {
+        let keys = run(&["get", VICTIMS[0]]).await?;
+        expect(keys.is_empty() && server.has_logged("rebuilt the store"), &keys)
+    })
+    .await?;
+    let after_the_deletion = VICTIMS.len() as i64 + 3;
+    expect(
+        acknowledged.is_none_or(|(revision, _)| revision >= after_the_deletion),
+        "the put has the revision of the deletion",
+    )
+}
+
 async fn rebuild_a_store(tools: &Tools) -> Result<(), String> {
     let mut server = Server::start(&tools.ours, &["--snapshot-count=2".to_owned()]).await?;
     put_victims(&server).await?;

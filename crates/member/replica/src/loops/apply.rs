@@ -41,7 +41,8 @@ const REPAIR_PAUSES_MAX: u32 = 500;
 /// The queue of committed entries, and the applier behind a lock, so that two threads can apply them.
 pub struct ApplyLoop {
     queue: Arc<Queue<Committed>>,
-    applier: Mutex<Applier>,
+    /// `None` after a failure. The entries in the queue would be applied to a state that lacks the failed one.
+    applier: Mutex<Option<Applier>>,
 }
 
 impl ApplyLoop {
@@ -55,7 +56,7 @@ impl ApplyLoop {
         applier.publish_auth();
         ApplyLoop {
             queue,
-            applier: Mutex::new(applier),
+            applier: Mutex::new(Some(applier)),
         }
     }
 
@@ -73,25 +74,29 @@ impl ApplyLoop {
     /// instead if they are many or large, or if applying them could have to wait.
     pub fn apply_here(&self) {
         let mut committed = Vec::new();
-        if let Some(mut applier) = self.applier.try_lock()
+        if let Some(mut locked) = self.applier.try_lock()
+            && let Some(applier) = &*locked
             && !applier.replica.store.backlog().is_full()
             && !applier.replica.store.has_known_damage()
             && self.queue.drain_if(&mut committed, is_short)
         {
-            self.apply_or_stop(&mut applier, &mut committed);
+            self.apply_or_stop(&mut locked, &mut committed);
         } else {
             self.queue.wake();
         }
     }
 
-    fn apply_or_stop(&self, applier: &mut Applier, committed: &mut Vec<Committed>) {
-        match applier.apply_committed(committed.drain(..)) {
+    fn apply_or_stop(&self, locked: &mut Option<Applier>, committed: &mut Vec<Committed>) {
+        let committed = committed.drain(..);
+        let Some(applier) = locked else { return };
+        match applier.apply_committed(committed) {
             Ok(()) => return,
             Err(ApplyError::Entry(error)) => applier.failure.report_entry(error),
             Err(ApplyError::Snapshot(error)) => applier
                 .failure
                 .report("cannot install the snapshot from the leader", error),
         }
+        *locked = None;
         self.queue.close();
     }
 }
