@@ -497,7 +497,8 @@ impl RaftNode {
         let handover = match &mut self.disk_comparison {
             _ if hangs => candidates
                 .filter(|(_, progress)| progress.matched >= overdue)
-                .max_by_key(|(_, progress)| progress.matched)
+                // Among equals, the leadership goes round, because the store of the successor may hang too.
+                .max_by_key(|(id, progress)| (progress.matched, id.0.wrapping_sub(own.0)))
                 .map(|(successor, _)| Handover {
                     to: *successor,
                     medians_ms: None,

@@ -844,6 +844,17 @@ fn leader_with_a_hanging_store_transfers_its_leadership() {
 }
 
 #[test]
+fn leadership_reaches_the_only_member_whose_store_does_not_hang() {
+    for healthy in 1..=3 {
+        let (mut cluster, leader) = Cluster::with_leader(3, 0);
+        (1..=3).for_each(|id| cluster.at(id).machine_stopped = id != healthy);
+        cluster.propose(leader, 1);
+        cluster.ticks(300);
+        assert_eq!(cluster.leader(), Some(healthy));
+    }
+}
+
+#[test]
 fn lone_leader_with_a_hanging_disk_keeps_its_leadership() {
     let (mut cluster, leader) = Cluster::with_leader(1, 0);
     cluster.at(leader).disk_stopped = true;
